@@ -123,7 +123,9 @@ function eventsPage(): string {
   ].join('\n');
   const labelsOf = (kind: EventKind): string => {
     const triggers = ['primary-exited', 'switchover', 'promotion', 'bootstrap'];
-    const labels = new Set(triggers.map(trigger => `\`${getEventLabel({ kind, inputs: { trigger } })}\``));
+    const endings = ['cleared', 'superseded', 'obsolete', 'unchecked'];
+    const variants = triggers.flatMap(trigger => endings.map(ending => ({ trigger, ending })));
+    const labels = new Set(variants.map(inputs => `\`${getEventLabel({ kind, inputs })}\``));
     return isVerboseEvent({ kind }) ? 'internal step' : [...labels].join(', ');
   };
   const withPlaceholders = (text: string): string =>

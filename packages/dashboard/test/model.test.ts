@@ -210,12 +210,9 @@ describe('notices', () => {
     });
   });
 
-  it('do not capitalize member names', () => {
-    const status = makeStatus({
-      verdict: 'no-primary',
-      summary: 'No primary: n1 was elected in term 3 and is waiting for its replicas.',
-    });
-    expect(buildHealthNotices(status, LIVE)[0].text).toBe('n1 was elected in term 3 and is waiting for its replicas.');
+  it.each(['n1 is starting.', 'n1, the primary, is starting.'])('do not capitalize the member name in: %s', text => {
+    const status = makeStatus({ verdict: 'no-primary', summary: `No primary: ${text}` });
+    expect(buildHealthNotices(status, LIVE)[0].text).toBe(text);
   });
 
   it('show async durability as a note, not a warning', () => {

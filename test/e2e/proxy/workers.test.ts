@@ -168,7 +168,9 @@ describe('several workers act as one proxy', () => {
     await a.query('BEGIN');
 
     configure({ maxClients: 2, workers: 3 });
-    await waitForEvent('applies the change of proxy.maxClients. A restart is needed for proxy.workers.');
+    await waitForEvent(
+      'applies the change of proxy.maxClients now. The change of proxy.workers waits for the next start',
+    );
     // Retry, because the event is emitted while the settings are still on their way to the workers.
     expect(await until('a refusal', tryThirdConnection)).toMatchObject({ code: '53300' });
 

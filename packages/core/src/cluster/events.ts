@@ -55,7 +55,8 @@ export const EVENT_KINDS = {
   resumed: 'An operator resumed the cluster: automatic actions are on again.',
   'data-lost': 'The new primary lacks writes that the old primary had. The event says how many bytes.',
   alarm: 'An operator has to decide or repair something. See the alarms below.',
-  'alarm-cleared': 'An alarm has ended.',
+  'alarm-cleared':
+    'An alarm has ended, and `inputs.ending` says how. `cleared`: the problem is gone. `superseded`: another alarm took its place. `obsolete`: the primary or standby leader has changed, and the fault may remain. `unchecked`: the check no longer runs.',
   'slot-lost': 'The new primary lacks a logical slot that the old primary had. Its consumer must start again.',
   'slot-dropped': 'A former primary dropped a replication slot that nothing had used since it became a replica.',
   'subscription-protected':
@@ -69,7 +70,8 @@ export const EVENT_KINDS = {
   'backup-proven': 'A test restore of the newest state in the archive succeeded.',
   'backup-unproven': 'A test restore of the newest state in the archive failed.',
   'archive-failing': 'WAL cannot be archived. Clients are not affected, and the servers keep the WAL for a while.',
-  'archive-refused': 'The archive holds a different history than this cluster, so no WAL is written to it.',
+  'archive-refused':
+    'The archive may belong to another cluster or to another copy of this one, so no WAL is written to it.',
   'archive-recovered': 'WAL is archived again. An archive-gap event reports any WAL that was lost meanwhile.',
   'archive-gap':
     'WAL was removed before it was archived. Point-in-time recovery cannot reach the time up to the next base backup.',

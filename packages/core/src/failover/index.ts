@@ -14,6 +14,7 @@ export * from './election/reachability.ts';
 export { getVoteFromReport } from './election/votes.ts';
 export { getLsnIfClusterIdle } from './idle.ts';
 export type * from './model/action.ts';
+export * from './model/alarm-endings.ts';
 export {
   ALARMS,
   type AlarmCode,
@@ -21,7 +22,6 @@ export {
   type AlarmText,
   formatAlarm,
   formatAlarmProblem,
-  formatClearedAlarm,
   type ServerProblemAlarmCode,
 } from './model/alarms.ts';
 export * from './model/observed-member.ts';

@@ -11,7 +11,7 @@ import {
   type TermRecord,
   type UnsavedEvent,
 } from '../../src/cluster/index.ts';
-import { ALARMS, type AlarmCode, formatAlarm, formatClearedAlarm } from '../../src/failover/index.ts';
+import { ALARMS, type AlarmCode, formatAlarm, formatAlarmEnding } from '../../src/failover/index.ts';
 import { buildState, DEFAULT_RULE } from '../failover/view-builder.ts';
 
 function record(term: number, primary: string, change: Partial<TermRecord>): TermRecord {
@@ -132,6 +132,6 @@ describe.each(Object.keys(ALARMS) as AlarmCode[])('the alarm %s', code => {
 
   test('is complete without details, and ends with a sentence', () => {
     expect(formatAlarm(code, {})).not.toMatch(/undefined|[{}]/);
-    expect(formatClearedAlarm(code, { member: 'n2' })).toMatch(/^(n2|[A-Z]\w*) [^{}]*\.$/);
+    expect(formatAlarmEnding(code, { member: 'n2' }, { kind: 'cleared' })).toMatch(/^(n2|[A-Z]\w*) [^{}]*\.$/);
   });
 });

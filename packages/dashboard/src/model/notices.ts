@@ -100,7 +100,8 @@ function noPrimaryNotice(status: StatusDocument): HealthNotice | null {
 
 /** Capitalizes the text unless it starts with a member's name. */
 function capitalizeUnlessMemberName(text: string, { members }: StatusDocument): string {
-  return members.some(member => text.startsWith(`${member.id} `)) ? text : text.charAt(0).toUpperCase() + text.slice(1);
+  const [firstWord] = text.split(/[\s,:;']/);
+  return members.some(member => member.id === firstWord) ? text : text.charAt(0).toUpperCase() + text.slice(1);
 }
 
 function blockedWritesNotice({ durability, summary }: StatusDocument): HealthNotice | null {

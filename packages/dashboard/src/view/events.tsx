@@ -1,6 +1,12 @@
 // The panel with the filterable event log.
 
-import { type ClusterEvent, getEventLabel, type RepeatedEvent, summarizeEvents } from '@understudy/core/cluster';
+import {
+  type ClusterEvent,
+  getEventLabel,
+  isUnresolvedAlarmEnding,
+  type RepeatedEvent,
+  summarizeEvents,
+} from '@understudy/core/cluster';
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import { EVENT_GROUPS, type EventGroup, eventSeverity, matchesEventFilter } from '../model/events.ts';
@@ -103,7 +109,7 @@ function EventEntry({
 }): JSX.Element {
   const details = Object.entries({ kind: event.kind, term: event.term, ...event.inputs });
   return (
-    <li class={`event tone-${eventSeverity(event.kind)}`}>
+    <li class={`event tone-${isUnresolvedAlarmEnding(event) ? 'warning' : eventSeverity(event.kind)}`}>
       <time dateTime={new Date(event.atMs).toISOString()}>{formatTimeOfDay(event.atMs, 'milliseconds')}</time>
       <span class="kind">{getEventLabel(event)}</span>
       <span class="who">{event.member}</span>

@@ -65,15 +65,17 @@ export function recoverFromConnectionLoss(
       state.recordConnectionLost(from, true);
       if (transaction !== null) transaction.unauditedRequests = [...loss.unauditedRequests];
       return requeueWithDoubts(components, loss, decision.doubts);
-    case 'abandon':
+    case 'abandon': {
+      const isUnknown = decision.requests.some(each => each.kind === 'fail' && each.error === 'outcome-unknown');
+      if (isUnknown || transaction !== null) context.stats.countRetry(isUnknown ? 'commit-unknown' : 'given-up');
       if (transaction !== null) {
         if (hasLostCommit) state.pins.recordTransactionEnd('unknown');
         state.pins.revertUncommittedChannels();
-        context.stats.countRetry('given-up');
       }
       state.recordConnectionLost(from, lost.length > 0, decision.reason);
       if (lost.length > 0) retryOrFail(components, loss, decision.requests);
       return;
+    }
     default:
       decision satisfies never;
   }

@@ -38,7 +38,8 @@ export async function recoverLostRequest(
   request.state = { kind: 'retrying', loss };
   if (doubt.kind === 'commit' || doubt.kind === 'rolled-back') {
     const isUnknown = decision.kind === 'fail' && decision.error === 'outcome-unknown';
-    context.stats.countRetry(isUnknown ? 'commit-unknown' : 'commit-rolled-back');
+    const failure = isUnknown ? 'commit-unknown' : 'given-up';
+    context.stats.countRetry(decision.kind === 'fail' ? failure : 'commit-rolled-back');
     if (isUnknown) state.pins.recordTransactionEnd('unknown');
     revertUncommittedChannels(components);
   }

@@ -249,6 +249,7 @@ export class TransactionRecovery {
   }
 
   #countFailure({ error }: RecoveryFailure): void {
-    this.#components.context.stats.countRetry(error === 'replay-failed' ? 'differs' : 'given-up');
+    const cause = error === 'replay-failed' ? 'differs' : error === 'outcome-unknown' ? 'commit-unknown' : 'given-up';
+    this.#components.context.stats.countRetry(cause);
   }
 }

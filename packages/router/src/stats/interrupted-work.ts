@@ -1,18 +1,30 @@
 // Summarizes the outcomes of the transactions and statements that a failover interrupted.
 
+/** The headings of the report, in the order of what an operator has to do. */
+const GROUPS = {
+  check: 'Check the data',
+  error: 'Clients got an error, and must try again',
+  unnoticed: 'Clients noticed only a delay',
+  retried: 'Retried by the router, with nothing for you to do (a retry that failed is also counted as an error)',
+} as const;
+
 /**
- * The subject and predicate for each outcome of work interrupted by the loss of a primary, the worst first. The keys
- * are causes in {@link RouterCounters.retries}.
+ * The group, subject and predicate for each outcome of work interrupted by the loss of a primary. The keys are causes
+ * in {@link RouterCounters.retries}.
  */
 const OUTCOME_LABELS = {
-  'commit-unknown': ['COMMIT', 'may or may not have been applied (error 08007): check the data'],
-  differs: ['transaction', 'failed with error 40001, because of different results on the new primary'],
-  'given-up': ['transaction', 'had to be rolled back, with an error to the client'],
-  'session-closed': ['session', 'had to be closed, because of lost locks, notifications or other session state'],
-  'commit-rolled-back': ['COMMIT', 'did not take effect, so the router ran the work again or reported the rollback'],
-  'commit-committed': ['COMMIT', 'reached the new primary, and the client was told of the success'],
-  'carried-over': ['open transaction', 'continued on the new primary without an error'],
-  lost: ['statement', 'had to be sent again'],
+  'commit-unknown': ['check', 'transaction', 'may or may not have committed (the client got error 08007)'],
+  differs: [
+    'error',
+    'transaction',
+    'rolled back with error 40001, because the router could not repeat the work on the new primary with the same results',
+  ],
+  'given-up': ['error', 'transaction', 'rolled back, because the router could not repeat the work'],
+  'session-closed': ['error', 'session', 'closed, because locks, notifications or other session state were lost'],
+  'commit-committed': ['unnoticed', 'COMMIT', 'had reached the new primary, and succeeded'],
+  'carried-over': ['unnoticed', 'open transaction', 'continued on the new primary'],
+  'commit-rolled-back': ['retried', 'transaction', 'whose COMMIT had not taken effect'],
+  lost: ['retried', 'statement', 'that had got no answer'],
 } as const;
 
 type Outcome = keyof typeof OUTCOME_LABELS;
@@ -72,11 +84,14 @@ export function diffInterruptedWorkCounts(
   return Object.fromEntries(increases.filter(([, count]) => count > 0));
 }
 
-/** Formats the counts as a sentence for the event log. */
+/** Formats the counts for the event log, with one sentence for each group. */
 export function formatInterruptedWorkCounts(counts: InterruptedWorkCounts): string {
-  const phrases = Object.entries(OUTCOME_LABELS).flatMap(([outcome, [subject, predicate]]) => {
-    const count = counts[outcome as Outcome];
-    return count === undefined ? [] : [`${count} ${subject}${count === 1 ? '' : 's'} ${predicate}`];
+  const sentences = Object.entries(GROUPS).flatMap(([name, heading]) => {
+    const phrases = Object.entries(OUTCOME_LABELS).flatMap(([outcome, [group, subject, predicate]]) => {
+      const count = counts[outcome as Outcome];
+      return group !== name || count === undefined ? [] : [`${count} ${subject}${count === 1 ? '' : 's'} ${predicate}`];
+    });
+    return phrases.length === 0 ? [] : [`${heading}: ${phrases.join('; ')}.`];
   });
-  return `Client work that the change of the primary interrupted: ${phrases.join('; ')}.`;
+  return ['The change of the primary interrupted client work.', ...sentences].join(' ');
 }

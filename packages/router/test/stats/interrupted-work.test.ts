@@ -9,8 +9,8 @@ test('reports only the counts that have increased', () => {
   expect(diffInterruptedWorkCounts({ lost: 5 }, { lost: 5 })).toEqual({});
 });
 
-test('lists the worst outcome first', () => {
-  expect(formatInterruptedWorkCounts({ 'given-up': 1, 'carried-over': 12 })).toBe(
-    'Client work that the change of the primary interrupted: 1 transaction had to be rolled back, with an error to the client; 12 open transactions continued on the new primary without an error.',
+test('groups the outcomes by what an operator has to do, the worst first', () => {
+  expect(formatInterruptedWorkCounts({ 'carried-over': 12, 'given-up': 1, 'commit-unknown': 2 })).toMatch(
+    /\. Check the data: 2 transactions [^.]*\. Clients got an error[^.]*: 1 transaction [^.]*\. Clients noticed only a delay: 12 open [^.]*\.$/,
   );
 });

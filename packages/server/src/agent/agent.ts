@@ -182,6 +182,7 @@ export class Agent {
       promotionMarker: deps.promotionMarker,
       now: monotonicMs,
       systemId: () => requireSystemId(this.#storeClient.state?.systemId ?? null),
+      clusterState: () => this.#storeClient.state,
       isOnlyMemberOnHost: () => isOnlyMemberOnHost(this.#storeClient.state ?? { members: {} }, options.member),
       emit,
       log,
@@ -435,10 +436,7 @@ export class Agent {
     if (decisions.length === 0 && !view.local.busy) this.#runHousekeeping(view.local.managedSlots ?? []);
     // Alarms are not evaluated while the agent is busy, so the previous alarms stay in effect.
     if (!view.local.busy)
-      this.#transitionEvents.updateAlarms(decisions, {
-        failure: this.#localState.lastFailureMessage,
-        isPaused: view.state.paused !== null,
-      });
+      this.#transitionEvents.updateAlarms(decisions, view, now, this.#localState.lastFailureMessage);
     for (const decision of decisions) this.#executeDecision(decision);
     // A change in flight keeps the agent busy, so the settings wait for other work and for a store that responds.
     const isFree = !view.local.busy && decisions.every(({ action }) => action.kind === 'alarm');

@@ -1,6 +1,7 @@
 // Emits cluster events for whatever has changed from one iteration of the agent's loop to the next.
 
 import {
+  type ClusterState,
   type EventKind,
   type MemberId,
   type MemberReport,
@@ -9,10 +10,13 @@ import {
 } from '@understudy/core/cluster';
 import {
   type AgentDecision,
+  type AgentView,
   type AlarmCode,
   type AlarmDetails,
+  findAlarmEnding,
   formatAlarm,
-  formatClearedAlarm,
+  formatAlarmEnding,
+  formatAlarmProblem,
 } from '@understudy/core/failover';
 
 type EmitEvent = (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
@@ -28,6 +32,8 @@ export class TransitionEventEmitter {
   #wasDown = false;
   #hasDiskSpace = true;
   #alarms: ReadonlyMap<AlarmCode, AlarmDetails> = new Map();
+  /** The alarms whose end has not been reported yet, each with the state in which it was last raised. */
+  readonly #openAlarms = new Map<AlarmCode, { readonly details: AlarmDetails; readonly state: ClusterState }>();
 
   constructor(member: MemberId, emit: EmitEvent) {
     this.#member = member;
@@ -79,11 +85,11 @@ export class TransitionEventEmitter {
     return hasChanged && hasDiskSpace;
   }
 
-  /** Emits an event for each alarm that begins or ends. `failure` is why the last start or rebuild failed. */
-  updateAlarms(
-    decisions: readonly AgentDecision[],
-    { failure, isPaused }: { readonly failure: string | null; readonly isPaused: boolean },
-  ): void {
+  /**
+   * Emits an event for each alarm that begins, and another once it is known how the alarm has ended. `failure` is why
+   * the last start or rebuild failed.
+   */
+  updateAlarms(decisions: readonly AgentDecision[], view: AgentView, nowMs: number, failure: string | null): void {
     const alarms = new Map<AlarmCode, AlarmDetails>();
     for (const { action, inputs } of decisions) {
       if (action.kind !== 'alarm') continue;
@@ -93,11 +99,24 @@ export class TransitionEventEmitter {
     // An attempt that has only just begun has not solved the problem.
     if (this.#serverKind === 'starting')
       for (const [code, details] of this.#alarms) if (RETRY_ALARMS.has(code)) alarms.set(code, details);
-    const raised = [...alarms].filter(([code]) => !this.#alarms.has(code));
-    for (const [code, details] of raised) this.#emit('alarm', formatAlarm(code, details), { ...details, code });
-    const ending = isPaused ? 'paused' : raised.length > 0 ? 'replaced' : 'resolved';
-    for (const [code, details] of this.#alarms)
-      if (!alarms.has(code)) this.#emit('alarm-cleared', formatClearedAlarm(code, details, ending), { code });
+    let newProblem: string | null = null;
+    for (const [code, details] of alarms) {
+      if (!this.#openAlarms.has(code)) {
+        this.#emit('alarm', formatAlarm(code, details), { ...details, code });
+        newProblem = formatAlarmProblem(code, details);
+      }
+      this.#openAlarms.set(code, { details, state: view.state });
+    }
+    for (const [code, { details, state }] of this.#openAlarms) {
+      if (alarms.has(code)) continue;
+      const ending =
+        newProblem === null
+          ? findAlarmEnding(code, state, view, nowMs)
+          : { kind: 'superseded' as const, by: newProblem };
+      if (ending === null) continue;
+      this.#openAlarms.delete(code);
+      this.#emit('alarm-cleared', formatAlarmEnding(code, details, ending), { code, ending: ending.kind });
+    }
     this.#alarms = alarms;
   }
 }

@@ -71,16 +71,17 @@ export async function assertIsArchiveWriter(
 ): Promise<void> {
   if (!position?.writer) return;
   const { directory } = position.writer;
-  const conflict = findWriterConflict(position.writer, await readArchiveWriter(sequenceFile));
+  const own = await readArchiveWriter(sequenceFile);
+  const conflict = findWriterConflict(position.writer, own);
   if (conflict === 'outdated')
     throw divergedError(
       archive,
-      `${directory} wrote to it until ${new Date(position.atMs).toISOString()}, and this directory is an older copy or snapshot`,
+      `a cluster in ${directory} wrote to it until ${new Date(position.atMs).toISOString()}, and this cluster, in ${own.directory}, was started from an older copy or snapshot of that one`,
     );
   if (conflict === 'relocated')
     throw new ArchiveError(
       'archive-diverged',
-      `The archive ${archive.storage.displayName} was written from ${directory}, and this directory is a copy or was moved. If the original is gone for good, run \`understudy up --claim-archive\``,
+      `The archive ${archive.storage.displayName} was written by a cluster in ${directory}. This cluster, in ${own.directory}, is a copy of that one, or was moved. If the original is gone for good, run \`understudy up --claim-archive\``,
     );
 }
 
@@ -138,6 +139,6 @@ export async function assertArchiveIsServersPast(
 function divergedError({ storage }: Archive, reason: string): ArchiveError {
   return new ArchiveError(
     'archive-diverged',
-    `The archive ${storage.displayName} holds a different history than this cluster: ${reason}`,
+    `The archive ${storage.displayName} does not match the data of this cluster: ${reason}`,
   );
 }

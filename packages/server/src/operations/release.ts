@@ -17,7 +17,7 @@ export async function stopManagingAllMembers(context: OperationContext, timeoutM
     if (state.released) return state;
     context.check({ kind: 'release' }, state);
     return { ...state, released: { atMs: Date.now(), done: [] } };
-  }, 'An operator asked Understudy to stop managing the cluster. PostgreSQL keeps running, without automatic failover.');
+  }, 'An operator asked Understudy to stop managing the cluster. PostgreSQL keeps running, without automatic failover. The router stops serving clients, so they must connect to PostgreSQL directly.');
   const stillManagedMembers = (): readonly MemberId[] =>
     Object.keys(context.state.members).filter(id => !context.state.released?.done.includes(id));
   await context.waitUntil(

@@ -59,9 +59,16 @@ export function describeUnappliedSettings(running: Settings, current: Settings, 
 
 /** Describes the changes for the operator. Returns null if nothing changed. */
 export function describeSettingsDiff({ reloadable, needRestart }: SettingsDiff): string | null {
+  const atStart = needRestart.filter(key => !CREATION_KEYS.has(key));
+  const atCreation = needRestart.filter(key => CREATION_KEYS.has(key));
   const sentences = [
-    ...(reloadable.length > 0 ? [`The router applies the change of ${reloadable.join(', ')}.`] : []),
-    ...(needRestart.length > 0 ? [`A restart is needed for ${needRestart.join(', ')}.`] : []),
+    ...(reloadable.length > 0 ? [`The router applies the change of ${reloadable.join(', ')} now.`] : []),
+    ...(atStart.length > 0
+      ? [
+          `The change of ${atStart.join(', ')} waits for the next start of Understudy: \`understudy down\` and \`understudy up\`, which also restart PostgreSQL. If the router runs separately as \`understudy proxy\`, restart only that process.`,
+        ]
+      : []),
+    ...(atCreation.length > 0 ? [`The change of ${atCreation.join(', ')} applies only to a new cluster.`] : []),
   ];
   return sentences.length === 0 ? null : sentences.join(' ');
 }

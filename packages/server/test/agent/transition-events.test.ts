@@ -1,6 +1,7 @@
-import type { ServerReport } from '@understudy/core/cluster';
+import type { ClusterState, ServerReport } from '@understudy/core/cluster';
 import type { AlarmCode } from '@understudy/core/failover';
 import { expect, test } from 'vitest';
+import { buildView, healthyReports, NOW_MS } from '../../../core/test/failover/view-builder.ts';
 import { TransitionEventEmitter } from '../../src/agent/transition-events.ts';
 
 const STOPPED = { kind: 'stopped', cleanShutdown: false, timeline: 1, checkpointLsn: 0n, crashed: true } as const;
@@ -8,29 +9,33 @@ const STOPPED = { kind: 'stopped', cleanShutdown: false, timeline: 1, checkpoint
 interface Iteration {
   readonly alarm?: AlarmCode;
   readonly server?: ServerReport;
-  readonly isPaused?: boolean;
+  readonly state?: Partial<ClusterState>;
 }
 
 function messagesOf(...iterations: readonly Iteration[]): readonly string[] {
   const messages: string[] = [];
   const emitter = new TransitionEventEmitter('n2', (_kind, message) => messages.push(message));
-  for (const { alarm, server = STOPPED, isPaused = false } of iterations) {
+  for (const { alarm, server = STOPPED, state = {} } of iterations) {
     emitter.updateServerState(server, false);
     const decisions = alarm
-      ? [{ action: { kind: 'alarm', code: alarm } as const, reason: '', inputs: { missing: 'n3' } }]
+      ? [{ action: { kind: 'alarm', code: alarm } as const, reason: '', inputs: { missing: 'n3', primary: 'n1' } }]
       : [];
-    emitter.updateAlarms(decisions, { failure: 'FATAL: no', isPaused });
+    emitter.updateAlarms(decisions, buildView({ self: 'n2', reports: healthyReports(), state }), NOW_MS, 'FATAL: no');
   }
   return messages;
 }
 
-test('an alarm ends with a sentence', () => {
-  expect(messagesOf({ alarm: 'election-waits' }, {}).at(-1)).toBe('The failover no longer waits for n3.');
+test('the end of an alarm is reported once, when its outcome is known', () => {
+  const proposal = { term: 99, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
+  const iterations = [{ alarm: 'primary-away' }, { state: { proposal } }] as const;
+  expect(messagesOf(...iterations)).toHaveLength(1);
+  expect(messagesOf(...iterations, {}, {}).slice(1)).toEqual(['The primary n1 is back, and was not replaced.']);
 });
 
-test('an alarm that is replaced or no longer checked does not end with good news', () => {
-  expect(messagesOf({ alarm: 'election-waits' }, { alarm: 'election-needs-members' }).at(-1)).toMatch(/was replaced/);
-  expect(messagesOf({ alarm: 'election-waits' }, { isPaused: true }).at(-1)).toMatch(/is not checked/);
+test('an alarm that another one replaces does not end with good news', () => {
+  expect(messagesOf({ alarm: 'election-waits' }, { alarm: 'election-needs-members' }).at(-1)).toMatch(
+    /not over.* New: "The failover is stuck.* Earlier: "The failover is taking long/,
+  );
 });
 
 test('an alarm about failed starts gives their cause, and lasts through the next attempt', () => {

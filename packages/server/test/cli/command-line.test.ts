@@ -279,6 +279,14 @@ describe('with a remote cluster', () => {
     expect((await withToken('events', '--limit', '4', '--verbose')).out).toMatch(/promised\n(.*start-failed\n){3}$/);
   });
 
+  it('shows the start of the last failover whatever the limit, and counts the events that it leaves out', async () => {
+    cluster.emit('term-raised', 'the cause of the failover');
+    for (const kind of ['primary-promoted', 'server-started'] as const) cluster.emit(kind);
+    expect((await withToken('events', '--limit', '1')).out).toMatch(
+      /the cause of the failover\n\(\d+ earlier events? \w+ not shown.*\n.*server-started\n$/,
+    );
+  });
+
   it('shows warnings in `status --watch`, such as an unconfirmed upgrade', async () => {
     cluster.document = status({ unconfirmedUpgrade: { to: 18, directory: '/data/upgrade' } });
     const terminal = new RecordedTerminal();

@@ -23,12 +23,14 @@ describe('changed settings', () => {
         {},
         { proxy: { poolSize: 9 }, consistency: 'session', routing: { denyFunctions: ['f'] }, tls: { mode: 'require' } },
       ),
-    ).toBe('The router applies the change of consistency, routing.denyFunctions, tls.mode, proxy.poolSize.');
+    ).toBe('The router applies the change of consistency, routing.denyFunctions, tls.mode, proxy.poolSize now.');
   });
 
   it('need a restart otherwise, as does the number of workers', () => {
-    expect(describeDiff({}, { port: 6000, proxy: { workers: 2, lanes: 'off' }, failover: { leaseMs: 9999 } })).toBe(
-      'The router applies the change of proxy.lanes. A restart is needed for port, proxy.workers, failover.leaseMs.',
+    expect(
+      describeDiff({}, { port: 6000, proxy: { workers: 2, lanes: 'off' }, failover: { leaseMs: 9999 } }),
+    ).toContain(
+      'The router applies the change of proxy.lanes now. The change of port, proxy.workers, failover.leaseMs waits for the next start of Understudy: `understudy down`',
     );
   });
 });

@@ -24,7 +24,13 @@ const LABELS: Readonly<Partial<Record<EventKind, string>>> = {
 export function getEventLabel({ kind, inputs }: Pick<UnsavedEvent, 'kind' | 'inputs'>): string {
   if (kind === 'term-raised') return `${classifyTrigger(String(inputs['trigger']))}-started`;
   if (kind === 'primary-established') return `${classifyTrigger(String(inputs['trigger']))}-complete`;
+  if (kind === 'alarm-cleared') return `alarm-${inputs['ending'] ?? 'cleared'}`;
   return LABELS[kind] ?? kind;
+}
+
+/** True for the end of an alarm whose problem may still exist. Such an event must not look like good news. */
+export function isUnresolvedAlarmEnding(event: Pick<UnsavedEvent, 'kind' | 'inputs'>): boolean {
+  return event.kind === 'alarm-cleared' && getEventLabel(event) !== 'alarm-cleared';
 }
 
 /** True for the internal steps, which are listed only with `--verbose` or after a click. */

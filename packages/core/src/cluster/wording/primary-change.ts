@@ -66,6 +66,20 @@ export function describeCompletedChange({ kind, from, to, isLossless }: PrimaryC
   return `The ${kind} is complete: ${to} ${role}, and accepts writes. ${loss}`;
 }
 
+/** Returns the sentence that says whether clients were told of commits in WAL that diverged on `timeline`. */
+export function describeDivergedCommits(
+  state: Pick<ClusterState, 'history' | 'standby'> | null,
+  timeline: number,
+): string {
+  const history = state === null || state.standby ? [] : state.history;
+  const index = history.findLastIndex(record => record.timeline === timeline);
+  const changes = index < 0 ? [] : history.slice(index + 1);
+  // The promotion of a standby cluster proves nothing about the commits of its source.
+  return changes.length > 0 && changes.every(({ isLossless, trigger }) => isLossless && trigger !== 'promotion')
+    ? 'No client was told that any of them had committed, unless it had set synchronous_commit to off or local.'
+    : 'They may include commits that were acknowledged to clients, and are now lost.';
+}
+
 /** Returns the sentences of `status` on since when, and why, the primary has its role. */
 export function describePrimaryTenure(
   { kind, from, to, atMs, cause, isLossless, restartedAtMs }: PrimaryChange & { readonly restartedAtMs: number | null },

@@ -11,7 +11,7 @@ export interface AlarmText {
   /** The consequences for writes and reads. */
   readonly effect: string;
   readonly remedy: string;
-  /** The sentence for the end of the alarm. It must hold however the condition ended. */
+  /** The message for when the problem is gone. `formatAlarmEnding` words all other ways in which an alarm ends. */
   readonly cleared: string;
 }
 
@@ -75,6 +75,7 @@ const PLACEHOLDER_DEFAULTS: Readonly<Record<string, string>> = {
 const ACCEPT_LOSS = '`understudy failover --accept-data-loss` promotes a replica, and may lose the latest commits';
 const NO_PRIMARY = 'Writes are not possible, nor are reads that must see the latest commits.';
 const NOT_AFFECTED = 'Writes and reads are not affected.';
+const PRIMARY_BACK = 'The primary {primary} is back, and was not replaced.';
 const NOT_CREATED = 'There is no primary yet, so neither writes nor reads are possible.';
 const REPLICA_OUT =
   'It serves no reads, and cannot take over in a failover. Writes continue if the other servers are healthy.';
@@ -106,14 +107,17 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     effect:
       'Writes and reads that touch the corrupt data fail, and all others work. There is no automatic failover for this.',
     remedy: 'If the replicas are intact, run `understudy switchover`. {member} is then rebuilt from the new primary.',
-    cleared: 'No corrupt data is found on {member} any more, or it has been replaced as the primary.',
+    cleared: 'No corrupt data is found on the primary {member} any more.',
   },
   'tablespace-shared': {
-    problem: 'The replica {member} has written to the tablespace directory of another server on the same machine.',
+    problem:
+      'The replica {member} may have written to the tablespace files of another server on the same machine, normally the primary.',
     effect:
-      'It serves no reads until it has been rebuilt from the primary. Writes continue, and other servers take the reads.',
-    remedy: 'Nothing: the rebuild is automatic.',
-    cleared: '{member} no longer shares a tablespace directory with another server.',
+      '{member} serves no reads until it has been rebuilt. Writes continue, and other servers take the reads. Understudy does not know whether the files of the other server were damaged.',
+    remedy:
+      'Check the tables and indexes of that tablespace on the other server, for example with pg_amcheck. The rebuild of {member} is automatic.',
+    cleared:
+      '{member} has a tablespace directory of its own now. If you have not checked that tablespace on the server that shared it, do so.',
   },
   'collation-changed': {
     problem: 'The collation version on {member} differs from the one that its indexes were built with.',
@@ -149,21 +153,23 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
       'PostgreSQL on {member} has invalidated a logical replication slot, by removing WAL or rows that it needed.',
     effect: `The consumer of the slot receives no more changes. ${NOT_AFFECTED}`,
     remedy: 'Drop the slot (pg_drop_replication_slot), create it again, and copy the data to the consumer again.',
-    cleared: '{member} no longer reports an invalidated logical replication slot.',
+    cleared:
+      'The invalidated logical replication slot on {member} was dropped. Its consumer has missed changes: it needs a new slot and a new copy of the data, unless it has got them already.',
   },
   'slot-handover-impossible': {
-    problem: 'The logical replication slots of the primary {member} cannot be moved to another server in a switchover.',
-    effect: `${NOT_AFFECTED} A switchover would lose each slot of which the new primary has no synchronized copy.`,
+    problem:
+      'A switchover would lose logical replication slots, because Understudy cannot copy them from the primary {member} to the next primary.',
+    effect: `Nothing is lost yet, and the slots keep working. ${NOT_AFFECTED} A switchover would keep only the slots that PostgreSQL itself has synchronized to the new primary (failover slots).`,
     remedy:
-      'If the files are too large, let the consumers catch up and run CHECKPOINT, which removes old files in pg_logical. Otherwise repair the files that the cause names.',
-    cleared: 'Nothing prevents moving the logical replication slots of {member} any more.',
+      'Postpone any switchover. If the files are too large, let the consumers catch up and run CHECKPOINT, which removes old files in pg_logical. Otherwise repair the files that the cause names.',
+    cleared:
+      'The files of the logical replication slots of {member} no longer prevent copying the slots in a switchover.',
   },
   'subscription-unprotected': {
     problem:
       'A logical subscription on {member} may confirm changes to its publisher before a synchronous standby has them.',
-    effect: `${NOT_AFFECTED} A failover could lose rows that the subscription has received, and the publisher would not send them again.`,
-    remedy:
-      'Remove the cause; Understudy keeps trying. The subscription needs synchronous_commit = on, and Understudy needs Linux and access to the files of the postmaster in /proc.',
+    effect: `Nothing is lost yet, and the subscription keeps running. ${NOT_AFFECTED} A failover could lose rows that the subscription has received, and the publisher would not send them again.`,
+    remedy: 'Remove the cause. Understudy then protects the subscription automatically.',
     cleared: 'No subscription on {member} confirms changes too early any more.',
   },
 };
@@ -203,45 +209,45 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
       'The primary {primary} does not respond, and there is no automatic failover, because no replica is known to have every acknowledged commit.',
     effect: NO_PRIMARY,
     remedy: 'Check its machine, and start it if it is down. Writes continue as soon as the primary is back.',
-    cleared: 'The cluster no longer waits for the primary {primary} to return.',
+    cleared: PRIMARY_BACK,
   },
   'election-waits': {
     problem: 'The failover is taking long: it waits for {missing}, where the latest commits may be.',
     effect: NO_PRIMARY,
     remedy:
       'Nothing yet: the failover continues when they answer, for example after crash recovery. `understudy status` shows what they are doing.',
-    cleared: 'The failover no longer waits for {missing}.',
+    cleared: PRIMARY_BACK,
   },
   'needs-accept-data-loss': {
     problem:
       'The primary {primary} is lost, and there is no automatic failover, because no replica is known to have every acknowledged commit.',
     effect: NO_PRIMARY,
     remedy: `Bring the primary back, which loses nothing. If that is impossible, ${ACCEPT_LOSS}.`,
-    cleared: 'The cluster no longer waits for the primary {primary} to return, or for a forced failover.',
+    cleared: PRIMARY_BACK,
   },
   'election-needs-members': {
     problem: 'The failover is stuck: the latest commits may be only on servers that are down ({missing}).',
     effect: NO_PRIMARY,
     remedy: `Bring those servers back, which loses nothing. If that is impossible, ${ACCEPT_LOSS}.`,
-    cleared: 'The failover is no longer stuck waiting for {missing}.',
+    cleared: PRIMARY_BACK,
   },
   'only-nofailover-holds-data': {
     problem: 'The failover is stuck: only {holder} has the latest commits, and it is configured never to be promoted.',
     effect: NO_PRIMARY,
     remedy: `Remove \`nofailover\` from the configuration of {holder}, or bring back the old primary. Otherwise ${ACCEPT_LOSS}.`,
-    cleared: 'The failover is no longer stuck on {holder}.',
+    cleared: PRIMARY_BACK,
   },
   'primary-failing': {
     problem: 'The primary {member} cannot write to its disk, and no automatic failover is possible now.',
     effect: 'Commits hang or fail. Reads may still work.',
     remedy: 'Repair the disk. If `understudy status` shows a healthy replica, run `understudy switchover`.',
-    cleared: '{member} can write to its disk again, or is being replaced as the primary.',
+    cleared: '{member} can write to its disk again, and is still the primary.',
   },
   'primary-disk-full': {
     problem: 'The disk of the primary {member} is full, and no automatic failover is possible now.',
     effect: 'Writes that need space fail. Reads work as long as PostgreSQL is running.',
     remedy: 'Free some space, but delete nothing in pg_wal. Writes then continue automatically.',
-    cleared: 'The disk of {member} has free space again, or {member} is being replaced as the primary.',
+    cleared: 'The disk of {member} has free space again, and {member} is still the primary.',
   },
   'replica-failing': {
     problem: 'The replica {member} cannot write to its disk.',
@@ -254,34 +260,34 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     effect:
       'Its replication lag grows, so other servers take its reads, and it cannot take over in a failover. Writes continue if the other servers are healthy.',
     remedy: 'Free some space, but delete nothing in pg_wal. Or run `understudy replica remove {member}`.',
-    cleared: 'The replica {member} no longer reports a full disk.',
+    cleared: 'The disk of {member} has free space again.',
   },
   'primary-cannot-start': {
     problem: 'PostgreSQL on the primary {member} fails to start, and no replica can take over without risking commits.',
     effect: NO_PRIMARY,
     remedy: `Remove the cause (\`understudy logs {member}\`); the start is retried automatically. Or bring back the replicas. As a last resort, ${ACCEPT_LOSS}.`,
-    cleared: 'PostgreSQL on {member} has started, or is being replaced as the primary.',
+    cleared: 'PostgreSQL on {member} has started, and {member} is still the primary.',
   },
   'primary-data-missing': {
     problem:
       'The data directory of the primary {member} is gone, and no replica can take over without risking commits.',
     effect: NO_PRIMARY,
     remedy: `Put the directory back (is its disk mounted?), or restore a backup. Otherwise ${ACCEPT_LOSS}.`,
-    cleared: 'The data directory of {member} is back, or {member} is being replaced as the primary.',
+    cleared: 'The data directory of {member} is back, and {member} runs as the primary again.',
   },
   'repair-failed': {
     problem: 'Several attempts to start, rewind or rebuild the replica {member} have failed.',
     effect: REPLICA_OUT,
     remedy:
       'Remove the cause (`understudy logs {member}`); the attempts continue automatically. If that is impossible, remove the replica and add a new one.',
-    cleared: 'The attempts to repair {member} are no longer failing.',
+    cleared: 'PostgreSQL on {member} is running again, and the attempts to repair it no longer fail.',
   },
   'replica-cannot-start': {
     problem: 'PostgreSQL on the replica {member} fails to start, and there is no primary to rebuild it from.',
     effect: 'It serves no reads, and cannot be promoted. Writes are not possible until there is a primary.',
     remedy:
       'Bring back the primary, or remove the cause (`understudy logs {member}`). The start is retried automatically.',
-    cleared: '{member} no longer waits for a primary to be rebuilt from.',
+    cleared: 'PostgreSQL on {member}, which had failed to start, is running again.',
   },
   'primary-leaving': {
     problem: '{member} cannot be removed from the cluster as requested, because it is the primary.',
@@ -346,16 +352,17 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     cleared: 'The archive can be restored again.',
   },
   'archive-refused': {
-    problem: 'WAL archiving has stopped, because the archive holds a different history than this cluster has.',
-    effect: `${NOT_AFFECTED} New commits are not backed up. This happens to a copy of a cluster, and to data that was put back from a snapshot.`,
+    problem:
+      'WAL archiving has stopped, because the archive may belong to another cluster, or to another copy of this cluster.',
+    effect: `${NOT_AFFECTED} New commits are not backed up. Understudy writes nothing to the archive, so that the backups in it stay usable.`,
     remedy:
-      'Give this cluster an archive of its own, with a new location in --backups-to or `backups.to`, or `none` for no archive. The data in the old archive stays available to `understudy up --from ARCHIVE`.',
+      'To keep the data that this cluster has now, start it with a new archive location in --backups-to or `backups.to` (`none` for no archive). To get the data that is in the archive, restore it with `understudy up --data NEW --from ARCHIVE`.',
     cleared: 'WAL archiving works again.',
   },
   'catalog-unreadable': {
     problem: 'The router, which sends reads to replicas, cannot read the system catalogs of a database.',
     effect:
-      'Writes and reads work, but all reads in that database run on the primary, and session settings that its functions change may be lost.',
+      "Writes and reads work, but all reads in that database run on the primary. Also, if an SQL function sets a custom parameter for the session, as with set_config('app.tenant', ..., false), later transactions of that session may not see the value, because the router pools connections.",
     remedy:
       '`understudy events` names the database and the cause. The router needs a connection to the database, and SELECT on the tables of pg_catalog.',
     cleared: 'The router can read the system catalogs again.',
@@ -388,18 +395,9 @@ export function formatAlarmProblem(code: string, details: AlarmDetails): string 
   );
 }
 
-/**
- * Returns the message for the end of an alarm. An alarm also ends when another takes its place, and when a pause stops
- * the checks. Neither is good news, so the message must not read as such.
- */
-export function formatClearedAlarm(
-  code: AlarmCode,
-  details: AlarmDetails,
-  ending: 'resolved' | 'replaced' | 'paused' = 'resolved',
-): string {
-  if (ending === 'resolved') return fill(ALARMS[code].cleared, details);
-  const reason = ending === 'paused' ? 'is not checked while the cluster is paused' : 'was replaced by a newer one';
-  return `This alarm ${reason}: "${formatAlarmProblem(code, details)}"`;
+/** Returns the message that says that an alarm's problem is gone. */
+export function formatAlarmResolution(code: AlarmCode, details: AlarmDetails): string {
+  return fill(ALARMS[code].cleared, details);
 }
 
 function fill(template: string, details: AlarmDetails): string {

@@ -1,6 +1,6 @@
 // The dependencies that the agent passes to its actions. Shared by the executor and the repair procedures.
 
-import type { EventKind, MemberId, Settings, UnsavedEvent } from '@understudy/core/cluster';
+import type { ClusterState, EventKind, MemberId, Settings, UnsavedEvent } from '@understudy/core/cluster';
 import type { PostgresServer } from '../../postgres/index.ts';
 import type { ServerMonitor } from '../monitoring/server-monitor.ts';
 import type { InstalledBinaries } from '../state/installed-binaries.ts';
@@ -26,6 +26,8 @@ export interface ActionContext {
   readonly now: () => number;
   /** Returns the cluster's system identifier. Throws if the cluster has none yet. */
   readonly systemId: () => string;
+  /** Returns the latest cluster state, or null if none has been read yet. */
+  readonly clusterState: () => ClusterState | null;
   /**
    * True if no other member runs on this machine. In that case, tablespaces outside the member's directory must belong
    * to this member.

@@ -7,6 +7,7 @@
 
 import { rename, rm, stat } from 'node:fs/promises';
 import {
+  describeDivergedCommits,
   formatBytes,
   formatLsn,
   type Lsn,
@@ -210,7 +211,7 @@ export async function rewindOrClone(
 }
 
 async function saveDivergedWal(
-  { server, member, emit }: ActionContext,
+  { server, member, emit, clusterState }: ActionContext,
   action: Pick<RejoinAction, 'fromLsn' | 'primary'>,
   endLsn: Lsn | null,
 ): Promise<void> {
@@ -224,7 +225,7 @@ async function saveDivergedWal(
   const lostBytes = endLsn !== null && endLsn > savedWal.fromLsn ? Number(endLsn - savedWal.fromLsn) : null;
   emit(
     'wal-archived',
-    `${member} has WAL that ${action.primary} never received (${from} to ${to}). Those changes are not part of the database. Before ${member} rejoins as a replica, the WAL was saved for inspection in ${savedWal.directory}.`,
+    `${member} has WAL that ${action.primary} never received (${from} to ${to}). Those changes are not part of the database. ${describeDivergedCommits(clusterState(), savedWal.timeline)} Before ${member} rejoins as a replica, the WAL was saved for inspection in ${savedWal.directory}.`,
     {
       from,
       to,

@@ -64,8 +64,8 @@ export class ServerMaintenance {
   readonly #subscriptionGuard: SubscriptionGuard;
   readonly #vacuumHorizonCheck: VacuumHorizonCheck;
   #needsClone = false;
-  /** True if this server may have written to another member's tablespace files. */
-  #hasSharedTablespace = false;
+  /** The directory of another member's tablespace to which this server may have written, or null. */
+  #sharedTablespaceLocation: string | null = null;
   #lockedOutSinceMs: number | null = null;
   #primarySinceMs: number | null = null;
   #acceptsWrites = false;
@@ -92,7 +92,7 @@ export class ServerMaintenance {
     );
     this.#vacuumHorizonCheck = new VacuumHorizonCheck(server, now, maintenanceClock);
     this.#tablespaceWatcher = new TablespaceWatcher(server, ({ location }, outcome) => {
-      this.#hasSharedTablespace ||= outcome === 'shared-files';
+      if (outcome === 'shared-files') this.#sharedTablespaceLocation = location;
       emit(
         'decision',
         `The tablespace in ${location} has its own directory on ${member}, because another member runs on the same machine.`,
@@ -172,7 +172,9 @@ export class ServerMaintenance {
 
   #compareSettings({ state, members }: AgentView, report: MemberReport): void {
     const primary = state.rule === null ? undefined : members[state.rule.primary]?.report;
-    const names = report.server.kind === 'replica' ? listSettingsThatChangeAnswers(report, primary) : [];
+    if (report.server.kind !== 'replica')
+      return this.#problems.markUnchecked('settings-differ', `${report.id} is not running as a replica`);
+    const names = listSettingsThatChangeAnswers(report, primary);
     this.#problems.update(
       'settings-differ',
       names.length === 0 ? null : `The primary has a different value of ${names.join(', ')}`,
@@ -180,25 +182,31 @@ export class ServerMaintenance {
   }
 
   #maintainReplication(view: AgentView, { server }: MemberReport, acceptsWrites: boolean): void {
-    const { state, local } = view;
+    const { state, local, self } = view;
     const { log } = this.#deps;
-    const track = (code: ServerProblemAlarmCode, result: Promise<string | null | undefined> | null): void => {
-      if (result === null) this.#problems.update(code, null);
-      result?.then(
+    const track = (code: ServerProblemAlarmCode, result: Promise<string | null | undefined>): void => {
+      result.then(
         problem => problem !== undefined && this.#problems.update(code, problem),
         (error: Error) => log(`checking for ${code}: ${error.message}`),
       );
     };
     this.#slotMaintenance.runIfDue(view).catch((error: Error) => log(`maintaining slots: ${error.message}`));
-    this.#problems.update('slot-invalidated', server.kind === 'primary' ? describeInvalidatedSlots(local.slots) : null);
-    const hasLogicalSlots = server.kind === 'primary' && server.logicalSlots !== undefined;
-    track('slot-handover-impossible', hasLogicalSlots ? this.#slotMaintenance.checkHandoverIfDue() : null);
-    const guardsSubscriptions = acceptsWrites && state.durability.mode === 'quorum' && state.released === undefined;
-    const isPaused = state.paused !== null;
-    track('subscription-unprotected', guardsSubscriptions ? this.#subscriptionGuard.runIfDue(isPaused) : null);
+    if (server.kind === 'primary') {
+      this.#problems.update('slot-invalidated', describeInvalidatedSlots(local.slots));
+      if (server.logicalSlots === undefined) this.#problems.update('slot-handover-impossible', null);
+      else track('slot-handover-impossible', this.#slotMaintenance.checkHandoverIfDue());
+    } else {
+      for (const code of ['slot-invalidated', 'slot-handover-impossible'] as const)
+        this.#problems.markUnchecked(code, `${self} is not running as the primary`);
+    }
+    if (acceptsWrites && state.durability.mode === 'quorum' && state.released === undefined)
+      track('subscription-unprotected', this.#subscriptionGuard.runIfDue(state.paused !== null));
+    else
+      this.#problems.markUnchecked('subscription-unprotected', `${self} is not a primary with synchronous replication`);
     // The check opens a connection, so it waits until a failover is complete.
     const isServing = acceptsWrites || (server.kind === 'replica' && server.receiver?.streaming === true);
-    track('vacuum-held-back', isServing ? this.#vacuumHorizonCheck.runIfDue() : null);
+    if (isServing) track('vacuum-held-back', this.#vacuumHorizonCheck.runIfDue());
+    else this.#problems.markUnchecked('vacuum-held-back', `${self} neither accepts writes nor streams WAL`);
   }
 
   #repairManagedObjects(mayWrite: boolean): void {
@@ -214,7 +222,7 @@ export class ServerMaintenance {
   #checkData({ state, self }: AgentView, { server, operation }: MemberReport): void {
     this.#isBeingRebuilt = operation?.kind === 'cloning' || operation?.kind === 'rewinding';
     if (this.#isBeingRebuilt) {
-      this.#hasSharedTablespace = false;
+      this.#sharedTablespaceLocation = null;
       this.#needsClone = false;
       this.#lockedOutSinceMs = null;
       this.#tablespaceWatcher.setEnabled(false);
@@ -236,15 +244,23 @@ export class ServerMaintenance {
   }
 
   #updateDamageProblemsAndNeedsClone(problem: string | null, isElectedPrimary: boolean): void {
-    this.#problems.update('primary-damaged', isElectedPrimary ? problem : null);
-    this.#problems.update('replica-damaged', isElectedPrimary ? null : problem);
-    this.#problems.update(
-      'tablespace-shared',
-      this.#hasSharedTablespace && !isElectedPrimary ? 'Its tablespace was that of another member' : null,
-    );
+    const { member } = this.#deps;
+    const shared = this.#sharedTablespaceLocation;
+    if (isElectedPrimary) {
+      this.#problems.update('primary-damaged', problem);
+      this.#problems.markUnchecked('replica-damaged', `${member} is the primary now`);
+      this.#problems.markUnchecked('tablespace-shared', `${member} is the primary now`);
+    } else {
+      this.#problems.markUnchecked('primary-damaged', `${member} is no longer the primary`);
+      this.#problems.update('replica-damaged', problem);
+      this.#problems.update(
+        'tablespace-shared',
+        shared && `${member} replayed CREATE TABLESPACE, and used ${shared} before it was given a directory of its own`,
+      );
+    }
     const isLockedOut =
       this.#lockedOutSinceMs !== null && this.#deps.now() - this.#lockedOutSinceMs > LOCKED_OUT_TIMEOUT_MS;
-    this.#needsClone = !isElectedPrimary && (problem !== null || this.#hasSharedTablespace || isLockedOut);
+    this.#needsClone = !isElectedPrimary && (problem !== null || shared !== null || isLockedOut);
   }
 }
 

@@ -1,7 +1,12 @@
 // Tracks the problems that maintenance has found on the local server, for alarms and for the member's report.
 
 import { type EventKind, type MemberId, type ServerProblem, type UnsavedEvent } from '@understudy/core/cluster';
-import { formatAlarm, formatClearedAlarm, type ServerProblemAlarmCode } from '@understudy/core/failover';
+import {
+  type AlarmEnding,
+  formatAlarm,
+  formatAlarmEnding,
+  type ServerProblemAlarmCode,
+} from '@understudy/core/failover';
 
 /**
  * A problem in `TRANSIENT_CODES` is reported only after it has lasted this long, because it may clear up by itself or
@@ -38,20 +43,29 @@ export class ServerProblemTracker {
    * Reports and events carry the description in their `words` field.
    */
   update(code: ServerProblemAlarmCode, description: string | null): void {
+    if (description === null) return this.#end(code, { kind: 'cleared' });
     const previous = this.#descriptionsByCode.get(code) ?? null;
-    if (description === null) this.#firstSeenAtMs.delete(code);
     if (description === previous) return;
-    if (description === null) {
-      this.#descriptionsByCode.delete(code);
-      this.#emit('alarm-cleared', formatClearedAlarm(code, { member: this.#member }), { code });
-      return;
-    }
     const sinceMs = this.#firstSeenAtMs.get(code) ?? this.#now();
     this.#firstSeenAtMs.set(code, sinceMs);
     if (TRANSIENT_CODES.has(code) && this.#now() - sinceMs < GRACE_PERIOD_MS) return;
     this.#descriptionsByCode.set(code, description);
     if (previous === null)
       this.#emit('alarm', formatAlarm(code, { member: this.#member, why: description }), { code, words: description });
+  }
+
+  /** Ends a problem whose check does not apply at present. `because` is a clause that says why. */
+  markUnchecked(code: ServerProblemAlarmCode, because: string): void {
+    this.#end(code, { kind: 'unchecked', because });
+  }
+
+  #end(code: ServerProblemAlarmCode, ending: AlarmEnding): void {
+    this.#firstSeenAtMs.delete(code);
+    if (!this.#descriptionsByCode.delete(code)) return;
+    this.#emit('alarm-cleared', formatAlarmEnding(code, { member: this.#member }, ending), {
+      code,
+      ending: ending.kind,
+    });
   }
 
   get activeProblems(): readonly ServerProblem[] {

@@ -74,8 +74,7 @@ export class SlotMaintenance {
     return await this.#handoverTask.runIfDue(() =>
       readLogicalSlotFiles(this.#server.spec.paths.dataDirectory).then(
         () => null,
-        (error: Error) =>
-          errnoOf(error) === 'ENOENT' ? undefined : `The logical slots cannot be handed over (${error.message})`,
+        (error: Error) => (errnoOf(error) === 'ENOENT' ? undefined : error.message),
       ),
     );
   }

@@ -45,7 +45,8 @@ export class SubscriptionGuard {
       let problem = rows.length === 0 ? null : this.#guardAgainstPostmasterDeath();
       for (const { database, name } of rows.filter(row => row['waits'] !== 't')) {
         const label = `${name} in database ${database}`;
-        if (isPaused) return `The subscription ${label} is not changed while the cluster is paused`;
+        if (isPaused)
+          return `The subscription ${label} needs synchronous_commit = on. Understudy does not run that ALTER SUBSCRIPTION while an operator has paused its automatic actions (\`understudy resume\` ends the pause)`;
         await withConnection(
           { ...this.#server.endpoint, database: database! },
           { timeoutMs: QUERY_TIMEOUT_MS },
@@ -53,7 +54,7 @@ export class SubscriptionGuard {
         ).then(
           () => this.#onChanged(label),
           (error: Error) => {
-            problem ??= `The subscription ${label} could not be changed (${error.message})`;
+            problem ??= `ALTER SUBSCRIPTION failed to set synchronous_commit = on for ${label} (${error.message})`;
           },
         );
       }
@@ -66,7 +67,7 @@ export class SubscriptionGuard {
       this.#server.killChildrenWithPostmaster();
       return null;
     } catch (error) {
-      return `The agent cannot stop apply workers in time if the postmaster is killed (${(error as Error).message})`;
+      return `If the postmaster is killed, Understudy cannot stop the apply workers before they confirm. For that it needs Linux, and access to the postmaster's open files in /proc (${(error as Error).message})`;
     }
   }
 }

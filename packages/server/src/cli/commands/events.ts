@@ -4,6 +4,7 @@ import {
   type ClusterEvent,
   EXIT_CODES,
   type ExitCode,
+  getEventLabel,
   isVerboseEvent,
   type RepeatedEvent,
   RepeatedEventCounter,
@@ -44,8 +45,18 @@ export async function run(context: CommandContext, options: EventsOptions): Prom
     ? ({ event }: RepeatedEvent<ClusterEvent>) => terminal.out(`${formatEventJson(event)}\n`)
     : createLinePrinter(terminal, options.verbose ?? false);
   const once = (event: ClusterEvent): RepeatedEvent<ClusterEvent> => ({ event, count: 1, lastAtMs: event.atMs });
-  for (const entry of showsEverything ? events.map(once) : summarizeEvents(events).slice(-options.limit))
-    printLine(entry);
+  const entries = showsEverything ? events.map(once) : summarizeEvents(events);
+  const omitted = entries.slice(0, -options.limit);
+  if (omitted.length > 0) {
+    // Many events follow a failover, and they must not hide its cause.
+    const start = entries.findLast(({ event }) => getEventLabel(event) === 'failover-started');
+    const isStartOmitted = start !== undefined && omitted.includes(start);
+    if (isStartOmitted) printLine(start);
+    const count = omitted.length - (isStartOmitted ? 1 : 0);
+    const note = `(${count} earlier event${count === 1 ? ' is' : 's are'} not shown. A higher --limit shows more.)`;
+    if (count > 0) terminal.out(`${terminal.outColors.dim(note)}\n`);
+  }
+  for (const entry of entries.slice(omitted.length)) printLine(entry);
   const repeats = new RepeatedEventCounter<ClusterEvent>();
   const printLive = (event: ClusterEvent): void => {
     if (showsEverything) return printLine(once(event));

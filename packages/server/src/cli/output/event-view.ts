@@ -5,6 +5,7 @@ import {
   type EventKind,
   getEventLabel,
   getEventLogLevel,
+  isUnresolvedAlarmEnding,
   type RepeatedEvent,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
@@ -41,7 +42,8 @@ export function formatEventLine(
 ): string {
   const time = toLocalIsoTime(event.atMs, zoneOffsetMinutes).slice(11);
   const isProblem = ['warn', 'error'].includes(getEventLogLevel(event.kind));
-  const colorize = isProblem ? colors.red : SUCCESS_KINDS.has(event.kind) ? colors.green : (text: string) => text;
+  const isSuccess = SUCCESS_KINDS.has(event.kind) && !isUnresolvedAlarmEnding(event);
+  const colorize = isProblem ? colors.red : isSuccess ? colors.green : (text: string) => text;
   const term = isVerbose ? ` ${event.term === null ? '-' : `t${event.term}`}`.padEnd(4) : '';
   const label = isVerbose ? event.kind : getEventLabel(event);
   return `${colors.dim(time)}  ${(event.member ?? '-').padEnd(3)}${term} ${colorize(label.padEnd(LABEL_WIDTH))}  ${event.message}`;

@@ -35,7 +35,12 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
   define(program, 'events', 'Show the events of the cluster, oldest first.', () => import('../commands/events.ts'))
     .option('--follow', 'keep showing new events until Ctrl-C')
     .option('--verbose', 'also show internal steps, and every repeat of a failure')
-    .option('--limit <count>', 'show only the newest events', integerParser(1, 2000), 50);
+    .option(
+      '--limit <count>',
+      'show only the newest events, and the start of the last failover',
+      integerParser(1, 2000),
+      50,
+    );
   hideRemoteClusterOptions(
     define(
       program,

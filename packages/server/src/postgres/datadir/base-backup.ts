@@ -81,7 +81,12 @@ export async function streamBaseBackup(
     };
     sink.onDrain(() => stream.resume());
     stream.setTimeout(STALL_TIMEOUT_MS, () =>
-      fail(new PostgresError('clone-failed', `the source sent nothing for ${STALL_TIMEOUT_MS / 1000} s`)),
+      fail(
+        new PostgresError(
+          'clone-failed',
+          `the server that is being copied sent nothing for ${STALL_TIMEOUT_MS / 1000} s`,
+        ),
+      ),
     );
     client.connection.on('copyOutResponse', () => failOnThrow(() => void batcher.push(reader.beginCopy())));
     const onCopyData = (data: Buffer): void => {

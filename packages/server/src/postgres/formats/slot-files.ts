@@ -2,7 +2,14 @@
 
 import { readdir, readFile, rename, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { formatLsn, type LogicalSlotFiles, type Lsn, parseLsn, SLOT_FILE_PATH } from '@understudy/core/cluster';
+import {
+  formatBytes,
+  formatLsn,
+  type LogicalSlotFiles,
+  type Lsn,
+  parseLsn,
+  SLOT_FILE_PATH,
+} from '@understudy/core/cluster';
 import { crc32c } from '@understudy/core/wal';
 import type { OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
@@ -84,7 +91,9 @@ export async function readLogicalSlotFiles(dataDirectory: string): Promise<Logic
     const content = await readFile(join(dataDirectory, path));
     totalBytes += path.length + content.length;
     if (totalBytes > MAX_HANDOVER_BYTES)
-      throw new RangeError(`the files of the logical slots are larger than ${MAX_HANDOVER_BYTES} bytes`);
+      throw new RangeError(
+        `the slots' files in pg_replslot and pg_logical are larger than ${formatBytes(MAX_HANDOVER_BYTES)}, the most that Understudy copies`,
+      );
     files[path] = content.toString('base64');
   }
   const slots = states.map(({ name, restartLsn, confirmedLsn }) => ({
