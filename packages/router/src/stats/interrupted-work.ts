@@ -5,7 +5,7 @@ const GROUPS = {
   check: 'Check the data',
   error: 'Clients got an error, and must try again',
   unnoticed: 'Clients noticed only a delay',
-  retried: 'Retried by the router, with nothing for you to do (a retry that failed is also counted as an error)',
+  retried: 'Retried by the router, with success unless errors are listed before',
 } as const;
 
 /**

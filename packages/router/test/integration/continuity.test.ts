@@ -87,6 +87,7 @@ test('a DO block that has committed part of its work is not retried', async () =
   await fixture.primary.server.stop(60_000);
   await failOverTo(fixture, n2, n3);
   expect([await outcome, await rowsOnNewPrimary()]).toEqual([[expect.stringMatching(/^08007 /)], [0]]);
+  expect(fixture.proxy.stats().retries).toHaveProperty('commit-unknown', 1);
 });
 
 test('a transaction whose functions had external side effects is not replayed', async () => {

@@ -112,6 +112,7 @@ describe('a commit in flight', () => {
     expect(await sql(fixture.primary, 'TABLE t')).toEqual([{ i: 7 }]);
     await killPrimaryAndFailOver();
     expect(await outcome).toEqual([expect.stringMatching(/^08007 /)]);
+    expect(fixture.proxy.stats().retries).toHaveProperty('commit-unknown', 1);
   });
 
   test('that writes only to a foreign table is not reported as committed when it is lost', async () => {

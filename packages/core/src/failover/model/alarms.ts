@@ -107,7 +107,8 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     effect:
       'Writes and reads that touch the corrupt data fail, and all others work. There is no automatic failover for this.',
     remedy: 'If the replicas are intact, run `understudy switchover`. {member} is then rebuilt from the new primary.',
-    cleared: 'No corrupt data is found on the primary {member} any more.',
+    cleared:
+      'The corrupt table or index on the primary {member} was checked again, and is now intact or no longer exists. If nobody has repaired or dropped it, check the disk and memory of that machine.',
   },
   'tablespace-shared': {
     problem:
@@ -154,7 +155,7 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     effect: `The consumer of the slot receives no more changes. ${NOT_AFFECTED}`,
     remedy: 'Drop the slot (pg_drop_replication_slot), create it again, and copy the data to the consumer again.',
     cleared:
-      'The invalidated logical replication slot on {member} was dropped. Its consumer has missed changes: it needs a new slot and a new copy of the data, unless it has got them already.',
+      'The invalidated logical replication slot on {member} was dropped. Its consumer has missed changes: if you have not done so yet, give it a new slot and a new copy of the data.',
   },
   'slot-handover-impossible': {
     problem:
@@ -280,7 +281,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     effect: REPLICA_OUT,
     remedy:
       'Remove the cause (`understudy logs {member}`); the attempts continue automatically. If that is impossible, remove the replica and add a new one.',
-    cleared: 'PostgreSQL on {member} is running again, and the attempts to repair it no longer fail.',
+    cleared: 'PostgreSQL on {member} is running again, and needs no further repair.',
   },
   'replica-cannot-start': {
     problem: 'PostgreSQL on the replica {member} fails to start, and there is no primary to rebuild it from.',

@@ -251,7 +251,10 @@ export class ServerMaintenance {
       this.#problems.markUnchecked('replica-damaged', `${member} is the primary now`);
       this.#problems.markUnchecked('tablespace-shared', `${member} is the primary now`);
     } else {
-      this.#problems.markUnchecked('primary-damaged', `${member} is no longer the primary`);
+      this.#problems.markUnchecked(
+        'primary-damaged',
+        `${member} is now a replica, and a corrupt replica is rebuilt automatically`,
+      );
       this.#problems.update('replica-damaged', problem);
       this.#problems.update(
         'tablespace-shared',
