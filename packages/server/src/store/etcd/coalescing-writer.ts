@@ -14,11 +14,12 @@ export class CoalescingWriter<Value> {
   }
 
   put(value: Value): Promise<void> {
-    if (!this.#running) return this.#start(value);
+    // A waiting value starts a moment after the running write has ended, and must not be overtaken meanwhile.
     if (this.#next) {
       this.#next.value = value;
       return this.#next.done;
     }
+    if (!this.#running) return this.#start(value);
     const next = { value, done: Promise.resolve() };
     next.done = this.#running.then(
       () => this.#startNext(),
