@@ -119,6 +119,8 @@ export class ServerRolePoller implements BackendConnectionOwner {
       throw new Error('the watch has ended');
     }
     connection.owner = this;
+    // Another server may have taken over the address.
+    this.#systemIdentifier = null;
     this.#timeline = 0;
     return connection;
   }

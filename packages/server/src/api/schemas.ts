@@ -258,6 +258,7 @@ export const topologyResponseSchema: z.ZodType<types.TopologyResponse> = z.stric
     switchoverXidCount: count.optional(),
     crashRestart: z.strictObject({ timeline: count, checkpointLsn: z.string() }).optional(),
     restart: z.strictObject({ before: count, xidBoundary: z.string() }).optional(),
+    restartsOn: count.optional(),
     primary: z.discriminatedUnion('kind', [
       z.strictObject({ kind: z.literal('open'), server: routableServer }),
       z.strictObject({ kind: z.literal('unconfirmed'), server: routableServer }),

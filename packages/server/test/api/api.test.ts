@@ -4,6 +4,7 @@ import { describe, expect, it } from 'vitest';
 import { createApi, type StatusDocument, serveApi } from '../../src/api/index.ts';
 import { METRICS } from '../../src/api/metrics/catalogue.ts';
 import { RESPONSE_SCHEMAS } from '../../src/api/openapi.ts';
+import { topologyResponseSchema } from '../../src/api/schemas.ts';
 import type { OperationPlanResponse, TopologyResponse } from '../../src/api/types.ts';
 import { threeMembers } from '../store/fixture.ts';
 import { member, status } from '../support/status.ts';
@@ -107,6 +108,12 @@ describe('read-only routes', () => {
     expect(next.version).not.toBe(first.version);
     // A client with an outdated version gets a response immediately.
     expect(await (await app.request('/topology?wait=60000&after=old')).json()).toEqual(next);
+  });
+
+  it('returns a topology that matches its schema while the primary restarts', async () => {
+    const { app, cluster } = setup();
+    cluster.currentTopology = { ...cluster.currentTopology, restartsOn: 1 };
+    expect(topologyResponseSchema.safeParse(await (await app.request('/topology')).json()).error).toBeUndefined();
   });
 
   it('serves a plain page that escapes what it shows', async () => {
