@@ -86,6 +86,14 @@ describe('failure detection', () => {
     expect(next.proposal).toMatchObject({ term: 8, by: 'n1', trigger: 'primary-exited' });
   });
 
+  it('replaces a primary that has exited, however recent the last failover is', () => {
+    const times = { detectMs: 0, raisedAtMs: 0, electedAtMs: 0, promotedAtMs: 0, establishedAtMs: 0, lostBytes: 0 };
+    const history = [{ term: 7, primary: 'n1', timeline: 1, trigger: 'primary-exited', reason: '', ...times }] as const;
+    const observed = { proposalAtMs: NOW_MS - 10, ruleAtMs: NOW_MS - 10, intentAtMs: 0, primaryActiveAtMs: 0 };
+    const reports = healthyReports({ n1: stopped(true) });
+    expect(nextState({ self: 'n1', reports, state: { history }, local: { observed } }).proposal?.term).toBe(8);
+  });
+
   it.each([
     ['hangs for less than the timeout', { kind: 'unresponsive', forMs: 1400, was: 'primary' }, []],
     ['hangs', { kind: 'unresponsive', forMs: 1500, was: 'primary' }, ['change-store']],
