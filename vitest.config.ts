@@ -30,7 +30,7 @@ const SLOW = [
   'test/clients/*.test.ts',
   'test/consistency/*.test.ts',
   'test/e2e/adoption/{adopt,adopt-patroni,adopt-settings,copy-server,release}.test.ts',
-  'test/e2e/cluster/{broken-replica,defaults,extensions,lost-store,major-upgrade,member-services,minor-upgrade,postgres-providers,published-packages,restart,settings,topologies}.test.ts',
+  'test/e2e/cluster/{broken-replica,defaults,extensions,lost-store,major-upgrade,member-services,minor-upgrade,postgres-providers,published-packages,restart,session-defaults,settings,topologies}.test.ts',
   'test/e2e/disaster-recovery/{backup,copies,point-in-time-restore,restore-machines,standby,standby-machines}.test.ts',
   'test/e2e/testing/*.test.ts',
   'test/e2e/docs/{blog-example,tutorial}.test.ts',

@@ -1,6 +1,6 @@
 // `understudy upgrade --postgres` on real servers: under load, with refusals, with a rollback, and killed in each step.
 
-import { existsSync, readFileSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync, renameSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { UPGRADE_STEPS, type UpgradeStep } from '@understudy/core/failover';
@@ -122,6 +122,54 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     await query('CREATE VIEW v AS SELECT wal_write FROM pg_stat_wal');
     expect(await cluster.command(...UPGRADE)).toMatchObject({ code: 1, stderr: expect.stringContaining('wal_write') });
     await cluster.waitUntilHealthy();
+    expect(await query(VERSION_AND_ROWS)).toBe('17 1');
+  });
+
+  it('refuses an index whose collation has another version in the new programs', async () => {
+    await start('--provider', 'embedded');
+    await query('CREATE TABLE words (word text COLLATE "en-x-icu" PRIMARY KEY)');
+    expect(await cluster.command(...UPGRADE)).toMatchObject({ code: 6, stderr: expect.stringContaining('words_pkey') });
+  });
+
+  it('gives up if a logical slot is created after the check', async () => {
+    cluster = await TestCluster.prepare();
+    writeFileSync(join(cluster.parent, 'understudy.yaml'), 'failover:\n  drainTimeoutMs: 60000\n');
+    expectSuccess(await cluster.up('--provider', 'conda', '--postgres', '15', '--replicas', '0'));
+    const client = cluster.client();
+    await client.connect();
+    await client.query('BEGIN; SELECT pg_advisory_xact_lock(1)');
+    const upgrading = cluster.command(...UPGRADE);
+    await until('the step hold', () => readStep() === 'hold' || null);
+    await client.query("SELECT pg_create_logical_replication_slot('late', 'pgoutput')");
+    await client.query('COMMIT').finally(() => client.end());
+    expect(await upgrading).toMatchObject({ code: 1, stderr: expect.stringContaining('slots: late') });
+    await cluster.waitUntilHealthy();
+    expect(await query('SELECT slot_name FROM pg_replication_slots WHERE database IS NOT NULL')).toBe('late');
+  });
+
+  it('ignores timeouts, names a linked pg_wal, keeps unlogged rows, and rolls back after a failover', async () => {
+    await start('--provider', 'conda');
+    await query('CREATE UNLOGGED TABLE u AS SELECT 1 AS n');
+    await query('CREATE DATABASE strict');
+    // The ANALYZE of this table takes longer than the timeouts.
+    await query(
+      `CREATE FUNCTION slow(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 FROM pg_catalog.pg_sleep(1.5)';
+       CREATE TABLE s AS SELECT 1 AS n; CREATE STATISTICS ON slow(n) FROM s`,
+      Object.assign(new URL(cluster.url), { pathname: '/strict' }).href,
+    );
+    for (const name of ['statement', 'transaction']) await query(`ALTER DATABASE strict SET ${name}_timeout = '1s'`);
+    expectSuccess(await cluster.command('down'));
+    const [link, location] = [join(cluster.data, 'members/n1/data/pg_wal'), join(cluster.parent, 'wal')];
+    renameSync(link, location);
+    symlinkSync(location, link);
+    expectSuccess(await cluster.up());
+    const note = `${link} is a link to ${location}`;
+    expect(await cluster.command(...UPGRADE)).toMatchObject({ code: 0, stderr: expect.stringContaining(note) });
+    expect(await query('SELECT n FROM u')).toBe(1);
+    const { primary, members } = await cluster.waitUntilHealthy();
+    process.kill(members.find(({ id }) => id === primary)!.postmasterPid!, 'SIGKILL');
+    await cluster.waitForStatus('a failover', status => status.primary !== primary && status.verdict === 'healthy');
+    expectSuccess(await cluster.command('upgrade', '--rollback', '--yes'));
     expect(await query(VERSION_AND_ROWS)).toBe('17 1');
   });
 

@@ -119,6 +119,15 @@ describe('a standby cluster', () => {
     expect(readdirSync(standby.parent).filter(name => name === 'data')).toEqual([]);
   });
 
+  it('is not created if an index would miss rows here', async () => {
+    const collation = "create collation old (provider = icu, locale = 'en', version = '1')";
+    await runQueries(source, collation, 'create table words (word text collate old primary key)');
+    const up = await standby.up('--standby-of', toConninfo(await source.status()), '--standby-secrets', secrets);
+    await runQueries(source, 'drop table words', 'drop collation old');
+    expect([up.code, up.stderr]).toEqual([1, expect.stringContaining('words_pkey')]);
+    expect(readdirSync(standby.parent)).not.toContain('data');
+  });
+
   it('copies the source, serves its data, and rejects writes', async () => {
     const of = toConninfo(await source.status());
     const up = await standby.up(

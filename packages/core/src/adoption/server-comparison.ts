@@ -1,5 +1,5 @@
 // Compares an existing server (the "source") with the installation that is to run its data, and lists what would be
-// unreadable, wrong or different. `up --from` and `adopt` show the results before they copy or change anything.
+// unreadable, wrong or different. Commands show the results before they copy or change anything.
 
 import type { PostgresSettings } from '../cluster/postgres-settings.ts';
 import {
@@ -29,8 +29,11 @@ export interface ServerComparisonInputs {
   readonly installation: InstallationSupport;
   /** The settings under `postgres:`, which override the source's. */
   readonly operatorSettings: PostgresSettings;
-  /** A logical copy compresses values and builds indexes again. The other methods use the source's files. */
-  readonly method: 'physical-copy' | 'logical-copy' | 'adoption';
+  /**
+   * A logical copy compresses values and builds indexes again. The other methods use the source's files. With
+   * `same-cluster`, as for a standby cluster or a major upgrade, the roles and the configuration stay as they are.
+   */
+  readonly method: 'physical-copy' | 'logical-copy' | 'adoption' | 'same-cluster';
 }
 
 const USE_OTHER_PROGRAMS = 'choose another installation (--provider, --bin-dir)';
@@ -43,7 +46,8 @@ export function compareServerWithInstallation(inputs: ServerComparisonInputs): r
     ...checkDictionaries(inputs),
     ...checkCollations(inputs),
     ...checkRejectedSettings(inputs),
-    ...(inputs.method === 'adoption' ? checkAdoptedServer(inputs) : checkCopy(inputs)),
+    ...(inputs.method === 'adoption' ? checkAdoptedServer(inputs) : []),
+    ...(inputs.method === 'physical-copy' || inputs.method === 'logical-copy' ? checkCopy(inputs) : []),
     ...checkRolesAndVisibility(inputs),
   ]);
 }
@@ -302,7 +306,7 @@ function checkCopy({ source, operatorSettings }: ServerComparisonInputs): readon
 function checkRolesAndVisibility({ source, method }: ServerComparisonInputs): readonly AdoptionCheckResult[] {
   const isAdoption = method === 'adoption';
   return [
-    ...resultIfAny(source.md5Roles, list =>
+    ...resultIfAny(method === 'same-cluster' ? [] : source.md5Roles, list =>
       warningResult(
         `Roles with MD5 passwords cannot log in ${isAdoption ? 'through a router' : 'to the copy'}: ${list}.`,
         `Reset their passwords with password_encryption = 'scram-sha-256', or admit them with the method md5 (\`understudy access set\`)${isAdoption ? '; direct connections to the servers are not affected' : ''}.`,

@@ -66,8 +66,8 @@ export class WalPositionMonitor {
   readonly clock: ClockOffsetEstimator = new ClockOffsetEstimator();
   /** The primary's default_transaction_isolation, as of a recent probe. Null before the first. */
   configuredIsolation: string | null = null;
+  readonly #role: 'primary' | 'replica';
   readonly #options: RouterOptions;
-  readonly #settings: Readonly<Record<string, string>>;
   #connection: BackendConnection | null = null;
   /** Counts the connections so far. Process IDs alone do not identify a backend, because they are reused. */
   #connectionCount = 0;
@@ -83,9 +83,8 @@ export class WalPositionMonitor {
   #watchdog: NodeJS.Timeout | null = null;
 
   constructor(server: RoutableServer, options: RouterOptions, role: 'primary' | 'replica') {
-    // A replica refuses every query while the default is serializable. On the primary, the probe reads that default.
-    this.#settings = role === 'replica' ? { default_transaction_isolation: 'read committed' } : {};
     this.server = server;
+    this.#role = role;
     this.#options = options;
   }
 
@@ -221,7 +220,7 @@ export class WalPositionMonitor {
     try {
       const connection = await connectAsRouterRole(this.server, this.#options, {
         member: this.server.id,
-        settings: this.#settings,
+        keepsDefaultIsolation: this.#role === 'primary',
       });
       connection.socket.once('close', () => {
         if (this.#connection === connection) this.#connection = null;

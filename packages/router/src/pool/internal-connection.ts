@@ -1,5 +1,6 @@
 // Opens the unpooled connections on which the router runs its internal queries.
 
+import { getInternalSessionSettings } from '@understudy/core/cluster';
 import { BackendConnection } from '../backend/connection.ts';
 import { type BackendCredential, LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
@@ -13,20 +14,20 @@ interface LoginTarget {
   readonly credential: BackendCredential;
 }
 
-interface ConnectAttempt {
-  readonly member?: string;
-  readonly signal?: AbortSignal;
-  /** Further settings for the session. */
-  readonly settings?: Readonly<Record<string, string>>;
-}
-
 type InternalConnectOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutMs'> &
   Partial<Pick<RouterOptions, 'connect'>>;
 
+interface ConnectAttempt {
+  /** The server ID to record on the connection. */
+  readonly member?: string;
+  readonly signal?: AbortSignal;
+  /** True to keep the server's default_transaction_isolation, in order to read it. Only a primary allows that. */
+  readonly keepsDefaultIsolation?: boolean;
+}
+
 /**
  * Opens an internal connection as the router's role, trying each configured database in turn. `search_path` is set to
- * pg_catalog, whatever the role or database specifies. `member` is the server ID to record on the connection, and
- * `signal` aborts the attempt. Rejects like {@link BackendConnection.open}.
+ * pg_catalog, whatever the role or database specifies. Rejects like {@link BackendConnection.open}.
  */
 export async function connectAsRouterRole(
   address: ServerAddress,
@@ -75,13 +76,13 @@ export function connectAsClientRole(
   return openInternalConnection(address, { user, database, credential }, options, {});
 }
 
-function openInternalConnection(
+async function openInternalConnection(
   address: ServerAddress,
   { user, database, credential }: LoginTarget,
   { serverTls, connect = null, connectTimeoutMs }: InternalConnectOptions,
-  { member = '', signal, settings = {} }: ConnectAttempt,
+  { member = '', signal, keepsDefaultIsolation }: ConnectAttempt,
 ): Promise<BackendConnection> {
-  return BackendConnection.open({
+  const connection = await BackendConnection.open({
     address,
     member,
     role: 'replica',
@@ -95,7 +96,6 @@ function openInternalConnection(
       // With JIT on, the server would spend seconds compiling the catalog queries, because the planner overestimates
       // their cost.
       ['jit', 'off'],
-      ...Object.entries(settings),
     ]),
     credential,
     tls: serverTls,
@@ -103,4 +103,12 @@ function openInternalConnection(
     timeoutMs: connectTimeoutMs,
     ...(signal ? { signal } : {}),
   });
+  // The names depend on the server's version, so they cannot go into the startup message. The caller's first query is
+  // pipelined behind these statements, and reports a lost connection.
+  const major = Number.parseInt(connection.parameters.get('server_version') ?? '0', 10);
+  const statements = Object.entries(getInternalSessionSettings(major))
+    .filter(([name]) => !(keepsDefaultIsolation && name === 'default_transaction_isolation'))
+    .map(([name, value]) => `SET ${name} = '${value}'`);
+  connection.query(statements.join('; ')).catch(() => undefined);
+  return connection;
 }

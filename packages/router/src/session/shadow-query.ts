@@ -1,6 +1,7 @@
 // A shadow query runs on the primary as a stand-in for a long read on a replica. It is the same statement, modified to
 // sleep before it reads any row. `LongReadMonitor` starts and ends these queries.
 
+import { TRANSACTION_TIMEOUT_VERSION } from '@understudy/core/cluster';
 import { rewriteToAcceptOffset, type SessionEffect } from '@understudy/core/sql';
 import { type ErrorFields, FRAME_HEADER_BYTES, FrontendMessageType, frontend, readErrorFields } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
@@ -111,9 +112,6 @@ export class ShadowQuery implements BackendConnectionOwner {
   onChunkEnd(): void {}
   onDrain(): void {}
 }
-
-/** The first PostgreSQL major version with transaction_timeout. */
-const TRANSACTION_TIMEOUT_VERSION = 17;
 
 /**
  * Returns the client's settings with statement and transaction timeouts disabled. A timeout of the shadow query would

@@ -1,15 +1,28 @@
+import type { ServerRoleReport } from '@understudy/core/routing';
 import { connectAsRouterRole, StatementRefused } from '@understudy/router';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { CREDENTIALS, createSandbox, type Sandbox, startPrimary } from '../../../../test/support/postgres-fixture.ts';
+import {
+  CREDENTIALS,
+  createSandbox,
+  eventually,
+  type Sandbox,
+  sql,
+  startPrimary,
+  type TestMember,
+} from '../../../../test/support/postgres-fixture.ts';
 import { testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
+import { initializeDataDirectory } from '../../../server/src/postgres/index.ts';
 import { PreparedInternalQuery } from '../../src/backend/internal-query.ts';
+import { WalPositionMonitor } from '../../src/freshness/position-monitor.ts';
+import { ServerRolePoller } from '../../src/topology/role-poller.ts';
 
 let sandbox: Sandbox;
+let primary: TestMember;
 let port: number;
 
 beforeAll(async () => {
   sandbox = await createSandbox('embedded');
-  const primary = await sandbox.member('n1');
+  primary = await sandbox.member('n1');
   await startPrimary(primary);
   port = primary.spec.settings.port;
 });
@@ -55,4 +68,43 @@ test('an internal query with too many rows fails instead of returning some of th
   const connection = await connect();
   expect(await connection.query('SELECT generate_series(1, 100000)')).toHaveLength(100_000);
   await expect(connection.query('SELECT generate_series(1, 100001)')).rejects.toThrow('more than 100000 rows');
+});
+
+test("an internal connection ignores the users' timeouts and transaction defaults", async () => {
+  const timeouts = ['statement', 'transaction', 'lock', 'idle_session', 'idle_in_transaction_session'];
+  const defaults = [
+    ...timeouts.map(name => [`${name}_timeout`, '1h', '0']),
+    ['default_transaction_read_only', 'on', 'off'],
+    ['default_transaction_isolation', 'serializable', 'read committed'],
+  ];
+  await sql(primary, 'CREATE DATABASE strict');
+  await sql(primary, defaults.map(([name, value]) => `ALTER DATABASE strict SET ${name} = '${value}'`).join(';'));
+  const router = { user: 'postgres', password: CREDENTIALS.superuser, database: 'strict' };
+  const options = { ...testProxyOptions({}), router };
+  const server = { id: 'n1', host: '127.0.0.1', port, timeline: 1, weight: 100, zone: null };
+  const show = `SELECT ${defaults.map(([name]) => `current_setting('${name}')`).join()}`;
+  const overrides = defaults.map(([, , override]) => override);
+  const ofReplica = new WalPositionMonitor(server, options, 'replica');
+  const ofPrimary = new WalPositionMonitor(server, options, 'primary');
+  expect(await ofReplica.query(show)).toEqual([overrides]);
+  expect(await ofPrimary.query(show)).toEqual([[...overrides.slice(0, -1), 'serializable']]);
+  for (const monitor of [ofReplica, ofPrimary]) monitor.end();
+});
+
+test('the role poller notices that another cluster has taken over the address', async () => {
+  let latest: ServerRoleReport | null = null;
+  const onReport = (_id: string, report: ServerRoleReport | null): void => void (latest = report);
+  const router = { user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' };
+  const options = { ...testProxyOptions({}), router };
+  const poller = new ServerRolePoller({ host: '127.0.0.1', port }, options, { isPrimaryMissing: true, onReport });
+  const awaitReport = () => eventually(async () => latest, 'a report');
+  await poller.poll();
+  const { systemIdentifier } = await awaitReport();
+  await primary.server.fence();
+  await eventually(async () => latest === null, 'the loss of the server');
+  const other = await sandbox.member('other', 30, { port });
+  await initializeDataDirectory(other.spec);
+  await other.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+  const report = await awaitReport().finally(() => poller.end());
+  expect(report.systemIdentifier).not.toBe(systemIdentifier);
 });

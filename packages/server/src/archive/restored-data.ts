@@ -109,7 +109,6 @@ export async function queryRestoredData(
       // These override what ALTER DATABASE has set, which says nothing about the data.
       'session_preload_libraries=',
       'local_preload_libraries=',
-      'statement_timeout=0',
     ],
     ...(database !== null && { databases: [database] }),
     ...(signal && { signal }),

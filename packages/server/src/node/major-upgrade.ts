@@ -10,6 +10,7 @@ import { copyConfigurationToTarget, runPgUpgrade, switchUpgradedTimeline } from 
 import { memberPaths } from '../postgres/formats/layout.ts';
 import type { PostgresError } from '../postgres/os/errors.ts';
 import { findOrInstallPostgres, type PostgresInstallation } from '../provision/binaries.ts';
+import { requireNothingLeftBehind } from '../provision/upgrade/check.ts';
 import { recoverUpgrade, replaceState } from '../provision/upgrade/directories.ts';
 import {
   buildTargetSpec,
@@ -57,6 +58,8 @@ export async function performRequestedUpgrade(context: MajorUpgradeContext): Pro
     begin('hold');
     report(`The upgrade to PostgreSQL ${major} begins. New statements wait in the router.`);
     await drainPrimary(context, request);
+    // A consumer may have created its slot again since the check.
+    await requireNothingLeftBehind(paths, store.current.state);
     begin('stop');
     await supervisor.suspendServers();
     store.forgetReports();
@@ -106,7 +109,7 @@ async function convert(
   const oldDataDirectory = memberPaths(memberDirectory(paths, member)).dataDirectory;
   // The configuration may have changed since the check.
   await copyConfigurationToTarget(target, oldDataDirectory);
-  await runPgUpgrade({ ...record, target, oldDataDirectory, signal });
+  await runPgUpgrade({ ...record, target, oldMajor: record.from.major, oldDataDirectory, signal });
   const timeline = store.current.state.rule!.timeline + 1;
   const systemId = await switchUpgradedTimeline(target, timeline);
   const values = Object.entries(store.current.state.postgres?.values ?? {}).flatMap(([name, value]) =>

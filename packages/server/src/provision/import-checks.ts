@@ -8,7 +8,11 @@ import {
 } from '@understudy/core/adoption';
 import { formatSourceAddress, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
-import { inspectServerAndInstallation, type ServerInspection } from '../postgres/adoption/compare-server.ts';
+import {
+  inspectServerAndInstallation,
+  type ServerInspection,
+  type ServerInspectionOptions,
+} from '../postgres/adoption/compare-server.ts';
 import { probeInstallation } from '../postgres/adoption/installation-support.ts';
 import { inspectServerContents } from '../postgres/adoption/server-contents.ts';
 import type { Endpoint } from '../postgres/client/connection.ts';
@@ -83,18 +87,8 @@ export async function planImport(
           () => null,
           (error: Error) => error.message,
         );
-  const report = (state: 'begin' | 'progress' | 'done' | 'failed'): void =>
-    progress({ kind: 'step', step: 'restore', state, message: `checking ${displayAddress}` });
-  report('begin');
-  const progressTimer = setInterval(() => report('progress'), PROGRESS_INTERVAL_MS);
   const options = { provider, account, operatorSettings, usesFiles: baseBackupError === null, signal };
-  const inspection = await withImportErrors(displayAddress, () => inspectServerAndInstallation(endpoint, options))
-    .finally(() => clearInterval(progressTimer))
-    .catch((error: unknown) => {
-      report('failed');
-      throw error;
-    });
-  report('done');
+  const inspection = await withImportErrors(displayAddress, () => inspectWithProgress(endpoint, options, progress));
   const compare = (method: ServerComparisonInputs['method']): readonly AdoptionCheckResult[] =>
     compareServerWithInstallation({ ...inspection, method });
   const [physical, logical] = [compare('physical-copy'), compare('logical-copy')];
@@ -112,6 +106,44 @@ export async function planImport(
       `its files cannot be used (${physicalCopyError}), and a logical copy is not possible either (${(error as Error).message})`,
       error,
     );
+  }
+}
+
+/**
+ * Checks that this installation reads a server's files correctly, for a standby cluster or a major upgrade. Returns
+ * warnings. Throws the result of `refuse` if it does not, and connection errors.
+ */
+export async function requireCompatibleInstallation(
+  endpoint: Endpoint,
+  options: Omit<ServerInspectionOptions, 'usesFiles'>,
+  progress: ProgressListener,
+  refuse: (why: string) => Error,
+): Promise<readonly string[]> {
+  const inspection = await inspectWithProgress(endpoint, { ...options, usesFiles: true }, progress);
+  const findings = compareServerWithInstallation({ ...inspection, method: 'same-cluster' });
+  const obstacles = describeObstacles(findings);
+  if (obstacles !== null) throw refuse(obstacles);
+  return findings.map(formatFinding);
+}
+
+async function inspectWithProgress(
+  endpoint: Endpoint,
+  options: ServerInspectionOptions,
+  progress: ProgressListener,
+): Promise<ServerInspection> {
+  const report = (state: 'begin' | 'progress' | 'done' | 'failed'): void =>
+    progress({ kind: 'step', step: 'restore', state, message: `checking ${formatSourceAddress(endpoint)}` });
+  report('begin');
+  const progressTimer = setInterval(() => report('progress'), PROGRESS_INTERVAL_MS);
+  try {
+    const inspection = await inspectServerAndInstallation(endpoint, options);
+    report('done');
+    return inspection;
+  } catch (error) {
+    report('failed');
+    throw error;
+  } finally {
+    clearInterval(progressTimer);
   }
 }
 

@@ -143,7 +143,7 @@ export async function prepareNewOrExistingCluster(
     requireDiskSpace(paths.root, 1, await estimateRestoreBytes(resolvedOrigin.archive, resolvedOrigin.plan));
   if (isNew) {
     if (loadedSettings.settings.standby.of !== null)
-      await requireUsableStandbySource(loadedSettings.settings, installation, origin);
+      await requireUsableStandbySource(loadedSettings.settings, installation, options);
     await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, loadedSettings.settings));
     await chooseClusterPorts(loadedSettings, null);
   }

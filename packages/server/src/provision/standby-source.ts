@@ -13,9 +13,10 @@ import {
   standbyClusterSlotName,
   UnderstudyError,
 } from '@understudy/core/cluster';
+import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { type ClusterSecrets, readSecrets } from '../cluster-dir/secrets.ts';
-import { withConnection } from '../postgres/client/connection.ts';
-import type { Credentials } from '../postgres/client/credentials.ts';
+import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
+import { type Credentials, deriveAgentLogin } from '../postgres/client/credentials.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import { readDefaultHotStandbyLimits } from '../postgres/config/recovery-settings.ts';
 import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
@@ -24,8 +25,10 @@ import {
   type SourceServerRequirements,
   toSourceServerFault,
 } from '../postgres/instance/standby-source.ts';
+import { formatErrorWithDetail, PostgresError } from '../postgres/os/errors.ts';
 import type { SettingSource } from '../settings/load.ts';
 import type { PostgresInstallation } from './binaries.ts';
+import { requireCompatibleInstallation } from './import-checks.ts';
 import type { DataOrigin } from './origin.ts';
 
 const CHECK_TIMEOUT_MS = 5000;
@@ -79,15 +82,21 @@ export function readStandbySourcePassword({ standby }: Settings): Pick<Credentia
   }
 }
 
+interface StandbyCheckOptions {
+  readonly origin: DataOrigin | null;
+  readonly progress: ProgressListener;
+  readonly signal?: AbortSignal;
+}
+
 /**
- * Checks, before anything is created, that the source responds and that this machine's binaries can replicate from it.
- * Throws `source-unusable` if the check fails, and `bad-option` if --from is given too. Also throws
+ * Checks, before anything is created, that the source responds and that this machine's binaries can replicate from it
+ * and read its data. Throws `source-unusable` if the check fails, and `bad-option` if --from is given too. Also throws
  * the errors of `readStandbySourceAndSecrets`.
  */
 export async function requireUsableStandbySource(
   settings: Settings,
   installation: PostgresInstallation,
-  origin: DataOrigin | null,
+  { origin, progress, signal }: StandbyCheckOptions,
 ): Promise<void> {
   if (origin !== null)
     throw new UnderstudyError('bad-option', {
@@ -98,7 +107,7 @@ export async function requireUsableStandbySource(
   const { source, secrets } = readStandbySourceAndSecrets(settings);
   if (source === null || secrets === null) return;
   const password = readStandbySourcePassword(settings).source ?? secrets.replication;
-  await checkSourceCluster(source, {
+  const server = await checkSourceCluster(source, {
     password,
     tls: null,
     requirements: {
@@ -108,6 +117,15 @@ export async function requireUsableStandbySource(
       slotName: standbyClusterSlotName(settings.cluster),
     },
   });
+  // The replication role cannot read tables, and may be unable to connect to some databases.
+  const fallbacks = [{ user: server.user!, password }];
+  const endpoint = source.user === null ? { ...server, ...deriveAgentLogin(secrets), fallbacks } : server;
+  const refuse = (why: string): UnderstudyError => new UnderstudyError('source-unusable', { why });
+  const options = { ...installation, operatorSettings: settings.postgres, signal };
+  const warnings = await requireCompatibleInstallation(endpoint, options, progress, refuse).catch((error: unknown) => {
+    throw error instanceof PostgresError ? refuse(formatErrorWithDetail(error)) : error;
+  });
+  for (const message of warnings) progress({ kind: 'step', step: 'restore', state: 'done', message });
 }
 
 interface SourceCheckOptions {
@@ -121,18 +139,18 @@ interface SourceCheckOptions {
 }
 
 /**
- * Throws `source-unusable` if no server of the source cluster accepts a connection, or if any of its servers is
- * incompatible.
+ * Returns the endpoint of a server of the source cluster that accepts a connection. Throws `source-unusable` if none
+ * does, or if any of its servers is incompatible.
  */
 export async function checkSourceCluster(
   source: SourceConnectionSpec,
   { password, tls, requirements }: SourceCheckOptions,
-): Promise<void> {
+): Promise<Endpoint> {
+  const login = { user: source.user ?? REPLICATION_ROLE, password, tls: source.tls ?? tls };
   const faults = await Promise.all(
     source.hosts.map(async (address): Promise<SourceServerFault | null> => {
-      const endpoint = { ...address, user: source.user ?? REPLICATION_ROLE, password, tls: source.tls ?? tls };
       try {
-        await withConnection(endpoint, { timeoutMs: CHECK_TIMEOUT_MS }, connection =>
+        await withConnection({ ...address, ...login }, { timeoutMs: CHECK_TIMEOUT_MS }, connection =>
           observeSourceServer(connection, address, requirements, new Map()),
         );
         return null;
@@ -142,12 +160,13 @@ export async function checkSourceCluster(
     }),
   );
   const incompatible = faults.find(fault => fault !== null && fault.code !== 'unreachable' && fault.code !== 'login');
-  const hasUsableServer = faults.some(fault => fault === null);
-  const faultToReport = incompatible ?? (hasUsableServer ? null : faults[0]);
+  const usable = source.hosts[faults.indexOf(null)];
+  const faultToReport = incompatible ?? (usable ? null : faults[0]);
   if (faultToReport)
     throw new UnderstudyError('source-unusable', {
       why: `${formatSourceAddress(faultToReport)}: ${faultToReport.why}`,
     });
+  return { ...usable!, ...login };
 }
 
 /**

@@ -1,13 +1,17 @@
 // The swap and the rollback of a major upgrade reach the same result from every point at which they can be interrupted.
 
-import { mkdirSync, mkdtempSync, readdirSync, renameSync, rmSync } from 'node:fs';
+import { existsSync, mkdirSync, mkdtempSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterEach, expect, it } from 'vitest';
+import { afterEach, expect, it, vi } from 'vitest';
 import { inspectClusterDirectory, writeDirectoryMarker } from '../../src/cluster-dir/directory.ts';
 import { createInitialState, createMemberSpec } from '../../src/cluster-dir/members.ts';
 import { type ClusterPaths, clusterPaths } from '../../src/cluster-dir/paths.ts';
-import { recoverInterruptedUpgrade, rolledBackDirectory } from '../../src/provision/upgrade/directories.ts';
+import {
+  recoverInterruptedUpgrade,
+  recoverUpgrade,
+  rolledBackDirectory,
+} from '../../src/provision/upgrade/directories.ts';
 import { readUpgradeRecord, type UpgradeRecord, writeUpgradeRecord } from '../../src/provision/upgrade/record.ts';
 import { EmbeddedStore, readStateFile } from '../../src/store/embedded.ts';
 
@@ -32,14 +36,18 @@ function describeCluster(): unknown[] {
   return [readdirSync(paths.members), major, binDir, systemId, upgradingTo, readUpgradeRecord(paths)?.step];
 }
 
-it.each([0, 1, 2, 'all'] as const)('finishes a swap and a rollback after %s of their renames', async done => {
+function createConvertedCluster(): EmbeddedStore {
   paths = clusterPaths(mkdtempSync(join(tmpdir(), 'upgrade-')));
   for (const path of [paths.run, paths.preRestore, join(paths.members, 'old'), join(paths.upgradeStaging, 'new')])
     mkdirSync(path, { recursive: true });
   writeDirectoryMarker(paths, { schema: 1, cluster: 'main', createdAtMs: 0, port: 1, httpPort: 2, ...SWAP.from });
   const durability = { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 } as const;
   const state = createInitialState('main', [createMemberSpec('n1', '127.0.0.1', 3)], durability);
-  EmbeddedStore.create(paths.state, { ...state, systemId: '17', upgradingTo: 18 });
+  return EmbeddedStore.create(paths.state, { ...state, systemId: '17', upgradingTo: 18 });
+}
+
+it.each([0, 1, 2, 'all'] as const)('finishes a swap and a rollback after %s of their renames', async done => {
+  createConvertedCluster();
   const interruptAndRecover = async (record: UpgradeRecord, replacement: string, keepAt: string): Promise<void> => {
     writeUpgradeRecord(paths, record);
     if (done === 'all') await recoverInterruptedUpgrade(paths);
@@ -55,4 +63,14 @@ it.each([0, 1, 2, 'all'] as const)('finishes a swap and a rollback after %s of t
   await interruptAndRecover(ROLLBACK, previous, rolledBackDirectory(paths, ROLLBACK));
   expect(describeCluster()).toEqual([['old'], 17, '/17', '17', undefined, undefined]);
   expect(readdirSync(rolledBackDirectory(paths, ROLLBACK))).toEqual(['new']);
+});
+
+it('undoes a conversion that has filled the disk', async () => {
+  const store = createConvertedCluster();
+  const write = store.compareAndSwap.bind(store);
+  vi.spyOn(store, 'compareAndSwap').mockImplementation((...args) =>
+    existsSync(paths.upgradeStaging) ? Promise.reject(new Error('no space left on device')) : write(...args),
+  );
+  await recoverUpgrade(paths, store, writeUpgradeRecord(paths, { ...SWAP, step: 'convert' }));
+  expect(describeCluster()).toEqual([['old'], 17, '/17', '17', undefined, undefined]);
 });

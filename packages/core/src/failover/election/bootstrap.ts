@@ -16,6 +16,7 @@ import {
   hasForeignSystemId,
   isMemberLive,
 } from '../model/view-queries.ts';
+import { chooseInitialSyncQuorum } from '../replication/cohort.ts';
 import { shouldBeSyncStandby } from '../replication/zones.ts';
 
 /**
@@ -108,7 +109,8 @@ export function withFirstPrimary(
   const { term } = proposal;
   const cohort = copies.filter(id => shouldBeSyncStandby(state, { primary, cohort: [] }, state.members[id]!)).sort();
   const acks = Math.min(state.durability.acks, cohort.length);
-  const rule: QuorumRule = { term, primary, cohort, acks, timeline, established: true, before: [] };
+  const quorum = cohort.length > 0 ? { cohort, acks } : chooseInitialSyncQuorum(state, primary);
+  const rule: QuorumRule = { term, primary, ...quorum, timeline, established: true, before: [] };
   const termRecord = {
     term,
     primary,

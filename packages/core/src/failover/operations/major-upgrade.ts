@@ -3,6 +3,7 @@
 
 import { type ClusterState, MAX_TERM_RECORDS, type MemberId } from '../../cluster/index.ts';
 import { getHighestTerm } from '../model/view-queries.ts';
+import { chooseInitialSyncQuorum } from '../replication/cohort.ts';
 
 /**
  * The steps in order. Each is recorded on disk before it begins.
@@ -49,8 +50,8 @@ export interface UpgradeFacts {
   readonly logicalSlots: readonly string[];
   readonly subscriptions: readonly string[];
   readonly tablespaces: readonly string[];
-  /** Extensions that a database uses and the new installation lacks. */
-  readonly missingExtensions: readonly string[];
+  /** Mount points among the members' directories. The swap would move them aside, or fail to. */
+  readonly mountPoints: readonly string[];
   /**
    * Column options that the old server has added by itself, and that the new one does not know. PostgreSQL 17.12 adds
    * `pg_attver`, which 18.6 rejects.
@@ -59,15 +60,15 @@ export interface UpgradeFacts {
 }
 
 /** Returns one phrase for each reason against the upgrade. */
-export function listUpgradeBlockers(facts: UpgradeFacts): readonly string[] {
-  const reasons: readonly (readonly [readonly string[], string])[] = [
-    [facts.missingExtensions, 'install these extensions for the new version, or drop them'],
+export function listUpgradeBlockers(facts: Partial<UpgradeFacts>): readonly string[] {
+  const reasons: readonly (readonly [readonly string[] | undefined, string])[] = [
     [facts.unknownColumnOptions, 'install a later minor release of the new version, which knows these column options'],
     [facts.logicalSlots, 'let the consumers of these logical slots finish, and drop the slots'],
     [facts.subscriptions, 'drop these subscriptions, and create them again afterwards'],
     [facts.tablespaces, 'move the data out of these tablespaces, and drop them'],
+    [facts.mountPoints, 'move the data off these mount points, and unmount them'],
   ];
-  return reasons.filter(([names]) => names.length > 0).map(([names, advice]) => `${advice}: ${names.join(', ')}`);
+  return reasons.flatMap(([names = [], advice]) => (names.length > 0 ? [`${advice}: ${names.join(', ')}`] : []));
 }
 
 /** Returns why the cluster cannot be stopped for an upgrade of `member`'s data now, or null if it can. */
@@ -88,16 +89,11 @@ export interface UpgradedData {
   readonly atMs: number;
 }
 
-/**
- * Returns the state in which the upgraded member leads a new term. The other members have no data yet, so they leave
- * the cohort, and no election can succeed without the primary. With `whenAlone: block` they stay in it, and writes wait
- * for the first clone.
- */
+/** Returns the state in which the upgraded member leads a new term. The other members have no data yet. */
 export function buildUpgradedState(previous: ClusterState, data: UpgradedData): ClusterState {
   const { upgradingTo: _done, crashRestart: _crash, slotHandover: _slots, ...state } = previous;
   const { member: primary, systemId, timeline, atMs } = data;
   const term = getHighestTerm(state) + 1;
-  const { cohort, acks } = state.durability.whenAlone === 'block' && state.rule ? state.rule : { cohort: [], acks: 0 };
   const record = {
     term,
     primary,
@@ -117,7 +113,7 @@ export function buildUpgradedState(previous: ClusterState, data: UpgradedData): 
     systemId,
     intent: null,
     proposal: { term, by: primary, trigger: 'bootstrap', atMs, noticedMs: 0 },
-    rule: { term, primary, cohort, acks, timeline, established: true, before: [] },
+    rule: { term, primary, ...chooseInitialSyncQuorum(state, primary), timeline, established: true, before: [] },
     history: [...state.history, record].slice(-MAX_TERM_RECORDS),
     ...(state.archive && { archive: { ...state.archive, systemSinceMs: atMs } }),
   };

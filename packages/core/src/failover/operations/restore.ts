@@ -13,6 +13,7 @@ import {
   UnderstudyError,
 } from '../../cluster/index.ts';
 import { getHighestTerm, isElectionInProgress } from '../model/view-queries.ts';
+import { chooseInitialSyncQuorum } from '../replication/cohort.ts';
 
 /** The fields that describe work on the replaced data. All other fields survive a restore, including unknown ones. */
 const NO_PENDING_WORK = {
@@ -74,7 +75,7 @@ export function beginRestoredTerm(
     ...NO_PENDING_WORK,
     restoredTimeline: timeline,
     proposal: { term, by: member, trigger: 'operator', atMs, noticedMs: 0 },
-    rule: { term, primary: member, cohort: [], acks: 0, timeline, established: true, before: [] },
+    rule: { term, primary: member, ...chooseInitialSyncQuorum(state, member), timeline, established: true, before: [] },
     history: [...state.history, record].slice(-MAX_TERM_RECORDS),
   };
 }

@@ -3,7 +3,7 @@
 // the cluster state, along with the current term (election epoch) and the number of acknowledgements that a commit
 // needs (`acks`).
 
-import type { MemberId, PrimaryServerReport, QuorumRule, WalSender } from '../../cluster/index.ts';
+import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule, WalSender } from '../../cluster/index.ts';
 import { lagBytes, parseReplicaApplicationName } from '../../cluster/index.ts';
 import { formatCommitQuorum } from '../../cluster/wording/synchronous-standbys.ts';
 import type { AgentDecision } from '../model/action.ts';
@@ -36,6 +36,18 @@ export function countMembersFlushedTo(
 ): number {
   const streaming = getStreamingMembers(server, rule);
   return cohort.filter(id => (streaming.get(id)?.flushLsn ?? -1n) >= lsn).length;
+}
+
+/**
+ * Returns the cohort and `acks` of a primary whose data no other member has yet, as after a restore or a major upgrade.
+ * The cohort is empty, unless `whenAlone` is `block`. Writes then wait for the first clones.
+ */
+export function chooseInitialSyncQuorum(state: ClusterState, primary: MemberId): SyncQuorum {
+  const { durability, members } = state;
+  if (durability.mode === 'async' || durability.whenAlone !== 'block') return { cohort: [], acks: 0 };
+  const eligible = Object.keys(members).filter(id => id !== primary && canBeSyncStandby(members[id]));
+  const cohort = filterSyncStandbysByZone(state, primary, eligible.sort());
+  return { cohort, acks: Math.min(durability.acks, cohort.length) };
 }
 
 /**

@@ -44,7 +44,7 @@ const NO_FACTS = {
   logicalSlots: [],
   subscriptions: [],
   tablespaces: [],
-  missingExtensions: [],
+  mountPoints: [],
   unknownColumnOptions: [],
 };
 

@@ -21,6 +21,21 @@ describe('the state after a restore', () => {
     });
   });
 
+  it('makes writes wait for a replica with whenAlone: block, on one machine and on several', () => {
+    const state = buildState({ durability: { ...before.durability, whenAlone: 'block' } });
+    const rule = { primary: 'n1', cohort: ['n2', 'n3'], acks: 1 };
+    expect(beginRestoredTerm(state, RESTORE).rule).toMatchObject(rule);
+    const stopped = { kind: 'stopped', cleanShutdown: true, crashed: false, timeline: 14, checkpointLsn: 1n } as const;
+    const reports = [report('n1', stopped), report('n2', { kind: 'absent' }), report('n3', { kind: 'absent' })];
+    const proposal = { ...state.proposal!, by: 'n1' };
+    const view = buildView({
+      self: 'n1',
+      reports,
+      state: { ...resetStateForRestore(state, state.systemId!), proposal },
+    });
+    expect(decideNextActions(view, NOW_MS)).toMatchObject([{ action: { nextState: { rule } } }]);
+  });
+
   it.each<[Partial<ClusterState>, RegExp]>([
     [{ rule: { ...DEFAULT_RULE, primary: 'n2' } }, /machine of n2/],
     [{ rule: { ...DEFAULT_RULE, established: false } }, /failover or switchover/],

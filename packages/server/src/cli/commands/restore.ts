@@ -3,6 +3,7 @@
 import { existsSync } from 'node:fs';
 import { type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
+import { describeDirectoriesOnOtherDisks } from '../../cluster-dir/other-disks.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
 import {
@@ -61,6 +62,7 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   const { to, before } = options;
   if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
   if (member) await requireMemberCanRestore(member);
+  for (const warning of describeDirectoriesOnOtherDisks(paths)) context.terminal.err(`${warning}\n`);
   if (to !== undefined && options.dryRun) {
     const plan = await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore'));
     return printPlan(context, options, {

@@ -3,13 +3,21 @@
 
 import { existsSync, rmSync } from 'node:fs';
 import { join, resolve } from 'node:path';
-import { EXIT_CODES, type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
+import {
+  EXIT_CODES,
+  type ExitCode,
+  formatBytes,
+  getInternalSessionSettings,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import { findUpgradeStateBlocker, isUpgradeUnconfirmed } from '@understudy/core/failover';
 import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory, type MarkerFileContent } from '../../cluster-dir/directory.ts';
 import { findLockHolderPid } from '../../cluster-dir/lock.ts';
+import { describeDirectoriesOnOtherDisks } from '../../cluster-dir/other-disks.ts';
 import { type ClusterPaths, memberDirectory } from '../../cluster-dir/paths.ts';
 import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../node/stall-timeout.ts';
+import { formatSessionOptions } from '../../postgres/client/conninfo.ts';
 import { runCommand } from '../../postgres/os/command.ts';
 import { findOrInstallPostgres } from '../../provision/binaries.ts';
 import { acquireRestoreLock } from '../../provision/restore.ts';
@@ -108,6 +116,8 @@ async function upgrade(invocation: Invocation): Promise<ExitCode> {
     print(`Checking the upgrade from PostgreSQL ${marker.major} to ${major}…`);
     const checked = await check(invocation, major);
     if (state.archive?.to) await requireWorkingArchive(cluster);
+    for (const warning of [...checked.warnings, ...describeDirectoriesOnOtherDisks(paths)])
+      invocation.context.terminal.err(`${warning}\n`);
     const steps = describeUpgrade(invocation, checked);
     if (options.dryRun) {
       await removeUpgrade(paths);
@@ -235,7 +245,13 @@ async function gatherStatistics({ paths, signal }: Invocation, record: UpgradeRe
     {
       timeoutMs: ANALYZE_TIMEOUT_MS,
       signal,
-      env: { PGHOST: host, PGPORT: String(port), PGUSER: user, PGPASSWORD: password },
+      env: {
+        PGHOST: host,
+        PGPORT: String(port),
+        PGUSER: user,
+        PGPASSWORD: password,
+        PGOPTIONS: formatSessionOptions(getInternalSessionSettings(major)),
+      },
     },
   );
   if (exitCode !== 0) throw new UnderstudyError('upgrade-unfinished', { why: `vacuumdb failed: ${stderr.trim()}` });

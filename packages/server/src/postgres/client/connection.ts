@@ -4,11 +4,12 @@
 import { readFileSync } from 'node:fs';
 import type { Socket } from 'node:net';
 import type { ConnectionOptions as TlsConnectionOptions } from 'node:tls';
-import type { SourceTlsSettings } from '@understudy/core/cluster';
+import { getInternalSessionSettings, type SourceTlsSettings } from '@understudy/core/cluster';
 import pg from 'pg';
 import type { OsAccount } from '../os/account.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { monotonicMs } from '../os/wait.ts';
+import { formatSessionOptions } from './conninfo.ts';
 import { AGENT_DATABASE, DEFAULT_SUPERUSER, type RoleCredentials } from './credentials.ts';
 import type { TlsFilePaths } from './tls-files.ts';
 import { createPeerAuthSocket } from './unix-socket.ts';
@@ -127,7 +128,7 @@ export async function openConnection(endpoint: Endpoint, options: ConnectionOpti
       const connection = new ReusableConnection(candidate, database, options.applicationName);
       const timeoutMs = deadlineAtMs === null ? null : Math.max(1, deadlineAtMs - monotonicMs());
       try {
-        await connection.runWithTimeout({ ...options, timeoutMs }, () => connection.client.connect());
+        await connection.runWithTimeout({ ...options, timeoutMs }, () => connection.connect());
         return connection;
       } catch (error) {
         connection.close();
@@ -151,7 +152,7 @@ function isMissingSocket({ host }: Endpoint, error: unknown): boolean {
 
 /**
  * A connection that can serve several operations, each with its own timeout. It is not connected until
- * `client.connect()` is called.
+ * `connect()` is called.
  */
 class ReusableConnection implements Connection {
   readonly login: ConnectionLogin;
@@ -170,6 +171,19 @@ class ReusableConnection implements Connection {
     this.client.on('error', () => {
       this.#isBroken = true;
     });
+  }
+
+  /** Logs in, and overrides those session defaults that the startup packet cannot name for every server version. */
+  async connect(): Promise<void> {
+    let major: number | null = null;
+    this.client.connection.on('parameterStatus', ({ parameterName, parameterValue }: Record<string, string>) => {
+      if (parameterName === 'server_version') major = Number.parseInt(parameterValue!, 10);
+    });
+    await this.client.connect();
+    // A physical replication connection runs no SQL, and its commands run outside transactions.
+    if (this.#endpoint.keepsSessionDefaults || this.#endpoint.protocol === 'replication') return;
+    for (const [name, value] of Object.entries(getInternalSessionSettings(major)))
+      if (!(name in SESSION_SETTINGS)) await this.client.query(`SET ${name} = '${value}'`);
   }
 
   /** True if either side has closed the connection. */
@@ -225,24 +239,18 @@ class ReusableConnection implements Connection {
  * another role, a timeout, or a missing library. These settings are sent in the startup packet, which takes precedence
  * over such defaults (GucSource in guc.h).
  */
-const SESSION_SETTINGS = [
-  'search_path=pg_catalog',
-  'role=none',
-  'default_transaction_isolation=read\\ committed',
-  'default_transaction_read_only=off',
-  'default_transaction_deferrable=off',
-  'statement_timeout=0',
-  'lock_timeout=0',
-  'idle_session_timeout=0',
-  'idle_in_transaction_session_timeout=0',
-  'local_preload_libraries=',
-];
+const SESSION_SETTINGS = {
+  ...getInternalSessionSettings(null),
+  search_path: 'pg_catalog',
+  role: 'none',
+  local_preload_libraries: '',
+};
 /** Settings that only a superuser may change. */
-const SUPERUSER_SESSION_SETTINGS = [
-  'session_preload_libraries=',
-  'log_statement=none',
-  'log_min_duration_statement=-1',
-];
+const SUPERUSER_SESSION_SETTINGS = {
+  session_preload_libraries: '',
+  log_statement: 'none',
+  log_min_duration_statement: '-1',
+};
 
 function createPgClient(endpoint: Endpoint, database: string, applicationName: string, socket: Socket): pg.Client {
   const config: pg.ClientConfig & { replication: string } = {
@@ -257,13 +265,11 @@ function createPgClient(endpoint: Endpoint, database: string, applicationName: s
         : memberTlsOptions(endpoint.tls)
       : false,
     application_name: applicationName,
-    options: [
-      'client_encoding=UTF8',
-      ...(endpoint.keepsSessionDefaults ? [] : SESSION_SETTINGS),
-      ...(endpoint.isSuperuser ? SUPERUSER_SESSION_SETTINGS : []),
-    ]
-      .map(setting => `-c ${setting}`)
-      .join(' '),
+    options: formatSessionOptions({
+      client_encoding: 'UTF8',
+      ...(!endpoint.keepsSessionDefaults && SESSION_SETTINGS),
+      ...(endpoint.isSuperuser && SUPERUSER_SESSION_SETTINGS),
+    }),
     replication: { sql: '', replication: 'true', both: 'database' }[endpoint.protocol ?? 'both'],
     types: RAW_TEXT_TYPES,
     stream: () => socket,

@@ -25,3 +25,10 @@ export function parseConninfo(text: string): Conninfo {
   }
   return options;
 }
+
+/** Formats session settings for libpq's `options` and for PGOPTIONS, in which a backslash escapes a space. */
+export function formatSessionOptions(settings: Readonly<Record<string, string>>): string {
+  return Object.entries(settings)
+    .map(([name, value]) => `-c ${name}=${value.replace(/[\\ ]/g, '\\$&')}`)
+    .join(' ');
+}

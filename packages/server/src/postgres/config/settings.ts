@@ -12,7 +12,7 @@ import {
   type SourceTlsSettings,
 } from '@understudy/core/cluster';
 import { memberSlotName } from '@understudy/core/failover';
-import { formatConninfo } from '../client/conninfo.ts';
+import { formatConninfo, formatSessionOptions } from '../client/conninfo.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
 import { type TlsFilePaths, tlsFilePaths } from '../client/tls-files.ts';
 import { renderSynchronousStandbyNames, type SynchronousStandbyNames } from './synchronous-names.ts';
@@ -174,7 +174,12 @@ export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirecto
     dbname: upstream.source ? 'postgres' : AGENT_DATABASE,
     application_name: upstream.applicationName,
     // The timeout is set per connection, because other clients, such as subscribers, may be silent for much longer.
-    options: `-c wal_sender_timeout=${MEMBER_STREAM_TIMEOUT}`,
+    // The slot synchronization worker runs SQL on this connection, and is idle in between.
+    options: formatSessionOptions({
+      wal_sender_timeout: MEMBER_STREAM_TIMEOUT,
+      statement_timeout: '0',
+      idle_session_timeout: '0',
+    }),
     connect_timeout: '2',
     keepalives: '1',
     keepalives_idle: '1',

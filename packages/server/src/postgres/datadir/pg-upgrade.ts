@@ -3,6 +3,9 @@
 import { spawn } from 'node:child_process';
 import { copyFile, mkdtemp, readdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
+import { formatLsn, getInternalSessionSettings } from '@understudy/core/cluster';
+import { timelineHistoryFileName, toHex8 } from '@understudy/core/wal';
+import { formatSessionOptions } from '../client/conninfo.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { reservePromotionTimeline } from '../formats/timeline-files.ts';
@@ -73,6 +76,7 @@ export async function copyConfigurationToTarget(target: ServerSpec, oldDataDirec
 
 export interface PgUpgradeOptions {
   readonly target: ServerSpec;
+  readonly oldMajor: number;
   readonly oldBinDirectory: string;
   readonly oldDataDirectory: string;
   readonly installUser: string;
@@ -99,8 +103,6 @@ export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
       'synchronous_standby_names=',
       'logging_collector=off',
       'log_destination=stderr',
-      'default_transaction_read_only=off',
-      'statement_timeout=0',
     ].flatMap(setting => ['-c', setting]);
     const args = [
       `--old-bindir=${options.oldBinDirectory}`,
@@ -131,13 +133,17 @@ const KILL_WITH_PARENT_SCRIPT = '(read line <&3; kill -9 0) >/dev/null 2>&1 & ex
 function runUntilParentExits(
   program: string,
   args: readonly string[],
-  { target, check, signal }: PgUpgradeOptions,
+  { target, oldMajor, check, signal }: PgUpgradeOptions,
 ): Promise<{ readonly isSuccess: boolean; readonly output: string }> {
   return new Promise((resolve, reject) => {
     const child = spawn('/bin/sh', ['-c', KILL_WITH_PARENT_SCRIPT, 'sh', program, ...args], {
       ...spawnOptionsForAccount(target.account),
       cwd: target.paths.memberDirectory,
-      env: { ...postgresEnvironment(), ...(check && { PGPASSWORD: check.password }) },
+      env: {
+        ...postgresEnvironment(),
+        PGOPTIONS: formatSessionOptions(getInternalSessionSettings(oldMajor)),
+        ...(check && { PGPASSWORD: check.password }),
+      },
       stdio: ['ignore', 'pipe', 'pipe', 'pipe'],
       detached: true,
       timeout: PG_UPGRADE_TIMEOUT_MS,
@@ -174,23 +180,22 @@ async function describeFailure(output: string, { account, paths }: ServerSpec): 
 }
 
 /**
- * Moves the upgraded directory from timeline 1 to `timeline`, by an archive recovery that has nothing to replay.
- * Returns the system identifier.
+ * Moves the upgraded directory from timeline 1 to `timeline`, and returns the system identifier. A promotion would do
+ * that too, but any recovery empties the unlogged tables.
  */
 export async function switchUpgradedTimeline(target: ServerSpec, timeline: number): Promise<string> {
   const { account, provider } = target;
   const directory = target.paths.dataDirectory;
+  // The name is a minimum. pg_resetwal takes its timeline, and continues after the last existing segment.
+  const args = ['-l', `${toHex8(timeline)}${toHex8(0)}${toHex8(1)}`, directory];
+  const program = join(provider.binDirectory, 'pg_resetwal');
+  const { exitCode, stderr } = await runCommand(account, program, args, { timeoutMs: INITDB_TIMEOUT_MS });
+  if (exitCode !== 0) throw new Error(`pg_resetwal failed: ${stderr.trim()}`);
+  const { checkpointLsn, systemId } = await readControlFile(directory);
   await reservePromotionTimeline(account, directory, 1, timeline);
-  await writeFileAtomically(account, join(directory, 'recovery.signal'), '');
-  // Archive recovery in single-user mode fails if hot standby is on.
-  const settings = [
-    'restore_command=exit 1',
-    'recovery_target_timeline=current',
-    'archive_mode=off',
-    'hot_standby=off',
-  ];
-  await runSingleUser({ account, provider, directory, statements: [], settings });
-  const control = await readControlFile(directory);
-  if (control.timeline !== timeline) throw new Error(`the new data is on timeline ${control.timeline}`);
-  return control.systemId;
+  const historyFile = join(directory, 'pg_wal', timelineHistoryFileName(timeline));
+  await writeFileAtomically(account, historyFile, `1\t${formatLsn(checkpointLsn)}\tupgraded\n`);
+  // pg_resetwal leaves wal_level = minimal in pg_control, with which the server could not start as a standby.
+  await runSingleUser({ account, provider, directory, statements: [] });
+  return systemId;
 }

@@ -1,6 +1,7 @@
 // Runs SQL and recovery in PostgreSQL's single-user mode, so that a data directory can be prepared before any client
 // can connect.
 
+import { getInternalSessionSettings } from '@understudy/core/cluster';
 import { AGENT_DATABASE } from '../client/credentials.ts';
 import type { PostgresProvider } from '../install/provider.ts';
 import type { OsAccount } from '../os/account.ts';
@@ -14,13 +15,6 @@ const DEFAULT_DATABASES = [AGENT_DATABASE, 'postgres', 'template1'];
  * and is slow for a large backup.
  */
 const TIMEOUT_MS = 3_600_000;
-
-/** Overrides role and database defaults, which may make the session read-only or write passwords to the log. */
-const SESSION_SETUP_STATEMENTS = [
-  'SET log_statement = none',
-  'SET default_transaction_read_only = off',
-  'SET statement_timeout = 0',
-];
 
 export interface SingleUserOptions {
   readonly provider: PostgresProvider;
@@ -49,7 +43,9 @@ export interface SingleUserResult {
 export async function runSingleUser(options: SingleUserOptions): Promise<SingleUserResult> {
   const { account, provider, directory, statements, databases = DEFAULT_DATABASES, signal } = options;
   const settings = [
+    ...Object.entries(getInternalSessionSettings(provider.version.major)).map(entry => entry.join('=')),
     'exit_on_error=true',
+    'log_statement=none',
     'log_min_error_statement=panic',
     'password_encryption=scram-sha-256',
     'search_path=pg_catalog',
@@ -59,7 +55,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
     'synchronous_standby_names=',
     ...(options.settings ?? []),
   ];
-  const input = [...SESSION_SETUP_STATEMENTS, ...statements].join(';\n\n').concat(';\n\n');
+  const input = statements.map(statement => `${statement};\n\n`).join('');
   let log = '';
   for (const database of databases) {
     const { exitCode, stdout, stderr } = await runCommand(

@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { type ClusterState, type PostgresSettings, type Settings } from '@understudy/core/cluster';
 import { listUpgradeBlockers, type UpgradeFacts } from '@understudy/core/failover';
 import { ensureTraversableDirectory, type MarkerFileContent, requireDiskSpace } from '../../cluster-dir/directory.ts';
+import { listDirectoriesOnOtherDisks } from '../../cluster-dir/other-disks.ts';
 import { type ClusterPaths, memberDirectory } from '../../cluster-dir/paths.ts';
 import type { ProgressListener } from '../../cluster-dir/progress.ts';
 import { readSecrets } from '../../cluster-dir/secrets.ts';
@@ -27,6 +28,7 @@ import {
   findOrInstallPostgres,
   listBinarySources,
 } from '../binaries.ts';
+import { requireCompatibleInstallation } from '../import-checks.ts';
 import { buildTargetSpec, type UpgradeRecord } from './record.ts';
 
 const QUERY_TIMEOUT_MS = 600_000;
@@ -52,6 +54,7 @@ export interface UpgradeRequest extends Pick<Settings, 'provider' | 'binDir'> {
 export interface CheckedUpgrade {
   readonly record: UpgradeRecord;
   readonly dataBytes: number;
+  readonly warnings: readonly string[];
 }
 
 /** Throws an error that says what prevents the upgrade. The caller must discard the staging directory. */
@@ -59,14 +62,19 @@ export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgr
   const { paths, marker, state, major, signal } = request;
   const member = state.rule!.primary;
   const endpoint = primaryEndpoint(paths, state);
-  const { format, dataBytes, extensions, columnOptions, ...facts } = await inspectPrimary(endpoint);
+  await requireNothingLeftBehind(paths, state);
+  const { format, dataBytes, columnOptions } = await inspectPrimary(endpoint);
   requireDiskSpace(paths.root, Object.keys(state.members).length, dataBytes);
   const installation = await findInstallationWithTools(request, major);
   const old =
     marker.provider === 'embedded'
       ? await findInstallationWithTools({ ...request, provider: 'auto', binDir: null }, marker.major)
       : await findOrInstallPostgres(binarySettingsFromMarker(marker));
-  const target = buildTargetSpec(paths, member, installation, request.operatorSettings);
+  // pg_upgrade keeps the indexes, but not the versions of the system's collations, so PostgreSQL would never warn.
+  const { operatorSettings } = request;
+  const options = { ...installation, operatorSettings, signal };
+  const warnings = await requireCompatibleInstallation(endpoint, options, () => undefined, Error);
+  const target = buildTargetSpec(paths, member, installation, operatorSettings);
   ensureTraversableDirectory(target.paths.memberDirectory);
   await chownToAccount(target.account, target.paths.memberDirectory);
   await initializeUpgradeTarget(target, format);
@@ -74,26 +82,40 @@ export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgr
     ...installation,
     directory: target.paths.dataDirectory,
     databases: ['postgres'],
-    statements: ["SELECT string_agg(name, ' ') AS names FROM pg_available_extensions", AUTOMATIC_COLUMN_OPTIONS_SQL],
+    statements: [AUTOMATIC_COLUMN_OPTIONS_SQL],
   });
-  const available = values.join(' ').split(' ');
-  const blockers = listUpgradeBlockers({
-    ...facts,
-    missingExtensions: extensions.filter(name => !available.includes(name)),
-    unknownColumnOptions: columnOptions.filter(name => !available.includes(name)),
-  });
-  if (blockers.length > 0) throw new Error(blockers.join('; '));
+  requireNoBlockers({ unknownColumnOptions: columnOptions.filter(name => !values.includes(name)) });
   const oldDataDirectory = memberPaths(memberDirectory(paths, member)).dataDirectory;
   await copyConfigurationToTarget(target, oldDataDirectory);
   const programs = { oldBinDirectory: old.provider.binDirectory, installUser: format.installUser };
   const check = { port: endpoint.port, password: request.password ?? target.credentials.superuser };
-  await runPgUpgrade({ ...programs, target, oldDataDirectory, check, signal }).catch((error: Error) => {
-    if (!error.message.includes('password authentication failed')) throw error;
-    throw new Error(`pg_upgrade must log in as ${format.installUser}; put that role's password into PGPASSWORD`);
-  });
+  await runPgUpgrade({ ...programs, target, oldMajor: marker.major, oldDataDirectory, check, signal }).catch(
+    (error: Error) => {
+      if (!error.message.includes('password authentication failed')) throw error;
+      throw new Error(`pg_upgrade must log in as ${format.installUser}; put that role's password into PGPASSWORD`);
+    },
+  );
   const from = { provider: marker.provider, binDir: marker.binDir, major: marker.major };
   const to = describeBinariesForMarker(installation);
-  return { record: { step: 'check', member, from, to, ...programs }, dataBytes };
+  return { record: { step: 'check', member, from, to, ...programs }, dataBytes, warnings };
+}
+
+/** Throws an error that names the parts of the running cluster that the upgraded one would lack. */
+export async function requireNothingLeftBehind(paths: ClusterPaths, state: ClusterState): Promise<void> {
+  const list = (sql: string): Promise<readonly string[]> => queryColumn(primaryEndpoint(paths, state), sql);
+  requireNoBlockers({
+    logicalSlots: await list("SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'"),
+    subscriptions: await list('SELECT subname FROM pg_subscription'),
+    tablespaces: await list("SELECT spcname FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')"),
+    mountPoints: listDirectoriesOnOtherDisks(paths).flatMap(({ path, linkTarget }) =>
+      linkTarget === null ? path : [],
+    ),
+  });
+}
+
+function requireNoBlockers(facts: Partial<UpgradeFacts>): void {
+  const blockers = listUpgradeBlockers(facts);
+  if (blockers.length > 0) throw new Error(blockers.join('; '));
 }
 
 /** Returns the agent role's login to the primary. */
@@ -131,10 +153,9 @@ async function findInstallationWithTools(
   );
 }
 
-interface InspectedPrimary extends Omit<UpgradeFacts, 'missingExtensions' | 'unknownColumnOptions'> {
+interface InspectedPrimary {
   readonly format: DataDirectoryFormat;
   readonly dataBytes: number;
-  readonly extensions: readonly string[];
   readonly columnOptions: readonly string[];
 }
 
@@ -146,23 +167,19 @@ const FORMAT_SQL = `SELECT json_build_object('installUser', pg_get_userbyid(10),
   FROM pg_database WHERE datname = 'template0'`;
 
 async function inspectPrimary(endpoint: Endpoint): Promise<InspectedPrimary> {
-  const list = async (sql: string, at: Endpoint = endpoint): Promise<string[]> =>
-    (await queryRows(at, sql)).map(row => Object.values(row)[0]!);
-  const [extensions, columnOptions] = [new Set<string>(), new Set<string>()];
-  for (const database of await list('SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2')) {
-    const at = { ...endpoint, database };
-    for (const name of await list('SELECT extname FROM pg_extension', at)) extensions.add(name);
-    for (const name of await list(`${AUTOMATIC_COLUMN_OPTIONS_SQL} AND attrelid >= ${FIRST_USER_OID}`, at))
-      columnOptions.add(name);
-  }
+  const columnOptions = new Set<string>();
+  const databasesSql = 'SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2';
+  const optionsSql = `${AUTOMATIC_COLUMN_OPTIONS_SQL} AND attrelid >= ${FIRST_USER_OID}`;
+  for (const database of await queryColumn(endpoint, databasesSql))
+    for (const name of await queryColumn({ ...endpoint, database }, optionsSql)) columnOptions.add(name);
   const [row] = await queryRows(endpoint, FORMAT_SQL);
   return {
     format: JSON.parse(row!['format']!) as DataDirectoryFormat,
     dataBytes: Number(row!['bytes']),
-    extensions: [...extensions],
     columnOptions: [...columnOptions],
-    logicalSlots: await list("SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'"),
-    subscriptions: await list('SELECT subname FROM pg_subscription'),
-    tablespaces: await list("SELECT spcname FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')"),
   };
+}
+
+async function queryColumn(endpoint: Endpoint, sql: string): Promise<readonly string[]> {
+  return (await queryRows(endpoint, sql)).map(row => Object.values(row)[0]!);
 }

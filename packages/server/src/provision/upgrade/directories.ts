@@ -47,9 +47,10 @@ export async function recoverUpgrade(paths: ClusterPaths, store: EmbeddedStore, 
   if (recovery === 'swap') return await swapInUpgradedData(paths, store, record);
   if (recovery !== 'discard') await stopAllServers(paths);
   if (recovery === 'roll-back') await swapInPreviousData(paths, store, record);
+  // The discarded data may have filled the disk, so it must go before the state is written.
+  await discardUpgradeData(paths);
   const { upgradingTo, ...state } = store.current.state;
   if (upgradingTo !== undefined) await replaceState(store, state);
-  await discardUpgradeData(paths);
   // A failure stays recorded until the waiting command has read it.
   if (record.failure === undefined) rmSync(paths.upgradeRecord);
 }
