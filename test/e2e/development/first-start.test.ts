@@ -59,6 +59,8 @@ it('starts the replicas from a copy, with the same limits as the primary', async
   const cluster = await TestCluster.start({ postgres: { max_connections: 60, max_worker_processes: 4 } });
   onTestFinished(() => cluster.destroy());
   expect(countClones(cluster)).toBe(0);
+  const { primarySince } = await cluster.status();
+  expect(primarySince).toMatchObject({ cause: 'the cluster was created', restartedAtMs: null });
   await cluster.switchover();
   const sql = "SELECT current_setting('max_connections') AS a, current_setting('max_worker_processes') AS b";
   expect(await queryRow(cluster, sql)).toEqual({ a: '60', b: '4' });
@@ -108,4 +110,24 @@ it('keeps the data if the state is lost and the marker of an unfinished start is
   rmSync(paths.state);
   expect((await cluster.up()).stderr).toContain('state-corrupt');
   expect(existsSync(join(paths.members, 'n1/data/PG_VERSION'))).toBe(true);
+});
+
+it('begins again if a power failure during the first start has left empty files', async () => {
+  const cluster = await prepare();
+  expectSuccess(await cluster.up('--replicas', '0'));
+  expectSuccess(await cluster.command('down'));
+  const paths = clusterPaths(cluster.data);
+  writeFileSync(paths.copyMarker, 'an empty database\n');
+  for (const path of [paths.state, paths.events]) rmSync(path);
+  writeFileSync(join(paths.members, 'n1/data/PG_VERSION'), '');
+  expectSuccess(await cluster.up('--replicas', '0'));
+});
+
+it('does not replace an interrupted copy with an empty database because the settings name a user', async () => {
+  const cluster = await prepare();
+  const { copyMarker, run } = clusterPaths(cluster.data);
+  mkdirSync(run, { recursive: true });
+  writeFileSync(copyMarker, 'db.example.com:5432\n');
+  const { stdout, stderr } = await cluster.up('--replicas', '0', '--user', 'shop');
+  expect(stdout + stderr).toContain('copy-unfinished');
 });

@@ -123,7 +123,8 @@ export async function prepareNewOrExistingCluster(
   const installation = await findOrInstallPostgres(effectiveSettings, options.progress);
   const { version } = installation.provider;
   await requireValidPostgresSettings(installation, loadedSettings.settings, loadedSettings.configPath);
-  requireMatchingMajorVersion(paths, version.major, version.text);
+  // The files of an unfinished first start are not synced, so PG_VERSION may be empty. They are removed below.
+  if (hasClusterData(paths)) requireMatchingMajorVersion(paths, version.major, version.text);
   const resolvedOrigin =
     inspectedOrigin?.kind === 'server'
       ? {
@@ -175,12 +176,16 @@ export async function prepareNewOrExistingCluster(
 
 /** The content of `paths.copyMarker` while a cluster is created without any source or `init` files. */
 const EMPTY_DATABASE = 'an empty database';
+/** The beginning of that content while a cluster is created with a login or with `init` files. */
+const CHOSEN_DATABASE = 'a chosen user and database';
 
 /** Throws `copy-unfinished` if the last start was interrupted while it fetched data that this start would lack. */
 function requireNoUnfinishedCopy(paths: ClusterPaths, settings: Settings): void {
-  if (isInitializedHere(settings, null) && wantsInitialDatabase(settings)) return void listInitFiles(settings.init);
+  const hasChosenDatabase = isInitializedHere(settings, null) && wantsInitialDatabase(settings);
+  if (hasChosenDatabase) listInitFiles(settings.init);
   const server = existsSync(paths.copyMarker) ? readFileSync(paths.copyMarker, 'utf8').trim() : EMPTY_DATABASE;
-  if (server !== EMPTY_DATABASE) throw new UnderstudyError('copy-unfinished', { path: paths.root, server });
+  if (server === EMPTY_DATABASE || (hasChosenDatabase && server.startsWith(CHOSEN_DATABASE))) return;
+  throw new UnderstudyError('copy-unfinished', { path: paths.root, server });
 }
 
 /** True if a new cluster's data comes from initdb. */
@@ -217,8 +222,8 @@ async function createOrResumeCluster(
   const createsDatabase = isNewCluster && isInitializedHere(settings, origin);
   const hasChosenDatabase = createsDatabase && wantsInitialDatabase(settings);
   if (createsDatabase) {
-    const content = hasChosenDatabase ? (settings.init ?? 'a chosen user and database') : EMPTY_DATABASE;
-    writeFileDurably(paths.copyMarker, `${content}\n`);
+    const files = settings.init === null ? '' : ` with ${settings.init}`;
+    writeFileDurably(paths.copyMarker, `${hasChosenDatabase ? CHOSEN_DATABASE : EMPTY_DATABASE}${files}\n`);
   }
   writeDirectoryMarker(paths, {
     schema: 1,
@@ -268,11 +273,12 @@ async function createOrResumeCluster(
   }
   const recoveryOutcome = origin && (await restoreFromOrigin(spec, origin, context));
   const { systemId, timeline } = await readControlFile(spec.paths.dataDirectory);
+  const creation = { initdb: true, members: 1 + replicaIds.length };
   // Agents choose the first primary only if a single member has data.
   const store = EmbeddedStore.create(
     paths.state,
     createsDatabase
-      ? withFirstPrimary(state, { primary: primary!, copies, systemId, timeline, wallMs: Date.now() })
+      ? withFirstPrimary({ ...state, creation }, { primary: primary!, copies, systemId, timeline, wallMs: Date.now() })
       : { ...state, systemId },
   );
   rmSync(paths.copyMarker, { force: true });

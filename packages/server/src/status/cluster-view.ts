@@ -24,7 +24,6 @@ export class ClusterView {
   readonly #store: StoreWithCurrentState;
   readonly #unreachableAfterMs: number;
   readonly #replicaTimeoutMs: number;
-  readonly #managedSinceMs = Date.now();
   readonly #lagTracker = new LagTracker();
   readonly #latestReports = new Map<
     MemberId,
@@ -119,7 +118,8 @@ export class ClusterView {
       nowMs,
       unreachableAfterMs: this.#unreachableAfterMs,
       replicaTimeoutMs: this.#replicaTimeoutMs,
-      managedSinceMs: this.#managedSinceMs,
+      // This process may have recorded the first primary before it created this view.
+      managedSinceMs: performance.timeOrigin,
       supervisorPid: process.pid,
     });
   }
