@@ -6,6 +6,7 @@ import {
   type ConsistencyLevel,
   createSessionConsistencyState,
   getStandbyClusterSource,
+  type ReadWait,
   type RouteDecision,
   type RouteReason,
   routeReason,
@@ -124,15 +125,16 @@ async function explainRead(
 ): Promise<Omit<ExplainedRoute, 'parsed'>> {
   const barrier = freshness.createBarrier();
   const consistencyState = createSessionConsistencyState();
-  const startedAtMs = performance.now();
+  const wait: ReadWait = { replicaWaitStartMs: 0, awaitedProbeId: null, probeWaitMs: 0 };
   const chooseServer = (): RouteDecision =>
     freshness.routeRead(
-      { preference, level, batchReplicaId: null, waitedMs: performance.now() - startedAtMs },
+      { preference, level, batchReplicaId: null, waitedMs: freshness.countWaitMs(wait) },
       barrier,
       consistencyState,
     );
   let choice = chooseServer();
   while (choice.kind === 'wait-probe' || choice.kind === 'wait-replay') {
+    if (choice.kind === 'wait-probe') wait.awaitedProbeId = choice.probeId;
     await freshness.waitToRetry(choice);
     choice = chooseServer();
   }

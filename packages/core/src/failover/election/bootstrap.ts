@@ -117,7 +117,7 @@ export function withFirstPrimary(
     timeline,
     trigger: 'bootstrap',
     reason: 'The first member of the cluster.',
-    cause: state.creation === undefined ? 'the cluster was restored from a backup' : 'the cluster was created',
+    cause: `the cluster was created${state.creation === undefined ? ' from a backup or from another server' : ''}`,
     detectMs: null,
     raisedAtMs: proposal.atMs,
     electedAtMs: wallMs,
