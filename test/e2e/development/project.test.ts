@@ -1,5 +1,6 @@
 // The commands of docs/your-project.md, in project directories as a developer has them.
 
+import { spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { chmodSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
@@ -163,7 +164,8 @@ describe('two projects', () => {
     const { members } = await first.up();
     const supervisorPid = findLockHolderPid(join(first.data, 'run/supervisor.lock'))!;
     const pids = [supervisorPid, ...members.flatMap(member => [member.agentPid!, member.postmasterPid!])];
-    rmSync(first.data, { recursive: true, maxRetries: 10 });
+    // The running cluster may create a file in a directory that was just emptied. The rest is removed all the same.
+    spawnSync('rm', ['-rf', first.data]);
     await until('the end of all processes', async () => !pids.some(isProcessAlive) || null);
     const { stdout } = await second.run(['list']);
     expect([stdout.includes(first.data), stdout.includes(second.data)]).toEqual([false, true]);
