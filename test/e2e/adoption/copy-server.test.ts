@@ -1,11 +1,12 @@
 import { appendFileSync, existsSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { DirectWriter } from '../../support/direct-writer.ts';
 import { expectSuccess, type ProcessResult } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { has } from '../../support/requirements.ts';
 import { PASSWORD, UnmanagedCluster, type UnmanagedServer } from '../../support/unmanaged-cluster.ts';
 import { until } from '../../support/wait.ts';
 
@@ -171,4 +172,20 @@ describe('up --from postgres://…', () => {
     expect(existsSync(cluster.data)).toBe(false);
     rmSync(cluster.parent, { recursive: true });
   });
+});
+
+// The 18.6 of conda-forge, which comes first, cannot load the tables of 15.20.
+it.runIf(has('micromamba'))('a copy to a newer major version uses an installation that can load the dump', async () => {
+  const cluster = await TestCluster.prepare();
+  onTestFinished(() => cluster.destroy());
+  await unmanaged.asSuperuser(server, async client => {
+    await client.query('create table notes as select 1 as n');
+    await client.query('alter role copier superuser');
+  });
+  appendFileSync(join(server.config, 'pg_hba.conf'), 'host all copier 127.0.0.1/32 scram-sha-256\n');
+  await unmanaged.asSuperuser(server, client => client.query('select pg_reload_conf()'));
+  expectSuccess(await withPassword(() => cluster.up('--replicas', '0', '--postgres', '18', '--from', from)));
+  const client = cluster.client();
+  await client.connect();
+  expect((await client.query('table notes').finally(() => client.end())).rows).toEqual([{ n: 1 }]);
 });

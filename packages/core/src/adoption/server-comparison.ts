@@ -44,6 +44,7 @@ export function compareServerWithInstallation(inputs: ServerComparisonInputs): r
     ...checkCompression(inputs),
     ...checkExtensionsAndLibraries(inputs),
     ...checkDictionaries(inputs),
+    ...(inputs.method === 'logical-copy' ? checkColumnOptions(inputs) : []),
     ...checkCollations(inputs),
     ...checkRejectedSettings(inputs),
     ...(inputs.method === 'adoption' ? checkAdoptedServer(inputs) : []),
@@ -148,6 +149,15 @@ function checkDictionaries({ installation }: ServerComparisonInputs): readonly A
         `These text search dictionaries do not work here: ${list}.`,
         `Copy their files from the server, or ${USE_OTHER_PROGRAMS}.`,
       ),
+  );
+}
+
+function checkColumnOptions({ installation }: ServerComparisonInputs): readonly AdoptionCheckResult[] {
+  return resultIfAny(installation.unknownColumnOptions, list =>
+    blockingResult(
+      `Its tables have the column option ${list}, which the installation here would reject in a dump.`,
+      `Install a later minor release, or ${USE_OTHER_PROGRAMS}.`,
+    ),
   );
 }
 

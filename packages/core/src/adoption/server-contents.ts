@@ -54,6 +54,8 @@ export interface DatabaseContents {
   /** Tables that had to be searched for values compressed with lz4, but that the role may not read. */
   readonly unsearchedTables: readonly string[];
   readonly unloggedTables: readonly string[];
+  /** Options that the server has added to columns by itself, and that a dump includes. */
+  readonly automaticColumnOptions: readonly string[];
 }
 
 /** The requirements of a server on an installation, and the objects that a copy of its data omits. */
@@ -75,6 +77,7 @@ export interface ServerContents {
 export interface InstallationSupport {
   readonly hasLz4: boolean;
   readonly missingExtensions: readonly string[];
+  readonly unknownColumnOptions: readonly string[];
   readonly missingLibraries: readonly string[];
   readonly missingLibcLocales: readonly string[];
   /** The source's collations that the installation has, with its versions of them. */

@@ -35,7 +35,15 @@ function compare({ database, source, installation, operatorSettings = {} }: Case
       logicalSlots: [],
       walLocation: null,
       databases: [
-        { name: 'shop', connectionError: null, unsearchedTables: [], unloggedTables: [], ...empty, ...database },
+        {
+          name: 'shop',
+          connectionError: null,
+          unsearchedTables: [],
+          unloggedTables: [],
+          automaticColumnOptions: [],
+          ...empty,
+          ...database,
+        },
       ],
       ...source,
       settings: { shared_preload_libraries: { value: '', source: 'default' }, ...source?.settings },
@@ -43,6 +51,7 @@ function compare({ database, source, installation, operatorSettings = {} }: Case
     installation: {
       hasLz4: false,
       missingExtensions: [],
+      unknownColumnOptions: [],
       missingLibraries: [],
       missingLibcLocales: [],
       collations: [{ provider: 'icu', locale: 'de', version: '2' }],
@@ -104,6 +113,7 @@ test.each<[string, Case, string, string]>([
     'geo',
     'stop stop stop',
   ],
+  ['an unknown column option', { installation: { unknownColumnOptions: ['pg_attver'] } }, 'pg_attver', '- stop -'],
   ['the library of an older version of an extension', library(true), 'geo-2', 'stop - stop'],
   ['the library of a C function', library(false), 'geo-2', 'stop stop stop'],
   ['a missing preloaded library', PRELOADED, 'library audit', 'stop stop stop'],

@@ -4,7 +4,7 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { delimiter, isAbsolute, join } from 'node:path';
-import type { Settings } from '@understudy/core/cluster';
+import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import type { MarkerFileContent } from '../cluster-dir/directory.ts';
 import { COPIED_BINARIES_DIRECTORY } from '../cluster-dir/paths.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
@@ -83,13 +83,18 @@ export interface FoundInstallation extends PostgresInstallation {
   readonly source: BinarySource;
 }
 
+/** A refusal that another installation of PostgreSQL may avoid. */
+export class UnfitInstallationError extends UnderstudyError {}
+
 /**
  * Finds the account and the binaries. If the binaries must be installed first, installs them and reports the progress.
- * With the provider `auto`, also reports each source that fails and the one that is chosen. Throws UnderstudyError.
+ * With the provider `auto`, also reports each source that fails and the one that is chosen. A source also fails if
+ * `check` rejects with {@link UnfitInstallationError}. Throws UnderstudyError.
  */
 export async function findOrInstallPostgres(
   settings: BinarySettings,
   progress: ProgressListener = () => undefined,
+  check: (installation: PostgresInstallation) => Promise<void> = () => Promise.resolve(),
 ): Promise<FoundInstallation> {
   const report = (state: 'begin' | 'progress' | 'done', message: string): void =>
     progress({ kind: 'step', step: 'install', state, message });
@@ -97,13 +102,15 @@ export async function findOrInstallPostgres(
     const account = await choosePostgresOsAccount();
     const [first, ...fallbacks] = listBinarySources(settings);
     for (let source = first!; ; ) {
+      let provider: PostgresProvider | null = null;
       try {
-        const provider = await prepareBinaries(source, settings, account, report);
+        provider = await prepareBinaries(source, settings, account, report);
         if (settings.provider === 'auto')
           report('done', `using PostgreSQL ${provider.version.text} from ${SOURCE_NAMES[source]}`);
+        await check({ account, provider });
         return { account, provider, source };
       } catch (error) {
-        if (fallbacks.length === 0) throw error;
+        if (fallbacks.length === 0 || (provider !== null && !(error instanceof UnfitInstallationError))) throw error;
         report('done', `PostgreSQL from ${SOURCE_NAMES[source]} cannot be used: ${(error as Error).message}`);
         source = fallbacks.shift()!;
       }

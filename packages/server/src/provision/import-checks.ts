@@ -25,6 +25,7 @@ import {
   inspectExternalServer,
 } from '../postgres/import/physical.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
+import { UnfitInstallationError } from './binaries.ts';
 
 /** How often progress is reported during a long step, so that the waiting command sees activity. */
 export const PROGRESS_INTERVAL_MS = 10_000;
@@ -95,7 +96,10 @@ export async function planImport(
   const physicalCopyError = baseBackupError ?? describeObstacles(physical);
   if (physicalCopyError === null) return { inspection, findings: physical, logicalCopy: null };
   const obstacles = describeObstacles(logical);
-  if (obstacles !== null) throw refusal(baseBackupError === null ? physicalCopyError : obstacles);
+  if (obstacles !== null) {
+    const why = baseBackupError === null ? physicalCopyError : obstacles;
+    throw new UnfitInstallationError('server-uncopyable', { server: displayAddress, why });
+  }
   try {
     await assertCanConnectToAllDatabases(endpoint);
     if (followsSource) await assertReadyForLogicalReplication(endpoint);

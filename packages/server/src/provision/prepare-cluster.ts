@@ -120,21 +120,17 @@ export async function prepareNewOrExistingCluster(
     content.kind === 'ours' ? withRecordedBinaries(loadedSettings, content.marker) : loadedSettings.settings;
   const originMajor = inspectedOrigin?.kind === 'archive' ? inspectedOrigin.major : server?.major;
   const effectiveSettings = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? originMajor ?? null };
-  const installation = await findOrInstallPostgres(effectiveSettings, options.progress);
+  let resolvedOrigin = inspectedOrigin;
+  const installation = await findOrInstallPostgres(effectiveSettings, options.progress, async candidate => {
+    await requireValidPostgresSettings(candidate, loadedSettings.settings, loadedSettings.configPath);
+    if (inspectedOrigin?.kind !== 'server') return;
+    const importOptions = { ...options, followsSource: inspectedOrigin.followsSource };
+    const importPlan = await planImport(inspectedOrigin.server, candidate, effectiveSettings.postgres, importOptions);
+    resolvedOrigin = { ...inspectedOrigin, importPlan };
+  });
   const { version } = installation.provider;
-  await requireValidPostgresSettings(installation, loadedSettings.settings, loadedSettings.configPath);
   // The files of an unfinished first start are not synced, so PG_VERSION may be empty. They are removed below.
   if (hasClusterData(paths)) requireMatchingMajorVersion(paths, version.major, version.text);
-  const resolvedOrigin =
-    inspectedOrigin?.kind === 'server'
-      ? {
-          ...inspectedOrigin,
-          importPlan: await planImport(inspectedOrigin.server, installation, effectiveSettings.postgres, {
-            ...options,
-            followsSource: inspectedOrigin.followsSource,
-          }),
-        }
-      : inspectedOrigin;
   if (inspectedOrigin?.kind === 'archive' && originMajor && originMajor !== version.major)
     throw new UnderstudyError('backup-version', {
       why: `it is of PostgreSQL ${originMajor}, and the programs are ${version.text}`,

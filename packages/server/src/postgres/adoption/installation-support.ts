@@ -22,6 +22,7 @@ import { runSingleUser } from '../instance/single-user.ts';
 import { chownToAccount } from '../os/account.ts';
 import { runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
+import { AUTOMATIC_COLUMN_OPTIONS_SQL } from './server-contents.ts';
 
 type Installation = Pick<ServerSpec, 'provider' | 'account'>;
 
@@ -79,6 +80,7 @@ export async function probeInstallation(
         { query: "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'" },
         { query: "SELECT current_setting('dynamic_library_path')" },
         { query: "SELECT string_agg(name, '/') FROM pg_available_extensions" },
+        { query: `SELECT string_agg(name, '/') FROM (${AUTOMATIC_COLUMN_OPTIONS_SQL}) AS options` },
       ],
       locales.map(locale => ({ query: `SELECT set_config('lc_time', ${quote(locale)}, true)` })),
       collations.map(({ provider, locale }) => ({
@@ -97,7 +99,7 @@ export async function probeInstallation(
       })),
     ],
   );
-  const [libraryDirectory = '', libraryPath = '', extensions = ''] = facts.map(answer => {
+  const [libraryDirectory = '', libraryPath = '', extensions = '', columnOptions = ''] = facts.map(answer => {
     if (answer.error !== undefined) throw new PostgresError('binaries-unusable', answer.error);
     return answer.value ?? '';
   });
@@ -109,6 +111,9 @@ export async function probeInstallation(
     hasLz4: await supportsLz4(installation),
     missingExtensions: unique(databases.flatMap(database => database.extensions)).filter(
       name => !extensions.split('/').includes(name),
+    ),
+    unknownColumnOptions: unique(databases.flatMap(database => database.automaticColumnOptions)).filter(
+      name => !columnOptions.split('/').includes(name),
     ),
     missingLibraries: unique(libraries).filter(
       name => !listLibraryFiles(name, libraryDirectory, libraryPath).some(existsSync),

@@ -53,6 +53,13 @@ const COLLATIONS_SQL = `WITH uses (coll, dependent) AS (
   FROM pg_collation c JOIN (SELECT coll, json_agg(dependent::regclass::text ORDER BY dependent) FILTER (WHERE dependent IS NOT NULL) AS dependents
     FROM uses GROUP BY coll) u ON coll = c.oid, to_jsonb(c) j ORDER BY c.oid`;
 
+/**
+ * Selects the column options that a server adds by itself, such as `pg_attver`. Such a server also has them on its
+ * system views, so an empty data directory shows them. Source: findings/column-option-of-a-later-minor-release.sh
+ */
+export const AUTOMATIC_COLUMN_OPTIONS_SQL = `SELECT DISTINCT option_name AS name FROM pg_attribute, pg_options_to_table(attoptions)
+  WHERE starts_with(option_name, 'pg_')`;
+
 const OBJECTS_SQL = `SELECT extname AS name FROM pg_extension ORDER BY 1;
   SELECT probin AS path, bool_and(objid IS NOT NULL) AS extension FROM pg_proc p JOIN pg_language l ON l.oid = prolang AND lanname = 'c'
     LEFT JOIN pg_depend ON classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e' WHERE p.oid >= 16384 GROUP BY 1 ORDER BY 1;
@@ -60,7 +67,8 @@ const OBJECTS_SQL = `SELECT extname AS name FROM pg_extension ORDER BY 1;
     WHERE d.oid >= 16384 AND t.oid < 16384 AND tmplname <> 'thesaurus' AND dictinitoption IS NOT NULL ORDER BY 1;
   SELECT format('%s.%I', attrelid::regclass, attname) AS name FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
     WHERE attcompression = 'l' AND NOT attisdropped AND relkind IN ('r', 'm', 'p') AND relpersistence <> 't' ORDER BY 1;
-  SELECT oid::regclass::text AS name FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY 1`;
+  SELECT oid::regclass::text AS name FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY 1;
+  ${AUTOMATIC_COLUMN_OPTIONS_SQL} AND attrelid >= 16384`;
 
 /** Lists the tables that can hold compressed values, each with the condition for a row that has one made by lz4. */
 const COMPRESSIBLE_TABLES_SQL = `SELECT c.oid::regclass::text AS name, c.oid < 16384 AS catalog,
@@ -127,21 +135,19 @@ async function inspectDatabase(
   let connectionError: string | null = null;
   let search: Lz4Search = { found: [], unreadable: [] };
   const options = { timeoutMs: searchesForLz4 ? SEARCH_TIMEOUT_MS : TIMEOUT_MS, ...(signal && { signal }) };
-  const [used = [], extensions, libraries = [], dictionaries = [], lz4Columns = [], unlogged] = await withConnection(
-    endpoint,
-    options,
-    async connection => {
+  const [used = [], extensions, libraries = [], dictionaries = [], lz4Columns = [], unlogged, columnOptions] =
+    await withConnection(endpoint, options, async connection => {
       isConnected = true;
       const results = await connection.query(`${COLLATIONS_SQL}; ${OBJECTS_SQL}`);
       if (searchesForLz4 && results[4]?.length === 0) search = await searchForLz4(connection);
       return results;
-    },
-  ).catch((error: unknown): readonly (readonly QueryRow[])[] => {
-    const isRejected = error instanceof PostgresError && ['authentication-failed', 'query-failed'].includes(error.code);
-    if (isConnected || !isRejected) throw error;
-    connectionError = error.message;
-    return [];
-  });
+    }).catch((error: unknown): readonly (readonly QueryRow[])[] => {
+      const isRejected =
+        error instanceof PostgresError && ['authentication-failed', 'query-failed'].includes(error.code);
+      if (isConnected || !isRejected) throw error;
+      connectionError = error.message;
+      return [];
+    });
   const collations: readonly QueryRow[] = [
     { ...defaultCollation, dependents: used.find(({ provider }) => provider === 'd')?.['dependents'] ?? null },
     ...used.filter(({ provider }) => provider !== 'd'),
@@ -163,6 +169,7 @@ async function inspectDatabase(
     lz4Objects: [...names(lz4Columns), ...search.found],
     unsearchedTables: search.unreadable,
     unloggedTables: names(unlogged),
+    automaticColumnOptions: names(columnOptions),
   };
 }
 

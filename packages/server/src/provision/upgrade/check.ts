@@ -10,6 +10,7 @@ import { listDirectoriesOnOtherDisks } from '../../cluster-dir/other-disks.ts';
 import { type ClusterPaths, memberDirectory } from '../../cluster-dir/paths.ts';
 import type { ProgressListener } from '../../cluster-dir/progress.ts';
 import { readSecrets } from '../../cluster-dir/secrets.ts';
+import { AUTOMATIC_COLUMN_OPTIONS_SQL } from '../../postgres/adoption/server-contents.ts';
 import { type Endpoint, type QueryRow, withConnection } from '../../postgres/client/connection.ts';
 import { superuserLoginWithFallbacks } from '../../postgres/client/credentials.ts';
 import {
@@ -32,9 +33,6 @@ import { requireCompatibleInstallation } from '../import-checks.ts';
 import { buildTargetSpec, type UpgradeRecord } from './record.ts';
 
 const QUERY_TIMEOUT_MS = 600_000;
-/** A server that adds such options also has them on its system views, so an empty data directory shows them. */
-const AUTOMATIC_COLUMN_OPTIONS_SQL = `SELECT DISTINCT option_name FROM pg_attribute, pg_options_to_table(attoptions)
-  WHERE starts_with(option_name, 'pg_')`;
 /** FirstNormalObjectId in transam.h. */
 const FIRST_USER_OID = 16_384;
 
