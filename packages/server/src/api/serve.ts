@@ -2,7 +2,7 @@
 
 import { createServer, type RequestListener, type Server } from 'node:http';
 import { createServer as createTlsServer, type Server as TlsServer } from 'node:https';
-import type { AddressInfo } from 'node:net';
+import type { AddressInfo, Socket } from 'node:net';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { Hono } from 'hono';
 import { type ApiConnectionLimits, DEFAULT_API_CONNECTION_LIMITS, limitConnections } from './connection-limits.ts';
@@ -58,6 +58,12 @@ export async function serveApi(
     limits,
     ({ headers }) => tokenSource !== null && isBearerToken(headers.authorization, tokenSource.token),
   );
+  // closeAllConnections() would miss a connection in its TLS handshake, and a client that polls could keep that open.
+  const sockets = new Set<Socket>();
+  server.on('connection', (socket: Socket) => {
+    sockets.add(socket);
+    socket.once('close', () => sockets.delete(socket));
+  });
   await listen(server, address);
   return {
     host: address.host,
@@ -65,7 +71,7 @@ export async function serveApi(
     replaceCertificate: next => {
       if ('setSecureContext' in server) server.setSecureContext({ ...next });
     },
-    close: () => close(server),
+    close: () => close(server, sockets),
   };
 }
 
@@ -84,9 +90,11 @@ function listen(
   });
 }
 
-function close(server: Server | TlsServer): Promise<void> {
+function close(server: Server | TlsServer, sockets: ReadonlySet<Socket>): Promise<void> {
   return new Promise(resolve => {
-    const forceCloseTimer = setTimeout(() => server.closeAllConnections(), CLOSE_GRACE_MS);
+    const forceCloseTimer = setTimeout(() => {
+      for (const socket of sockets) socket.destroy();
+    }, CLOSE_GRACE_MS);
     server.close(() => {
       clearTimeout(forceCloseTimer);
       resolve();

@@ -44,3 +44,16 @@ test('a connection that pipelines requests behind a stream is closed', async () 
   await closed;
   expect(socket.destroyed).toBe(true);
 });
+
+test('closing the API also ends a connection that has not finished its TLS handshake', async () => {
+  const app = createApi(new FakeClusterFacade(), { host: '127.0.0.1', dashboardDirectory: null, version: '0' });
+  const api = await serveApi(app, { host: '127.0.0.1', port: 0 }, { cert: '', key: '' });
+  const [silent, refused] = [connect(api.port, '127.0.0.1'), connect(api.port, '127.0.0.1')];
+  const closed = once(silent.resume(), 'close');
+  // The server accepts connections in order, so it has accepted the first one when it has refused the second.
+  refused.on('error', () => undefined).end('no handshake\r\n');
+  await new Promise(resolve => refused.resume().once('close', resolve));
+  await api.close();
+  await closed;
+  expect(silent.destroyed).toBe(true);
+});
