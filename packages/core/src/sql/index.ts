@@ -6,7 +6,6 @@
 
 export { getBuiltinCategory } from './builtins/functions.ts';
 export { isParserSetting, isRoleSetting } from './builtins/parser-settings.ts';
-export { CATALOG_ACTIVITY_QUERY } from './catalog/catalog-fingerprint.ts';
 export { CatalogGraph } from './catalog/catalog-graph.ts';
 export { CatalogIndex } from './catalog/catalog-index.ts';
 export { CatalogSnapshot } from './catalog/catalog-snapshot.ts';
@@ -14,7 +13,7 @@ export * from './catalog/database-facts.ts';
 export { NO_EFFECTS, type TransitiveEffects } from './catalog/dependency-closure.ts';
 export { LatestCatalogLookup } from './catalog/latest-facts.ts';
 export { buildStatefulFunctionsQuery, PREFER_SCANS_SQL } from './catalog/queries.ts';
-export { readCatalogChanges } from './catalog/read-catalog.ts';
+export { PREPARE_CATALOG_POLLS_SQL, READ_CATALOG_ACTIVITY_SQL, readCatalogChanges } from './catalog/read-catalog.ts';
 export * from './classify/classifier.ts';
 export { isReplicaReadReason } from './classify/classify-statement.ts';
 export * from './classify/statement-cache.ts';

@@ -5,7 +5,13 @@
 // The loop stops when the database is no longer used.
 
 import { performance } from 'node:perf_hooks';
-import { CATALOG_ACTIVITY_QUERY, CatalogGraph, CatalogIndex, readCatalogChanges } from '@understudy/core/sql';
+import {
+  CatalogGraph,
+  CatalogIndex,
+  PREPARE_CATALOG_POLLS_SQL,
+  READ_CATALOG_ACTIVITY_SQL,
+  readCatalogChanges,
+} from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
@@ -57,7 +63,7 @@ export class CatalogPoller {
   readonly #options: CatalogPollerOptions;
   #index = new CatalogIndex();
   readonly #resultTypes = new ResultTypeCheck();
-  /** The result of `CATALOG_ACTIVITY_QUERY` on the current connection before the last successful poll. */
+  /** The result of `READ_CATALOG_ACTIVITY_SQL` on the current connection before the last successful poll. */
   #lastActivity: string | null = null;
   /** Number of schema changes that this router has seen. Starts at 1, so that the first poll loads the catalog. */
   #invalidations = 1;
@@ -299,6 +305,7 @@ export class CatalogPoller {
     }
     this.#major = major;
     this.#lastActivity = null;
+    await this.#queryValue(opened, PREPARE_CATALOG_POLLS_SQL);
     return opened;
   }
 
@@ -323,7 +330,7 @@ export class CatalogPoller {
     const [invalidations, tableChanges] = [this.#invalidations, this.#unreadTableChanges];
     const beganAtMs = performance.now();
     const requested = [...this.#requestedNames];
-    const activity = await this.#queryValue(connection, CATALOG_ACTIVITY_QUERY);
+    const activity = await this.#queryValue(connection, READ_CATALOG_ACTIVITY_SQL);
     const hasChanged = (activity === null || activity !== this.#lastActivity) && (await this.#readChanges(connection));
     // The fingerprint does not cover the types of columns, so any DDL counts here.
     this.#resultTypes.isOutdated ||= hasChanged || tableChanges > 0 || invalidations !== this.#handledInvalidations;

@@ -1,4 +1,4 @@
-import { CatalogIndex, readCatalogChanges } from '@understudy/core/sql';
+import { CatalogIndex, PREPARE_CATALOG_POLLS_SQL, readCatalogChanges } from '@understudy/core/sql';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { buildTenantSql } from '../../../../test/support/large-catalog.ts';
@@ -39,8 +39,8 @@ async function refresh(index: CatalogIndex, client: pg.Client) {
   const reader = readCatalogChanges(index);
   let step = reader.next();
   while (!step.done) {
-    const result = await client.query({ text: step.value, rowMode: 'array', types });
-    step = reader.next(result.rows?.[0]?.[0] ?? null);
+    const results = [await client.query({ text: step.value, rowMode: 'array', types })].flat();
+    step = reader.next(results.at(-1)?.rows[0]?.[0] ?? null);
   }
   if (step.value !== null) index.apply(step.value);
   return step.value;
@@ -68,6 +68,7 @@ describe('reading the changes to the catalog', () => {
     direct = await connectDirectly(fixture);
     // Put the objects that the changes create into another range of OIDs than the objects that they refer to.
     await direct.query('SELECT count(lo_unlink(lo_create(0))) FROM generate_series(1, 1100)');
+    await direct.query(PREPARE_CATALOG_POLLS_SQL);
     await refresh(index, direct);
   });
 

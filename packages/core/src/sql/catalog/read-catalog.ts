@@ -5,6 +5,7 @@ import { getBuiltinCategory } from '../builtins/functions.ts';
 import {
   ACCESS_PART,
   BUILTIN_RANGE,
+  CATALOG_ACTIVITY_QUERY,
   CATALOG_FINGERPRINT_QUERY,
   FIRST_NORMAL_OID,
   type FingerprintRow,
@@ -33,12 +34,21 @@ import { ACCESS_QUERY, type AccessRows } from './role-access.ts';
  */
 const SOURCE_BATCH_SIZE = 50;
 
+/** Sets up a connection for polls. The queries of every poll are prepared, because planning is most of their cost. */
+export const PREPARE_CATALOG_POLLS_SQL: string = `PREPARE catalog_activity AS ${CATALOG_ACTIVITY_QUERY};
+  PREPARE catalog_fingerprint AS ${CATALOG_FINGERPRINT_QUERY}`;
+/** Runs {@link CATALOG_ACTIVITY_QUERY}. */
+export const READ_CATALOG_ACTIVITY_SQL = 'EXECUTE catalog_activity';
+const READ_FINGERPRINT_SQL = `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL search_path = pg_catalog;
+  ${PREFER_SCANS_SQL}; EXECUTE catalog_fingerprint`;
+
 type Reader<Result> = Generator<string, Result, string | null>;
 
 /**
  * Yields queries one by one, and returns how the catalog differs from `index`, or null if it does not. The caller runs
- * the queries on one idle connection, and passes the first value of each result to `next()`, or null if there is none.
- * All queries run in one transaction, so the result describes one moment.
+ * the queries on one idle connection that has run {@link PREPARE_CATALOG_POLLS_SQL}, and passes the first value that
+ * each returns to `next()`, or null if there is none. All queries run in one transaction, so the result describes one
+ * moment.
  *
  * Throws if a result is missing or malformed. The transaction is then still open, so close the connection.
  *
@@ -48,7 +58,6 @@ export function* readCatalogChanges(
   index: CatalogIndex,
   onFingerprint?: (hasChanged: boolean) => void,
 ): Reader<CatalogChanges | null> {
-  yield `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL search_path = pg_catalog; ${PREFER_SCANS_SQL}`;
   const changes = yield* readChangedParts(index, onFingerprint);
   yield 'COMMIT';
   return changes;
@@ -58,7 +67,7 @@ function* readChangedParts(
   index: CatalogIndex,
   onFingerprint?: (hasChanged: boolean) => void,
 ): Reader<CatalogChanges | null> {
-  const fingerprintRows = yield* query<readonly FingerprintRow[]>(CATALOG_FINGERPRINT_QUERY);
+  const fingerprintRows = yield* query<readonly FingerprintRow[]>(READ_FINGERPRINT_SQL);
   const fingerprint = new Map(fingerprintRows.map(([part, rowCount, hash]) => [part, { rowCount, hash }]));
   if (![BUILTIN_RANGE, GLOBAL_PART, ACCESS_PART].every(part => fingerprint.has(part)))
     throw new Error('the fingerprint of the catalog is incomplete');

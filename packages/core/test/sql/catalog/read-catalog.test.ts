@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest';
-import { CATALOG_FINGERPRINT_QUERY, planOidSpans } from '../../../src/sql/catalog/catalog-fingerprint.ts';
+import { planOidSpans } from '../../../src/sql/catalog/catalog-fingerprint.ts';
 import { ACCESS_QUERY } from '../../../src/sql/catalog/role-access.ts';
 import { CatalogIndex, readCatalogChanges } from '../../../src/sql/index.ts';
 import { ACCESS } from './sample-catalog.ts';
@@ -16,7 +16,7 @@ const RESULTS = {
 function read(change: Partial<Record<keyof typeof RESULTS, unknown>>) {
   const results = { ...RESULTS, ...change };
   const answer = (sql: string): unknown => {
-    if (sql === CATALOG_FINGERPRINT_QUERY) return results.fingerprint;
+    if (sql.endsWith('EXECUTE catalog_fingerprint')) return results.fingerprint;
     if (sql === ACCESS_QUERY) return results.access;
     if (sql.includes("'operators'")) return results.global;
     if (sql.includes("'relations'")) return results.objects;

@@ -7,6 +7,7 @@
 // The setting alone is not enough. If the postmaster dies, an apply worker stops waiting and confirms its transaction
 // anyway (findings/subscriber-confirms-as-it-dies.sh). The worker must therefore be killed before it notices.
 
+import { queryPrepared } from '../../postgres/client/prepared.ts';
 import { type PostgresServer, withConnection } from '../../postgres/index.ts';
 import { PeriodicTask } from './periodic-task.ts';
 
@@ -40,7 +41,7 @@ export class SubscriptionGuard {
   async runIfDue(isPaused: boolean): Promise<string | null | undefined> {
     return await this.#task.runIfDue(async () => {
       const [rows = []] = await this.#server.withMaintenanceConnection(QUERY_TIMEOUT_MS, connection =>
-        connection.query(SUBSCRIPTIONS_SQL),
+        queryPrepared(connection, SUBSCRIPTIONS_SQL),
       );
       let problem = rows.length === 0 ? null : this.#guardAgainstPostmasterDeath();
       for (const { database, name } of rows.filter(row => row['waits'] !== 't')) {

@@ -7,6 +7,7 @@ import {
   type TrackedHorizonHolder,
   trackHorizonHolders,
 } from '@understudy/core/failover';
+import { queryPrepared } from '../../postgres/client/prepared.ts';
 import type { PostgresServer } from '../../postgres/index.ts';
 import { PeriodicTask } from './periodic-task.ts';
 
@@ -57,7 +58,7 @@ export class VacuumHorizonCheck {
   async runIfDue(): Promise<string | null | undefined> {
     return await this.#task.runIfDue(async () => {
       const [rows = []] = await this.#server.withMaintenanceConnection(QUERY_TIMEOUT_MS, connection =>
-        connection.query(HOLDERS_SQL),
+        queryPrepared(connection, HOLDERS_SQL),
       );
       const holders = rows.map(
         (row): HorizonHolder => ({

@@ -65,9 +65,3 @@ export async function readResultSettingDigests(connection: Connection): Promise<
     name.includes('.') ? source !== 'default' : !isBuiltInDefault;
   return Object.fromEntries(settings.filter(isSet).map(each => [each.name, affectsResults(each) ? digest(each) : '']));
 }
-
-/** Returns when the session last read the configuration files, by the server's wall clock in milliseconds. */
-export async function readConfigLoadTimeMs(connection: Connection): Promise<number> {
-  const [rows] = await connection.query('SELECT ceil(extract(epoch FROM pg_conf_load_time()) * 1000) AS ms');
-  return Number(rows?.[0]?.['ms']);
-}

@@ -1,8 +1,10 @@
 // Reads what a member reports about its running server's settings.
 
+import { isDeepStrictEqual } from 'node:util';
 import { HOT_STANDBY_SETTINGS, type HotStandbySettingValues } from '@understudy/core/cluster';
-import type { Connection } from '../client/connection.ts';
-import { readConfigLoadTimeMs, readResultSettingDigests } from './current-settings.ts';
+import type { Connection, QueryRow } from '../client/connection.ts';
+import { queryPrepared } from '../client/prepared.ts';
+import { readResultSettingDigests } from './current-settings.ts';
 
 export interface SettingsReport {
   /** When the server last read its configuration files, by its wall clock. */
@@ -40,9 +42,29 @@ const PENDING_RESTART_SQL = `SELECT s.name, s.setting, s.pending_restart AND NOT
     FROM pg_catalog.pg_file_settings ORDER BY pg_catalog.lower(name), seqno DESC) f ON f.name = pg_catalog.lower(s.name)
   WHERE (s.pending_restart AND NOT ${SET_BY_AGENT_SQL}) OR s.name IN (${HOT_STANDBY_NAMES_SQL}) ORDER BY s.name`;
 
-/** Throws connection errors. */
+/**
+ * Returns everything on which a session's report depends: the time of its last reload, and a hash of the entries in the
+ * configuration files. This costs a small part of what reading pg_settings does.
+ */
+const SOURCES_SQL = `SELECT extract(epoch FROM pg_catalog.pg_conf_load_time()) * 1000 AS loaded_at_ms,
+  pg_catalog.sum(pg_catalog.hashtextextended(f::pg_catalog.text, 0)) AS files FROM pg_catalog.pg_file_settings f`;
+
+const lastReports = new WeakMap<Connection, { readonly sources: QueryRow; readonly report: SettingsReport }>();
+
+/** Reads the settings only if they can have changed since the last call on this connection. Throws connection errors. */
 export async function readSettingsReport(connection: Connection): Promise<SettingsReport> {
-  const loadedAtMs = await readConfigLoadTimeMs(connection);
+  const readSources = async (): Promise<QueryRow> => (await queryPrepared(connection, SOURCES_SQL))[0]![0]!;
+  const sources = await readSources();
+  const last = lastReports.get(connection);
+  if (last && isDeepStrictEqual(last.sources, sources)) return last.report;
+  lastReports.delete(connection);
+  const report = await querySettingsReport(connection, Math.ceil(Number(sources['loaded_at_ms'])));
+  // A file that was edited meanwhile may get its former contents back, which this report does not describe.
+  if (isDeepStrictEqual(await readSources(), sources)) lastReports.set(connection, { sources, report });
+  return report;
+}
+
+async function querySettingsReport(connection: Connection, loadedAtMs: number): Promise<SettingsReport> {
   const [rows = []] = await connection.query(PENDING_RESTART_SQL);
   const limits = rows.filter(row => (HOT_STANDBY_SETTINGS as readonly string[]).includes(row['name'] ?? ''));
   const valuesByName = (column: 'setting' | 'configured'): Record<string, number> =>

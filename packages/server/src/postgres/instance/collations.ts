@@ -1,6 +1,7 @@
 // Detects collation version mismatches, which silently corrupt indexes on text.
 
 import type { Connection } from '../client/connection.ts';
+import { queryPrepared } from '../client/prepared.ts';
 
 /**
  * Finds the databases whose indexes were built with a different version of the default collation than this machine has.
@@ -10,7 +11,8 @@ import type { Connection } from '../client/connection.ts';
  */
 export async function describeCollationMismatches(connection: Connection, major: number): Promise<string | null> {
   if (major < 15) return null;
-  const [rows] = await connection.query(
+  const [rows] = await queryPrepared(
+    connection,
     `SELECT d.datname AS name, d.datcollversion AS built, v.version AS here
       FROM pg_catalog.pg_database d, LATERAL pg_catalog.pg_database_collation_actual_version(d.oid) v(version)
       WHERE d.datallowconn AND d.datcollversion <> v.version ORDER BY d.datname LIMIT 10`,

@@ -6,6 +6,7 @@ import { randomBytes } from 'node:crypto';
 import { deriveScramVerifier, formatScramVerifier, parseScramVerifier } from '@understudy/wire';
 import type { Connection, QueryRow } from '../client/connection.ts';
 import { AGENT_DATABASE, AGENT_ROLE, type Credentials, deriveAgentLogin, ROUTER_ROLE } from '../client/credentials.ts';
+import { queryPrepared } from '../client/prepared.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 
 const USER_SECRET_SQL =
@@ -103,7 +104,8 @@ const IS_SUPERUSER_SQL = 'SELECT rolsuper AS yes FROM pg_catalog.pg_roles WHERE 
  * Session settings for repairs. A repair must not wait for a synchronous standby, because the change that is being
  * undone may have locked that standby out. A repair also waits only briefly for locks.
  */
-const REPAIR_SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
+const REPAIR_SESSION_SQL =
+  "SELECT pg_catalog.set_config('synchronous_commit', 'local', false), pg_catalog.set_config('lock_timeout', '500ms', false)";
 
 /**
  * Returns a query with one row for each of the roles that exists. `secret` is the role's SCRAM verifier. `well` is true
@@ -119,7 +121,7 @@ const rolesCheckSql = (roles: readonly ManagedRole[]): string => `SELECT r.rolna
  * Checks the agent database. `well` is true if its owner, settings and privileges are intact. `here` is true if the
  * session is connected to that database. The managed roles must exist before this query runs.
  */
-const DATABASE_CHECK_SQL = `SELECT pg_catalog.current_database() = d.datname AS here, d.datallowconn AND d.datconnlimit = -1 AND d.datistemplate AND d.datdba = '${AGENT_ROLE}'::pg_catalog.regrole
+const DATABASE_CHECK_SQL = `SELECT pg_catalog.current_database() = d.datname AS here, d.datallowconn AND d.datconnlimit = -1 AND d.datistemplate AND d.datdba = pg_catalog.to_regrole('${AGENT_ROLE}')
       AND pg_catalog.has_database_privilege('${ROUTER_ROLE}', d.oid, 'CONNECT') AND pg_catalog.has_database_privilege('${REPLICATION_ROLE}', d.oid, 'CONNECT')
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setdatabase = d.oid AND s.setrole = 0) AS well
   FROM pg_catalog.pg_database d WHERE d.datname = '${AGENT_DATABASE}'`;
@@ -133,7 +135,7 @@ const FUNCTIONS_CHECK_SQL = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg
     SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
     WHERE n.nspname = 'understudy' AND p.proname = 'restore_agent' AND p.prosecdef AND p.proowner = 10) AND EXISTS (
     SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
-    WHERE n.nspname = 'understudy' AND p.proname = 'user_secret' AND p.prosrc = $$${USER_SECRET_SQL}$$ AND p.prosecdef AND p.proowner = '${AGENT_ROLE}'::pg_catalog.regrole
+    WHERE n.nspname = 'understudy' AND p.proname = 'user_secret' AND p.prosrc = $$${USER_SECRET_SQL}$$ AND p.prosecdef AND p.proowner = pg_catalog.to_regrole('${AGENT_ROLE}')
       AND pg_catalog.has_schema_privilege('${ROUTER_ROLE}', n.oid, 'USAGE') AND pg_catalog.has_function_privilege('${ROUTER_ROLE}', p.oid, 'EXECUTE')) AS well,
     (SELECT max(pg_catalog.split_part(p.prosrc, '''', 2)) FROM pg_catalog.pg_proc p WHERE p.proname = 'restore_agent' AND p.pronamespace = pg_catalog.to_regnamespace('understudy')) AS secret`;
 
@@ -166,7 +168,7 @@ export class ManagedObjectReconciler {
       return { restored: [`the role ${AGENT_ROLE}`], needsReconnect: true };
     }
     const roles = managedRoles(this.#credentials);
-    const rows = (await connection.query(`${REPAIR_SESSION_SQL}; ${rolesCheckSql(roles)}`)).at(-1) ?? [];
+    const [, rows = []] = await queryPrepared(connection, REPAIR_SESSION_SQL, rolesCheckSql(roles));
     const restored: string[] = [];
     for (const role of roles) {
       const row = rows.find(({ name }) => name === role.name);
@@ -231,9 +233,10 @@ async function applySuperuserPasswordRotation(
 ): Promise<void> {
   const { superuser, superuserRole, agentPasswordsBeforeSuperuserRotation = [] } = credentials;
   if (!agentPasswordsBeforeSuperuserRotation.some(password => passwordMatchesVerifier(agentVerifier, password))) return;
-  const superuserVerifier = (
-    await queryOne(connection, `SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`)
-  )?.['rolpassword'];
+  const [rows] = await connection.query(
+    `SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`,
+  );
+  const superuserVerifier = rows?.[0]?.['rolpassword'];
   // Skip the change if the password is already set. Setting it again would pick a new salt, which invalidates the SCRAM
   // client keys that routers hold for this role.
   if (superuserVerifier && !passwordMatchesVerifier(superuserVerifier, superuser))
@@ -276,5 +279,5 @@ export function passwordMatchesVerifier(verifier: string, password: string): boo
 }
 
 async function queryOne(connection: Connection, sql: string): Promise<QueryRow | undefined> {
-  return (await connection.query(sql))[0]?.[0];
+  return (await queryPrepared(connection, sql))[0]?.[0];
 }

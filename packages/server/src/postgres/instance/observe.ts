@@ -14,6 +14,7 @@ import {
 import { isUsableSlotCopy } from '@understudy/core/failover';
 import { ADMIN_APPLICATION_NAME, type Connection, type QueryRow } from '../client/connection.ts';
 import { parseConninfo } from '../client/conninfo.ts';
+import { queryPrepared } from '../client/prepared.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
 import { findSettingsLowerThanOnPrimary } from '../config/recovery-settings.ts';
 import { haveWalSendersLoadedStandbyNames } from '../config/synchronous-names.ts';
@@ -55,6 +56,9 @@ interface WalReceiverDetails {
 export type ServerObservation = CommonObservation &
   (PrimaryServerReport | (ReplicaServerReport & { readonly source: WalReceiverDetails | null }));
 
+const STANDBY_SETTINGS_SQL = `pg_catalog.current_setting('synchronous_standby_names') AS sync_names,
+  pg_catalog.current_setting('synchronized_standby_slots', true) AS standby_slots`;
+
 /**
  * The order in which the following statements run matters; see `buildReplicaReport`. The statements call functions
  * instead of the usual views, because the views join pg_authid and pg_database and would block while either table is
@@ -62,8 +66,7 @@ export type ServerObservation = CommonObservation &
  */
 const IDENTITY_SQL = `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_id,
   (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::pg_catalog.int8 AS started_at_ms,
-  pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('synchronous_standby_names') AS sync_names,
-  pg_catalog.current_setting('primary_conninfo') AS conninfo, pg_catalog.current_setting('synchronized_standby_slots', true) AS standby_slots`;
+  pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('primary_conninfo') AS conninfo, ${STANDBY_SETTINGS_SQL}`;
 const STARTUP_WAIT_SQL = `SELECT EXISTS (SELECT FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'startup' AND wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream')) AS waits`;
 const RECEIVE_LSN_SQL = 'SELECT pg_catalog.pg_last_wal_receive_lsn() AS lsn';
 const REPLAY_SQL = `SELECT pg_catalog.pg_last_wal_replay_lsn() AS lsn, CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_is_wal_replay_paused() END AS paused,
@@ -73,7 +76,13 @@ const WAL_RECEIVER_SQL = `SELECT pid, status, last_msg_receipt_time::pg_catalog.
 const WAL_SENDERS_SQL = `SELECT application_name, w.state, sent_lsn, write_lsn, flush_lsn, replay_lsn, sync_priority FROM ${STAT_REPLICATION_SQL}
   WHERE application_name <> '${ADMIN_APPLICATION_NAME}' ORDER BY application_name LIMIT 100`;
 const WRITE_POSITION_SQL = `SELECT pg_catalog.pg_current_wal_insert_lsn() AS insert_lsn, pg_catalog.pg_current_wal_flush_lsn() AS flush_lsn,
-  pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) AS segment WHERE NOT pg_catalog.pg_is_in_recovery()`;
+  pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) AS segment, ${STANDBY_SETTINGS_SQL} WHERE NOT pg_catalog.pg_is_in_recovery()`;
+
+/**
+ * The result of `IDENTITY_SQL` for each connection to a primary. A primary becomes a replica only by a restart, so such
+ * a connection needs neither that statement again nor those about recovery. `WRITE_POSITION_SQL` renews the settings.
+ */
+const primaryIdentities = new WeakMap<Connection, QueryRow>();
 
 /**
  * Observes a running server. Timeline histories are read from its data directory. Throws connection errors, and
@@ -97,28 +106,23 @@ async function tryObserve(
   dataDirectory: string,
   major: number,
 ): Promise<ServerObservation | null> {
-  const results = await runObservationStatements(connection, [
-    IDENTITY_SQL,
-    STARTUP_WAIT_SQL,
-    RECEIVE_LSN_SQL,
-    REPLAY_SQL,
-    WAL_RECEIVER_SQL,
+  const knownIdentity = primaryIdentities.get(connection);
+  const results = await queryPrepared(
+    connection,
+    ...(knownIdentity ? [] : [IDENTITY_SQL, STARTUP_WAIT_SQL, RECEIVE_LSN_SQL, REPLAY_SQL, WAL_RECEIVER_SQL]),
     WAL_SENDERS_SQL,
     WRITE_POSITION_SQL,
     buildReplicationSlotsQuery(major),
-  ]);
-  const [identity, startupWait, receivePosition, replayPosition, receiver, senders, writePosition, slots] = results.map(
-    rows => rows as readonly QueryRow[],
   );
-  const row = identity?.[0];
+  const [identity, startupWait, receivePosition, replayPosition, receiver] = results.slice(0, -3);
+  const [senders = [], [writePosition] = [], slots = []] = results.slice(-3);
+  const row = knownIdentity ?? identity?.[0];
   if (!row) throw new PostgresError('query-failed', 'the server answered without rows');
-  const common = { ...readCommonFields(row), slots: parseSlotRows(slots ?? []) };
+  const common = { ...readCommonFields({ ...row, ...writePosition }), slots: parseSlotRows(slots) };
   if (row['in_recovery'] === 'f') {
-    if (!writePosition?.[0]) return null;
-    return {
-      ...common,
-      ...(await buildPrimaryReport(dataDirectory, writePosition[0], (senders ?? []).map(readSender), common)),
-    };
+    if (!writePosition) return null;
+    primaryIdentities.set(connection, row);
+    return { ...common, ...(await buildPrimaryReport(dataDirectory, writePosition, senders.map(readSender), common)) };
   }
   const [replayTimeline, stillReplica] = await readReplayTimeline(connection);
   if (!stillReplica) return null;
@@ -139,24 +143,6 @@ async function tryObserve(
     ...(lacks.length > 0 ? { lacks } : {}),
     ...(syncedSlots.length > 0 ? { syncedSlots } : {}),
   };
-}
-
-/** The number of observations made on each connection. */
-const observationCounts = new WeakMap<Connection, number>();
-
-/**
- * Runs the statements, which must be the same on every call. From the second call on a connection, they run as prepared
- * statements, because planning them costs the server more than executing them.
- */
-async function runObservationStatements(
-  connection: Connection,
-  statements: readonly string[],
-): Promise<readonly (readonly QueryRow[])[]> {
-  const count = observationCounts.get(connection) ?? 0;
-  observationCounts.set(connection, count + 1);
-  if (count === 0) return await connection.query(statements.join(';'));
-  if (count === 1) await connection.query(statements.map((sql, i) => `PREPARE look_${i} AS ${sql}`).join(';'));
-  return await connection.query(statements.map((_, i) => `EXECUTE look_${i}`).join(';'));
 }
 
 function readCommonFields(row: QueryRow): Omit<CommonObservation, 'slots'> {

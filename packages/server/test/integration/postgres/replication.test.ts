@@ -219,6 +219,21 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     );
   });
 
+  test('reports settings anew after a change of the files, and after a reload', async () => {
+    const read = () => n1.server.readSettingsReport(20_000);
+    const before = await read();
+    expect(await read()).toBe(before);
+    await sql(n1, 'ALTER SYSTEM SET max_connections = 70');
+    expect((await read()).limits).toMatchObject({ running: { max_connections: 60 }, configured: { max_connections: 70 } });
+    await sql(n1, 'ALTER SYSTEM SET max_connections = 60');
+    await sql(n1, 'ALTER SYSTEM SET array_nulls = off');
+    expect((await read()).resultSettings).toEqual(before.resultSettings);
+    n1.server.reload();
+    await eventually(async () => 'array_nulls' in (await read()).resultSettings, 'the report has the new value');
+    await sql(n1, 'ALTER SYSTEM RESET array_nulls');
+    n1.server.reload();
+  });
+
   test('refuses to clone from a different cluster', async () => {
     const source = { host: '127.0.0.1', port: n1.spec.settings.port };
     await expect(cloneServer(n3.spec, { source, systemId: '1', slotName: null })).rejects.toMatchObject({
@@ -228,8 +243,10 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
   });
 
   test('sets the synchronous standby, and waits until every walsender has applied the setting', async () => {
+    // Later observations on the same connection run fewer statements than the first.
+    await n1.server.observe(20_000, 'cached');
     await n1.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n2_t1'] }, 5000);
-    const seen = await n1.server.observe(20_000);
+    const seen = await n1.server.observe(20_000, 'cached');
     expect(seen).toMatchObject({ kind: 'primary', synchronousNames: 'ANY 1 (n2_t1)', synchronousNamesInForce: true });
     expect(seen.kind === 'primary' && seen.senders).toMatchObject([
       { applicationName: 'n2_t1', state: 'streaming', syncPriority: 1 },
