@@ -58,6 +58,7 @@ const READERS: readonly ((frame: Buffer) => unknown)[] = [
   backend.readReadyForQuery,
   backend.readCommandTag,
   backend.readDataRow,
+  backend.readFunctionCallResponse,
   readErrorFields,
   readStartupPacket,
 ];

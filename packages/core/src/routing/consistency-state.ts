@@ -103,7 +103,8 @@ export function hasUnprobedCommit(router: RouterConsistencyState): boolean {
 
 /** The two positions that a probe of the primary yields. */
 export interface PrimaryPositions {
-  readonly endOfWal: LsnFloor;
+  /** Null if the probe did not ask for it, which is allowed only if no commit was unprobed when it was sent. */
+  readonly endOfWal: LsnFloor | null;
   /** At or past every commit, and at most `endOfWal`. See `advanceCommitBound`. */
   readonly commitBound: LsnFloor;
 }
@@ -121,7 +122,7 @@ export function recordPrimaryPosition(
   topology: Topology,
 ): void {
   if (probeId <= router.probes.lastAnsweredId) return;
-  const floor = hasUnprobedCommit(router) ? endOfWal : commitBound;
+  const floor = hasUnprobedCommit(router) ? (endOfWal ?? commitBound) : commitBound;
   recordProbeAnswered(router.probes, probeId);
   router.floor = mergeLsnFloors(router.floor, floor, topology);
 }

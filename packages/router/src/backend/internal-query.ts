@@ -1,6 +1,6 @@
-// Prepared statements for queries that the router runs frequently, such as those that read a server's WAL position.
+// Cheap ways to run the queries that the router needs frequently, such as those that read a server's WAL position.
 
-import { type ErrorFields, frontend } from '@understudy/wire';
+import { BackendMessageType, backend, type ErrorFields, frontend } from '@understudy/wire';
 import type { BackendConnection } from './connection.ts';
 import { toQueryError } from './errors.ts';
 
@@ -50,6 +50,43 @@ export class PreparedInternalQuery {
         resolve(rows);
       };
       connection.expectResponse({ kind: 'sync', isInternal: true, onDone, rows: null, onError });
+      connection.writeBuffer.flush();
+    });
+  }
+}
+
+/**
+ * A call of a function without arguments through the protocol's fast path, for which the server needs no plan, portal
+ * or executor.
+ *
+ * Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-FUNCTION-CALL
+ */
+export class InternalFunctionCall {
+  readonly #message: Buffer;
+
+  constructor(functionOid: number) {
+    this.#message = frontend.encodeFunctionCall(functionOid);
+  }
+
+  /** Returns the result as text, or null for SQL NULL. Rejects as {@link PreparedInternalQuery.run} does. */
+  run(connection: BackendConnection): Promise<string | null> {
+    const { closeReason } = connection;
+    if (closeReason.error !== null) return Promise.reject(closeReason.error);
+    return new Promise((resolve, reject) => {
+      let result: string | null = null;
+      let error: Error | null = null;
+      connection.expectResponse({
+        kind: 'function',
+        isInternal: true,
+        onDone: ok => (ok ? resolve(result) : reject(error ?? closeReason.error)),
+        rows: null,
+        onError: fields => void (error = toQueryError(fields)),
+        onMessage: (type, chunk, start, end) => {
+          if (type === BackendMessageType.functionCallResponse)
+            result = backend.readFunctionCallResponse(chunk, start, end);
+        },
+      });
+      connection.writeBuffer.add(this.#message);
       connection.writeBuffer.flush();
     });
   }

@@ -11,7 +11,7 @@ import {
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import { PreparedInternalQuery } from '../backend/internal-query.ts';
+import { InternalFunctionCall, PreparedInternalQuery } from '../backend/internal-query.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
 
@@ -43,6 +43,8 @@ const PRIMARY_POSITION_QUERY = positionQuery(
   'pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn())',
   "pg_catalog.current_setting('default_transaction_isolation')",
 );
+/** The OID is from pg_proc.dat. PostgreSQL never changes the OID of a released function. */
+const CURRENT_SNAPSHOT = new InternalFunctionCall(5061);
 const REPLICA_POSITION_QUERY = positionQuery(
   `pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused', ${START_TIME_SQL}`,
 );
@@ -112,6 +114,16 @@ export class WalPositionMonitor {
   }
 
   /**
+   * Resolves to true if no transaction has ended since the observation, which costs the primary less than a probe.
+   * Resolves to false without asking if another backend might answer: after a reconnect, or through a pooler, which
+   * reports a process ID of its own at login. Rejects if the server does not respond in time.
+   */
+  async isSnapshotUnchanged({ backend, snapshot }: PrimaryObservation): Promise<boolean> {
+    if (this.#identifyBackend(this.#connection?.cancelKey?.processId) !== backend) return false;
+    return (await this.#withTimeout(connection => CURRENT_SNAPSHOT.run(connection))) === snapshot;
+  }
+
+  /**
    * Commits a transaction that changes nothing, unless the WAL is already flushed up to `lsn`; then returns null. The
    * commit is asynchronous and does not wait for standbys. It makes the WAL writer flush all earlier WAL
    * (XLogSetAsyncXactLSN in xlog.c).
@@ -123,7 +135,7 @@ export class WalPositionMonitor {
   }
 
   /** The process ID is included because a pooler in front of the server may change the backend of a connection. */
-  #identifyBackend(pid: string | null | undefined): string {
+  #identifyBackend(pid: number | string | null | undefined): string {
     return `${this.#connectionCount}:${pid}`;
   }
 

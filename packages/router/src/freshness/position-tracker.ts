@@ -295,6 +295,10 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
 
   // ---- Callbacks of the prober and the pollers
 
+  get hasUnprobedCommit(): boolean {
+    return hasUnprobedCommit(this.consistencyState);
+  }
+
   get lowestAwaitedLsn(): Lsn | null {
     return this.#stopped ? null : this.waiters.lowestAwaitedLsn;
   }

@@ -33,6 +33,8 @@ export interface PrimaryProberOwner {
   /** The IDs of the last probe sent and the last probe answered. */
   readonly probes: ProbeCounters;
   readonly lag: LagTracker;
+  /** True if the next probe must return the end of the WAL; see `recordPrimaryPosition`. */
+  readonly hasUnprobedCommit: boolean;
   /** The lowest position that reads need and no replica has. Null if there is none, or if no flush is allowed. */
   readonly lsnToFlush: Lsn | null;
   /** Called when probe `probeId` has completed. */
@@ -63,6 +65,11 @@ export class PrimaryProber {
   /** True if a probe is scheduled for the end of this event loop iteration. */
   #isProbeScheduled = false;
   #commitBound: PrimaryObservation | null = null;
+  /**
+   * True if the next probe first only checks that the commit bound still holds. That saves work unless a transaction
+   * has ended, so it is not tried right after one has. It yields no sample for the replicas' lag.
+   */
+  #checksSnapshotFirst = false;
   #hasFetchedSystemIdentifier = false;
   #ended = false;
 
@@ -80,10 +87,12 @@ export class PrimaryProber {
 
   /**
    * Sends a probe and resolves when it has completed or failed. If another probe is already in flight, resolves
-   * immediately. In that case a `floor` probe is sent once the other probe completes, and a `sample` probe is dropped.
+   * immediately. In that case a `floor` probe is sent once the other probe completes, and the next probe takes the
+   * place of a `sample`.
    */
   async probe(purpose: PrimaryProbePurpose): Promise<void> {
     if (this.#ended) return;
+    if (purpose === 'sample') this.#checksSnapshotFirst = false;
     if (this.#inFlightPurpose !== null) {
       this.#needsAnotherProbe ||= purpose === 'floor';
       return;
@@ -131,6 +140,15 @@ export class PrimaryProber {
    */
   async #sendProbe(purpose: PrimaryProbePurpose): Promise<boolean> {
     const probeId = purpose === 'floor' ? recordProbeSent(this.#owner.probes) : null;
+    const bound = this.#commitBound;
+    if (probeId !== null && bound !== null && this.#checksSnapshotFirst && !this.#owner.hasUnprobedCommit) {
+      const isUnchanged = await this.monitor.isSnapshotUnchanged(bound);
+      if (this.#ended) return false;
+      if (isUnchanged) {
+        this.#owner.onProbeResult(probeId, { endOfWal: null, commitBound: bound.position });
+        return true;
+      }
+    }
     // The lag sample is stamped with the time of sending. The returned position is at least as new as the primary's
     // position was at that time.
     const sentAtMs = performance.now();
@@ -138,7 +156,8 @@ export class PrimaryProber {
     // Discard the response if the prober has ended, because it may come from a former primary or from before a restart.
     if (this.#ended) return false;
     this.#owner.lag.recordPrimaryLsn(observation.position.lsn, sentAtMs);
-    this.#commitBound = advanceCommitBound(this.#commitBound, observation, this.flushTrigger.lastCommit);
+    this.#commitBound = advanceCommitBound(bound, observation, this.flushTrigger.lastCommit);
+    this.#checksSnapshotFirst = this.#commitBound === bound;
     if (probeId !== null)
       this.#owner.onProbeResult(probeId, { endOfWal: observation.position, commitBound: this.#commitBound.position });
     if (!this.#hasFetchedSystemIdentifier) {

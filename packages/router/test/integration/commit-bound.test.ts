@@ -3,7 +3,7 @@
 
 import { advanceCommitBound } from '@understudy/core/routing';
 import type pg from 'pg';
-import { afterAll, afterEach, beforeAll, beforeEach, expect, onTestFinished, test } from 'vitest';
+import { afterAll, afterEach, beforeAll, beforeEach, expect, onTestFinished, test, vi } from 'vitest';
 import { eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -28,8 +28,11 @@ async function read(): Promise<string> {
   return `${rows[0].count} on ${(await lastRoute(reader)).slice(0, 2)}`;
 }
 
-const expectReplicaToAnswer = (count: number) =>
-  eventually(async () => (await read()) === `${count} on n2`, 'the replica answers');
+/** The last read finds the snapshot unchanged, so that the next probe begins with the check of the snapshot alone. */
+async function expectReplicaToAnswer(count: number): Promise<void> {
+  for (let time = 0; time < 2; time++)
+    await eventually(async () => (await read()) === `${count} on n2`, 'the replica answers');
+}
 
 async function setOnReplica(name: string, value: string): Promise<void> {
   await sql(n2, `ALTER SYSTEM SET ${name} = '${value}'`);
@@ -133,6 +136,34 @@ test("the router's own empty commit keeps the bound, unless the connection is ne
   await monitor.query('SELECT pg_terminate_backend(pg_backend_pid())').catch(() => undefined);
   const reconnected = await eventually(() => monitor.probePrimary().catch(() => null), 'a new connection');
   expect(advanceCommitBound(bound, reconnected, emptyCommit)).toBe(reconnected);
+});
+
+test('a snapshot counts as unchanged only on the backend that took it, and until a transaction ends', async () => {
+  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}), 'primary');
+  onTestFinished(() => monitor.end());
+  const before = await monitor.probePrimary();
+  await writer.query('BEGIN; INSERT INTO t VALUES (1)');
+  expect(await monitor.isSnapshotUnchanged(before)).toBe(true);
+  await writer.query('COMMIT');
+  expect(await monitor.isSnapshotUnchanged(before)).toBe(false);
+
+  const after = await monitor.probePrimary();
+  await monitor.query('SELECT pg_terminate_backend(pg_backend_pid())').catch(() => undefined);
+  const reconnected = await eventually(() => monitor.probePrimary().catch(() => null), 'a new connection');
+  expect(await monitor.isSnapshotUnchanged(reconnected)).toBe(true);
+  expect(await monitor.isSnapshotUnchanged({ ...reconnected, backend: after.backend })).toBe(false);
+});
+
+test('while no transaction ends, a read asks the primary only for its snapshot', async () => {
+  const check = vi.spyOn(WalPositionMonitor.prototype, 'isSnapshotUnchanged');
+  const probe = vi.spyOn(WalPositionMonitor.prototype, 'probePrimary');
+  onTestFinished(() => void vi.restoreAllMocks());
+  // The periodic sample of the primary's position may fall into an attempt.
+  await eventually(async () => {
+    vi.clearAllMocks();
+    await read();
+    return check.mock.calls.length > 0 && probe.mock.calls.length === 0;
+  }, 'a read needs no position');
 });
 
 test('reads stop waiting for a replica that is late, and return to it when it has caught up', async () => {
