@@ -41,7 +41,7 @@ export function isShareableRead({ kind, messages, texts: [text], progress }: Cli
   return bindCount === 1;
 }
 
-/** Returns a 32-bit FNV-1a hash of the text, parameters and formats. Identical reads have the same hash. */
+/** Returns an FNV-1a hash of the text, parameters and formats. Identical reads have the same hash. */
 export function hashRead({ messages }: ClientRequest): number {
   let hash = messages[0]?.statement?.text.hash ?? 0;
   for (const message of messages) {
@@ -49,7 +49,8 @@ export function hashRead({ messages }: ClientRequest): number {
     if (type !== FrontendMessageType.bind && type !== FrontendMessageType.query) continue;
     for (let i = findComparedBytes(message); i < end; i++) hash = Math.imul(hash ^ (chunk[i] as number), 0x01000193);
   }
-  return hash;
+  // V8 stores up to 31 bits without an allocation, and the high bits are the better mixed ones.
+  return hash >>> 2;
 }
 
 /** Returns true if one response is right for both reads. Both must pass {@link isShareableRead}. */
