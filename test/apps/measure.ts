@@ -57,8 +57,8 @@ export async function measure(stack: Stack, options: MeasureOptions): Promise<Me
     const primary = primaryOf(await cluster.waitUntilHealthy());
     const measureCpu = async (workload: Workload): Promise<number> => {
       const used = (): number => cpuMicroseconds(readProcessTable(), [primary.postmasterPid!]);
-      // This round fills the application's pools and caches.
-      await workload.runRound();
+      // Pools go on growing for a few rounds, and one new backend costs as much as dozens of requests.
+      await runRounds(workload, options.durationMs / 2);
       const [usedBefore, answeredBefore] = [used(), workload.answered];
       await runRounds(workload, options.durationMs);
       return (used() - usedBefore) / (workload.answered - answeredBefore);

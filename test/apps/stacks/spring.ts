@@ -28,6 +28,7 @@ export const spring: Stack = {
     await site.run({ argv: [...JAVA, 'Blog', 'migrate'] });
   },
 
-  server: () => ({ argv: [...JAVA, 'Blog', 'serve'] }),
+  // By default, Nagle's algorithm delays each response of the JDK's HTTP server by about 40 ms.
+  server: () => ({ argv: [...JAVA, '-Dsun.net.httpserver.nodelay=true', 'Blog', 'serve'] }),
   open: openBlog,
 };
