@@ -65,14 +65,12 @@ export function pickReplica(
   random: () => number,
   batchReplicaId: MemberId | null = null,
 ): ReplicaState | null {
+  if (requiredReplicaId !== null)
+    return pickById({ view, level, floor, nowMs, random, slowStartDraw: 0 }, requiredReplicaId);
   const context: PickContext = { view, level, floor, nowMs, random, slowStartDraw: random() };
-  if (requiredReplicaId === null)
-    return (
-      pickById(context, batchReplicaId) ??
-      pickByRandomDraw(context) ??
-      pickByRandomDraw({ ...context, slowStartDraw: 0 })
-    );
-  return pickById({ ...context, slowStartDraw: 0 }, requiredReplicaId);
+  return (
+    pickById(context, batchReplicaId) ?? pickByRandomDraw(context) ?? pickByRandomDraw({ ...context, slowStartDraw: 0 })
+  );
 }
 
 function pickById(context: PickContext, id: MemberId | null): ReplicaState | null {

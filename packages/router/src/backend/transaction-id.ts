@@ -8,7 +8,7 @@
 import { frontend } from '@understudy/wire';
 import type { BackendNetworkPath } from './close-reason.ts';
 import type { BackendConnection } from './connection.ts';
-import { type PendingResponse, SHARED_PENDING_RESPONSE_BY_KIND } from './pending-responses.ts';
+import type { PendingResponse, ResponseKind } from './pending-responses.ts';
 import { STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 
 /** Returns the transaction's ID, or null if it has none. */
@@ -48,13 +48,10 @@ function encodeQuery(suffix: string, sql: string): EncodedQuery {
 }
 
 const internalResponse = (
-  kind: keyof typeof SHARED_PENDING_RESPONSE_BY_KIND,
+  kind: ResponseKind,
   onDone: PendingResponse['onDone'] = null,
-): PendingResponse => ({
-  ...SHARED_PENDING_RESPONSE_BY_KIND[kind],
-  isInternal: true,
-  onDone,
-});
+  rows: PendingResponse['rows'] = null,
+): PendingResponse => ({ kind, isInternal: true, onDone, rows });
 const BIND_RESPONSE = internalResponse('bind');
 const CLOSE_RESPONSE = internalResponse('close');
 
@@ -120,7 +117,7 @@ function prepare(
 
 function expectRow(connection: BackendConnection, onResult: (row: (string | null)[] | undefined) => void): void {
   const rows: (string | null)[][] = [];
-  connection.expectResponse({ ...internalResponse('execute', ok => (ok ? onResult(rows[0]) : undefined)), rows });
+  connection.expectResponse(internalResponse('execute', ok => (ok ? onResult(rows[0]) : undefined), rows));
 }
 
 function classifyNetworkPath(

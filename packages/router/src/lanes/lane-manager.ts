@@ -209,10 +209,10 @@ export class MultiplexedLaneManager {
   readonly #options: RouterOptions;
   readonly #groups = new Map<string, LaneGroup>();
   readonly #lastGroup = new WeakMap<RoutableServer, LastUsedLaneGroup>();
-  readonly #unflushedLanes = new Set<MultiplexedLane>();
+  /** The lanes with unsent reads. A flush is scheduled while there are any. */
+  #unflushedLanes: MultiplexedLane[] = [];
   /** Null while there are no lane groups. */
   #sweepTimer: NodeJS.Timeout | null = null;
-  #isFlushScheduled = false;
   #batch: ReadBatch | null = null;
 
   constructor(pools: PoolManager, options: RouterOptions) {
@@ -301,16 +301,16 @@ export class MultiplexedLaneManager {
 
   /** Flushes at the end of this turn of the event loop, so that each lane needs only one write. */
   #flushSoon(lane: MultiplexedLane): void {
-    this.#unflushedLanes.add(lane);
-    if (this.#isFlushScheduled) return;
-    this.#isFlushScheduled = true;
-    setImmediate(() => {
-      this.#isFlushScheduled = false;
-      this.#batch = null;
-      for (const unflushed of this.#unflushedLanes) unflushed.connection.writeBuffer.flush();
-      this.#unflushedLanes.clear();
-    });
+    if (this.#unflushedLanes.length === 0) setImmediate(this.#flush);
+    if (this.#unflushedLanes[this.#unflushedLanes.length - 1] !== lane) this.#unflushedLanes.push(lane);
   }
+
+  readonly #flush = (): void => {
+    const lanes = this.#unflushedLanes;
+    this.#unflushedLanes = [];
+    this.#batch = null;
+    for (const lane of lanes) lane.connection.writeBuffer.flush();
+  };
 
   /**
    * Starts opening a lane on a connection from the pool. Does nothing if the group is already opening a lane, or if the
@@ -354,7 +354,6 @@ export class MultiplexedLaneManager {
   }
 
   #drop(lane: MultiplexedLane, group: LaneGroup): void {
-    this.#unflushedLanes.delete(lane);
     const index = group.lanes.indexOf(lane);
     if (index < 0) return;
     group.lanes.splice(index, 1);

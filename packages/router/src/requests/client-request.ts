@@ -76,10 +76,10 @@ interface RequestContent {
   endsInFlush: boolean;
   /**
    * The classified SQL texts that the request refers to, in order, whether it executes them or only prepares them. One
-   * text may contain several statements.
+   * text may contain several statements. Consecutive messages with the same text add it once.
    */
   readonly texts: StatementCacheEntry[];
-  /** The subset of `texts` that the request executes. */
+  /** The texts that the request executes, once for each execution. */
   readonly executedTexts: StatementCacheEntry[];
   /**
    * The classifier's `generation` (a counter of catalog changes) when the first text was classified. If the generation
@@ -161,11 +161,14 @@ export function addSqlTextToRequest(request: RequestBuilder, text: StatementCach
     request.destination =
       request.texts.length === 0 ? parsed.destination : mergeDestinations(request.destination, parsed.destination);
   if (request.texts.length === 0) request.classifierGeneration = text.catalogGeneration;
-  request.texts.push(text);
-  if (!isExecuted) return;
+  if (request.texts.length === 0 || request.texts[request.texts.length - 1] !== text) request.texts.push(text);
+  if (isExecuted) addExecution(request, text);
+}
+
+function addExecution(request: RequestBuilder, text: StatementCacheEntry): void {
   request.executedTexts.push(text);
-  for (const statement of parsed.statements) request.statements.push(statement);
-  for (const effect of parsed.effects) request.effects.push(effect);
+  for (const statement of text.parsed.statements) request.statements.push(statement);
+  for (const effect of text.parsed.effects) request.effects.push(effect);
 }
 
 /**
@@ -241,10 +244,9 @@ export function reclassifyRequest(clientRequest: ClientRequest, classifier: SqlC
   request.effects.length = 0;
   for (const text of texts) {
     classifier.reclassifyIfStale(text);
-    const isExecuted = executedTexts[0] === text;
-    if (isExecuted) executedTexts.shift();
-    addSqlTextToRequest(request, text, isExecuted);
+    addSqlTextToRequest(request, text, false);
   }
+  for (const text of executedTexts) addExecution(request, text);
 }
 
 function mergeDestinations(a: QueryDestination, b: QueryDestination): QueryDestination {

@@ -8,10 +8,12 @@ describe('Deque', () => {
       fc.oneof(
         fc.record({ push: fc.nat() }),
         fc.constant('shift' as const),
+        fc.constant('shift' as const),
         fc.record({ front: fc.array(fc.nat(), { maxLength: 3 }) }),
       ),
       {
         maxLength: 300,
+        size: 'max',
       },
     );
     fc.assert(
@@ -31,7 +33,16 @@ describe('Deque', () => {
           expect([deque.size, deque.peek(), deque.last()]).toEqual([model.length, model[0], model.at(-1)]);
         }
       }),
-      { seed: 6 },
+      { seed: 6, numRuns: 20 },
     );
+  });
+
+  it('is usable after it has held very many items', () => {
+    const deque = new Deque<number>();
+    const items = Array.from({ length: 5_000 }, (_, i) => i);
+    for (const item of items) deque.push(item);
+    expect(deque.clear()).toEqual(items);
+    deque.push(7);
+    expect([...deque]).toEqual([7]);
   });
 });

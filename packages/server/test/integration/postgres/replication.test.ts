@@ -224,7 +224,10 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     const before = await read();
     expect(await read()).toBe(before);
     await sql(n1, 'ALTER SYSTEM SET max_connections = 70');
-    expect((await read()).limits).toMatchObject({ running: { max_connections: 60 }, configured: { max_connections: 70 } });
+    expect((await read()).limits).toMatchObject({
+      running: { max_connections: 60 },
+      configured: { max_connections: 70 },
+    });
     await sql(n1, 'ALTER SYSTEM SET max_connections = 60');
     await sql(n1, 'ALTER SYSTEM SET array_nulls = off');
     expect((await read()).resultSettings).toEqual(before.resultSettings);
