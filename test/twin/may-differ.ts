@@ -333,13 +333,6 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: isSameExceptErrors(['08P01'], ['0A000', '42P01', '42703', '42804', '42883']),
   },
   {
-    what: 'Describe of a prepared statement that a migration has made invalid',
-    how: 'The error may come without the description of the parameters before it.',
-    why: 'The statement has to be prepared on this connection first, and that fails.',
-    allows: ({ plain, router }) =>
-      plain.filter((line, i) => !(line.startsWith('t ') && plain[i + 1]?.startsWith('E '))).join() === router.join(),
-  },
-  {
     what: 'A prepared statement whose parameter type has been dropped',
     how: 'The error may lack the context that names the parameter.',
     why: 'The statement has to be prepared on this connection first, and that fails.',

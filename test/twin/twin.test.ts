@@ -65,9 +65,17 @@ describe('the comparison', () => {
 
   it('accepts a step with several groups only if the difference in each is allowed', () => {
     const invalid = ['E V:ERROR C:0A000 M:cached plan must not change result type', 'Z I'];
-    const plain = ['E V:ERROR C:08P01 M:bind message supplies 0 parameters', 'Z I', 't 23', ...invalid, 'D "1"', 'Z I'];
+    const timeout = 'E V:ERROR C:55P03 M:canceling statement due to lock timeout';
+    const plain = [
+      'E V:ERROR C:08P01 M:bind message supplies 0 parameters',
+      'Z I',
+      `${timeout} P:15`,
+      'Z I',
+      'D "1"',
+      'Z I',
+    ];
     const endingWith = (row: string) =>
-      findAllowedDifferences({ step: '', setup: '', plain, router: [...invalid, ...invalid, row, 'Z I'] });
+      findAllowedDifferences({ step: '', setup: '', plain, router: [...invalid, timeout, 'Z I', row, 'Z I'] });
     expect([endingWith('D "1"')?.length, endingWith('D "2"')]).toEqual([2, null]);
   });
 

@@ -554,8 +554,9 @@ export class BackendConnection implements FrameHandler {
       head.rows.push(backend.readDataRow(chunk, start, end));
     } else if (progress === 'failed') {
       if (head.onError !== undefined) head.onError(readErrorFields(chunk, start, end));
-      else if (head.replacementError && this.closeReason.fatalError === null)
-        this.owner?.onResponse(this, progress, type, head.replacementError, 0, head.replacementError.length);
+      else if (head.translateError && this.closeReason.fatalError === null)
+        for (const frame of head.translateError(chunk.subarray(start, end)))
+          this.owner?.onResponse(this, frame[0] === type ? progress : 'partial', frame[0]!, frame, 0, frame.length);
       else this.owner?.onResponse(this, progress, type, chunk, start, end);
     } else head.onMessage?.(type, chunk, start, end);
   }

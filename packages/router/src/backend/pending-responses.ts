@@ -54,9 +54,9 @@ export interface PendingResponse {
    */
   readonly rewrite?: (frame: Buffer) => Buffer | null;
   /**
-   * Set for an internal message that is meant to fail. The client receives this error in place of the server's error.
+   * Returns the messages that the client receives in place of an internal message's error. The last one is an error.
    */
-  readonly replacementError?: Buffer;
+  readonly translateError?: (error: Buffer) => readonly Buffer[];
   /** Receives the error of an internal message. Without this handler, the error goes to the client. */
   readonly onError?: (fields: ErrorFields) => void;
 }

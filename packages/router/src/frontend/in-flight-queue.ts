@@ -201,8 +201,11 @@ export class InFlightQueue implements BackendConnectionOwner {
       return;
     }
     if (entry.request.progress.resultTypeChanged && progress !== 'ready') {
-      // The backend would return a result whose columns differ from those described to the client.
-      if (!entry.failed) this.#onError(entry, RESULT_TYPE_CHANGED_FRAME, 0, RESULT_TYPE_CHANGED_FRAME.length);
+      // The backend would return a result whose columns differ from those described to the client. A server notices
+      // that only after it has described the parameters.
+      if (entry.failed) return;
+      if (type === BackendMessageType.parameterDescription) this.#forward(entry, type, chunk, start, end);
+      else this.#onError(entry, RESULT_TYPE_CHANGED_FRAME, 0, RESULT_TYPE_CHANGED_FRAME.length);
       return;
     }
     switch (progress) {

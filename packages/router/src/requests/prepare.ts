@@ -33,6 +33,7 @@ import {
 import { createPendingDescribeResponse, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
 import { sendParameterCheck, withDeallocateSql } from './empty-statement.ts';
+import { listMessagesBeforeError, toRevalidationError, toRevalidationResponse } from './revalidation-error.ts';
 
 /** A request and the connection on which it is being sent. */
 export interface RequestOnConnection {
@@ -238,14 +239,18 @@ export const isPrepared = (statement: ClientPreparedStatement, { statementCache 
   (statement.backendStatement !== null && statementCache.has(statement.backendStatement)) ||
   statementCache.hasUnnamed(statement);
 
-/** Prepares the statement on the backend if necessary, and returns the backend's name for the statement. */
-export function ensurePrepared(statement: ClientPreparedStatement, target: RequestOnConnection): string {
+/** Prepares the statement of a Bind or Describe on the backend if necessary, and returns the backend's name for it. */
+export function ensurePrepared(
+  message: ClientMessage,
+  statement: ClientPreparedStatement,
+  target: RequestOnConnection,
+): string {
   const { connection } = target;
   const { backendStatement } = statement;
   if (backendStatement !== null && connection.statementCache.has(backendStatement))
     return backendStatement.backendStatementName;
   if (connection.statementCache.hasUnnamed(statement)) return '';
-  if (backendStatement !== null) return ensurePreparedWithName(statement, target).backendStatementName;
+  if (backendStatement !== null) return ensurePreparedWithName(message, statement, target).backendStatementName;
   // The client parsed this statement earlier in the request, as the backend's unnamed statement. A later Parse has
   // replaced the unnamed statement, so parse the text again.
   connection.writeBuffer.add(frontend.encodeParseWithName('', statement.text.textAndParameterTypes));
@@ -257,12 +262,14 @@ export const INTERNAL_PARSE_RESPONSE: PendingResponse = { ...SHARED_PENDING_RESP
 
 /** Like {@link ensurePrepared}, but always uses a named statement. */
 function ensurePreparedWithName(
+  message: ClientMessage,
   statement: ClientPreparedStatement,
   { request, connection, textCache }: RequestOnConnection,
 ): BackendPreparedStatement {
   const backendStatement = resolveBackendStatement(statement, connection, textCache);
   if (connection.statementCache.has(backendStatement)) return backendStatement;
-  prepareOnBackend(backendStatement, INTERNAL_PARSE_RESPONSE, connection, outcome => {
+  const translateError = (error: Buffer) => toRevalidationResponse(message, error);
+  prepareOnBackend(backendStatement, { ...INTERNAL_PARSE_RESPONSE, translateError }, connection, outcome => {
     if (outcome === 'mismatched') request.progress.resultTypeChanged = true;
   });
   return backendStatement;
@@ -376,16 +383,19 @@ const NO_STATEMENTS: readonly ClientPreparedStatement[] = [];
 /**
  * Prepares the statements on an idle connection. Returns the first statement that PostgreSQL would refuse to run, or
  * null if all are valid. Rejects with `StatementRefused` if preparing aborted the open transaction or was cancelled.
+ * The messages that precede that error are passed to `sendToClient` first.
  */
 export async function prepareAndFindInvalidStatement(
   { messages: [first] }: ClientRequest,
   statements: readonly ClientPreparedStatement[],
   connection: BackendConnection,
   textCache: QueryTextCache,
+  sendToClient: (message: Buffer) => void,
 ): Promise<ClientRequest['progress']['invalidStatement']> {
   let rejection = null as ErrorFields | null;
   let firstInvalid = null as { readonly statement: ClientPreparedStatement; readonly outcome: PrepareOutcome } | null;
-  const parseResponse = { ...INTERNAL_PARSE_RESPONSE, onError: (fields: ErrorFields) => (rejection = fields) };
+  const onError = (fields: ErrorFields) => (rejection = toRevalidationError(fields));
+  const parseResponse = { ...INTERNAL_PARSE_RESPONSE, onError };
   await new Promise<void>((resolve, reject) => {
     // The error of a later Bind must not overtake the responses to the messages before it.
     if (first?.type === FrontendMessageType.bind && first.statement !== null && statements.includes(first.statement)) {
@@ -411,7 +421,10 @@ export async function prepareAndFindInvalidStatement(
   const error = firstInvalid.outcome === 'mismatched' || rejection === null ? RESULT_TYPE_CHANGED_ERROR : rejection;
   // Throw if the error aborted the open transaction, or if its SQLSTATE is of class 57 (such as a cancel). Both cases
   // concern the whole request rather than one statement.
-  if (connection.status === 'E' || error.code.startsWith('57')) throw toQueryError(error);
+  if (connection.status === 'E' || error.code.startsWith('57')) {
+    if (first?.statement === firstInvalid.statement) listMessagesBeforeError(first, error).forEach(sendToClient);
+    throw toQueryError(error);
+  }
   return { statement: firstInvalid.statement, error: encodeErrorResponse(error), connection };
 }
 
@@ -423,11 +436,11 @@ export const REFUSED_MESSAGE_TYPE = -1;
 
 /**
  * Sends an invalid Parse in place of a client's message, so that the backend runs the earlier messages and skips the
- * later ones. The client receives `error` instead of the backend's syntax error.
+ * later ones. The client receives `response`, which ends with an error, instead of the backend's syntax error.
  */
-export function sendFailingParse(error: Buffer, connection: BackendConnection): void {
+export function sendFailingParse(response: readonly Buffer[], connection: BackendConnection): void {
   connection.writeBuffer.add(FAILING_PARSE);
-  connection.expectResponse({ ...INTERNAL_PARSE_RESPONSE, replacementError: error });
+  connection.expectResponse({ ...INTERNAL_PARSE_RESPONSE, translateError: () => response });
 }
 
 /** Deliberately invalid SQL. The wording is for readers of the server log. */

@@ -43,6 +43,7 @@ import {
   sendParse,
   sendParseForDeallocate,
 } from './prepare.ts';
+import { toRevalidationResponse } from './revalidation-error.ts';
 
 /** The per-database state and limits that are needed to send a request. */
 export interface SendContext {
@@ -192,7 +193,7 @@ function sendMessage(message: ClientMessage, target: RequestOnConnection): void 
     case FrontendMessageType.close:
       return sendClose(message, connection);
     case REFUSED_MESSAGE_TYPE:
-      return sendFailingParse(message.chunk, connection);
+      return sendFailingParse([message.chunk], connection);
     case FrontendMessageType.copyDone:
     case FrontendMessageType.copyFail:
       connection.pendingResponses.recordCopyEnd();
@@ -347,8 +348,11 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
   }
   if (!isPrepared(statement, connection)) sendParameterCheck(message, connection);
   if (statement === target.request.progress.invalidStatement?.statement)
-    return sendFailingParse(target.request.progress.invalidStatement.error, connection);
-  const name = ensurePrepared(statement, target);
+    return sendFailingParse(
+      toRevalidationResponse(message, target.request.progress.invalidStatement.error),
+      connection,
+    );
+  const name = ensurePrepared(message, statement, target);
   if (name === statement.clientName) forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.bind);
   else sendRenamedBind(message, name, connection);
 }
@@ -366,13 +370,18 @@ function sendDescribe(message: ClientMessage, target: RequestOnConnection): void
   if (message.targetsPortal) return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.describe);
   if (isMissingStatement(statement)) return sendDescribeOrCloseOfMissingStatement(message, connection);
   if (statement === target.request.progress.invalidStatement?.statement)
-    return sendFailingParse(target.request.progress.invalidStatement.error, connection);
+    return sendFailingParse(
+      toRevalidationResponse(message, target.request.progress.invalidStatement.error),
+      connection,
+    );
   // The recorded description of a utility command, such as FETCH, does not show whether the command returns rows.
   const description = statement.backendStatement?.description;
   const isWrite = statement.classification.parsed.statements[0]?.kind === 'write';
   if (isWrite && description?.resultColumnsHash === '' && !isPrepared(statement, connection))
     return sendDescribeWithoutColumns(description, connection);
-  connection.writeBuffer.add(frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(statement, target) }));
+  connection.writeBuffer.add(
+    frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(message, statement, target) }),
+  );
   connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.describe);
 }
 

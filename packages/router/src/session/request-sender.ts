@@ -169,7 +169,7 @@ export class RequestSender {
     statements: readonly ClientPreparedStatement[],
     connection: BackendConnection,
   ): Promise<void> {
-    const { context, responder, queue, sendContext, state } = this.#components;
+    const { client, context, responder, queue, sendContext, state } = this.#components;
     // A replay could not repeat the error, but it does not repeat a leading read anyway.
     const recordFailure = (): void => {
       if (connection.role === 'primary' || !state.isLeadingRead(request))
@@ -179,7 +179,9 @@ export class RequestSender {
       const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
       if (setTransactionSql !== null && setTransactionSql !== '') await connection.query(setTransactionSql);
       request.progress.invalidStatement = await this.#waiter.awaitOrInterruptOnCancel(
-        prepareAndFindInvalidStatement(request, statements, connection, sendContext.textCache),
+        prepareAndFindInvalidStatement(request, statements, connection, sendContext.textCache, message =>
+          client.add(message),
+        ),
         () => void connection.cancel(context.options.connectTimeoutMs),
       );
       if (request.progress.invalidStatement !== null) recordFailure();
