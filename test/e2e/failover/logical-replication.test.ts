@@ -135,6 +135,17 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
       await dropSlot('overlap');
     });
 
+    it.each([[[]], [['kept']]])('a dropped slot does not come back with its former primary, beside %j', async kept => {
+      for (const slot of ['dropped', ...kept]) await createSlot(slot);
+      const { primary } = await cluster.waitForStatus('a settled cluster', isSettled);
+      await cluster.switchover();
+      await dropSlot('dropped');
+      await cluster.waitForStatus('a settled cluster', isSettled);
+      expectSuccess(await cluster.command('switchover', '--to', primary!));
+      expect(await column("select slot_name from pg_replication_slots where slot_type = 'logical'")).toEqual(kept);
+      for (const slot of kept) await dropSlot(slot);
+    });
+
     it('a consumer that confirms nothing has the default timeout, and does not hold up a switchover', async () => {
       await createSlot('stalled');
       const consumer = await connectTo(cluster.port, { replication: 'database' });

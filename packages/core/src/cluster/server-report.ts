@@ -93,7 +93,7 @@ export type ServerReport =
       readonly timeline: number;
       readonly checkpointLsn: Lsn;
       readonly crashed: boolean;
-      /** The logical slots after a clean shutdown as a primary. Absent if there are none. */
+      /** The logical slots after a clean shutdown as a primary. Absent if they cannot be handed over. */
       readonly logicalSlotFiles?: LogicalSlotFiles;
     }
   /**

@@ -46,6 +46,7 @@ export type { PostmasterExit } from './instance/postmaster.ts';
 export { PostgresServer } from './instance/server.ts';
 export {
   advanceLogicalSlots,
+  dropLeftoverSlots,
   dropSlot,
   enableSlotFailover,
   ensureSlot,

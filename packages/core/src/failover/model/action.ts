@@ -49,16 +49,14 @@ export type AgentAction =
     }
   /**
    * Promote the server onto the given timeline. Until `synchronousNames` is applied, synchronous_standby_names has a
-   * value that no replica can satisfy, so no commit is acknowledged. The logical slots in `advanceSlots` are first
-   * advanced to their `confirmedLsn`.
+   * value that no replica can satisfy, so no commit is acknowledged.
    */
-  | {
+  | ({
       readonly kind: 'promote';
       readonly term: number;
       readonly timeline: number;
       readonly synchronousNames: string;
-      readonly advanceSlots?: readonly HandedOverSlot[];
-    }
+    } & SlotAdjustments)
   /**
    * Change synchronous_standby_names on the running primary. When every walsender has loaded the new value, the agent
    * records the insert LSN in `LocalAgentState.appliedSynchronousNames`.
@@ -161,4 +159,15 @@ export interface AgentDecision {
   readonly action: AgentAction;
   readonly reason: string;
   readonly inputs: Readonly<Record<string, string | number | boolean | null>>;
+}
+
+/** The changes to a server's logical slots that are part of its promotion in a switchover. */
+export interface SlotAdjustments {
+  /** Copies that are behind the old primary's slots. They are advanced to their `confirmedLsn`. */
+  readonly advanceSlots?: readonly HandedOverSlot[];
+  /**
+   * Slots that the old primary lacks. Those that are unused since this server was a primary are dropped, and those that
+   * a user has created on the replica are kept.
+   */
+  readonly dropIfLeftOver?: readonly Pick<HandedOverSlot, 'name' | 'restartLsn'>[];
 }

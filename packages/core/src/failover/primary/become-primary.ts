@@ -108,7 +108,6 @@ function promoteReplica(
     ];
   const takeover = planSlotTakeover(view, walEnd);
   if (takeover.kind === 'restart') return [takeover.decision];
-  const { advanceSlots } = takeover;
   return [
     createDecision(
       {
@@ -116,7 +115,7 @@ function promoteReplica(
         term: rule.term,
         timeline: rule.timeline,
         synchronousNames: formatSynchronousStandbyNames(rule, rule.term),
-        ...(advanceSlots.length > 0 ? { advanceSlots } : {}),
+        ...takeover.adjustments,
       },
       `${view.self} was promoted to primary, on timeline ${rule.timeline}.`,
       { term: rule.term, timeline: rule.timeline, walEnd: walEnd.lsn.toString(), acks: rule.acks },

@@ -7,7 +7,7 @@
 
 import {
   type ClusterState,
-  type HandedOverSlot,
+  formatLsn,
   isPersistentLogicalSlot,
   type MemberId,
   type MemberReport,
@@ -18,7 +18,7 @@ import {
   type ReplicationSlot,
   type WalPosition,
 } from '../../cluster/index.ts';
-import type { AgentDecision } from '../model/action.ts';
+import type { AgentDecision, SlotAdjustments } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import { canBecomePrimary, createDecision, getLocalMemberReport } from '../model/view-queries.ts';
 import { memberSlotName } from './slots.ts';
@@ -27,8 +27,8 @@ import { memberSlotName } from './slots.ts';
 export type SlotTakeover =
   /** The winner lacks a slot, or has a copy of a slot that no longer exists. It must restart before its promotion. */
   | { readonly kind: 'restart'; readonly decision: AgentDecision }
-  /** The winner can be promoted. Its copies of `advanceSlots` are behind the old primary's slots. */
-  | { readonly kind: 'promote'; readonly advanceSlots: readonly HandedOverSlot[] };
+  /** The winner can be promoted. */
+  | { readonly kind: 'promote'; readonly adjustments: SlotAdjustments };
 
 /** Decides how the elected replica, whose WAL ends at `walEnd`, takes over the slots in the state's `slotHandover`. */
 export function planSlotTakeover({ self, state, local }: AgentView, walEnd: WalPosition): SlotTakeover {
@@ -36,20 +36,25 @@ export function planSlotTakeover({ self, state, local }: AgentView, walEnd: WalP
   if (
     handover === undefined ||
     handover.from === self ||
-    handover.checkpointLsn === local.installedHandoverLsn ||
     // The files are valid only for a server whose WAL ends with the old primary's shutdown checkpoint.
     walEnd.timeline !== handover.timeline ||
     walEnd.lsn <= parseLsn(handover.checkpointLsn)
   )
-    return { kind: 'promote', advanceSlots: [] };
+    return { kind: 'promote', adjustments: {} };
+  // A former primary may be elected again before it has dropped its leftover slots. The old primary's list is
+  // complete, so a slot that is not in it must not come back.
+  const dropIfLeftOver = local.slots
+    .filter(slot => slot.kind === 'logical' && !slot.synced && !handover.slots.some(({ name }) => name === slot.name))
+    .map(({ name, restartLsn }) => ({ name, restartLsn: formatLsn(restartLsn ?? 0n) }));
+  const adjustments = dropIfLeftOver.length > 0 ? { dropIfLeftOver } : {};
+  if (handover.checkpointLsn === local.installedHandoverLsn) return { kind: 'promote', adjustments };
   const copies = new Map(local.slots.filter(isUsableSlotCopy).map(slot => [slot.name, slot.confirmedLsn ?? 0n]));
-  if (copies.size === handover.slots.length && handover.slots.every(({ name }) => copies.has(name)))
-    return {
-      kind: 'promote',
-      advanceSlots: handover.slots.filter(slot => copies.get(slot.name)! < parseLsn(slot.confirmedLsn)),
-    };
+  if (copies.size === handover.slots.length && handover.slots.every(({ name }) => copies.has(name))) {
+    const advanceSlots = handover.slots.filter(slot => copies.get(slot.name)! < parseLsn(slot.confirmedLsn));
+    return { kind: 'promote', adjustments: { ...adjustments, ...(advanceSlots.length > 0 && { advanceSlots }) } };
+  }
   const remove = local.slots.filter(slot => slot.synced).map(slot => slot.name);
-  const names = handover.slots.map(slot => slot.name).join(', ');
+  const names = handover.slots.map(slot => slot.name).join(', ') || 'none';
   return {
     kind: 'restart',
     decision: createDecision(

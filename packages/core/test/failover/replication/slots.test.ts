@@ -202,6 +202,20 @@ describe('the handover of logical slots in a switchover', () => {
     expect(asWinner([copy()])).not.toHaveProperty('advanceSlots');
   });
 
+  it('the winner removes its copy of the only slot, if the old primary has dropped that slot', () => {
+    expect(asWinner([copy()], { slots: [] })).toMatchObject({ kind: 'replace-logical-slots', remove: ['feed'] });
+    expect(asWinner([], { slots: [] })).toMatchObject({ kind: 'promote' });
+  });
+
+  it('the winner drops a leftover slot only if the old primary is known to lack it', () => {
+    const slots = [feed(), feed({ name: 'old' }), physical('barman')];
+    const old = { name: 'old', restartLsn: '0/258' };
+    expect(asWinner(slots, {}, '0/3DE')).toMatchObject({ kind: 'promote', dropIfLeftOver: [old] });
+    expect(asWinner(slots.slice(1), { slots: [] })).toMatchObject({ kind: 'promote', dropIfLeftOver: [old] });
+    for (const change of [{ from: 'n2' }, { timeline: 3 }, { checkpointLsn: '0/3E8' }])
+      expect(asWinner(slots, { ...change, slots: [] })).not.toHaveProperty('dropIfLeftOver');
+  });
+
   it('a handover is installed once, and only at the end of the WAL that it belongs to', () => {
     const decisions = [
       asWinner([], {}, '0/3DE'),

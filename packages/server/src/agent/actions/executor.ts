@@ -26,7 +26,7 @@ import type { ActionContext } from './context.ts';
 import { describeFailedAction } from './failure-message.ts';
 import { assertServerOutlivesAgent } from './release-check.ts';
 import { replaceDataWithClone, resyncFromSourceCluster, rewindOrClone } from './repair.ts';
-import { replaceLogicalSlots } from './replace-logical-slots.ts';
+import { dropSlotsBeforePromotion, replaceLogicalSlots } from './replace-logical-slots.ts';
 import { parseSynchronousStandbyNames } from './synchronous-names.ts';
 
 /** Timeout for short calls to a server, such as changing a setting or creating a slot. */
@@ -387,10 +387,12 @@ export class ActionExecutor {
     timeline,
     synchronousNames,
     advanceSlots,
+    dropIfLeftOver,
   }: Extract<AgentAction, { kind: 'promote' }>): Promise<void> {
     const { server, promotionMarker, localState } = this.#context;
     const { synchronousNames: currentNames } = await server.readReplicationSettings();
     if (currentNames.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
+    if (dropIfLeftOver) await dropSlotsBeforePromotion(this.#context, dropIfLeftOver);
     promotionMarker.write(term);
     const promoted = server.promote(timeline, PROMOTE_TIMEOUT_MS);
     const advanced = server.advanceSequences(promoted, PROMOTE_TIMEOUT_MS).catch((error: Error) => {

@@ -1,8 +1,9 @@
-// Replaces the logical slots of a replica by editing its data directory.
+// Replaces the logical slots of a replica with those of the old primary.
 
 import { parseLsn } from '@understudy/core/cluster';
-import type { AgentAction } from '@understudy/core/failover';
+import type { AgentAction, SlotAdjustments } from '@understudy/core/failover';
 import {
+  dropLeftoverSlots,
   readOldestWalLsn,
   recordFormerPrimarySlots,
   removeSlotFiles,
@@ -12,6 +13,7 @@ import type { ActionContext } from './context.ts';
 
 /** The shutdown writes the replica's dirty buffers. After this time the server is killed, and recovers at its start. */
 const SHUTDOWN_TIMEOUT_MS = 10_000;
+const DROP_TIMEOUT_MS = 1000;
 
 /**
  * Stops the server, removes the slots in `remove`, and installs the handed-over slots whose WAL the server has. Leaves
@@ -34,4 +36,24 @@ export async function replaceLogicalSlots(
     paths,
     slots.map(slot => slot.name),
   );
+}
+
+/** Drops the leftover slots among `slots`. A failure is only reported, because it must not prevent the promotion. */
+export async function dropSlotsBeforePromotion(
+  { server, emit }: ActionContext,
+  slots: NonNullable<SlotAdjustments['dropIfLeftOver']>,
+): Promise<void> {
+  try {
+    for (const slot of await dropLeftoverSlots(server.endpoint, server.spec.paths, slots, DROP_TIMEOUT_MS))
+      emit(
+        'slot-dropped',
+        `The replication slot ${slot} was dropped on this former primary before its promotion, because the last primary did not have it.`,
+        { slot },
+      );
+  } catch (error) {
+    emit(
+      'action-failed',
+      `Logical replication slots that the last primary did not have could not be dropped, and retain WAL: ${(error as Error).message}`,
+    );
+  }
 }

@@ -60,8 +60,8 @@ async function listDirectory(path: string): Promise<readonly string[]> {
 }
 
 /**
- * Reads the valid logical slots of a primary that has shut down. Returns null if there are none. Throws RangeError if
- * the files are too large to hand over.
+ * Reads the valid logical slots of a primary that has shut down. Throws RangeError if the files are too large to
+ * hand over.
  *
  * Decoding needs two kinds of files besides the slot's state:
  *
@@ -70,9 +70,9 @@ async function listDirectory(path: string): Promise<readonly string[]> {
  *   and findings/copied-slot-skips-a-transaction.sh).
  * - The mappings of catalogs that were rewritten, for example by VACUUM FULL (rewriteheap.c).
  */
-export async function readLogicalSlotFiles(dataDirectory: string): Promise<LogicalSlotFiles | null> {
+export async function readLogicalSlotFiles(dataDirectory: string): Promise<LogicalSlotFiles> {
   const states = (await readSlotStates(dataDirectory)).filter(state => state.isLogical && state.restartLsn > 0n);
-  if (states.length === 0) return null;
+  if (states.length === 0) return { slots: [], files: {} };
   const list = async (folder: string): Promise<readonly string[]> =>
     (await listDirectory(join(dataDirectory, folder)))
       .map(name => `${folder}/${name}`)
@@ -152,15 +152,16 @@ const FORMER_PRIMARY_SLOTS_FILE = 'former-primary-slots.json';
 
 /**
  * Records the restart_lsn of a stopped server's slots as belonging to the primary's role. PostgreSQL does not
- * distinguish such slots from those that a user creates on a replica. `names` limits the record to those slots.
+ * distinguish such slots from those that a user creates on a replica. With `names`, only those slots are recorded, in
+ * addition to the earlier record.
  */
-export async function recordFormerPrimarySlots(
-  { dataDirectory, memberDirectory }: MemberPaths,
-  names?: readonly string[],
-): Promise<void> {
+export async function recordFormerPrimarySlots(paths: MemberPaths, names?: readonly string[]): Promise<void> {
+  const { dataDirectory, memberDirectory } = paths;
   const states = (await readSlotStates(dataDirectory)).filter(({ name }) => names?.includes(name) ?? true);
   if (states.length === 0) return;
-  const entries = states.map(({ name, restartLsn }) => [name, formatLsn(restartLsn)]);
+  const slots = new Map(names === undefined ? [] : await readFormerPrimarySlots(paths));
+  for (const { name, restartLsn } of states) slots.set(name, restartLsn);
+  const entries = [...slots].map(([name, restartLsn]) => [name, formatLsn(restartLsn)]);
   await writeFileAtomically(null, join(memberDirectory, FORMER_PRIMARY_SLOTS_FILE), JSON.stringify(entries));
 }
 

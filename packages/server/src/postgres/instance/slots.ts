@@ -4,6 +4,8 @@ import { once } from 'node:events';
 import { formatLsn, type HandedOverSlot, type Lsn, parseLsn, type ReplicationSlot } from '@understudy/core/cluster';
 import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL } from '../client/stat-functions.ts';
+import type { MemberPaths } from '../formats/layout.ts';
+import { readFormerPrimarySlots } from '../formats/slot-files.ts';
 
 /**
  * The function behind the pg_replication_slots view. Calling the function directly avoids the view's join with
@@ -78,6 +80,22 @@ export async function dropSlot(connection: Connection, name: string): Promise<bo
     `SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM ${SLOTS_FUNCTION} WHERE slot_name = ${quoteSlotName(name)}`,
   );
   return dropped?.length === 1;
+}
+
+/**
+ * Drops those of `slots` that this server had as a primary, and whose `restartLsn` has not moved since. Returns their
+ * names. Throws connection errors and `query-failed`.
+ */
+export async function dropLeftoverSlots(
+  endpoint: Endpoint,
+  paths: MemberPaths,
+  slots: readonly Pick<HandedOverSlot, 'name' | 'restartLsn'>[],
+  timeoutMs: number,
+): Promise<readonly string[]> {
+  const recorded = await readFormerPrimarySlots(paths);
+  const names = slots.filter(slot => recorded.get(slot.name) === parseLsn(slot.restartLsn)).map(slot => slot.name);
+  for (const name of names) await withConnection(endpoint, { timeoutMs }, connection => dropSlot(connection, name));
+  return names;
 }
 
 /** Returns all slots in name order. Their number is limited by max_replication_slots. */

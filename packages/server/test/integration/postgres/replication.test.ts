@@ -1,7 +1,7 @@
 import { chown, mkdir, readFile, realpath, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Lsn, PrimaryServerReport } from '@understudy/core/cluster';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import {
   availableProviders,
   connect,
@@ -16,8 +16,10 @@ import { TablespaceWatcher } from '../../../src/agent/maintenance/tablespace-wat
 import {
   CorruptionScan,
   cloneServer,
+  dropLeftoverSlots,
   listLinkedTablespaces,
   memberPaths,
+  recordFormerPrimarySlots,
   rewindServer,
   saveDivergedWalFiles,
   type Upstream,
@@ -407,4 +409,27 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await eventually(async () => (await sql(n1, 'SELECT 1 FROM t WHERE i = -6')).length === 1, 'n1 has the new rows');
     expect(await sql(n1, 'SELECT 1 FROM t WHERE i = -7')).toEqual([]);
   });
+});
+
+test('a former primary drops those of the given slots that it had as the primary, and no others', async () => {
+  const sandbox = await createSandbox('embedded');
+  onTestFinished(() => sandbox.close());
+  const n1 = await sandbox.member('n1');
+  await startPrimary(n1);
+  for (const name of ['dropped', 'kept'])
+    await sql(n1, `SELECT pg_create_logical_replication_slot('${name}', 'pgoutput')`);
+  await n1.server.stop(10_000);
+  await n1.server.start({ role: 'replica', upstream: null });
+  await n1.server.waitUntilReady(20_000);
+  // The installation of a handover adds to the record.
+  await recordFormerPrimarySlots(n1.spec.paths, ['kept']);
+  await sql(n1, "SELECT pg_copy_logical_replication_slot('kept', 'own')");
+  const list = async () =>
+    (await sql(n1, 'SELECT slot_name, restart_lsn FROM pg_replication_slots ORDER BY 1')).map(row => ({
+      name: String(row['slot_name']),
+      restartLsn: String(row['restart_lsn']),
+    }));
+  const candidates = (await list()).filter(({ name }) => name !== 'kept');
+  expect(await dropLeftoverSlots(n1.server.endpoint, n1.spec.paths, candidates, 20_000)).toEqual(['dropped']);
+  expect((await list()).map(({ name }) => name)).toEqual(['kept', 'own']);
 });
