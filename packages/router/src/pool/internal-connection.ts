@@ -1,6 +1,7 @@
 // Opens the unpooled connections on which the router runs its internal queries.
 
 import { getInternalSessionSettings } from '@understudy/core/cluster';
+import { type ErrorFields, frontend } from '@understudy/wire';
 import { BackendConnection } from '../backend/connection.ts';
 import { type BackendCredential, LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
@@ -104,11 +105,16 @@ async function openInternalConnection(
     ...(signal ? { signal } : {}),
   });
   // The names depend on the server's version, so they cannot go into the startup message. The caller's first query is
-  // pipelined behind these statements, and reports a lost connection.
+  // pipelined behind these statements, and reports their failure or a lost connection.
   const major = Number.parseInt(connection.parameters.get('server_version') ?? '0', 10);
   const statements = Object.entries(getInternalSessionSettings(major))
     .filter(([name]) => !(keepsDefaultIsolation && name === 'default_transaction_isolation'))
     .map(([name, value]) => `SET ${name} = '${value}'`);
-  connection.query(statements.join('; ')).catch(() => undefined);
+  const onError = ({ severity, message }: ErrorFields): void => {
+    if (severity === 'ERROR') connection.destroy(new Error(`could not override the session's defaults: ${message}`));
+  };
+  connection.expectResponse({ kind: 'query', isInternal: true, onDone: null, onError, rows: null });
+  connection.writeBuffer.add(frontend.encodeQuery(statements.join('; ')));
+  connection.writeBuffer.flush();
   return connection;
 }

@@ -1,6 +1,6 @@
 import type { ServerRoleReport } from '@understudy/core/routing';
 import { connectAsRouterRole, StatementRefused } from '@understudy/router';
-import { afterAll, beforeAll, expect, test } from 'vitest';
+import { afterAll, beforeAll, expect, test, vi } from 'vitest';
 import {
   CREDENTIALS,
   createSandbox,
@@ -12,6 +12,7 @@ import {
 } from '../../../../test/support/postgres-fixture.ts';
 import { testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
 import { initializeDataDirectory } from '../../../server/src/postgres/index.ts';
+import { BackendConnection } from '../../src/backend/connection.ts';
 import { PreparedInternalQuery } from '../../src/backend/internal-query.ts';
 import { WalPositionMonitor } from '../../src/freshness/position-monitor.ts';
 import { ServerRolePoller } from '../../src/topology/role-poller.ts';
@@ -89,6 +90,14 @@ test("an internal connection ignores the users' timeouts and transaction default
   expect(await ofReplica.query(show)).toEqual([overrides]);
   expect(await ofPrimary.query(show)).toEqual([[...overrides.slice(0, -1), 'serializable']]);
   for (const monitor of [ofReplica, ofPrimary]) monitor.end();
+});
+
+test('an internal connection fails if it cannot override those defaults', async () => {
+  const inFailedTransaction = await connect();
+  await expect(inFailedTransaction.query('BEGIN; SELECT 1 / 0')).rejects.toThrow(StatementRefused);
+  vi.spyOn(BackendConnection, 'open').mockResolvedValueOnce(inFailedTransaction);
+  const connection = await connect();
+  await expect(connection.query('ROLLBACK')).rejects.toThrow(/could not override.*transaction is aborted/);
 });
 
 test('the role poller notices that another cluster has taken over the address', async () => {
