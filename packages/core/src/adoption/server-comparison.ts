@@ -30,10 +30,10 @@ export interface ServerComparisonInputs {
   /** The settings under `postgres:`, which override the source's. */
   readonly operatorSettings: PostgresSettings;
   /**
-   * A logical copy compresses values and builds indexes again. The other methods use the source's files. With
-   * `same-cluster`, as for a standby cluster or a major upgrade, the roles and the configuration stay as they are.
+   * A logical copy compresses values and builds indexes again. The other methods use the source's files. For a
+   * standby cluster and in a major upgrade, the roles and the configuration stay as they are.
    */
-  readonly method: 'physical-copy' | 'logical-copy' | 'adoption' | 'same-cluster';
+  readonly method: 'physical-copy' | 'logical-copy' | 'adoption' | 'standby-cluster' | 'major-upgrade';
 }
 
 const USE_OTHER_PROGRAMS = 'choose another installation (--provider, --bin-dir)';
@@ -44,7 +44,7 @@ export function compareServerWithInstallation(inputs: ServerComparisonInputs): r
     ...checkCompression(inputs),
     ...checkExtensionsAndLibraries(inputs),
     ...checkDictionaries(inputs),
-    ...(inputs.method === 'logical-copy' ? checkColumnOptions(inputs) : []),
+    ...(inputs.method === 'logical-copy' || inputs.method === 'major-upgrade' ? checkColumnOptions(inputs) : []),
     ...checkCollations(inputs),
     ...checkRejectedSettings(inputs),
     ...(inputs.method === 'adoption' ? checkAdoptedServer(inputs) : []),
@@ -315,8 +315,9 @@ function checkCopy({ source, operatorSettings }: ServerComparisonInputs): readon
 
 function checkRolesAndVisibility({ source, method }: ServerComparisonInputs): readonly AdoptionCheckResult[] {
   const isAdoption = method === 'adoption';
+  const keepsAccess = method === 'standby-cluster' || method === 'major-upgrade';
   return [
-    ...resultIfAny(method === 'same-cluster' ? [] : source.md5Roles, list =>
+    ...resultIfAny(keepsAccess ? [] : source.md5Roles, list =>
       warningResult(
         `Roles with MD5 passwords cannot log in ${isAdoption ? 'through a router' : 'to the copy'}: ${list}.`,
         `Reset their passwords with password_encryption = 'scram-sha-256', or admit them with the method md5 (\`understudy access set\`)${isAdoption ? '; direct connections to the servers are not affected' : ''}.`,

@@ -160,6 +160,14 @@ test.each<[string, Case, string, string]>([
   expect(found.join(' ')).toBe(levels);
 });
 
+test('a major upgrade loads a dump of the schema, and a standby cluster does not', () => {
+  const inputs: Case = { installation: { unknownColumnOptions: ['pg_attver'] }, source: { md5Roles: ['legacy'] } };
+  expect(compare(inputs, 'major-upgrade')).toMatchObject([
+    { level: 'stop', message: expect.stringContaining('pg_attver') },
+  ]);
+  expect(compare(inputs, 'standby-cluster')).toEqual([]);
+});
+
 test('a copy inherits what changes results, and an adopted server keeps its command line', () => {
   const settings: ServerWideSettings = {
     timezone: { value: 'Asia/Tokyo', source: 'command-line' },

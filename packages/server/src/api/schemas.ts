@@ -127,7 +127,7 @@ export const statusResponseSchema: z.ZodType<types.StatusDocument> = z.strictObj
     blocked: z.literal(true).optional(),
   }),
   settingsWarning: z.string().optional(),
-  unconfirmedUpgrade: z.strictObject({ to: count, directory: z.string() }).optional(),
+  unconfirmedUpgrade: z.strictObject({ to: count.nullable(), directory: z.string() }).optional(),
   endpoints: z.strictObject({ router: z.string(), http: z.string() }),
   members: z.array(member),
   router: z.strictObject({

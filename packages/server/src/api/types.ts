@@ -48,8 +48,11 @@ export interface StatusDocument {
   };
   /** Present while the configuration file has settings that are invalid or not in effect. */
   readonly settingsWarning?: string | undefined;
-  /** Present from a major upgrade until it is confirmed or rolled back. `directory` holds the old version's data. */
-  readonly unconfirmedUpgrade?: { readonly to: number; readonly directory: string } | undefined;
+  /**
+   * Present from a major upgrade until it is confirmed or rolled back. `directory` holds the old version's data. `to`
+   * is null if the record of the upgrade cannot be read.
+   */
+  readonly unconfirmedUpgrade?: { readonly to: number | null; readonly directory: string } | undefined;
   readonly endpoints: { readonly router: string; readonly http: string };
   readonly members: readonly MemberStatus[];
   readonly router: RouterStatus;

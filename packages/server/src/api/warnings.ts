@@ -101,7 +101,9 @@ export function findResourceWarnings(
     warn(
       'upgrade-unconfirmed',
       null,
-      `The upgrade to PostgreSQL ${upgrade.to} is not confirmed, so the data of the old version still takes disk space in ${upgrade.directory}. \`understudy upgrade --confirm\` deletes it.`,
+      upgrade.to === null
+        ? `The record of a major upgrade cannot be read, so the upgrade can be neither confirmed nor rolled back, and data of the old version may remain in ${upgrade.directory}. \`understudy upgrade --confirm --dry-run\` names the file and the cause.`
+        : `The upgrade to PostgreSQL ${upgrade.to} is not confirmed, so the data of the old version still takes disk space in ${upgrade.directory}. \`understudy upgrade --confirm\` deletes it.`,
     );
   return warnings;
 }

@@ -89,7 +89,8 @@ export class UnfitInstallationError extends UnderstudyError {}
 /**
  * Finds the account and the binaries. If the binaries must be installed first, installs them and reports the progress.
  * With the provider `auto`, also reports each source that fails and the one that is chosen. A source also fails if
- * `check` rejects with {@link UnfitInstallationError}. Throws UnderstudyError.
+ * `check` rejects with {@link UnfitInstallationError}. If all fail, the first such rejection is thrown, because the
+ * later sources have fewer features. Throws UnderstudyError.
  */
 export async function findOrInstallPostgres(
   settings: BinarySettings,
@@ -101,6 +102,7 @@ export async function findOrInstallPostgres(
   try {
     const account = await choosePostgresOsAccount();
     const [first, ...fallbacks] = listBinarySources(settings);
+    let firstUnfit: UnfitInstallationError | undefined;
     for (let source = first!; ; ) {
       let provider: PostgresProvider | null = null;
       try {
@@ -110,7 +112,9 @@ export async function findOrInstallPostgres(
         await check({ account, provider });
         return { account, provider, source };
       } catch (error) {
-        if (fallbacks.length === 0 || (provider !== null && !(error instanceof UnfitInstallationError))) throw error;
+        if (error instanceof UnfitInstallationError) firstUnfit ??= error;
+        else if (provider !== null) throw error;
+        if (fallbacks.length === 0) throw firstUnfit ?? error;
         report('done', `PostgreSQL from ${SOURCE_NAMES[source]} cannot be used: ${(error as Error).message}`);
         source = fallbacks.shift()!;
       }

@@ -98,6 +98,8 @@ export async function planImport(
   const obstacles = describeObstacles(logical);
   if (obstacles !== null) {
     const why = baseBackupError === null ? physicalCopyError : obstacles;
+    // Every installation takes its libc locales from the operating system.
+    if (inspection.installation.missingLibcLocales.length > 0) throw refusal(why);
     throw new UnfitInstallationError('server-uncopyable', { server: displayAddress, why });
   }
   try {
@@ -119,12 +121,15 @@ export async function planImport(
  */
 export async function requireCompatibleInstallation(
   endpoint: Endpoint,
-  options: Omit<ServerInspectionOptions, 'usesFiles'>,
+  {
+    method,
+    ...options
+  }: Omit<ServerInspectionOptions, 'usesFiles'> & { readonly method: 'standby-cluster' | 'major-upgrade' },
   progress: ProgressListener,
   refuse: (why: string) => Error,
 ): Promise<readonly string[]> {
   const inspection = await inspectWithProgress(endpoint, { ...options, usesFiles: true }, progress);
-  const findings = compareServerWithInstallation({ ...inspection, method: 'same-cluster' });
+  const findings = compareServerWithInstallation({ ...inspection, method });
   const obstacles = describeObstacles(findings);
   if (obstacles !== null) throw refuse(obstacles);
   return findings.map(formatFinding);

@@ -122,7 +122,12 @@ export async function requireUsableStandbySource(
   const endpoint = source.user === null ? { ...server, ...deriveAgentLogin(secrets), fallbacks } : server;
   const refuse = (why: string): UnderstudyError => new UnderstudyError('source-unusable', { why });
   const options = { ...installation, operatorSettings: settings.postgres, signal };
-  const warnings = await requireCompatibleInstallation(endpoint, options, progress, refuse).catch((error: unknown) => {
+  const warnings = await requireCompatibleInstallation(
+    endpoint,
+    { ...options, method: 'standby-cluster' },
+    progress,
+    refuse,
+  ).catch((error: unknown) => {
     throw error instanceof PostgresError ? refuse(formatErrorWithDetail(error)) : error;
   });
   for (const message of warnings) progress({ kind: 'step', step: 'restore', state: 'done', message });

@@ -1,6 +1,6 @@
 // The swap and the rollback of a major upgrade reach the same result from every point at which they can be interrupted.
 
-import { existsSync, mkdirSync, mkdtempSync, readdirSync, renameSync, rmSync } from 'node:fs';
+import { existsSync, mkdirSync, mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, expect, it, vi } from 'vitest';
@@ -12,7 +12,12 @@ import {
   recoverUpgrade,
   rolledBackDirectory,
 } from '../../src/provision/upgrade/directories.ts';
-import { readUpgradeRecord, type UpgradeRecord, writeUpgradeRecord } from '../../src/provision/upgrade/record.ts';
+import {
+  findUnconfirmedUpgrade,
+  readUpgradeRecord,
+  type UpgradeRecord,
+  writeUpgradeRecord,
+} from '../../src/provision/upgrade/record.ts';
 import { EmbeddedStore, readStateFile } from '../../src/store/embedded.ts';
 
 const SWAP: UpgradeRecord = {
@@ -73,4 +78,11 @@ it('undoes a conversion that has filled the disk', async () => {
   );
   await recoverUpgrade(paths, store, writeUpgradeRecord(paths, { ...SWAP, step: 'convert' }));
   expect(describeCluster()).toEqual([['old'], 17, '/17', '17', undefined, undefined]);
+});
+
+it('an unreadable record counts as an unconfirmed upgrade to an unknown version', () => {
+  createConvertedCluster();
+  expect(findUnconfirmedUpgrade(paths)).toBeUndefined();
+  writeFileSync(paths.upgradeRecord, '{"step":');
+  expect(findUnconfirmedUpgrade(paths)).toEqual({ to: null, directory: paths.upgrade });
 });

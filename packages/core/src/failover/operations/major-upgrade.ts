@@ -52,23 +52,17 @@ export interface UpgradeFacts {
   readonly tablespaces: readonly string[];
   /** Mount points among the members' directories. The swap would move them aside, or fail to. */
   readonly mountPoints: readonly string[];
-  /**
-   * Column options that the old server has added by itself, and that the new one does not know. PostgreSQL 17.12 adds
-   * `pg_attver`, which 18.6 rejects.
-   */
-  readonly unknownColumnOptions: readonly string[];
 }
 
 /** Returns one phrase for each reason against the upgrade. */
-export function listUpgradeBlockers(facts: Partial<UpgradeFacts>): readonly string[] {
-  const reasons: readonly (readonly [readonly string[] | undefined, string])[] = [
-    [facts.unknownColumnOptions, 'install a later minor release of the new version, which knows these column options'],
+export function listUpgradeBlockers(facts: UpgradeFacts): readonly string[] {
+  const reasons: readonly (readonly [readonly string[], string])[] = [
     [facts.logicalSlots, 'let the consumers of these logical slots finish, and drop the slots'],
     [facts.subscriptions, 'drop these subscriptions, and create them again afterwards'],
     [facts.tablespaces, 'move the data out of these tablespaces, and drop them'],
     [facts.mountPoints, 'move the data off these mount points, and unmount them'],
   ];
-  return reasons.flatMap(([names = [], advice]) => (names.length > 0 ? [`${advice}: ${names.join(', ')}`] : []));
+  return reasons.flatMap(([names, advice]) => (names.length > 0 ? [`${advice}: ${names.join(', ')}`] : []));
 }
 
 /** Returns why the cluster cannot be stopped for an upgrade of `member`'s data now, or null if it can. */

@@ -45,7 +45,6 @@ const NO_FACTS = {
   subscriptions: [],
   tablespaces: [],
   mountPoints: [],
-  unknownColumnOptions: [],
 };
 
 it.each(Object.keys(NO_FACTS))('refuses %s by name', key => {

@@ -4,13 +4,12 @@
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { type ClusterState, type PostgresSettings, type Settings } from '@understudy/core/cluster';
-import { listUpgradeBlockers, type UpgradeFacts } from '@understudy/core/failover';
+import { listUpgradeBlockers } from '@understudy/core/failover';
 import { ensureTraversableDirectory, type MarkerFileContent, requireDiskSpace } from '../../cluster-dir/directory.ts';
 import { listDirectoriesOnOtherDisks } from '../../cluster-dir/other-disks.ts';
 import { type ClusterPaths, memberDirectory } from '../../cluster-dir/paths.ts';
 import type { ProgressListener } from '../../cluster-dir/progress.ts';
 import { readSecrets } from '../../cluster-dir/secrets.ts';
-import { AUTOMATIC_COLUMN_OPTIONS_SQL } from '../../postgres/adoption/server-contents.ts';
 import { type Endpoint, type QueryRow, withConnection } from '../../postgres/client/connection.ts';
 import { superuserLoginWithFallbacks } from '../../postgres/client/credentials.ts';
 import {
@@ -20,7 +19,6 @@ import {
   runPgUpgrade,
 } from '../../postgres/datadir/pg-upgrade.ts';
 import { memberPaths } from '../../postgres/formats/layout.ts';
-import { runSingleUser } from '../../postgres/instance/single-user.ts';
 import { chownToAccount } from '../../postgres/os/account.ts';
 import {
   binarySettingsFromMarker,
@@ -33,8 +31,6 @@ import { requireCompatibleInstallation } from '../import-checks.ts';
 import { buildTargetSpec, type UpgradeRecord } from './record.ts';
 
 const QUERY_TIMEOUT_MS = 600_000;
-/** FirstNormalObjectId in transam.h. */
-const FIRST_USER_OID = 16_384;
 
 export interface UpgradeRequest extends Pick<Settings, 'provider' | 'binDir'> {
   readonly paths: ClusterPaths;
@@ -61,7 +57,7 @@ export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgr
   const member = state.rule!.primary;
   const endpoint = primaryEndpoint(paths, state);
   await requireNothingLeftBehind(paths, state);
-  const { format, dataBytes, columnOptions } = await inspectPrimary(endpoint);
+  const { format, dataBytes } = await inspectPrimary(endpoint);
   requireDiskSpace(paths.root, Object.keys(state.members).length, dataBytes);
   const installation = await findInstallationWithTools(request, major);
   const old =
@@ -70,19 +66,12 @@ export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgr
       : await findOrInstallPostgres(binarySettingsFromMarker(marker));
   // pg_upgrade keeps the indexes, but not the versions of the system's collations, so PostgreSQL would never warn.
   const { operatorSettings } = request;
-  const options = { ...installation, operatorSettings, signal };
+  const options = { ...installation, operatorSettings, signal, method: 'major-upgrade' } as const;
   const warnings = await requireCompatibleInstallation(endpoint, options, () => undefined, Error);
   const target = buildTargetSpec(paths, member, installation, operatorSettings);
   ensureTraversableDirectory(target.paths.memberDirectory);
   await chownToAccount(target.account, target.paths.memberDirectory);
   await initializeUpgradeTarget(target, format);
-  const { values } = await runSingleUser({
-    ...installation,
-    directory: target.paths.dataDirectory,
-    databases: ['postgres'],
-    statements: [AUTOMATIC_COLUMN_OPTIONS_SQL],
-  });
-  requireNoBlockers({ unknownColumnOptions: columnOptions.filter(name => !values.includes(name)) });
   const oldDataDirectory = memberPaths(memberDirectory(paths, member)).dataDirectory;
   await copyConfigurationToTarget(target, oldDataDirectory);
   const programs = { oldBinDirectory: old.provider.binDirectory, installUser: format.installUser };
@@ -101,7 +90,7 @@ export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgr
 /** Throws an error that names the parts of the running cluster that the upgraded one would lack. */
 export async function requireNothingLeftBehind(paths: ClusterPaths, state: ClusterState): Promise<void> {
   const list = (sql: string): Promise<readonly string[]> => queryColumn(primaryEndpoint(paths, state), sql);
-  requireNoBlockers({
+  const blockers = listUpgradeBlockers({
     logicalSlots: await list("SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'"),
     subscriptions: await list('SELECT subname FROM pg_subscription'),
     tablespaces: await list("SELECT spcname FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')"),
@@ -109,10 +98,6 @@ export async function requireNothingLeftBehind(paths: ClusterPaths, state: Clust
       linkTarget === null ? path : [],
     ),
   });
-}
-
-function requireNoBlockers(facts: Partial<UpgradeFacts>): void {
-  const blockers = listUpgradeBlockers(facts);
   if (blockers.length > 0) throw new Error(blockers.join('; '));
 }
 
@@ -154,7 +139,6 @@ async function findInstallationWithTools(
 interface InspectedPrimary {
   readonly format: DataDirectoryFormat;
   readonly dataBytes: number;
-  readonly columnOptions: readonly string[];
 }
 
 const FORMAT_SQL = `SELECT json_build_object('installUser', pg_get_userbyid(10),
@@ -165,16 +149,10 @@ const FORMAT_SQL = `SELECT json_build_object('installUser', pg_get_userbyid(10),
   FROM pg_database WHERE datname = 'template0'`;
 
 async function inspectPrimary(endpoint: Endpoint): Promise<InspectedPrimary> {
-  const columnOptions = new Set<string>();
-  const databasesSql = 'SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2';
-  const optionsSql = `${AUTOMATIC_COLUMN_OPTIONS_SQL} AND attrelid >= ${FIRST_USER_OID}`;
-  for (const database of await queryColumn(endpoint, databasesSql))
-    for (const name of await queryColumn({ ...endpoint, database }, optionsSql)) columnOptions.add(name);
   const [row] = await queryRows(endpoint, FORMAT_SQL);
   return {
     format: JSON.parse(row!['format']!) as DataDirectoryFormat,
     dataBytes: Number(row!['bytes']),
-    columnOptions: [...columnOptions],
   };
 }
 

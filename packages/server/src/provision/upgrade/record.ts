@@ -66,18 +66,18 @@ export function buildTargetSpec(
 }
 
 /**
- * Returns the upgrade whose old data is still kept, if there is one. An unreadable record counts as none, because the
- * status must always be available; `understudy upgrade` reports it.
+ * Returns the upgrade whose old data is still kept, if there is one. `to` is null if the record cannot be read. Never
+ * throws, because the status must always be available.
  */
 export function findUnconfirmedUpgrade(
   paths: ClusterPaths,
-): { readonly to: number; readonly directory: string } | undefined {
+): { readonly to: number | null; readonly directory: string } | undefined {
   try {
     const record = readUpgradeRecord(paths);
     return record?.data && isUpgradeUnconfirmed(record.step)
       ? { to: record.data.major, directory: paths.upgrade }
       : undefined;
   } catch {
-    return undefined;
+    return { to: null, directory: paths.upgrade };
   }
 }

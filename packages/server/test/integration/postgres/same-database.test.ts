@@ -2,7 +2,7 @@
 
 import { appendFileSync, existsSync } from 'node:fs';
 import { join } from 'node:path';
-import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import {
   CREDENTIALS,
   createSandbox,
@@ -26,6 +26,7 @@ import {
 } from '../../../src/postgres/import/source-subscriptions.ts';
 import { cloneServer } from '../../../src/postgres/index.ts';
 import { makePrivateDirectory } from '../../../src/postgres/os/files.ts';
+import { findOrInstallPostgres, UnfitInstallationError } from '../../../src/provision/binaries.ts';
 import { inspectImportSource, planImport } from '../../../src/provision/import-checks.ts';
 import { importExternalServer } from '../../../src/provision/import-server.ts';
 
@@ -224,6 +225,35 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
       unusableDictionaries: [{ name: 'public.bad' }],
       rejectedSettings: [],
     });
+  });
+
+  test('asks for another installation if a library is missing, but not if a locale of the system is', async () => {
+    const isUnfit = async (): Promise<boolean> => {
+      const context = { progress: () => undefined, followsSource: false };
+      const error = await planImport(await inspectImportSource(endpointOf(old)), sandboxes.system, {}, context).catch(
+        (error: unknown) => error,
+      );
+      expect(error).toMatchObject({ code: 'server-uncopyable' });
+      return error instanceof UnfitInstallationError;
+    };
+    await sql(old, 'CREATE ROLE auditor; ALTER ROLE auditor SET session_preload_libraries = absent');
+    expect(await isUnfit()).toBe(true);
+    await sql(
+      old,
+      "CREATE COLLATION far (locale = 'C'); UPDATE pg_collation SET collctype = 'xx_XX' WHERE collname = 'far'",
+    );
+    expect(await isUnfit()).toBe(false);
+  });
+
+  test('reports the obstacle of the first installation if none fits', async () => {
+    // The other sources fail at once, because they cannot be downloaded to this directory.
+    vi.stubEnv('XDG_CACHE_HOME', '/dev/null');
+    onTestFinished(() => void vi.unstubAllEnvs());
+    const settings = { provider: 'auto', binDir: null, postgresMajor: 15 } as const;
+    const finding = findOrInstallPostgres(settings, undefined, ({ provider }) =>
+      Promise.reject(new UnfitInstallationError('server-uncopyable', { server: 'old', why: provider.binDirectory })),
+    );
+    await expect(finding).rejects.toThrow(sandboxes.system.provider.binDirectory);
   });
 
   test('uses the installed pg_dump, and needs free slots to follow logically', async () => {
