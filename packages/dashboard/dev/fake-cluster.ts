@@ -43,6 +43,10 @@ export interface FakeMember {
   cascade?: MemberStatus['cascade'];
 }
 
+/** Rejects an operation that is not simulated. */
+export const refuse = (): Promise<never> =>
+  Promise.reject(new UnderstudyError('intent-refused', { why: 'This cluster is simulated.' }));
+
 /**
  * For development only. Replaces the supervisor behind the real HTTP API, so that the page can be viewed in states that
  * are hard to produce. All its figures are made up.
@@ -55,8 +59,10 @@ export class FakeCluster implements ClusterFacade {
 
   readonly settings: ClusterFacade['settings'] = {
     read: async () => ({ cluster: {}, members: [] }),
-    change: () => Promise.reject(new Error('the fake cluster has no settings')),
+    change: refuse,
   };
+  readonly access: ClusterFacade['access'] = { read: () => null, replace: refuse };
+  readonly testing: ClusterFacade['testing'] = { perform: refuse, killPrimary: refuse };
   readonly token = 'dev';
   readonly members = new Map<MemberId, FakeMember>();
   term = 3;
@@ -210,9 +216,7 @@ export class FakeCluster implements ClusterFacade {
   }
 
   /** Handles operations. Scenarios may replace it. */
-  onOperation: (request: OperationRequest) => Promise<OperationResult> = () => {
-    throw new UnderstudyError('intent-refused', { why: 'This cluster is a picture only.' });
-  };
+  onOperation: (request: OperationRequest) => Promise<OperationResult> = refuse;
 
   perform(request: OperationRequest): Promise<OperationResult> {
     return this.onOperation(request);
@@ -227,6 +231,26 @@ export class FakeCluster implements ClusterFacade {
   url(): string {
     return 'postgres://app:secret@127.0.0.1:5432/postgres';
   }
+
+  async verifiedUrl(): Promise<string> {
+    return this.url();
+  }
+
+  readonly statusSamples: ClusterFacade['statusSamples'] = () => [];
+
+  readonly topology: ClusterFacade['topology'] = () => ({
+    term: this.term,
+    primary: { kind: 'absent', reason: 'the cluster is simulated' },
+    replicas: [],
+    history: [],
+  });
+
+  readonly resourceUsage: ClusterFacade['resourceUsage'] = async () => ({
+    members: new Map(),
+    disk: null,
+    certificates: [],
+    etcd: [],
+  });
 
   /** Adds a completed change of primary, which began `agoMs` ago, to the history. */
   recordTerm(term: number, primary: MemberId, trigger: TermRecord['trigger'], reason: string, agoMs: number): void {
@@ -304,7 +328,7 @@ export function healthyReplica(): FakeMember {
 
 function fakeTour(): TourController {
   const refuse = (): never => {
-    throw new UnderstudyError('intent-refused', { why: 'This cluster is a picture only.' });
+    throw new UnderstudyError('intent-refused', { why: 'This cluster is simulated.' });
   };
   return {
     status: () => ({ state: 'off', workload: null, chapters: [] }),

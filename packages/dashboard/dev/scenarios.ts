@@ -1,8 +1,8 @@
 // The scenarios of the dashboard's development server.
 
-import { type MemberId, UnderstudyError } from '@understudy/core/cluster';
+import type { MemberId } from '@understudy/core/cluster';
 import type { OperationRequest, OperationResult } from '../../server/src/api/facade.ts';
-import { type FakeCluster, healthyReplica } from './fake-cluster.ts';
+import { type FakeCluster, healthyReplica, refuse } from './fake-cluster.ts';
 
 /** For development only. Each scenario puts the fake cluster into one state, except `story`, which keeps changing. */
 export const SCENARIOS = {
@@ -259,7 +259,11 @@ async function operate(
     case 'upgrade':
     case 'move':
     case 'shutdown':
-      throw new UnderstudyError('intent-refused', { why: 'This cluster is a picture only.' });
+    case 'rebuild-replica':
+    case 'release':
+    case 'demote':
+    case 'promote':
+      return await refuse();
     default:
       return request satisfies never;
   }

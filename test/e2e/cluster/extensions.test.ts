@@ -52,6 +52,21 @@ it('G14: pg_stat_statements is preloaded without a client error, and is added up
   await client.end();
 });
 
+it("an extension is created with the database's search path, but without its timeouts", async () => {
+  expectSuccess(await cluster.up('--provider', 'embedded', '--replicas', '0'));
+  const client = await connect();
+  const timeouts = ['statement_timeout', 'lock_timeout', 'transaction_timeout'];
+  const shown = ['search_path', ...timeouts].map(name => `current_setting('${name}') AS ${name}`).join();
+  await client.query(`CREATE SCHEMA tools; CREATE TABLE seen AS SELECT ${shown} LIMIT 0;
+    CREATE FUNCTION record() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.seen SELECT ${shown.replaceAll("'", "''")}; END';
+    CREATE EVENT TRIGGER record ON ddl_command_end WHEN TAG IN ('CREATE EXTENSION') EXECUTE FUNCTION record();
+    ALTER DATABASE postgres SET search_path = tools;
+    ${timeouts.map(name => `ALTER DATABASE postgres SET ${name} = '1h'`).join(';')}`);
+  expectSuccess(await add('citext'));
+  const { rows } = await client.query({ text: 'TABLE public.seen', rowMode: 'array' }).finally(() => client.end());
+  expect(rows).toEqual([['tools', '0', '0', '0']]);
+});
+
 it.runIf(has('postgresql-15', 'pg_cron'))("pg_cron's jobs run after a failover", async () => {
   expectSuccess(await cluster.up('--postgres', '15'));
   expectSuccess(await add('pg_cron'));

@@ -3,6 +3,7 @@
 import { listPreloadedLibraries } from '@understudy/core/adoption';
 import {
   findCondaPackage,
+  getInternalSessionSettings,
   guessDebianPackage,
   needsPreload,
   type PostgresSettings,
@@ -165,9 +166,13 @@ class ExtensionAdder {
   }
 
   async #inDatabase<T>(use: (connection: Connection) => Promise<T>, timeoutMs = QUERY_TIMEOUT_MS): Promise<T> {
-    // The database's own search path decides the extension's schema.
+    // The database's own search path decides the extension's schema, but its timeouts are meant for applications.
+    const overrides = Object.entries(getInternalSessionSettings(this.#deps.installation.provider.version.major));
     const options = { database: this.#request.database, protocol: 'sql', keepsSessionDefaults: true } as const;
-    return await withConnection({ ...this.#primary, ...options }, { timeoutMs }, use);
+    return await withConnection({ ...this.#primary, ...options }, { timeoutMs }, async connection => {
+      await connection.query(overrides.map(([name, value]) => `SET ${name} = '${value}'`).join('; '));
+      return await use(connection);
+    });
   }
 
   get #primary(): Endpoint {

@@ -14,7 +14,7 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { homedir } from 'node:os';
-import { dirname, join } from 'node:path';
+import { dirname, isAbsolute, join } from 'node:path';
 import { crc32 } from 'node:zlib';
 
 /** Beyond this total size, the oldest entries are removed. */
@@ -25,7 +25,9 @@ const STICKY = 0o1000;
 
 /** Returns the directory for this account's downloads and caches, by the XDG Base Directory Specification. */
 export function userCacheDirectory(): string {
-  return join(process.env['XDG_CACHE_HOME'] || join(homedir(), '.cache'), 'understudy');
+  const configured = process.env['XDG_CACHE_HOME'] ?? '';
+  // The specification says to ignore a relative path.
+  return join(isAbsolute(configured) ? configured : join(homedir(), '.cache'), 'understudy');
 }
 
 /** Returns the content that was stored under `key`, or null if it is missing or damaged. Never throws. */
@@ -72,7 +74,7 @@ function openDirectory(): string {
   const uid = process.getuid?.();
   const wanted = join(userCacheDirectory(), 'startup');
   let existing = wanted;
-  while (!existsSync(existing)) existing = dirname(existing);
+  while (!existsSync(existing) && existing !== dirname(existing)) existing = dirname(existing);
   // Under sudo, the home directory may be that of another account, which could not use directories created by root.
   if (statSync(existing).uid !== uid) throw new Error(`${existing} belongs to another account`);
   mkdirSync(dirname(wanted), { recursive: true, mode: 0o755 });

@@ -34,6 +34,16 @@ async function understudy(args: readonly string[], env: Record<string, string> =
   return { code, out: terminal.outText, err: terminal.errText };
 }
 
+it.each<[string[], Record<string, string>, string]>([
+  [[], { UNDERSTUDY_DATA: 'absent', UNDERSTUDY_PORT: 'many' }, 'no-cluster'],
+  [['--data', 'absent'], { UNDERSTUDY_DAT: 'other', UNDERSTUDY_CLUSTER: '?' }, 'no-cluster'],
+  [[], { UNDERSTUDY_DAT: 'absent' }, 'unknown-key'],
+  [[], { UNDERSTUDY_CLUSTER: '?' }, 'bad-option'],
+])('destroy %j with the invalid variables %j ends with %s', async (args, env, code) => {
+  const { err } = await understudy(['destroy', '--dry-run', '--json', ...args], env);
+  expect(JSON.parse(err)).toMatchObject({ error: { code } });
+});
+
 it('--help shows every command once, under the heading of a task', async () => {
   const sections = (await understudy(['--help'])).out.split('\n\n');
   const commandSections = sections.slice(sections.findIndex(section => section.startsWith('Options:')) + 1);

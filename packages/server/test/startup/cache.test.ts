@@ -11,7 +11,7 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest';
-import { CACHE_LIMIT_BYTES, readCacheEntry, writeCacheEntry } from '../../src/startup/cache.ts';
+import { CACHE_LIMIT_BYTES, readCacheEntry, userCacheDirectory, writeCacheEntry } from '../../src/startup/cache.ts';
 
 describe.runIf(process.platform !== 'win32')('the startup cache', () => {
   let home: string;
@@ -61,6 +61,12 @@ describe.runIf(process.platform !== 'win32')('the startup cache', () => {
     utimesSync(old, 1, 1);
     write('b', 'second');
     expect([read('a'), read('b'), readdirSync(directory).length]).toEqual(['first', 'second', 2]);
+  });
+
+  it('ignores a relative XDG_CACHE_HOME', () => {
+    vi.stubEnv('HOME', home);
+    vi.stubEnv('XDG_CACHE_HOME', 'cache');
+    expect(userCacheDirectory()).toBe(join(home, '.cache', 'understudy'));
   });
 
   it('does without a directory that cannot be created', () => {

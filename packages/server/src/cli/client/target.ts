@@ -7,6 +7,7 @@ import { findLockHolderPid } from '../../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
 import { listRegisteredClusters } from '../../cluster-dir/registry.ts';
 import { type RuntimeFileContents, readRuntimeFile } from '../../cluster-dir/runtime-file.ts';
+import { settingsFromEnvironment } from '../../settings/environment.ts';
 import { type LoadedSettings, loadSettings, readSettingsFile, type SettingsInput } from '../../settings/load.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { findClusterDirectory } from '../options/data-dir.ts';
@@ -34,7 +35,8 @@ export function inspectLocalCluster(directory: string): LocalCluster {
 /**
  * Inspects the cluster directory that is set by --data, the environment or the configuration file. If none of them sets
  * a directory, inspects the default one. A file that was changed or broken after `up` does not hide the cluster that
- * was started from the working directory, except from `destroy` and `restore`, which must not guess.
+ * was started from the working directory, except from `destroy` and `restore`, which must not guess. An
+ * invalid environment variable is only a warning, unless it may be meant to locate the cluster.
  */
 export async function findLocalCluster(
   context: CommandContext,
@@ -48,9 +50,14 @@ export async function findLocalCluster(
   try {
     loadedSettings = loadSettings(input);
   } catch (error) {
-    if (!mayGuess && options.data === undefined) throw error;
-    loadedSettings = loadLocationSettings(input);
-    isFileBroken = true;
+    const env = options.data === undefined ? selectLocationVariables(context.env) : {};
+    try {
+      loadedSettings = loadSettings({ ...input, env });
+    } catch {
+      if (!mayGuess && options.data === undefined) throw error;
+      loadedSettings = loadLocationSettings({ ...input, env });
+      isFileBroken = true;
+    }
     if (!options.json) context.terminal.err(`warning: ${(error as Error).message}\n`);
   }
   const cluster = inspectLocalCluster(await findClusterDirectory(loadedSettings, context.cwd));
@@ -60,6 +67,13 @@ export async function findLocalCluster(
   const startedHere = listRegisteredClusters().filter(({ project }) => project === context.cwd);
   const running = startedHere.map(({ directory }) => inspectLocalCluster(directory));
   return running.find(({ supervisorPid }) => supervisorPid !== null) ?? cluster;
+}
+
+/** Returns the variables that locate the cluster. Throws `unknown-key`, as a misspelled name may be one. */
+function selectLocationVariables(env: SettingsInput['env']): SettingsInput['env'] {
+  settingsFromEnvironment(env);
+  const { UNDERSTUDY_DATA, UNDERSTUDY_CLUSTER, UNDERSTUDY_CONFIG } = env;
+  return { UNDERSTUDY_DATA, UNDERSTUDY_CLUSTER, UNDERSTUDY_CONFIG };
 }
 
 /** Takes from a broken file only the keys that locate the cluster, if they can be read. */
