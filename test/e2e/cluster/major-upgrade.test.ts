@@ -151,10 +151,11 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     await start('--provider', 'conda');
     await query('CREATE UNLOGGED TABLE u AS SELECT 1 AS n');
     await query('CREATE DATABASE strict');
-    // The ANALYZE of this table takes longer than the timeouts.
+    // The ANALYZE of this table divides by zero if a timeout is in effect.
     await query(
-      `CREATE FUNCTION slow(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 FROM pg_catalog.pg_sleep(1.5)';
-       CREATE TABLE s AS SELECT 1 AS n; CREATE STATISTICS ON slow(n) FROM s`,
+      `CREATE FUNCTION untimed(int) RETURNS int IMMUTABLE LANGUAGE sql
+         RETURN $1 / (current_setting('statement_timeout') = '0' AND current_setting('transaction_timeout') = '0')::int;
+       CREATE TABLE s AS SELECT 1 AS n; CREATE STATISTICS ON untimed(n) FROM s`,
       Object.assign(new URL(cluster.url), { pathname: '/strict' }).href,
     );
     for (const name of ['statement', 'transaction']) await query(`ALTER DATABASE strict SET ${name}_timeout = '1s'`);

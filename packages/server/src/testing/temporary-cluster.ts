@@ -53,7 +53,7 @@ export async function createTemporaryCluster(): Promise<TemporaryCluster> {
       await end();
       throw Object.assign(new Error(`The cluster did not start: ${reply.message}`), { code: reply.code });
     }
-    // A cluster that nobody stops must not keep the test process alive.
+    // The test process must be able to exit even if the test does not stop the cluster.
     guardian.unref();
     guardian.channel?.unref();
     return reply as Reply<Kind>;

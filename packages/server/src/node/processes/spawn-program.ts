@@ -5,7 +5,7 @@ import { type ChildProcess, fork, type StdioOptions } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import { programUrl } from '../../program-url.ts';
 
-/** Children that were spawned early and that nobody has taken yet. */
+/** The children that were spawned in advance and that `spawnProgram` has not returned yet, with their programs. */
 const spares = new Map<ChildProcess, string>();
 
 /** Spawns a child for each of these programs, such as `agent/main`, for `spawnProgram` to return later. */
