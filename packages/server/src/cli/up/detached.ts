@@ -7,6 +7,7 @@ import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
 import { ensureTraversableDirectory, inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
+import { buildSupervisorEnvironment } from '../../node/processes/environment.ts';
 import { printConnectionInstructions } from '../client/connection-info.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { createProgressView, type ProgressView } from '../output/progress-view.ts';
@@ -85,7 +86,11 @@ function spawnSupervisor(commandLine: readonly string[], logFile: string): Child
     if (process.platform === 'win32')
       return fork(program[0]!, program.slice(1), { execArgv, detached: true, stdio: ['ignore', log, log, 'ipc'] });
     const command = ['-c', RESTART_SCRIPT, 'understudy', process.execPath, ...execArgv, ...program];
-    return spawn('/bin/sh', command, { detached: true, stdio: ['ignore', log, log, 'ipc'] });
+    return spawn('/bin/sh', command, {
+      env: buildSupervisorEnvironment(process.env),
+      detached: true,
+      stdio: ['ignore', log, log, 'ipc'],
+    });
   } finally {
     closeSync(log);
   }

@@ -4,6 +4,7 @@
 import { type ChildProcess, fork, type StdioOptions } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import { programUrl } from '../../program-url.ts';
+import { buildChildEnvironment } from './environment.ts';
 
 /** The children that were spawned in advance and that `spawnProgram` has not returned yet, with their programs. */
 const spares = new Map<ChildProcess, string>();
@@ -51,22 +52,7 @@ function forkProgram(program: string, inheritedFds: readonly number[]): ChildPro
     serialization: 'advanced',
     stdio,
     execArgv: import.meta.url.endsWith('.ts') ? ['--import', 'tsx', '--conditions=source'] : [],
-    // The archiver moves much data, and may connect to a bucket.
-    env: program === 'archive/main' ? process.env : buildLeanEnvironment(),
+    env: buildChildEnvironment(program, process.env),
     detached: true,
   });
-}
-
-/** docs/internals/memory.md and startup.md have the measured gain and cost of each variable. */
-function buildLeanEnvironment(): NodeJS.ProcessEnv {
-  return {
-    // After it has freed one large block, glibc raises its threshold for mmap and keeps later blocks in a heap that
-    // rarely shrinks (mallopt(3)). Setting the threshold to its initial value turns that off, so an agent returns the
-    // buffers of a clone. Other C libraries ignore the variable.
-    MALLOC_MMAP_THRESHOLD_: '131072',
-    ...process.env,
-    // With this variable, Node.js 20 parses all root certificates before it runs any code. Agents and the proxy verify
-    // certificates only against the authorities that their settings name.
-    NODE_EXTRA_CA_CERTS: undefined,
-  };
 }
