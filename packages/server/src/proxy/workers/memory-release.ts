@@ -13,7 +13,7 @@ function getHeldBytes(): number {
 
 /**
  * Returns a function that collects this thread's garbage and shrinks its heap, if the thread has grown. A collection
- * blocks the thread for tens of milliseconds, so call the function only while no client is active. It never rejects.
+ * blocks the thread for about 0.1 s, so call the function only while no client is active. It never rejects.
  */
 export function createMemoryRelease(): () => Promise<void> {
   let baselineBytes = getHeldBytes();
