@@ -16,7 +16,7 @@ const PROGRAMS = {
     hasSmallHeap: process.argv.includes('--background'),
   }`,
   'agent/main': '{ hasSmallHeap: true }',
-  'proxy/main': '{}',
+  'proxy/main': '{ hasBaselineWasm: true }',
   'archive/main': '{}',
   'proxy/workers/thread': '{}',
   'testing/guardian': '{}',

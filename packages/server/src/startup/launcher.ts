@@ -17,6 +17,12 @@ const STARTED_AFTER_MS = 3000;
  */
 const SMALL_HEAP_FLAGS = '--semi-space-growth-factor=1 --optimize-for-size';
 
+/**
+ * V8 options that leave WebAssembly to the baseline compiler. Optimizing the SQL parser would begin with the first
+ * statement, take 30 MB that the process never returns, and gain little (docs/internals/memory.md).
+ */
+const BASELINE_WASM_FLAGS = '--no-wasm-dynamic-tiering --no-wasm-tier-up';
+
 export interface BundledProgram {
   /** The absolute path of an ASCII file with one function of CommonJS's arguments. It must not use `import()`. */
   readonly file: string;
@@ -28,13 +34,16 @@ export interface LaunchOptions {
   /** Distinguishes runs that use different parts of the program. */
   readonly variant?: string;
   readonly hasSmallHeap?: boolean;
+  readonly hasBaselineWasm?: boolean;
 }
 
 /** Runs the program and returns its exports. */
 export function launch(
   { file, digest }: BundledProgram,
-  { variant = '', hasSmallHeap = false }: LaunchOptions,
+  { variant = '', hasSmallHeap = false, hasBaselineWasm = false }: LaunchOptions,
 ): unknown {
+  // This comes first, so that the program's cached code is written and read under the same options.
+  if (hasBaselineWasm) setFlagsFromString(BASELINE_WASM_FLAGS);
   const { version, arch, execArgv, env } = process;
   const key = JSON.stringify(['code', file, digest, variant, version, arch, execArgv, env['NODE_OPTIONS']]);
   const cachedData = readCacheEntry(key) ?? undefined;

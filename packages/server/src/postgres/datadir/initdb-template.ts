@@ -8,10 +8,11 @@ import {
   existsSync,
   fchownSync,
   lchownSync,
+  lstatSync,
   mkdirSync,
   openSync,
   readdirSync,
-  readFileSync,
+  readSync,
   statSync,
   writeFileSync,
 } from 'node:fs';
@@ -52,7 +53,8 @@ export function computeTemplateKey({ postgres, initdb, version }: PostgresProvid
 /** Stores a data directory that was shut down cleanly, unless the layout of its control file is unknown. */
 export function saveTemplate(key: string, directory: string): void {
   writeCacheEntry(key, () => {
-    const control = readWithoutFollowing(join(directory, CONTROL_FILE));
+    const files = readTree(directory);
+    const control = files.get(CONTROL_FILE)!;
     // This throws for a control file that could not be changed later.
     withNewIdentity(control, 0n);
     const { redoLsn } = parseControlFile(control);
@@ -63,9 +65,7 @@ export function saveTemplate(key: string, directory: string): void {
       const digest = createHash('sha256').update(content).digest('hex');
       return contentsByDigest.get(digest) ?? contentsByDigest.set(digest, content).get(digest)!;
     };
-    for (const entry of readdirSync(directory, { recursive: true, withFileTypes: true })) {
-      const path = join(entry.parentPath, entry.name);
-      const [name, content] = [relative(directory, path), entry.isDirectory() ? null : readWithoutFollowing(path)];
+    for (const [name, content] of files) {
       // Segments that end before the last checkpoint are not needed. That includes the recycled ones.
       const isOldWal =
         WAL_SEGMENT.test(name) && content!.readBigUInt64LE(PAGE_ADDRESS_OFFSET) + BigInt(content!.length) <= redoLsn;
@@ -105,11 +105,30 @@ export function writeFromTemplate(key: string, account: OsAccount | null, direct
   return true;
 }
 
-/** This process may be root, while PostgreSQL's account owns the directory. */
-function readWithoutFollowing(path: string): Buffer {
+/**
+ * Reads all files into one block of memory. The C library returns such a block to the system, whereas a thousand small
+ * ones would leave 15 MB in the heap of the supervisor.
+ */
+function readTree(directory: string): Template {
+  const entries = readdirSync(directory, { recursive: true, withFileTypes: true }).map(entry => {
+    const path = join(entry.parentPath, entry.name);
+    return { path, size: entry.isDirectory() ? null : lstatSync(path).size };
+  });
+  let unused = Buffer.allocUnsafeSlow(entries.reduce((sum, { size }) => sum + (size ?? 0), 0));
+  const tree: Template = new Map();
+  for (const { path, size } of entries) {
+    tree.set(relative(directory, path), size === null ? null : readWithoutFollowing(path, unused.subarray(0, size)));
+    unused = unused.subarray(size ?? 0);
+  }
+  return tree;
+}
+
+/** Fills and returns `content`. This process may be root, while PostgreSQL's account owns the directory. */
+function readWithoutFollowing(path: string, content: Buffer): Buffer {
   const fd = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK);
   try {
-    return readFileSync(fd);
+    if (readSync(fd, content) !== content.length) throw new Error(`${path} has changed while it was read`);
+    return content;
   } finally {
     closeSync(fd);
   }
