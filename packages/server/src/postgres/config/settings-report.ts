@@ -51,7 +51,7 @@ const SOURCES_SQL = `SELECT extract(epoch FROM pg_catalog.pg_conf_load_time()) *
 
 const lastReports = new WeakMap<Connection, { readonly sources: QueryRow; readonly report: SettingsReport }>();
 
-/** Reads the settings only if they can have changed since the last call on this connection. Throws connection errors. */
+/** Reads the settings only if they can have changed since this connection's last call. Throws connection errors. */
 export async function readSettingsReport(connection: Connection): Promise<SettingsReport> {
   const readSources = async (): Promise<QueryRow> => (await queryPrepared(connection, SOURCES_SQL))[0]![0]!;
   const sources = await readSources();

@@ -131,8 +131,8 @@ interface SamplingControl {
 }
 
 /**
- * Sends statistics only when they have changed, so that an idle proxy does not wake its supervisor. Releases memory when
- * the worker has become idle.
+ * Sends statistics only when they have changed, so that an idle proxy does not wake its supervisor. Releases memory
+ * when the worker has become idle.
  */
 function startStatsReports(server: ProxyServer, send: (message: MessageFromProxy) => void): NodeJS.Timeout {
   const releaseMemory = createMemoryRelease();
