@@ -173,6 +173,10 @@ export function managedHbaLines(options: {
  */
 export async function writeManagedSettingsFiles(inputs: ManagedConfigInputs): Promise<void> {
   const { account, dataDirectory, major, settings } = inputs;
+  // PostgreSQL logs a missing include_if_exists file at each reload in every process, and at each query of
+  // pg_file_settings, which the agent runs every few seconds.
+  const inheritedPath = join(dataDirectory, INHERITED_SETTINGS_FILE);
+  if (settings.adopted === null && !(await exists(inheritedPath))) replaceFileWithoutFsync(account, inheritedPath, '');
   await Promise.all([
     writeFileAtomically(account, join(dataDirectory, 'understudy-defaults.conf'), renderDefaultsConf(settings)),
     removeAutoConfOverrides(account, dataDirectory, major),

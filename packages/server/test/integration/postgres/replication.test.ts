@@ -239,6 +239,13 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     n1.server.reload();
   });
 
+  test('leaves nothing in the log when it reads the settings', async () => {
+    await n1.server.readSettingsReport(20_000);
+    const log = await readFile(n1.spec.paths.logFile, 'utf8');
+    expect(log).toContain('ready to accept connections');
+    expect(log).not.toContain('skipping missing configuration file');
+  });
+
   test('refuses to clone from a different cluster', async () => {
     const source = { host: '127.0.0.1', port: n1.spec.settings.port };
     await expect(cloneServer(n3.spec, { source, systemId: '1', slotName: null })).rejects.toMatchObject({
