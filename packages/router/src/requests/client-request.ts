@@ -2,6 +2,7 @@
 // that describe what a request may do.
 
 import {
+  continuesAfterFailedTransaction,
   findSetupServer,
   getSoleTransactionControl,
   getTransactionEndCommand,
@@ -412,6 +413,10 @@ const MESSAGES_WITHOUT_STATEMENT: ReadonlySet<number> = new Set([
 export function referencedStatements({ texts }: ClientRequest): readonly Statement[] {
   return texts.flatMap(text => text.parsed.statements);
 }
+
+/** Returns true if the request can at most end a failed transaction, because the server rejects everything else. */
+export const isConfinedToFailedTransaction = (request: ClientRequest, statusBefore: TransactionStatus): boolean =>
+  statusBefore === 'E' && !continuesAfterFailedTransaction(referencedStatements(request));
 
 /**
  * Returns true if the client may fetch from one of the request's portals later, because the portal is named or was not

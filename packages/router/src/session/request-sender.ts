@@ -17,6 +17,7 @@ import type { SessionRecovery } from '../recovery/session-recovery.ts';
 import {
   type ClientRequest,
   freeSentMessagesOfOversizedBatch,
+  isConfinedToFailedTransaction,
   mayWrite,
   mayWriteDespiteClassification,
   mustRunBeforeFirstSnapshot,
@@ -136,7 +137,9 @@ export class RequestSender {
     if (
       connection.role === 'primary' &&
       (mayWrite(request) || mayWriteDespiteClassification(request)) &&
-      state.transaction?.hasReusedSequenceValues !== true
+      state.transaction?.hasReusedSequenceValues !== true &&
+      // The previous owner's values have not been discarded in a failed transaction.
+      !isConfinedToFailedTransaction(request, inFlight.last?.statusBefore ?? 'I')
     )
       connection.updateLeftovers({ sequenceOwner: backends });
     if (connection.role === 'primary')

@@ -11,15 +11,15 @@ import {
   routeReason,
   STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
-import { continuesAfterFailedTransaction, isReplicaSafeInTransaction, needsDiskSpace } from '@understudy/core/sql';
+import { isChained, isReplicaSafeInTransaction, needsDiskSpace } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import {
   type ClientRequest,
   findSessionSetupServer,
+  isConfinedToFailedTransaction,
   isOnlySetOrShow,
   isSyntacticallyRead,
   mayFetchFromPortalLater,
-  referencedStatements,
 } from '../requests/client-request.ts';
 import {
   isPlainEndRequest,
@@ -266,15 +266,18 @@ function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState,
   const { status, transactionServerRole, clusterMode } = context;
   const { transaction } = state;
   // In a failed transaction, every server rejects the request with the same error, so the primary is not needed.
-  const willBeRejected = status === 'E' && !continuesAfterFailedTransaction(referencedStatements(request));
+  const willBeRejected = isConfinedToFailedTransaction(request, status);
   // A transaction cannot leave its replica in the middle of a request, and the rest of an incomplete request may need
   // the primary. Therefore move the transaction now, unless moving would lose its REPEATABLE READ snapshot.
-  const mayGetStuckOnReplica =
-    !request.complete && transaction?.replayDisabledReason === null && !state.runsUnderExistingSnapshot(request);
+  const isReplayable = transaction?.replayDisabledReason === null;
+  const mayGetStuckOnReplica = !request.complete && isReplayable && !state.runsUnderExistingSnapshot(request);
+  // A failure reverts READ ONLY, so a chained transaction may write. With unread settings it could not leave a replica.
+  const chainsWritableTransaction =
+    status === 'E' && state.settings.needsReadBack && isReplayable && request.statements.some(isChained);
+  const needsPrimary = request.progress.primaryReason !== null || mayGetStuckOnReplica;
   const canRunOnReplica =
     clusterMode === 'standby' ||
-    willBeRejected ||
-    (request.progress.primaryReason === null && !mayGetStuckOnReplica && canRunInReplicaTransaction(request));
+    (!chainsWritableTransaction && (willBeRejected || (!needsPrimary && canRunInReplicaTransaction(request))));
   const reasonOfRequest = (): RouteReason =>
     request.progress.primaryReason ??
     (request.complete ? getDestinationReason(request) : routeReason('incomplete-request'));

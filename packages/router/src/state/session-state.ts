@@ -16,12 +16,12 @@ import {
   canRunTransactionOnReplica,
   getModesIfOnlySetTransaction,
   getSoleTransactionControl,
+  isChained,
   isEndOfTransaction,
   NO_HINTS,
   type RoutingHints,
   type SessionEffect,
   type SideEffectLevel,
-  type Statement,
   type TransactionModes,
   UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
@@ -675,11 +675,6 @@ const isRepeatableSettingChange = (request: ClientRequest): boolean =>
   !request.runsUnknownSql &&
   request.bytes <= MAX_SETTING_REQUEST_BYTES &&
   request.texts.every(({ parsed }) => parsed.onlySetsConstants);
-
-const isChained = (statement: Statement): boolean =>
-  statement.kind === 'transaction' &&
-  (statement.control.kind === 'commit' || statement.control.kind === 'rollback') &&
-  statement.control.chain;
 
 const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
 

@@ -204,6 +204,12 @@ export function takesSnapshot(statement: Statement): boolean {
   );
 }
 
+/** Returns true for COMMIT AND CHAIN and ROLLBACK AND CHAIN. */
+export const isChained = (statement: Statement): boolean =>
+  statement.kind === 'transaction' &&
+  (statement.control.kind === 'commit' || statement.control.kind === 'rollback') &&
+  statement.control.chain;
+
 /** Returns true for COMMIT or ROLLBACK, with or without AND CHAIN. */
 export function isEndOfTransaction(statement: Statement): boolean {
   return (
