@@ -28,6 +28,10 @@ const RETRY_TIMEOUT_MS = 3_000;
 const RUNNING_TRANSACTIONS_TIMEOUT_MS = 1_000;
 const MAX_BACKOFF_MS = 50;
 
+const RESTARTED: unique symbol = Symbol('restarted');
+/** See `#findHiddenCommits`. */
+type HiddenIds = string | typeof RESTARTED | null;
+
 const VISIBLE: VisibilityOutcome = { kind: 'visible' };
 const NO_PRIMARY: VisibilityOutcome = { kind: 'no-primary' };
 const failed = (reason: string): VisibilityOutcome => ({ kind: 'failed', reason });
@@ -50,7 +54,7 @@ const RUNNING_TRANSACTIONS = "FROM pg_locks WHERE locktype = 'transactionid' AND
 interface Comparison {
   readonly primary: WalPositionMonitor;
   readonly topology: Topology;
-  readonly hiddenIds: Promise<string | null>;
+  readonly hiddenIds: Promise<HiddenIds>;
   hasStarted: boolean;
 }
 
@@ -75,10 +79,11 @@ export class CommitVisibility {
       if (topology.primary.kind !== 'open' || primary === undefined) return NO_PRIMARY;
       try {
         const hiddenIds = await this.#joinNextComparison(replica, primary, topology);
-        if (hiddenIds !== null) return await waitUntilVisible(primary, hiddenIds, deadlineAtMs);
+        if (typeof hiddenIds === 'string') return await waitUntilVisible(primary, hiddenIds, deadlineAtMs);
         const isSameTerm = topology.term === replica.term;
         if (isSameTerm && (await waitForRunningTransactions(primary))) return VISIBLE;
-        if (performance.now() >= retryDeadlineAtMs)
+        // Each failover starts the retries anew, so a series of them would hold the request until its deadline.
+        if ((hiddenIds === RESTARTED && !isSameTerm) || performance.now() >= retryDeadlineAtMs)
           return failed(
             isSameTerm
               ? `it has read on ${replica.member}, which was lost, and may have seen rows that the primary does not show yet`
@@ -93,11 +98,11 @@ export class CommitVisibility {
   }
 
   /** Runs one `#findHiddenCommits` at a time, so that concurrent callers share its queries. */
-  #joinNextComparison(replica: ReplicaRun, primary: WalPositionMonitor, topology: Topology): Promise<string | null> {
+  #joinNextComparison(replica: ReplicaRun, primary: WalPositionMonitor, topology: Topology): Promise<HiddenIds> {
     const latest = this.#latestComparisons.get(replica);
     const previous = latest?.primary === primary && latest.topology === topology ? latest : null;
     if (previous?.hasStarted === false) return previous.hiddenIds;
-    const start = (): Promise<string | null> => {
+    const start = (): Promise<HiddenIds> => {
       next.hasStarted = true;
       return this.#findHiddenCommits(replica, primary, topology);
     };
@@ -109,20 +114,17 @@ export class CommitVisibility {
 
   /**
    * Returns the IDs of the replica's commits that the primary did not show a moment ago, as an array literal. Returns
-   * null if the replica is lost, has restarted, or has WAL that the primary lacks. Rejects if the primary fails.
+   * `RESTARTED` if the replica has restarted, which is final, and null if it is lost or has WAL that the primary lacks.
+   * Rejects if the primary fails.
    */
-  async #findHiddenCommits(
-    replica: ReplicaRun,
-    primary: WalPositionMonitor,
-    topology: Topology,
-  ): Promise<string | null> {
+  async #findHiddenCommits(replica: ReplicaRun, primary: WalPositionMonitor, topology: Topology): Promise<HiddenIds> {
     const monitor = this.#positions.getMonitor(replica.member);
     if (monitor === null) return null;
     const snapshot = await queryValue(primary, 'SELECT pg_current_snapshot()');
     const timeline = topology.replicas.find(({ id }) => id === replica.member)?.timeline;
     const rows = await queryWithin(monitor, buildReplicaQuery(snapshot ?? ''), REPLICA_TIMEOUT_MS);
     const [startTime, lsn, ids] = rows[0] ?? [];
-    if (startTime !== replica.startTime) return null;
+    if (startTime !== replica.startTime) return startTime === undefined ? null : RESTARTED;
     // The replica has been promoted, so it is its own primary.
     if (timeline === undefined) return '{}';
     const position = { timeline, lsn: parseLsn(lsn ?? '0/0') };

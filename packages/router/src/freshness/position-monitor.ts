@@ -173,9 +173,11 @@ export class WalPositionMonitor {
     }
   }
 
+  /** Closes the connection. Queries that are still pending reject, because the server may never answer them. */
   end(): void {
     this.#ended = true;
-    this.#connection?.end();
+    if (this.#pendingQueries > 0) this.#connection?.destroy(new Error('the monitor has ended'));
+    else this.#connection?.end();
     this.#connection = null;
   }
 

@@ -100,6 +100,16 @@ test('an internal connection fails if it cannot override those defaults', async 
   await expect(connection.query('ROLLBACK')).rejects.toThrow(/could not override.*transaction is aborted/);
 });
 
+test('a query that is pending when its monitor ends is rejected', async () => {
+  const router = { user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' };
+  const server = { id: 'n1', host: '127.0.0.1', port, timeline: 1, weight: 100, zone: null };
+  const monitor = new WalPositionMonitor(server, { ...testProxyOptions({}), router }, 'primary');
+  await monitor.query('SELECT 1');
+  const pending = monitor.query('SELECT 2');
+  monitor.end();
+  await expect(pending).rejects.toThrow('the monitor has ended');
+});
+
 test('the role poller notices that another cluster has taken over the address', async () => {
   let latest: ServerRoleReport | null = null;
   const onReport = (_id: string, report: ServerRoleReport | null): void => void (latest = report);
