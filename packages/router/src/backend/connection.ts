@@ -439,11 +439,12 @@ export class BackendConnection implements FrameHandler {
     this.socket.once('close', () => clearTimeout(timer));
   }
 
-  /** Closes an idle connection with a Terminate message. The owner is not notified. */
+  /** Closes the connection with a Terminate message. Pending queries reject, but the owner is not notified. */
   end(): void {
     if (this.closeReason.error !== null) return;
     this.owner = null;
     this.closeReason.error = new Error('the connection was ended');
+    this.pendingResponses.failAll();
     this.onClosed?.();
     if (this.socket.writable) this.socket.end(frontend.TERMINATE);
     this.socket.resume();

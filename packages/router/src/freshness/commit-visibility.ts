@@ -82,7 +82,7 @@ export class CommitVisibility {
         if (typeof hiddenIds === 'string') return await waitUntilVisible(primary, hiddenIds, deadlineAtMs);
         const isSameTerm = topology.term === replica.term;
         if (isSameTerm && (await waitForRunningTransactions(primary))) return VISIBLE;
-        // Each failover starts the retries anew, so a series of them would hold the request until its deadline.
+        // A replica that has restarted can never confirm what it showed before, so waiting for it is pointless.
         if ((hiddenIds === RESTARTED && !isSameTerm) || performance.now() >= retryDeadlineAtMs)
           return failed(
             isSameTerm
@@ -120,7 +120,7 @@ export class CommitVisibility {
   async #findHiddenCommits(replica: ReplicaRun, primary: WalPositionMonitor, topology: Topology): Promise<HiddenIds> {
     const monitor = this.#positions.getMonitor(replica.member);
     if (monitor === null) return null;
-    const snapshot = await queryValue(primary, 'SELECT pg_current_snapshot()');
+    const snapshot = await primary.fetchSnapshot();
     const timeline = topology.replicas.find(({ id }) => id === replica.member)?.timeline;
     const rows = await queryWithin(monitor, buildReplicaQuery(snapshot ?? ''), REPLICA_TIMEOUT_MS);
     const [startTime, lsn, ids] = rows[0] ?? [];

@@ -120,7 +120,12 @@ export class WalPositionMonitor {
    */
   async isSnapshotUnchanged({ backend, snapshot }: PrimaryObservation): Promise<boolean> {
     if (this.#identifyBackend(this.#connection?.cancelKey?.processId) !== backend) return false;
-    return (await this.#withTimeout(connection => CURRENT_SNAPSHOT.run(connection))) === snapshot;
+    return (await this.fetchSnapshot()) === snapshot;
+  }
+
+  /** Returns pg_current_snapshot() as text. Rejects if the server does not respond in time. */
+  fetchSnapshot(): Promise<string | null> {
+    return this.#withTimeout(connection => CURRENT_SNAPSHOT.run(connection));
   }
 
   /**
@@ -176,8 +181,7 @@ export class WalPositionMonitor {
   /** Closes the connection. Queries that are still pending reject, because the server may never answer them. */
   end(): void {
     this.#ended = true;
-    if (this.#pendingQueries > 0) this.#connection?.destroy(new Error('the monitor has ended'));
-    else this.#connection?.end();
+    this.#connection?.end();
     this.#connection = null;
   }
 

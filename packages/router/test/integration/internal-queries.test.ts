@@ -107,7 +107,7 @@ test('a query that is pending when its monitor ends is rejected', async () => {
   await monitor.query('SELECT 1');
   const pending = monitor.query('SELECT 2');
   monitor.end();
-  await expect(pending).rejects.toThrow('the monitor has ended');
+  await expect(pending).rejects.toThrow('the connection was ended');
 });
 
 test('the role poller notices that another cluster has taken over the address', async () => {
