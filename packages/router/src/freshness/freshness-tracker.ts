@@ -111,16 +111,14 @@ export class FreshnessTracker {
 
   /**
    * Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is
-   * guaranteed to return a position past those commits. If `strongSees` is `this-router`, only this router's commits
-   * count, so the barrier may use an earlier probe.
+   * guaranteed to return a position past those commits. If `sees` is `this-router`, only this router's commits count,
+   * so the barrier may use an earlier probe.
    */
-  createBarrier(): ReadBarrier {
+  createBarrier(sees: RouterOptions['strongSees'] = this.#options.strongSees): ReadBarrier {
     this.#positions.recordRead();
     if (this.#commitCounter.checkForOtherWorkerCommits()) recordCommitByOtherWorker(this.#positions.consistencyState);
     const probeId =
-      this.#options.strongSees === 'everybody'
-        ? nextProbeId(this.#positions.probes)
-        : this.#positions.consistencyState.probeId;
+      sees === 'everybody' ? nextProbeId(this.#positions.probes) : this.#positions.consistencyState.probeId;
     return { probeId, floor: null };
   }
 

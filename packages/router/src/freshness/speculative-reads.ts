@@ -25,6 +25,10 @@ const MISSES_BEFORE_BACKOFF = 3;
 const SPECULATION_BACKOFF_MS = 50;
 /** With this many reads in flight on a replica, saving probes gains more than overlapping them with the reads. */
 const BUSY_REPLICA_READS = 8;
+/** The same holds for a primary on this machine, whose probe takes little time, if this share of the reads overlap. */
+const MIN_OVERLAP_SHARE = 0.25;
+/** The moving average of that share spans about this many reads. */
+const OVERLAP_WINDOW_READS = 32;
 
 /** A read that was sent to a replica before the probe of its barrier had completed. */
 export interface SpeculativeReplicaRead {
@@ -32,6 +36,8 @@ export interface SpeculativeReplicaRead {
   /** The position that the replica was known to have reached when it was chosen. */
   readonly position: TimelinePosition;
   readonly barrier: ReadBarrier;
+  /** Numbers the router's speculative reads. */
+  readonly id: number;
 }
 
 /** Plans and validates a router's speculative reads. */
@@ -40,6 +46,9 @@ export class SpeculativeReads {
   /** Speculative reads are suspended until this time, because recent ones were stale. */
   #noSpeculationUntilMs = 0;
   #consecutiveMisses = 0;
+  #lastId = 0;
+  /** The recent share of reads during which another read began, from 0 to 1. */
+  #overlapShare = 0;
 
   constructor(positions: PositionTracker) {
     this.#positions = positions;
@@ -70,24 +79,30 @@ export class SpeculativeReads {
     });
     const decision = chooseServer(viewAtLastProbe, toRouteRequest(request), session, now, Math.random);
     if (decision.kind !== 'replica') return null;
-    return { server: decision.replica.server, position: decision.replica.position, barrier };
+    return { server: decision.replica.server, position: decision.replica.position, barrier, id: ++this.#lastId };
   }
 
   /**
-   * Requests the probe that will validate a speculative read, so that it runs while the replica executes the read. On a
-   * busy replica, the first response that lacks a probe requests it instead. That probe serves all reads in flight.
+   * Requests the probe that will validate a speculative read, so that it runs while the replica executes the read. If
+   * other reads are likely to begin meanwhile, the first response that lacks a probe requests it instead. That probe
+   * serves all reads in flight.
    */
   requestValidationProbe({ server, barrier }: SpeculativeReplicaRead): void {
     const inFlight = this.#positions.getServerState(server.id)?.inFlight ?? 0;
-    if (inFlight < BUSY_REPLICA_READS) this.#positions.primaryProber?.requestProbe(barrier.probeId);
+    const prober = this.#positions.primaryProber;
+    const isPrimaryLocal = prober?.server.socket !== undefined;
+    const isWorthSharing =
+      inFlight >= BUSY_REPLICA_READS || (isPrimaryLocal && this.#overlapShare >= MIN_OVERLAP_SHARE);
+    if (!isWorthSharing) prober?.requestProbe(barrier.probeId);
   }
 
   /**
    * Checks whether the replica had replayed everything that the speculative read had to see. Returns `unknown` while
-   * the barrier is pending.
+   * the barrier is pending. Otherwise also records the outcome, and whether another read has begun in the meantime.
    */
-  validate({ position, barrier }: SpeculativeReplicaRead): 'fresh' | 'stale' | 'unknown' {
+  validate({ position, barrier, id }: SpeculativeReplicaRead): 'fresh' | 'stale' | 'unknown' {
     if (isBarrierPending(barrier, this.#positions.probes)) return 'unknown';
+    this.#overlapShare += (Number(id < this.#lastId) - this.#overlapShare) / OVERLAP_WINDOW_READS;
     barrier.floor ??= this.#positions.consistencyState.floor;
     const isFresh = hasReachedLsnFloor(position, barrier.floor, this.#positions.view.topology);
     this.#consecutiveMisses = isFresh ? 0 : this.#consecutiveMisses + 1;

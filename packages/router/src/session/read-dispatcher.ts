@@ -33,6 +33,9 @@ import type { SharedReader } from './shared-read.ts';
 
 const FRESH_REPLICA = routeReason('fresh-replica');
 
+const isOnlyLiterals = ({ complete, texts }: ClientRequest): boolean =>
+  complete && texts.every(({ parsed }) => parsed.onlySelectsLiterals);
+
 /** Dispatches the reads that may run on any server that is fresh enough. */
 export class ReadDispatcher {
   readonly #components: SessionComponents;
@@ -65,8 +68,11 @@ export class ReadDispatcher {
     const { context, state, backends, inFlight } = this.#components;
     const { freshness } = context;
     const { routerSettings, consistencyState, settings } = state;
-    request.progress.barrier ??= freshness.createBarrier();
     const last = inFlight.last;
+    // No commit can change the answer to a pool's ping, so a ping causes no probe. In a transaction it may take the
+    // snapshot for later reads.
+    const isPing = state.status === 'I' && last === undefined && isOnlyLiterals(request);
+    request.progress.barrier ??= isPing ? freshness.createBarrier('this-router') : freshness.createBarrier();
     if (last !== undefined) {
       const canPipeline =
         last.connection.role === 'replica' &&

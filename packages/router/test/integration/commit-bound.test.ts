@@ -154,6 +154,18 @@ test('a snapshot counts as unchanged only on the backend that took it, and until
   expect(await monitor.isSnapshotUnchanged({ ...reconnected, backend: after.backend })).toBe(false);
 });
 
+test("a pool's ping does not wait for a commit by another route, unless it may take a transaction's snapshot", async () => {
+  await delayCommits();
+  await writer.query('INSERT INTO t VALUES (1)');
+  const run = async (text: string): Promise<string> =>
+    (await reader.query(text)) && (await lastRoute(reader)).slice(0, 2);
+  expect(await run('SELECT 1')).toBe('n2');
+  await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
+  onTestFinished(async () => void (await reader.query('ROLLBACK')));
+  expect(await run('SELECT 1')).toBe('n1');
+  expect(await read()).toBe('1 on n1');
+});
+
 test('while no transaction ends, a read asks the primary only for its snapshot', async () => {
   const check = vi.spyOn(WalPositionMonitor.prototype, 'isSnapshotUnchanged');
   const probe = vi.spyOn(WalPositionMonitor.prototype, 'probePrimary');

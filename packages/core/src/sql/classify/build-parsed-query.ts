@@ -12,7 +12,7 @@ import {
   classifyStatement,
   isReplicaReadReason,
 } from './classify-statement.ts';
-import { onlySetsConstants } from './constant-settings.ts';
+import { onlySelectsLiterals, onlySetsConstants } from './constant-settings.ts';
 import { findUnloggedDataUse, NO_UNLOGGED_DATA } from './unlogged-data.ts';
 
 /**
@@ -43,6 +43,7 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
     unloggedData: findUnloggedDataUse(tree, context.facts),
     mayBeRewritten: classified.some(classification => classification.mayBeRewritten === true),
     onlySetsConstants: onlySetsConstants(tree),
+    onlySelectsLiterals: onlySelectsLiterals(tree),
     isTransactionSetup: hints.route !== 'primary' && classified.every(isTransactionSetup),
     hints,
     isMultiplexable,
@@ -82,6 +83,7 @@ export function buildFallbackClassification(
     unloggedData: NO_UNLOGGED_DATA,
     mayBeRewritten: true,
     onlySetsConstants: false,
+    onlySelectsLiterals: false,
     isTransactionSetup: false,
     hints,
     isMultiplexable: false,

@@ -231,6 +231,6 @@ function createCacheEntry(
     hash,
     parsed,
     catalogGeneration,
-    runStats: { failedAsReadOnly: false, meanDurationMs: 0, meanResponseBytes: 0, runCount: 0 },
+    runStats: { failedAsReadOnly: false, exceedsRowLimit: false, meanDurationMs: 0, meanResponseBytes: 0, runCount: 0 },
   };
 }

@@ -1,8 +1,8 @@
-// Recognizes queries that only set settings to constants. Such a query has the same effect on any server, so the router
-// may run it again if the server is lost before the new values were read back.
+// Recognizes queries that only set settings to constants, or only select literals. Such a query has the same effect on
+// any server. The router may therefore run a SET again if the server is lost before the new values were read back.
 
-import { getListField, getStringNodeValue, getTextField, unwrapNode } from '../syntax/parse-tree.ts';
-import type { ParseTree } from '../syntax/parser.ts';
+import { getListField, getRecordField, getStringNodeValue, getTextField, unwrapNode } from '../syntax/parse-tree.ts';
+import type { ParseNode, ParseTree } from '../syntax/parser.ts';
 
 /** The fields of a SELECT that has nothing but a select list. */
 const BARE_SELECT_FIELDS: ReadonlySet<string> = new Set(['targetList', 'limitOption', 'op']);
@@ -25,15 +25,32 @@ export function onlySetsConstants(tree: ParseTree): boolean {
       case 'ClosePortalStmt':
         return getTextField(node.fields, 'portalname') === '';
       case 'SelectStmt':
-        return (
-          Object.keys(node.fields).every(field => BARE_SELECT_FIELDS.has(field)) &&
-          getListField(node.fields, 'targetList').every(target => isConstant(unwrapNode(target)?.fields['val']))
-        );
+        return isBareSelect(node.fields, isConstant);
       default:
         return false;
     }
   });
 }
+
+/** Returns true if each statement is a SELECT of literals without casts, such as a connection pool's `SELECT 1`. */
+export function onlySelectsLiterals(tree: ParseTree): boolean {
+  return (tree.stmts ?? []).every(({ stmt }) => {
+    const node = unwrapNode(stmt);
+    return node?.type === 'SelectStmt' && isBareSelect(node.fields, isLiteral);
+  });
+}
+
+/** The grammar turns the literal N'…' into a cast to bpchar (gram.y). */
+function isLiteral(expression: unknown): boolean {
+  const node = unwrapNode(expression);
+  if (node?.type !== 'TypeCast') return node?.type === 'A_Const';
+  const typeName = getListField(getRecordField(node.fields, 'typeName') ?? {}, 'names').map(getStringNodeValue);
+  return typeName.join('.') === 'pg_catalog.bpchar' && isLiteral(node.fields['arg']);
+}
+
+const isBareSelect = (fields: ParseNode, isAllowed: (value: unknown) => boolean): boolean =>
+  Object.keys(fields).every(field => BARE_SELECT_FIELDS.has(field)) &&
+  getListField(fields, 'targetList').every(target => isAllowed(unwrapNode(target)?.fields['val']));
 
 /** Returns true for a literal, a parameter, either of these with a cast, or set_config() of such arguments. */
 function isConstant(expression: unknown, isArgument = false): boolean {

@@ -13,6 +13,11 @@ export interface StatementRunStats {
    * in a way that the parse tree does not show.
    */
   failedAsReadOnly: boolean;
+  /**
+   * True if the statement has reached a driver's fetch size on a replica, and has not run to its end in one fetch on
+   * the primary since.
+   */
+  exceedsRowLimit: boolean;
   /** Moving average of the duration of past runs, or 0 before the first run. */
   meanDurationMs: number;
   /** Moving average of the response size of past runs, or 0 before the first run. */

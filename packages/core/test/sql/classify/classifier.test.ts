@@ -187,6 +187,7 @@ describe('StatementCache', () => {
     unloggedData: { isUsed: false, unknownNames: [] },
     mayBeRewritten: false,
     onlySetsConstants: false,
+    onlySelectsLiterals: false,
     isTransactionSetup: false,
   } as const;
   const entry = (name: string, hash: number) => ({
@@ -194,7 +195,7 @@ describe('StatementCache', () => {
     hash,
     parsed: { ...PARSED_READ, hints: { route: null, consistency: null }, isMultiplexable: true },
     catalogGeneration: 0,
-    runStats: { failedAsReadOnly: false, meanDurationMs: 0, meanResponseBytes: 0, runCount: 0 },
+    runStats: { failedAsReadOnly: false, exceedsRowLimit: false, meanDurationMs: 0, meanResponseBytes: 0, runCount: 0 },
   });
   const find = (cache: StatementCache, name: string, hash: number) => {
     const bytes = new TextEncoder().encode(name);

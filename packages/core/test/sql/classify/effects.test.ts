@@ -18,6 +18,21 @@ beforeAll(async () => {
 const parsed = (sql: string): ParsedQuery => new SqlClassifier({ parser }).classifyText(sql).parsed;
 const modes = (part: object): object => ({ ...UNSPECIFIED_TRANSACTION_MODES, ...part });
 
+it.each([
+  ['select 1', true],
+  ["select 'x' as alive, null", true],
+  ["select 't'::regclass", false],
+  ['select $1', false],
+  ['select 1 + 1', false],
+  ['select (select 1 from t)', false],
+  ['select 1 from t', false],
+  ['select 1 where exists (table t)', false],
+  ['select 1 union table t', false],
+  ['select 1; table t', false],
+])('%s selects only literals: %s', (sql, expected) => {
+  expect(parsed(sql).onlySelectsLiterals).toBe(expected);
+});
+
 describe('effects on the session', () => {
   it.each([
     ['set search_path to a, "B"', { kind: 'set', name: 'search_path', value: "'a', 'B'", scope: 'session' }],
