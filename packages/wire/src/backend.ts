@@ -132,10 +132,14 @@ export function encodeCommandComplete(tag: string): Buffer {
   return new MessageWriter().cstring(tag).frame(BackendMessageType.commandComplete);
 }
 
-/** Encodes a RowDescription in which every column has type text. */
-export function encodeRowDescription(columns: readonly string[]): Buffer {
+/** Encodes a RowDescription in which every column has the same type. `size` is pg_type.typlen. */
+export function encodeRowDescription(
+  columns: readonly string[],
+  type: { oid: number; size: number } = { oid: TEXT_OID, size: -1 },
+): Buffer {
   const writer = new MessageWriter().int16(columns.length);
-  for (const name of columns) writer.cstring(name).int32(0).int16(0).int32(TEXT_OID).int16(-1).int32(-1).int16(0);
+  for (const name of columns)
+    writer.cstring(name).int32(0).int16(0).int32(type.oid).int16(type.size).int32(-1).int16(0);
   return writer.frame(BackendMessageType.rowDescription);
 }
 

@@ -1,18 +1,31 @@
 // Runs the commands that `findLocalCommand` recognizes, and responds as PostgreSQL does. The request reader has already
 // removed the names of the statements that a command drops. Backends keep those statements for other clients.
 
+import { backend } from '@understudy/wire';
 import { inFailedTransactionError } from '../errors.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { commandTagResult } from '../requests/local-response.ts';
 import type { LocalCommand } from '../state/local-commands.ts';
 
+/** The type `void`, from pg_type.dat. */
+const VOID_TYPE = { oid: 2278, size: 4 };
+const ASYNCPG_RESET_RESULTS = [
+  {
+    rowDescription: backend.encodeRowDescription(['pg_advisory_unlock_all'], VOID_TYPE),
+    dataRows: [backend.encodeDataRow([''])],
+    tag: 'SELECT 1',
+  },
+  ...['CLOSE CURSOR ALL', 'UNLISTEN', 'RESET'].map(commandTagResult),
+];
+
 /** Applies the command to the session, unless the request only prepares it, and sends the response. */
 export function runLocalCommand(components: SessionComponents, request: ClientRequest, command: LocalCommand): void {
   if (components.state.status === 'E' && command !== '')
     return components.responder.sendError(request, inFailedTransactionError(), 'E');
   const resetNames = request.statements.length === 0 ? [] : applyCommand(components, request, command);
-  components.responder.sendResults(request, [commandTagResult(command)], resetNames);
+  const results = command === 'asyncpg-reset' ? ASYNCPG_RESET_RESULTS : [commandTagResult(command)];
+  components.responder.sendResults(request, results, resetNames);
 }
 
 /** Returns the names of the settings that have returned to their values at login. */
@@ -26,13 +39,13 @@ function applyCommand(
     transaction.recordPlainRead(request);
     if (transaction.connection !== null) transaction.connection.statementCache.mustCloseUnnamedPortal = true;
   }
-  if (command !== 'DISCARD ALL' && command !== 'RESET') return [];
+  if (command !== 'DISCARD ALL' && command !== 'RESET' && command !== 'asyncpg-reset') return [];
   state.routerSettingScopes.applyStatements(request.statements, false, false);
   backends.disownLeftovers('lastSession');
   if (command === 'DISCARD ALL') {
     backends.disownLeftovers('sequenceOwner');
     state.sequenceHold.end();
-    state.cursors.clear();
   }
+  if (command !== 'RESET') state.cursors.clear();
   return state.settings.resetAll(command === 'DISCARD ALL' ? 'with-role' : 'except-role');
 }

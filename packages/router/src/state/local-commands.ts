@@ -12,9 +12,12 @@ import type { SessionState } from './session-state.ts';
 
 /**
  * A command that the router runs itself, named by its command tag. The tag is empty for an empty query, and for a
- * request that only closes statements.
+ * request that only closes statements. `asyncpg-reset` stands for the four statements of `ASYNCPG_RESET`.
  */
-export type LocalCommand = '' | 'DEALLOCATE' | 'DEALLOCATE ALL' | 'DISCARD ALL' | 'RESET';
+export type LocalCommand = '' | 'DEALLOCATE' | 'DEALLOCATE ALL' | 'DISCARD ALL' | 'RESET' | 'asyncpg-reset';
+
+/** asyncpg's pool sends this query whenever it gets a connection back (Connection.get_reset_query). */
+const ASYNCPG_RESET = /^SELECT pg_advisory_unlock_all\(\);\sCLOSE ALL;\sUNLISTEN \*;\sRESET ALL;?$/i;
 
 /**
  * Returns the command that the request consists of, or null if the request needs a server. `hasDedicatedBackend` means
@@ -26,7 +29,7 @@ export function findLocalCommand(
   hasDedicatedBackend: boolean,
 ): LocalCommand | null {
   const statements = request.texts[0]?.parsed.statements ?? [];
-  const command = statements.length > 1 ? null : toLocalCommand(statements[0]);
+  const command = statements.length > 1 ? findPoolReset(request) : toLocalCommand(statements[0]);
   if (command === null || state.settings.current.receivesLogMessages || !isSingleExecution(request)) return null;
   if (state.status === 'E') return request.kind === 'query' ? command : null;
   const mayHaveBackendState = hasDedicatedBackend || state.mayHaveUnauditedState;
@@ -42,10 +45,16 @@ export function findLocalCommand(
         : command;
     case 'DISCARD ALL':
     case 'RESET':
+    case 'asyncpg-reset':
       return mayHaveBackendState || state.pins.isPinned || state.status !== 'I' ? null : command;
     default:
       return command satisfies never;
   }
+}
+
+function findPoolReset({ kind, effects, messages: [query] }: ClientRequest): LocalCommand | null {
+  if (kind !== 'query' || effects[0]?.kind !== 'advisory-unlock' || query === undefined) return null;
+  return ASYNCPG_RESET.test(frontend.readQuery(query.chunk, query.start, query.end)) ? 'asyncpg-reset' : null;
 }
 
 function toLocalCommand(statement: Statement | undefined): LocalCommand | null {
