@@ -321,9 +321,15 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
         withoutLogOfControl(plain) === withoutLogOfControl(router)),
   },
   {
-    what: 'A prepared statement whose table or column is gone, late in a group of an open transaction',
+    what: 'A prepared statement whose table or column is gone, late in a group that begins with a named portal, in an open transaction',
     how: 'Its error may come before the earlier statements of the group have run.',
     why: 'Statements are checked on the server before any of the group runs, and the transaction fails with that check.',
+    allows: null,
+  },
+  {
+    what: 'A prepared statement that only an earlier statement of its group makes valid again',
+    how: 'It may fail, for example with 42P01 if that earlier statement creates its table or sets the search path. Send a Sync between the two.',
+    why: 'Statements are checked on the server before any of the group runs.',
     allows: null,
   },
   {
@@ -440,6 +446,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: ({ plain, router }) =>
       !hasError(plain, '40001') &&
       router.some(line => line.includes('C:40001') && line.includes('could not continue on another server')),
+  },
+  {
+    what: "The portal of a read with a row limit, before a transaction's first write",
+    how: 'If it is the unnamed portal, or has returned all its rows, it ends when the transaction leaves its replica. A later use of it gets 34000. See [row limits](consistency.md#row-limits-and-fetch-sizes).',
+    why: 'Running the read again on another server would double its cost, and could fail.',
+    allows: null,
   },
   {
     what: 'Describe of a prepared statement before the first query of a `REPEATABLE READ` transaction',

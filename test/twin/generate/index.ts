@@ -182,14 +182,20 @@ function generateLeadingReads(client: ClientModel, all: readonly ClientModel[], 
   const { r } = context;
   const say = (...messages: Message[]): Step => ({ kind: 'say', session: client.name, messages });
   const extended = (sql: string): Message[] => [{ type: 'P', name: '', sql }, ...bindAndExecute('', '', [], 0)];
-  const encode = (sql: string): Message[] => (r.chance(0.5) ? [{ type: 'Q', sql }] : [...extended(sql), { type: 'S' }]);
+  const withoutPortal = (sql: string): Message[] =>
+    r.chance(0.5) ? [{ type: 'Q', sql }] : [...extended(sql), { type: 'S' }];
+  const usesPortals = r.chance(0.4);
+  const encode = (sql: string): Message[] =>
+    usesPortals && sql.startsWith('select') && r.chance(0.8) ? generatePortalUse(sql, r) : withoutPortal(sql);
   const next = (): string => {
     const kind = r.pick(['reads', 'reads', 'reads', 'generated', 'generated', 'setup', 'setup', 'others'] as const);
-    return kind === 'generated' ? pickStatement(READS, context)! : r.pick<string>(LEADING_SQL[kind]);
+    const sql = kind === 'generated' ? pickStatement(READS, context)! : r.pick<string>(LEADING_SQL[kind]);
+    // The view lacks the portals that have ended on a replica (docs/consistency.md).
+    return usesPortals && sql.includes('pg_cursors') ? next() : sql;
   };
   const begin = r.pick(LEADING_SQL.begins);
   const steps: Step[] = [
-    r.chance(0.3) ? say(...extended(begin), ...extended(next()), { type: 'S' }) : say(...encode(begin)),
+    r.chance(0.3) ? say(...extended(begin), ...extended(next()), { type: 'S' }) : say(...withoutPortal(begin)),
   ];
   // The router takes the transaction of an idle client off its replica.
   const pausing = all.find(other => other !== client);
@@ -201,6 +207,31 @@ function generateLeadingReads(client: ClientModel, all: readonly ClientModel[], 
     steps.push(say(...encode(next()), ...(r.chance(0.15) ? encode(next()) : [])));
   }
   return [...steps, say(...encode(r.pick(['commit', 'commit', 'rollback']))), { kind: 'release' }];
+}
+
+/**
+ * Runs a query as drivers with a row limit or a fetch size do. The portal of such a query may end when the transaction
+ * changes its server (docs/consistency.md), so it is fetched from only at once. The portal `paged` has rows left, so it
+ * must last.
+ */
+function generatePortalUse(sql: string, r: SeededRandom): Message[] {
+  const sync: Message = { type: 'S' };
+  const close = (name: string): Message => ({ type: 'C', of: 'P', name });
+  const fetch = (portal: string): Message[] => [{ type: 'E', portal, maxRows: r.int(0, 2) }, sync];
+  if (r.chance(0.1)) return r.chance(0.7) ? fetch('paged') : [{ type: 'D', of: 'P', name: 'paged' }, sync];
+  if (r.chance(0.1))
+    return [{ type: 'P', name: '', sql: 'select generate_series(1, 5)' }, ...bindAndExecute('paged', '', [], 2), sync];
+  const portal = r.pick(['', '', 'p1', 'p2']);
+  const limit = r.pick([0, 1, 1, 2, 3, 50]);
+  const isFetchedAgain = limit > 0 && r.chance(0.2);
+  return [
+    ...(portal !== '' || isFetchedAgain ? [close(portal)] : []),
+    { type: 'P', name: '', sql },
+    ...bindAndExecute(portal, '', [], limit),
+    ...(r.chance(0.15) ? [close(r.pick([portal, 'p1', 'paged']))] : []),
+    sync,
+    ...(isFetchedAgain ? fetch(portal) : []),
+  ];
 }
 
 /**

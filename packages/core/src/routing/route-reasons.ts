@@ -113,8 +113,7 @@ const ROUTE_REASONS = {
   },
   'transaction-portal': {
     description: 'the driver may fetch more rows later in the transaction',
-    advice:
-      'Remove the fetch size or row limit in the driver (in asyncpg, use fetch instead of fetchrow and fetchval), or begin the transaction with BEGIN READ ONLY.',
+    advice: 'Raise the fetch size above the number of rows, or begin the transaction with BEGIN READ ONLY.',
   },
   'transaction-time': {
     description: 'the statement uses now() in a transaction',

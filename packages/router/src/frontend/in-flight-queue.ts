@@ -54,6 +54,8 @@ export const MAX_REQUEST_ATTEMPTS = 3;
 
 /** For a request that commits, up to this many bytes of the response are withheld until the commit is confirmed. */
 const MAX_WITHHELD_BYTES = 64 * 1024;
+/** A paged read with a longer response runs on the primary, where the response need not be withheld. */
+const MAX_PAGED_READ_BYTES = 1024 * 1024;
 
 /** Receives the events of a session's in-flight requests. */
 export interface InFlightObserver {
@@ -73,6 +75,8 @@ export interface InFlightObserver {
   onReadyForQueryForwarded(entry: InFlightRequest, status: TransactionStatus): void;
   /** A replica rejected a request that the primary may accept. */
   onReplicaRefusal(entry: InFlightRequest, cause: ErrorFields): void;
+  /** A replica's response to a paged read is discarded for a retry; see `InFlightRequest.leadingPortal`. */
+  onRowLimitExceeded(entry: InFlightRequest): void;
   /** A request failed because of state that earlier clients left on the connection. The request will be retried. */
   onDirtyConnection(entry: InFlightRequest): void;
   /** The responses to these requests were discarded. The requests must be retried in this order. */
@@ -113,6 +117,7 @@ const NOOP_OBSERVER: InFlightObserver = {
   onResponseComplete: noop,
   onReadyForQueryForwarded: noop,
   onReplicaRefusal: noop,
+  onRowLimitExceeded: noop,
   onDirtyConnection: noop,
   onRetry: noop,
   onConnectionLost: noop,
@@ -220,6 +225,7 @@ export class InFlightQueue implements BackendConnectionOwner {
           if (mayHaveCommitted(entry, this.#transactionHasWritten())) this.#observer.onCommitSeen();
         }
         if (type === BackendMessageType.bindComplete) entry.bindCompleteCount += 1;
+        if (type === BackendMessageType.portalSuspended) entry.wasSuspended = true;
         if (!wasConvertedToExtendedProtocol(entry)) this.#forward(entry, type, chunk, start, end);
         else if (type === BackendMessageType.commandComplete)
           entry.withheldCommandComplete = chunk.subarray(start, end);
@@ -244,8 +250,13 @@ export class InFlightQueue implements BackendConnectionOwner {
   #forward(entry: InFlightRequest, type: number, chunk: Buffer, start: number, end: number): void {
     if (entry.willRetry || entry.replacementError !== null) return;
     entry.bytes += end - start;
+    const isPaged = entry.leadingPortal === 'paged';
+    if (isPaged && (entry.wasSuspended || entry.bytes > MAX_PAGED_READ_BYTES)) {
+      this.#observer.onRowLimitExceeded(entry);
+      return this.#markForRetry();
+    }
     if (entry.withheldMessages !== null) {
-      if (isPreResultMessage(type) || (entry.commit !== null && entry.bytes <= MAX_WITHHELD_BYTES)) {
+      if (isPreResultMessage(type) || isPaged || (entry.commit !== null && entry.bytes <= MAX_WITHHELD_BYTES)) {
         entry.withheldMessages.push(chunk.subarray(start, end));
         return;
       }

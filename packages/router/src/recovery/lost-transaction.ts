@@ -218,10 +218,14 @@ export class TransactionRecovery {
     const { context, state, backends } = this.#components;
     if (transaction.lostOn !== null) context.stats.countRetry('carried-over');
     transaction.connection = connection;
+    // Otherwise the client's next fetch would read from the portal of a replayed request, and might seem complete.
+    connection.statementCache.mustCloseUnnamedPortal ||= transaction.unnamedPortal !== 'recorded';
     const effects = transaction.recordedRequests.flatMap(recorded => recorded.request.effects);
     for (const effect of effects)
       if (effect.kind === 'listen' || effect.kind === 'unlisten') state.pins.applyEffect(effect);
-    connection.leftovers = withSettingNames(connection.leftovers, customSettingNamesDefinedBy(effects));
+    // The recorded requests include rejected ones, which have defined no setting.
+    const definedNames = customSettingNamesDefinedBy(effects).filter(name => state.customSettingNames.has(name));
+    connection.leftovers = withSettingNames(connection.leftovers, definedNames);
     if (state.transactionMayHaveWritten)
       connection.updateLeftovers({ sequenceOwner: transaction.hasReusedSequenceValues ? null : backends });
   }

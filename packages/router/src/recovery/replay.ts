@@ -15,7 +15,8 @@ import { isTransactionIndependentRead, type Statement } from '@understudy/core/s
 import { BackendMessageType } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import type { ResponseProgress } from '../backend/pending-responses.ts';
-import { type ClientRequest, mayFetchFromPortalLater, mayWrite } from '../requests/client-request.ts';
+import { type ClientRequest, mayWrite } from '../requests/client-request.ts';
+import { mayFetchFromPortalLater } from '../requests/portals.ts';
 import { type SendContext, sendRequest } from '../requests/send-request.ts';
 import type { OpenTransaction, RecordedRequest } from '../state/open-transaction.ts';
 import { addErrorToDigest, ResponseDigest } from '../state/response-digest.ts';

@@ -18,7 +18,7 @@ import {
   statementsMayCommitWrite,
   statementsMayWrite,
 } from '@understudy/core/sql';
-import { FRAME_HEADER_BYTES, FrontendMessageType, type TransactionStatus } from '@understudy/wire';
+import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import { createRequestProgress, type RequestProgress } from './request-progress.ts';
 import { READY, type RequestState } from './request-state.ts';
@@ -402,6 +402,7 @@ export function onlyFetchesFromPortals({ kind, messages }: ClientRequest): boole
 
 const MESSAGES_WITHOUT_STATEMENT: ReadonlySet<number> = new Set([
   FrontendMessageType.execute,
+  FrontendMessageType.close,
   FrontendMessageType.sync,
   FrontendMessageType.flush,
 ]);
@@ -417,34 +418,6 @@ export function referencedStatements({ texts }: ClientRequest): readonly Stateme
 /** Returns true if the request can at most end a failed transaction, because the server rejects everything else. */
 export const isConfinedToFailedTransaction = (request: ClientRequest, statusBefore: TransactionStatus): boolean =>
   statusBefore === 'E' && !continuesAfterFailedTransaction(referencedStatements(request));
-
-/**
- * Returns true if the client may fetch from one of the request's portals later, because the portal is named or was not
- * read to the end. A request that closes a portal also counts.
- */
-export function mayFetchFromPortalLater({ messages }: ClientRequest): boolean {
-  let hasUnexecutedBind = false;
-  return messages.some(({ type, chunk, start, end, statement, targetsPortal }) => {
-    if (type === FrontendMessageType.flush || type === FrontendMessageType.sync) return hasUnexecutedBind;
-    if (type === FrontendMessageType.close) return targetsPortal;
-    if (type === FrontendMessageType.bind || type === FrontendMessageType.execute)
-      hasUnexecutedBind = type === FrontendMessageType.bind;
-    if (type === FrontendMessageType.bind) return namesPortal(chunk, start);
-    if (type !== FrontendMessageType.execute) return false;
-    const maxRows = chunk.readInt32BE(end - 4);
-    // pgJDBC sets a limit of one row whenever it expects none, as for SET and COMMIT.
-    return (
-      namesPortal(chunk, start) ||
-      (maxRows > 0 && statement?.classification.parsed.statements.every(returnsNoRows) !== true)
-    );
-  });
-}
-
-/** The portal's name is the first field of both Bind and Execute. */
-const namesPortal = (chunk: Buffer, start: number): boolean => chunk[start + FRAME_HEADER_BYTES] !== 0;
-
-const returnsNoRows = (statement: Statement): boolean =>
-  statement.kind === 'transaction' || (statement.kind === 'session' && statement.effect.kind === 'set');
 
 /** Returns true if the request can be run again after its effects were rolled back. */
 export function isReplayable(request: ClientRequest): boolean {

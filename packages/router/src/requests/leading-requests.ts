@@ -2,23 +2,32 @@
 
 import { getSoleTransactionControl, isPlainRead } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
-import { type ClientMessage, type ClientRequest, mayFetchFromPortalLater } from './client-request.ts';
+import type { ClientMessage, ClientRequest } from './client-request.ts';
+import { describeOpenPortals } from './portals.ts';
 
 /**
  * Returns true if the request has the same response inside and outside a READ COMMITTED transaction that has changed
  * nothing, and leaves nothing behind in it.
  */
 export function isPlainReadRequest(request: ClientRequest): boolean {
-  return (
-    isSelfContained(request) && request.texts.every(text => isPlainRead(text.parsed)) && !mayUseTransactionTime(request)
-  );
+  return isSelfContained(request) && hasOnlyPlainReads(request);
 }
+
+/** Returns true if only a row limit keeps the request from being a plain read. */
+export function isLimitedReadRequest(request: ClientRequest): boolean {
+  const portals = describeOpenPortals(request);
+  return (portals === 'unnamed' || portals === 'paged') && isFullyKnown(request) && hasOnlyPlainReads(request);
+}
+
+const hasOnlyPlainReads = (request: ClientRequest): boolean =>
+  request.texts.every(text => isPlainRead(text.parsed)) && !mayUseTransactionTime(request);
 
 /** Returns true if the request only handles savepoints or changes settings; see `ParsedQuery.isTransactionSetup`. */
 export function isSetupRequest(request: ClientRequest): boolean {
   return (
-    isSelfContained(request) &&
+    isFullyKnown(request) &&
     request.texts.every(text => text.parsed.isTransactionSetup) &&
+    ['none', 'unnamed'].includes(describeOpenPortals(request)) &&
     !mayUseTransactionTime(request)
   );
 }
@@ -61,5 +70,8 @@ function containsLettersNow(chunk: Buffer, start: number, end: number): boolean 
 /** Matches the word as a whole value: a literal, a parameter, or an element of an array, a range or a row. */
 const NOW_VALUE = /[^\w ] *now *[^\w ]/i;
 
+const isFullyKnown = (request: ClientRequest): boolean =>
+  request.complete && request.kind !== 'function' && !request.runsUnknownSql;
+
 const isSelfContained = (request: ClientRequest): boolean =>
-  request.complete && request.kind !== 'function' && !request.runsUnknownSql && !mayFetchFromPortalLater(request);
+  isFullyKnown(request) && describeOpenPortals(request) === 'none';

@@ -33,6 +33,7 @@ import {
 import { createPendingDescribeResponse, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
 import { sendParameterCheck, withDeallocateSql } from './empty-statement.ts';
+import { beginsByEndingUnnamedPortal } from './portals.ts';
 import { listMessagesBeforeError, toRevalidationError, toRevalidationResponse } from './revalidation-error.ts';
 
 /** A request and the connection on which it is being sent. */
@@ -386,12 +387,18 @@ const NO_STATEMENTS: readonly ClientPreparedStatement[] = [];
  * The messages that precede that error are passed to `sendToClient` first.
  */
 export async function prepareAndFindInvalidStatement(
-  { messages: [first] }: ClientRequest,
+  request: ClientRequest,
   statements: readonly ClientPreparedStatement[],
   connection: BackendConnection,
+  isInTransaction: boolean,
   textCache: QueryTextCache,
   sendToClient: (message: Buffer) => void,
 ): Promise<ClientRequest['progress']['invalidStatement']> {
+  const [first] = request.messages;
+  // The commands for a savepoint end the unnamed portal, so the request must not need that.
+  const usesSavepoint =
+    isInTransaction && runsStatementBefore(request, statements) && beginsByEndingUnnamedPortal(request);
+  if (usesSavepoint) connection.prependStatement(`SAVEPOINT ${SAVEPOINT_NAME}`);
   let rejection = null as ErrorFields | null;
   let firstInvalid = null as { readonly statement: ClientPreparedStatement; readonly outcome: PrepareOutcome } | null;
   const onError = (fields: ErrorFields) => (rejection = toRevalidationError(fields));
@@ -417,15 +424,33 @@ export async function prepareAndFindInvalidStatement(
     connection.writeBuffer.add(frontend.SYNC);
     connection.writeBuffer.flush();
   });
+  if (usesSavepoint) await endSavepoint(connection);
   if (firstInvalid === null) return null;
   const error = firstInvalid.outcome === 'mismatched' || rejection === null ? RESULT_TYPE_CHANGED_ERROR : rejection;
-  // Throw if the error aborted the open transaction, or if its SQLSTATE is of class 57 (such as a cancel). Both cases
-  // concern the whole request rather than one statement.
-  if (connection.status === 'E' || error.code.startsWith('57')) {
+  // Outside a transaction, an error of class 57 (such as a cancel) concerns the whole request, not one statement.
+  if (connection.status === 'E' || (connection.status === 'I' && error.code.startsWith('57'))) {
     if (first?.statement === firstInvalid.statement) listMessagesBeforeError(first, error).forEach(sendToClient);
     throw toQueryError(error);
   }
   return { statement: firstInvalid.statement, error: encodeErrorResponse(error), connection };
+}
+
+const SAVEPOINT_NAME = `${STATEMENT_NAME_PREFIX}check`;
+
+function endSavepoint(connection: BackendConnection): Promise<unknown> {
+  const release = `RELEASE ${SAVEPOINT_NAME}`;
+  return connection.query(connection.status === 'E' ? `ROLLBACK TO ${SAVEPOINT_NAME}; ${release}` : release);
+}
+
+/**
+ * Returns true if the request executes something before it uses one of the statements. That must still run if the
+ * statement is invalid, so the check must not fail the transaction.
+ */
+function runsStatementBefore({ messages }: ClientRequest, statements: readonly ClientPreparedStatement[]): boolean {
+  const executeIndex = messages.findIndex(({ type }) => type === FrontendMessageType.execute);
+  if (executeIndex < 0) return false;
+  const later = statements.filter(statement => statement !== messages[executeIndex]?.statement);
+  return messages.some(({ statement }, index) => index > executeIndex && later.some(each => each === statement));
 }
 
 /**

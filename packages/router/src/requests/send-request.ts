@@ -32,6 +32,7 @@ import {
   sendParameterCheck,
 } from './empty-statement.ts';
 import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
+import { getRowLimit } from './portals.ts';
 import {
   ensurePrepared,
   INTERNAL_CLOSE_RESPONSE,
@@ -220,7 +221,7 @@ function sendExecute(message: ClientMessage, target: RequestOnConnection): void 
   // A row limit may suspend the portal. The portal's changes to rows then become visible only when the backend handles
   // the next Parse (exec_parse_message in postgres.c). The router must therefore send the next Parse, even if the
   // backend has already prepared that statement.
-  connection.statementCache.mustSendNextParse = hasRowLimit(message);
+  connection.statementCache.mustSendNextParse = getRowLimit(message) > 0;
   forwardUnchanged(message, connection, withNameChangeCallback(SHARED_PENDING_RESPONSE_BY_KIND.execute, message));
   // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare their statements
   // again.
@@ -229,9 +230,6 @@ function sendExecute(message: ClientMessage, target: RequestOnConnection): void 
   for (const command of statement.classification.parsed.statements.flatMap(request.progress.internalCommands))
     sendInternalExtendedCommand(command, connection);
 }
-
-/** The row limit is the last field of an Execute. Zero means all rows. */
-const hasRowLimit = ({ chunk, end }: ClientMessage): boolean => chunk.readInt32BE(end - 4) > 0;
 
 /**
  * Returns `expected` with a callback that confirms or reverts the message's change to the client's prepared statement

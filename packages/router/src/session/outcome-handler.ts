@@ -3,7 +3,7 @@
 // `SessionAuditor`, and a lost connection to `recoverFromConnectionLoss`.
 
 import { performance } from 'node:perf_hooks';
-import { withSettingNames } from '@understudy/core/routing';
+import { routeReason, withSettingNames } from '@understudy/core/routing';
 import type { SessionEffect, SideEffectLevel } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -22,6 +22,7 @@ import {
   isCommit,
   isOnlySetOrShow,
   mayWrite,
+  onlyFetchesFromPortals,
   runsUserCode,
 } from '../requests/client-request.ts';
 import { getAttemptedSessionEffects, getCommittedDiscardEffects } from '../state/applied-effects.ts';
@@ -135,6 +136,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { request } = entry;
     if (mayWrite(request)) stats.writes += 1;
     else recordDurationAndResponseSize(entry, durationMs);
+    if (!entry.wasSuspended && !entry.failed && !onlyFetchesFromPortals(request))
+      for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
     this.#schemaChanges.onCompleted(entry, status);
     this.#trackSequenceValues(entry);
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary');
@@ -163,6 +166,12 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
   onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): void {
     rerouteAfterReplicaRefusal(this.#components, request, connection, cause);
+  }
+
+  onRowLimitExceeded({ request }: InFlightRequest): void {
+    this.#components.context.stats.countRetry('moved');
+    request.progress.primaryReason = routeReason('transaction-portal');
+    for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = true;
   }
 
   /**

@@ -3,6 +3,7 @@
 
 import type { SessionEffect } from '@understudy/core/sql';
 import type { ClientRequest } from '../requests/client-request.ts';
+import { mayFetchFromPortalLater } from '../requests/portals.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { findStartupSettingResets } from '../state/resets.ts';
 import type { SessionSettings } from '../state/session-settings.ts';
@@ -22,6 +23,10 @@ export class PipelineGate {
     if (previous === undefined) return false;
     // If a standalone read fails, the rest of its transaction must be refused, and its backend would not do that.
     if (previous.isStandalone) return true;
+    // Whether a read with a row limit may stay on a replica depends on the transaction's state before and after it.
+    const isInReplicaTransaction = previous.connection.role === 'replica' && previous.statusAfter !== 'I';
+    if (isInReplicaTransaction && (mayFetchFromPortalLater(previous.request) || mayFetchFromPortalLater(request)))
+      return true;
     // Wait if the previous request will be retried, so that responses stay in order. Also wait if the previous request
     // is a replica read and this request's Sync has not arrived yet. If the read had to be retried on the primary, this
     // incomplete request could not be resent with it.

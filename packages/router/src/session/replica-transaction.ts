@@ -9,12 +9,8 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { transactionReplayFailedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import {
-  type ClientRequest,
-  mayFetchFromPortalLater,
-  onlyFetchesFromPortals,
-  referencedStatements,
-} from '../requests/client-request.ts';
+import { type ClientRequest, onlyFetchesFromPortals, referencedStatements } from '../requests/client-request.ts';
+import { mayFetchFromPortalLater } from '../requests/portals.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { RequestOutcomeHandler } from './outcome-handler.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';

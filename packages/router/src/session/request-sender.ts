@@ -3,7 +3,7 @@
 // transaction ID.
 
 import { performance } from 'node:perf_hooks';
-import { type RouteReason, recordDuration, withUse } from '@understudy/core/routing';
+import { getStandbyClusterSource, type RouteReason, recordDuration, withUse } from '@understudy/core/routing';
 import { frontend, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
@@ -25,6 +25,7 @@ import {
   removeSentMessages,
 } from '../requests/client-request.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
+import { describeOpenPortals } from '../requests/portals.ts';
 import { findStatementsNeedingColumnCheck, prepareAndFindInvalidStatement } from '../requests/prepare.ts';
 import { isSkipped, setSkipped } from '../requests/request-state.ts';
 import { sendRequest } from '../requests/send-request.ts';
@@ -126,6 +127,7 @@ export class RequestSender {
         requestTransactionIdIfNeeded(this.#components, request, connection, commit);
       const entry = createInFlightRequest(request, connection, statusBefore, retry, performance.now(), reason, commit);
       entry.isStandalone = isStandalone;
+      this.#markLeadingPortal(entry);
       if (connection.role === 'primary') noticeStatisticsOfOneServer(this.#components, request, connection.member);
       inFlight.push(entry);
       context.freshness.onReadStarted(connection.member);
@@ -163,6 +165,16 @@ export class RequestSender {
     return 'dispatched';
   }
 
+  #markLeadingPortal(entry: InFlightRequest): void {
+    const { context, state } = this.#components;
+    const { request, connection, statusBefore } = entry;
+    if (connection.role !== 'replica' || statusBefore === 'I' || !state.isLimitedLeadingRead(request)) return;
+    // The transactions of a standby cluster never move to a primary.
+    if (getStandbyClusterSource(context.topologyTracker.topology) !== null) return;
+    entry.leadingPortal = describeOpenPortals(request) === 'paged' ? 'paged' : 'unnamed';
+    if (entry.leadingPortal === 'paged') entry.withheldMessages ??= [];
+  }
+
   /**
    * Checks that the request's prepared statements still have the result types that were described to the client. The
    * check must precede the request, because a write cannot be undone by discarding its response.
@@ -175,15 +187,21 @@ export class RequestSender {
     const { client, context, responder, queue, sendContext, state } = this.#components;
     // A replay could not repeat the error, but it does not repeat a leading read anyway.
     const recordFailure = (): void => {
-      if (connection.role === 'primary' || !state.isLeadingRead(request))
+      const isLeading = state.isLeadingRead(request) || state.isLimitedLeadingRead(request);
+      if (connection.role === 'primary' || !isLeading)
         state.transaction?.disableReplay('a statement of it could not be prepared');
     };
     try {
       const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
       if (setTransactionSql !== null && setTransactionSql !== '') await connection.query(setTransactionSql);
       request.progress.invalidStatement = await this.#waiter.awaitOrInterruptOnCancel(
-        prepareAndFindInvalidStatement(request, statements, connection, sendContext.textCache, message =>
-          client.add(message),
+        prepareAndFindInvalidStatement(
+          request,
+          statements,
+          connection,
+          state.hasBackendTransaction,
+          sendContext.textCache,
+          message => client.add(message),
         ),
         () => void connection.cancel(context.options.connectTimeoutMs),
       );

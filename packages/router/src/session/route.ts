@@ -19,7 +19,7 @@ import {
   isConfinedToFailedTransaction,
   isOnlySetOrShow,
   isSyntacticallyRead,
-  mayFetchFromPortalLater,
+  onlyFetchesFromPortals,
 } from '../requests/client-request.ts';
 import {
   isPlainEndRequest,
@@ -27,6 +27,7 @@ import {
   isSetupRequest,
   mayUseTransactionTime,
 } from '../requests/leading-requests.ts';
+import { describeOpenPortals, mayFetchFromPortalLater } from '../requests/portals.ts';
 import { isSkipped } from '../requests/request-state.ts';
 import { type CursorCommand, findBufferableCursor, findCursorCommand } from '../state/cursor-commands.ts';
 import { findLocalCommand, type LocalCommand } from '../state/local-commands.ts';
@@ -222,7 +223,7 @@ function routeInTransaction(request: ClientRequest, state: SessionState, context
   const reason =
     findReasonToOpenOnPrimary(transaction, state, context) ??
     findReasonToUsePrimary(request, state, context) ??
-    findReasonNotToLead(request);
+    findReasonNotToLead(request, state);
   if (transactionServerRole === 'replica')
     return reason === null ? { kind: 'transaction-replica' } : { kind: 'move', reason };
   return reason === null ? routeRead(request, state, context) : { kind: 'primary', reason };
@@ -251,14 +252,23 @@ function getReasonToStayOnPrimary({ transaction, transactionHasWritten }: Sessio
  * Returns null for a leading request: one after which the transaction can still start on the primary unnoticed. Nothing
  * that it returned has to be compared there, so the move cannot fail because of other clients' writes.
  */
-function findReasonNotToLead(request: ClientRequest): RouteReason | null {
+function findReasonNotToLead(request: ClientRequest, state: SessionState): RouteReason | null {
   if (isPlainEndRequest(request)) return null;
-  if (isPlainReadRequest(request) || isSetupRequest(request))
-    return request.progress.usedStaleCatalog ? routeReason('catalog-stale') : null;
+  // A portal is planned already and cannot move, so a fetch from it stays even if the catalog has changed.
+  if (isPlainReadRequest(request) || isSetupRequest(request) || mayLeadWithRowLimit(request, state))
+    return request.progress.usedStaleCatalog && !onlyFetchesFromPortals(request) ? routeReason('catalog-stale') : null;
   if (request.destination !== 'replica') return getDestinationReason(request);
   if (!request.complete) return routeReason('incomplete-request');
-  if (mayFetchFromPortalLater(request)) return routeReason('transaction-portal');
-  return routeReason(mayUseTransactionTime(request) ? 'transaction-time' : 'in-transaction');
+  if (mayUseTransactionTime(request)) return routeReason('transaction-time');
+  return routeReason(mayFetchFromPortalLater(request) ? 'transaction-portal' : 'in-transaction');
+}
+
+/** A paged read with rows left runs twice, so a statement that has had more rows than its limit skips the replica. */
+function mayLeadWithRowLimit(request: ClientRequest, state: SessionState): boolean {
+  if (!state.isLimitedLeadingRead(request)) return false;
+  return (
+    describeOpenPortals(request) !== 'paged' || request.executedTexts.every(text => !text.runStats.exceedsRowLimit)
+  );
 }
 
 /** Routes a request of a transaction that can run on a replica as a whole, with cursors and one snapshot. */

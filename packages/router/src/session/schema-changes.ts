@@ -4,7 +4,8 @@
 import { type DdlOutcome, mayChangeCatalog, PendingDdl, type Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import { BATCH_THRESHOLD, type ClientRequest, mayFetchFromPortalLater } from '../requests/client-request.ts';
+import { BATCH_THRESHOLD, type ClientRequest } from '../requests/client-request.ts';
+import { mayFetchFromPortalLater } from '../requests/portals.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { afterDatabaseCommand } from './database-commands.ts';
 

@@ -398,9 +398,13 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   /** Rolls back the transaction of an idle client on its replica. The client's next request replays it. */
   #leaveReplica(): void {
-    const { state } = this.#components;
+    const { context, state } = this.#components;
     if (this.#ended || this.activity === 'active' || this.#waiter.isWaiting || !state.canLeaveReplica) return;
-    state.transaction!.connection = null;
+    const transaction = state.transaction!;
+    // Leaving ends a suspended portal, so such a transaction stays until reads find the replica's replay stalled.
+    const progress = context.positions.getServerState(transaction.connection!.member)?.replayProgress;
+    if (transaction.unnamedPortal === 'suspended' && progress?.bytesPerMs !== 0) return void this.#idleTimer?.refresh();
+    transaction.connection = null;
     this.processQueue();
   }
 

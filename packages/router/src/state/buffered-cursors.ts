@@ -9,9 +9,10 @@ import {
   OUTPUT_SETTINGS,
   type SessionEffect,
 } from '@understudy/core/sql';
-import { FrontendMessageType, frontend, type TransactionStatus } from '@understudy/wire';
+import type { TransactionStatus } from '@understudy/wire';
 import type { SettingValueMap } from '../backend/settings-set.ts';
-import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+import { getPortalName } from '../requests/portals.ts';
 
 /** Limits for all of a session's cursors together. A cursor that does not fit is declared on the primary. */
 const MAX_CURSORS = 16;
@@ -99,11 +100,4 @@ export function advanceCursor(cursor: BufferedCursor, count: number): readonly B
   const rows = cursor.dataRows.slice(cursor.position, cursor.position + count);
   cursor.position = Math.min(cursor.position + count, cursor.dataRows.length + 1);
   return rows;
-}
-
-/** Returns the portal that the message names, or null. Cursors and portals share one namespace. */
-export function getPortalName({ type, chunk, start, end, targetsPortal }: ClientMessage): string | null {
-  if (targetsPortal) return frontend.readDescribeOrCloseTarget(chunk, start, end).name;
-  if (type === FrontendMessageType.bind) return frontend.readBindNames(chunk, start, end).portal;
-  return type === FrontendMessageType.execute ? frontend.readExecute(chunk, start, end).portal : null;
 }

@@ -4,7 +4,8 @@
 import { type ForwardFetch, parseForwardFetch } from '@understudy/core/sql';
 import { FrontendMessageType, frontend } from '@understudy/wire';
 import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
-import { type BufferedCursor, getPortalName } from './buffered-cursors.ts';
+import { getPortalName, getRowLimit } from '../requests/portals.ts';
+import type { BufferedCursor } from './buffered-cursors.ts';
 import { isSingleExecution, listMessageTypes, wouldFixSnapshot } from './local-commands.ts';
 import type { SessionState } from './session-state.ts';
 
@@ -72,8 +73,8 @@ const isUnnamed = (message: ClientMessage): boolean => !message.statement?.clien
 const asksForBinary = ({ type, chunk, end }: ClientMessage): boolean =>
   type === FrontendMessageType.bind && chunk.readInt16BE(end - 2) !== 0;
 
-const hasRowLimit = ({ type, chunk, start, end }: ClientMessage): boolean =>
-  type === FrontendMessageType.execute && frontend.readExecute(chunk, start, end).maxRows > 0;
+const hasRowLimit = (message: ClientMessage): boolean =>
+  message.type === FrontendMessageType.execute && getRowLimit(message) > 0;
 
 function readSql({ kind, messages }: ClientRequest): string {
   if (kind === 'query') return frontend.readQuery(messages[0]!.chunk, messages[0]!.start, messages[0]!.end);

@@ -71,6 +71,13 @@ export interface InFlightRequest {
    */
   isStandalone: boolean;
   /**
+   * Set for a leading read with a row limit on a replica; see `OpenPortals`. The response of a `paged` read is
+   * withheld, and discarded if rows are left, because the client will fetch those and may write in between.
+   */
+  leadingPortal: 'unnamed' | 'paged' | null;
+  /** True if the response contains PortalSuspended. */
+  wasSuspended: boolean;
+  /**
    * Set if the request ends in a commit whose outcome the router can look up if the connection is lost. In that case
    * the router withholds a short response until all of it has arrived.
    */
@@ -110,6 +117,8 @@ export function createInFlightRequest(
     abortedByFatal: false,
     isSplit: false,
     isStandalone: false,
+    leadingPortal: null,
+    wasSuspended: false,
     commit,
   };
 }

@@ -73,6 +73,11 @@ export class OpenTransaction {
   #recordedBytes = 0;
   #replayDisabledReason: string | null = null;
   #hasOnlySetup = true;
+  /**
+   * What the last statement has left in the unnamed portal. A replay restores it only if that statement is `recorded`.
+   * After a leading read on a replica, it is `suspended` or `finished`.
+   */
+  unnamedPortal: 'recorded' | 'suspended' | 'finished' = 'recorded';
   /** Why the transaction went to the primary. Null before that. */
   primaryReason: RouteReason | null = null;
   /** The replicas that have shown this transaction rows which the primary may not show yet; see `CommitVisibility`. */

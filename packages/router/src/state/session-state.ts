@@ -42,10 +42,12 @@ import {
   isCommit,
   mayWrite,
   mayWriteDespiteClassification,
+  onlyFetchesFromPortals,
   opensTransaction,
   runsUserCode,
 } from '../requests/client-request.ts';
-import { isPlainEndRequest, isPlainReadRequest } from '../requests/leading-requests.ts';
+import { isLimitedReadRequest, isPlainEndRequest, isPlainReadRequest } from '../requests/leading-requests.ts';
+import { beginsByEndingUnnamedPortal, describeOpenPortals } from '../requests/portals.ts';
 import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
 import { BufferedCursors } from './buffered-cursors.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
@@ -227,6 +229,20 @@ export class SessionState {
   }
 
   /**
+   * Returns true if only a row limit keeps the request from being a leading read of a transaction that may write. A
+   * read-only transaction records such a read instead. A pinned session may have a cursor with the portal's name.
+   */
+  isLimitedLeadingRead(request: ClientRequest): boolean {
+    return (
+      this.isTransactionWritable &&
+      this.isTransactionReadCommitted &&
+      this.transaction?.hasOnlySetup === true &&
+      isLimitedReadRequest(request) &&
+      (!this.pins.isPinned || describeOpenPortals(request) === 'unnamed')
+    );
+  }
+
+  /**
    * Returns true if a replica can run the request as a standalone read: in autocommit mode, although the client is in a
    * transaction. That transaction must have nothing to open on a server yet.
    */
@@ -392,7 +408,7 @@ export class SessionState {
 
   /** Records the request in the open transaction, or drops the record when the transaction has ended. */
   #updateTransaction(
-    { request, connection, digest, returnedRows, failed }: InFlightRequest,
+    { request, connection, digest, returnedRows, failed, leadingPortal, wasSuspended }: InFlightRequest,
     status: TransactionStatus,
   ): void {
     if (status === 'I') {
@@ -421,10 +437,13 @@ export class SessionState {
       if (followsEndedTransaction) this.transaction.disableReplay('it began with the end of another one');
     }
     this.transaction.connection = connection;
-    if (connection.role === 'replica' && this.isLeadingRead(request)) {
+    const replacesPortal = beginsByEndingUnnamedPortal(request);
+    if (leadingPortal !== null || (connection.role === 'replica' && this.isLeadingRead(request))) {
       if (this.status !== 'E') this.transaction.recordPlainRead(request);
+      if (wasSuspended || replacesPortal) this.transaction.unnamedPortal = wasSuspended ? 'suspended' : 'finished';
       return;
     }
+    if (replacesPortal) this.transaction.unnamedPortal = 'recorded';
     this.transaction.record(request, digest?.value ?? null, returnedRows ?? [], this.status === 'E');
     this.transaction.trackSnapshotAndIsolation(request.statements, failed ? 'failed' : 'done');
   }
@@ -473,7 +492,9 @@ export class SessionState {
       !request.complete ||
       request.runsUnknownSql ||
       request.statements.length !== 1 ||
-      !request.messages.every(hasValidStatementName)
+      !request.messages.every(hasValidStatementName) ||
+      // Only a server knows whether the portal of an earlier request still exists.
+      onlyFetchesFromPortals(request)
     )
       return false;
     if (this.status === 'I')

@@ -1,11 +1,14 @@
 // READ COMMITTED transactions that have read on a replica when a server is lost.
 
+import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { expect, test } from 'vitest';
 import { sleepOnlyOn, waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
-import { eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, lastRoute, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
+import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 import {
+  extendedQuery,
   fixture,
   killPrimaryAndFailOver,
   n2,
@@ -65,6 +68,27 @@ test('G10: a transaction can read but not write after it has read a row that the
     code: '40001',
     message: expect.stringContaining('lost in a failover'),
   });
+});
+
+test('G9: a transaction with a suspended portal can write after a failover, but gets no more rows from it', async () => {
+  useOnlyReplica(n2);
+  await readOn(n2);
+  const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
+  const send = async (...messages: readonly Buffer[]): Promise<string[]> => {
+    c.send(...messages, frontend.SYNC);
+    return (await c.untilReady()).filter(({ type }) => 'CEs'.includes(type)).map(formatWireMessage);
+  };
+  const fetch = frontend.encodeExecute('', 1);
+  await send(extendedQuery('begin'));
+  await send(extendedQuery('savepoint s'));
+  await send(extendedQuery("select set_config('app.n', '1', true)"));
+  const parse = frontend.encodeParse('', 'select generate_series(1, 3)');
+  expect(await send(parse, frontend.encodeBind('', ''), fetch)).toEqual([expect.stringMatching(/^s/)]);
+  await killPrimaryAndFailOver();
+  expect(await send(fetch)).toEqual([expect.stringMatching(/^E.*34000/)]);
+  for (const text of ['rollback to s', 'insert into t values (1)', 'commit']) await send(extendedQuery(text));
+  expect((await rowsOnNewPrimary())[0]).toBe(1);
+  await c.end();
 });
 
 test('a read whose replica dies is retried, and its transaction continues', async () => {

@@ -2,7 +2,7 @@
 
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { CREDENTIALS, connect, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -59,6 +59,83 @@ beforeAll(async () => {
 });
 
 afterAll(() => fixture?.close());
+
+describe('G13: a read with a row limit in a READ COMMITTED transaction', () => {
+  /** Returns a function that runs a statement in an open transaction, and reports its response and its server. */
+  async function beginWithPortals() {
+    const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
+    onTestFinished(() => c.end());
+    const send = async (...messages: readonly Buffer[]): Promise<string> => {
+      c.send(...messages);
+      return (await c.untilReady()).map(({ type }) => type).join('');
+    };
+    await send(frontend.encodeQuery('BEGIN'));
+    return async (text: string, maxRows: number, portal = '', closedPortal: string | null = null): Promise<string> => {
+      const response = await send(
+        ...(closedPortal === null ? [] : [frontend.encodeClose({ kind: 'portal', name: closedPortal })]),
+        frontend.encodeParse('', text),
+        frontend.encodeBind(portal, ''),
+        frontend.encodeExecute(portal, maxRows),
+        frontend.SYNC,
+      );
+      c.send(frontend.encodeQuery('SHOW understudy.last_route'));
+      const route = (await c.untilReady()).find(({ type }) => type === 'D')?.frame.toString();
+      return `${response} on ${route?.includes(`${replica.id}: `) ? 'replica' : 'primary'}`;
+    };
+  }
+
+  test("stays on a replica with the unnamed portal, as for asyncpg's fetchrow", async () => {
+    const fetch = await beginWithPortals();
+    expect(await fetch('SELECT FROM parent WHERE id = 1', 1)).toBe('12DsZ on replica');
+    expect(await fetch('SELECT 1 / (2 - i) FROM generate_series(1, 2) i', 1)).toBe('12DsZ on replica');
+    expect(await fetch('SELECT FROM parent WHERE id = 0', 1)).toBe('12CZ on replica');
+    expect(await fetch('INSERT INTO child VALUES (1)', 0)).toBe('12CZ on primary');
+  });
+
+  test('leaves the replica when its idle client stalls replay there', async () => {
+    await sql(fixture.primary, 'CREATE TABLE altered AS SELECT 1 AS i');
+    await sql(replica, "ALTER SYSTEM SET max_standby_streaming_delay = '-1'");
+    await sql(replica, 'SELECT pg_reload_conf()');
+    onTestFinished(async () => {
+      await sql(replica, 'ALTER SYSTEM RESET max_standby_streaming_delay');
+      await sql(replica, 'SELECT pg_reload_conf()');
+    });
+    const fetch = await eventually(async () => {
+      const inTransaction = await beginWithPortals();
+      if ((await inTransaction('TABLE altered', 1)) === '12DsZ on replica') return inTransaction;
+      return void (await inTransaction('ROLLBACK', 0));
+    }, 'the table is read on the replica');
+    await sql(fixture.primary, 'ALTER TABLE altered ADD j int');
+    await waitForReplicaReads();
+    expect(await fetch('UPDATE altered SET j = 1', 0)).toBe('12CZ on primary');
+  });
+
+  test('stays on a replica with the named portals of a JDBC fetch size', async () => {
+    const fetch = await beginWithPortals();
+    expect(await fetch('SELECT FROM parent WHERE id = 1', 50, 'C_1')).toBe('12DCZ on replica');
+    for (let portal = 2; portal < 5; portal++)
+      expect(await fetch('SELECT FROM parent WHERE id = 1', 50, `C_${portal}`, `C_${portal - 1}`)).toBe(
+        '312DCZ on replica',
+      );
+    expect(await fetch('COMMIT', 1, '', 'C_4')).toBe('312CZ on replica');
+  });
+
+  test('runs on the primary if a named portal has rows left, and tries a replica again after it has run to its end there', async () => {
+    const text = 'SELECT FROM generate_series(1, 2) AS exceeding';
+    const runInNewTransaction = async (maxRows: number) => (await beginWithPortals())(text, maxRows, 'p');
+    expect(await runInNewTransaction(1)).toBe('12DsZ on primary');
+    expect(await runInNewTransaction(3)).toBe('12DDCZ on primary');
+    expect(await runInNewTransaction(3)).toBe('12DDCZ on replica');
+  });
+
+  test.each([
+    [500_000, 'replica'],
+    [2_000_000, 'primary'],
+  ])('runs a row of %i bytes on the %s', async (bytes, server) => {
+    const fetch = await beginWithPortals();
+    expect(await fetch(`SELECT repeat('x', ${bytes}) AS of_${bytes}`, 2, 'p')).toBe(`12DCZ on ${server}`);
+  });
+});
 
 describe('G13: a READ COMMITTED transaction', () => {
   test.each(['BEGIN', 'BEGIN READ WRITE', 'START TRANSACTION ISOLATION LEVEL READ COMMITTED'])(

@@ -1,7 +1,7 @@
 // The table of routing decisions. Each row gives a request, the facts that differ from an idle session, and the route.
 
 import { describeRouteReason, routeReason } from '@understudy/core/routing';
-import { FrontendMessageType, frontend } from '@understudy/wire';
+import { frontend } from '@understudy/wire';
 import { describe, expect, it, test } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
 import { SettingValueMap } from '../../src/backend/settings-set.ts';
@@ -319,10 +319,19 @@ table('a transaction on a replica', { before: [BEGIN_READ, READ], context: { tra
 
 const LOCAL = "SET LOCAL work_mem = '5MB'";
 const EVENTUAL = "SET understudy.consistency = 'eventual'";
-const limitRows = (request: ClientRequest) => {
-  const chunk = frontend.encodeExecute('', 1);
-  const message = { type: FrontendMessageType.execute, chunk, start: 0, end: chunk.length };
-  appendMessage(request, { ...message, statement: null, targetsPortal: false, nameChange: null });
+const append =
+  (...chunks: readonly Buffer[]) =>
+  (request: ClientRequest) => {
+    for (const chunk of chunks) {
+      const message = { type: chunk[0]!, chunk, start: 0, end: chunk.length };
+      appendMessage(request, { ...message, statement: null, targetsPortal: false, nameChange: null });
+    }
+  };
+const limitRows = append(frontend.encodeBind('', ''), frontend.encodeExecute('', 1));
+const onlyBind = append(frontend.encodeBind('', ''), frontend.SYNC);
+const exceedRowLimit = (request: ClientRequest) => {
+  append(frontend.encodeBind('p', ''), frontend.encodeExecute('p', 1))(request);
+  request.texts[0]!.runStats.exceedsRowLimit = true;
 };
 const startOnPrimary = (state: SessionState) => (state.transaction!.primaryReason = routeReason('transaction-time'));
 
@@ -342,7 +351,14 @@ table('a transaction that may write', { before: ['BEGIN'] }, [
   ['needs the primary to write', WRITE, {}, primary('INSERT')],
   ['needs the primary for now()', 'SELECT now()', {}, primary('now()')],
   ['needs the primary for a hinted read', '/* understudy:replica */ SELECT f()', {}, primary('in a transaction')],
-  ['needs the primary for a row limit', READ, { request: limitRows }, primary('more rows')],
+  ['tries a replica for a read with a row limit', READ, { request: limitRows }, STRONG_READ],
+  [
+    'needs the primary if the read has exceeded its limit',
+    'TABLE t',
+    { request: exceedRowLimit },
+    primary('more rows'),
+  ],
+  ['needs the primary for a portal that it has not executed', READ, { request: onlyBind }, primary('more rows')],
   ['needs the primary for an incomplete request', READ, { request: incomplete }, primary('more may follow')],
   ['needs the primary with a stale catalog', READ, { request: stale }, primary('just changed')],
   ['needs the primary after a refusal', READ, { request: refused }, primary('refused it')],

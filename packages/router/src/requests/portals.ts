@@ -1,0 +1,87 @@
+// Finds what a request does with portals (the protocol's cursors). A portal lives on one backend until it is closed or
+// its transaction ends, so an open portal limits where the rest of the transaction can run.
+//
+// Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-EXT-QUERY
+
+import type { Statement } from '@understudy/core/sql';
+import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
+import type { ClientMessage, ClientRequest } from './client-request.ts';
+
+/**
+ * The portals that a request binds and leaves open. A fetch from the portal of an earlier request does not count.
+ *
+ * - `none`: none, or the unnamed one without a row limit.
+ * - `unnamed`: the unnamed one, with a row limit, at a Sync. That is how drivers ask for only the first rows, as
+ *   asyncpg's `fetchrow` does. The next statement ends that portal.
+ * - `paged`: a named one with a row limit, or the unnamed one at a Flush. That is how drivers read a result in parts.
+ * - `other`: one that has not been executed, a named one without a row limit, or one that the router does not know.
+ */
+export type OpenPortals = 'none' | 'unnamed' | 'paged' | 'other';
+
+/** Returns the portal that the message names, or null. Cursors and portals share one namespace. */
+export function getPortalName({ type, chunk, start, end, targetsPortal }: ClientMessage): string | null {
+  if (targetsPortal) return frontend.readDescribeOrCloseTarget(chunk, start, end).name;
+  if (type === FrontendMessageType.bind) return frontend.readBindNames(chunk, start, end).portal;
+  return type === FrontendMessageType.execute ? frontend.readExecute(chunk, start, end).portal : null;
+}
+
+/** Returns the row limit of an Execute message, which is its last field. Zero and below mean all rows. */
+export const getRowLimit = ({ chunk, end }: ClientMessage): number => chunk.readInt32BE(end - 4);
+
+/**
+ * Returns true if the client may fetch from one of the request's portals later, because the portal is named or was not
+ * read to the end. A request that closes a portal also counts.
+ */
+export function mayFetchFromPortalLater({ messages }: ClientRequest): boolean {
+  let hasUnexecutedBind = false;
+  return messages.some(message => {
+    const { type } = message;
+    if (type === FrontendMessageType.flush || type === FrontendMessageType.sync) return hasUnexecutedBind;
+    if (type === FrontendMessageType.close) return message.targetsPortal;
+    if (type !== FrontendMessageType.bind && type !== FrontendMessageType.execute) return false;
+    hasUnexecutedBind = type === FrontendMessageType.bind;
+    return hasUnexecutedBind ? namesPortal(message) : keepsPortal(message);
+  });
+}
+
+/** The portal's name is the first field of both Bind and Execute. */
+const namesPortal = ({ chunk, start }: ClientMessage): boolean => chunk[start + FRAME_HEADER_BYTES] !== 0;
+
+/** pgJDBC sets a limit of one row whenever it expects none, as for SET and COMMIT. */
+const keepsPortal = (execute: ClientMessage): boolean =>
+  namesPortal(execute) ||
+  (getRowLimit(execute) > 0 && execute.statement?.classification.parsed.statements.every(returnsNoRows) !== true);
+
+const returnsNoRows = (statement: Statement): boolean =>
+  statement.kind === 'transaction' || (statement.kind === 'session' && statement.effect.kind === 'set');
+
+/** Returns the kind of portals that the request leaves open, if it succeeds. */
+export function describeOpenPortals(request: ClientRequest): OpenPortals {
+  // A portal that the client has not bound may be a cursor that the primary holds.
+  if (request.messages.some(({ targetsPortal, statement }) => targetsPortal && statement === null)) return 'other';
+  if (!mayFetchFromPortalLater(request)) return 'none';
+  // The last Bind or Execute of each portal that the request binds and does not close.
+  const lastMessages = new Map<string, ClientMessage>();
+  for (const message of request.messages) {
+    const name = getPortalName(message);
+    if (name === null) continue;
+    if (message.type === FrontendMessageType.close) lastMessages.delete(name);
+    else if (isBind(message) || (message.type === FrontendMessageType.execute && lastMessages.has(name)))
+      lastMessages.set(name, message);
+  }
+  const open = [...lastMessages.values()].filter(message => isBind(message) || keepsPortal(message));
+  if (open.length === 0) return 'none';
+  if (open.some(message => isBind(message) || getRowLimit(message) <= 0)) return 'other';
+  return request.endsInFlush || open.some(namesPortal) ? 'paged' : 'unnamed';
+}
+
+const isBind = ({ type }: ClientMessage): boolean => type === FrontendMessageType.bind;
+
+/** Returns true if the request ends the unnamed portal before it uses any portal. A simple Query ends it too. */
+export function beginsByEndingUnnamedPortal({ messages }: ClientRequest): boolean {
+  const first = messages.find(message => message.type === FrontendMessageType.query || usesPortal(message));
+  return first !== undefined && (first.type === FrontendMessageType.query || (isBind(first) && !namesPortal(first)));
+}
+
+const usesPortal = (message: ClientMessage): boolean =>
+  message.type !== FrontendMessageType.close && getPortalName(message) !== null;
