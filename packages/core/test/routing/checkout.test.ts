@@ -234,6 +234,7 @@ table('currval()', { left: { sequenceOwner: other }, request: { readsSequenceSta
   ['does not see values that belong to nobody', { left: { sequenceOwner: null } }, discardSequences(true)],
   ['needs nothing on a replica, which has no values', { connection: { role: 'replica' } }, USE],
   ['needs nothing in a failed transaction', { session: { status: 'E', hasBackendTransaction: true } }, USE],
+  ['discards values before a failed transaction is replayed', { session: { status: 'E' } }, discardSequences(true)],
   ['gets no DISCARD that would make its request fail', { request: { allowsEarlierStatement: false } }, USE],
 ]);
 
@@ -270,7 +271,11 @@ describe("a session's first temporary object", () => {
       reset('discard-plans'),
     ],
     ['needs nothing on an unused connection', { request }, USE],
-    ['needs nothing in a failed transaction', { request, left, session: { status: 'E' } }, USE],
+    [
+      'needs nothing in a failed transaction',
+      { request, left, session: { status: 'E', hasBackendTransaction: true } },
+      USE,
+    ],
     [
       'needs nothing if no statement may precede it',
       { request: { ...request, allowsEarlierStatement: false }, left },

@@ -76,6 +76,8 @@ const TOO_MANY_CONNECTIONS = '53300';
 const LOGIN_REVOKED_CODES: ReadonlySet<string | null> = new Set(['28P01', '28000', '55000', '42501']);
 
 const acceptAny = (): boolean => true;
+const hasNoSequenceOwner = ({ leftovers: { sequenceOwner } }: BackendConnection): boolean =>
+  sequenceOwner === null || sequenceOwner.hasEnded;
 
 /**
  * The connections of one user to one database on one server. Sessions check them out for a request or transaction, and
@@ -217,8 +219,6 @@ export class BackendPool implements BackendConnectionPool {
     if (this.#waiters.size > 0) return null;
     const wasLastUsedBySession = (connection: BackendConnection): boolean =>
       connection.leftovers.sequenceOwner === session && isSuitable(connection);
-    const hasNoSequenceOwner = ({ leftovers: { sequenceOwner } }: BackendConnection): boolean =>
-      sequenceOwner === null || sequenceOwner.hasEnded;
     const found =
       this.#takeIdle('tcp', null, wasLastUsedBySession) ??
       this.#takeIdle('tcp', settings, connection => hasNoSequenceOwner(connection) && isSuitable(connection)) ??
@@ -396,9 +396,12 @@ export class BackendPool implements BackendConnectionPool {
     return isCurrent || count <= clientCount;
   }
 
-  /** Closes idle connections that no client can use. */
+  /** Closes idle connections that no client can use. Those that hold a client's sequence values are closed last. */
   closeSurplusIdle(): void {
-    while (this.#idle.length > 0 && !this.#mayKeepIdle(this.#idle.length)) this.#idle.shift()?.end();
+    while (this.#idle.length > 0 && !this.#mayKeepIdle(this.#idle.length)) {
+      const index = Math.max(0, this.#idle.findIndex(hasNoSequenceOwner));
+      this.#idle.splice(index, 1)[0]?.end();
+    }
   }
 
   /**

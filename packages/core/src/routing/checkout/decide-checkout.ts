@@ -138,9 +138,9 @@ function findSequenceStep(
   catalog: CheckoutCatalog,
 ): ResetStep | null {
   if (role !== 'primary' || sequenceOwner === session.identity) return null;
-  if (session.status === 'E' || !request.allowsEarlierStatement) return null;
+  if (!canRunCommandFirst(session, request)) return null;
   // Once a transaction is open, it may be too late to discard, so its first request stands for all later ones.
-  const beginsTransaction = session.status === 'T' && !session.hasBackendTransaction;
+  const beginsTransaction = session.status !== 'I' && !session.hasBackendTransaction;
   if (request.readsSequenceState || (catalog.readsSequenceState && (request.runsQueries || beginsTransaction)))
     return { kind: 'discard-sequences', isRead: true };
   if (sequenceOwner === null) return null;
@@ -172,12 +172,16 @@ function findSettingsStep(
  */
 function findPlansStep(
   { leftovers }: CheckoutConnection,
-  { status }: CheckoutSession,
+  session: CheckoutSession,
   request: CheckoutRequest,
 ): ResetStep | null {
-  const canDiscard = status !== 'E' && request.allowsEarlierStatement;
-  return canDiscard && request.createsFirstTemporaryObject && leftovers.mayHavePlans ? { kind: 'discard-plans' } : null;
+  const mustDiscard = request.createsFirstTemporaryObject && leftovers.mayHavePlans;
+  return mustDiscard && canRunCommandFirst(session, request) ? { kind: 'discard-plans' } : null;
 }
+
+/** A transaction that has failed on another server has not begun on this connection, which still accepts commands. */
+const canRunCommandFirst = ({ status, hasBackendTransaction }: CheckoutSession, request: CheckoutRequest): boolean =>
+  !(status === 'E' && hasBackendTransaction) && request.allowsEarlierStatement;
 
 /** True unless the request, and everything that must follow it on the same connection, provably reads no setting. */
 function mayReadSettings({ status }: CheckoutSession, request: CheckoutRequest, catalog: CheckoutCatalog): boolean {
