@@ -36,7 +36,14 @@ async function replay([connect, ...steps]: readonly Step[]): Promise<string[]> {
   const client = await WireClient.login(fixture.port, connect.user, 'app', connect.settings);
   const errors: string[] = [];
   for (const { messages } of steps.filter(step => step.kind === 'say')) {
-    client.send(...messages.map(message => encodeMessage(message, { run: 0, slot: 0 })));
+    const encoded = messages.map(message => encodeMessage(message, { run: 0, slot: 0 }));
+    // A driver sends Flush in order to wait for the description of its statement.
+    const flushEnd = messages.findIndex(({ type }) => type === 'H') + 1;
+    if (flushEnd > 0) {
+      client.send(...encoded.slice(0, flushEnd));
+      await client.until('T');
+    }
+    client.send(...encoded.slice(flushEnd));
     errors.push(...(await client.untilReady()).filter(({ type }) => type === 'E').map(formatWireMessage));
   }
   await client.end();

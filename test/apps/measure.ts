@@ -71,11 +71,16 @@ export async function measure(stack: Stack, options: MeasureOptions): Promise<Me
       await site.runAsSuperuser('VACUUM ANALYZE');
       return { workload, direct: await measureCpu(workload) };
     });
-    return await withServer(siteAt(recorder.port), async () => ({
-      cpuMicroseconds: { direct, routed: await measureCpu(workload) },
-      ...(await countReads(cluster, recorder, () => runRounds(workload, options.durationMs / 2, MAX_COUNTED_ROUNDS))),
-      kills: await killPrimaries(cluster, workload, options.kills),
-    }));
+    // The recorder would slow down only this side of the comparison, so it joins afterwards.
+    const routed = await withServer(siteAt(cluster.port), () => measureCpu(workload));
+    return await withServer(siteAt(recorder.port), async () => {
+      await runRounds(workload, options.durationMs / 2, MAX_COUNTED_ROUNDS);
+      return {
+        cpuMicroseconds: { direct, routed },
+        ...(await countReads(cluster, recorder, () => runRounds(workload, options.durationMs / 2, MAX_COUNTED_ROUNDS))),
+        kills: await killPrimaries(cluster, workload, options.kills),
+      };
+    });
   } finally {
     writeFileSync(join(options.reportDirectory, `${stack.name}.messages.txt`), recorder.transcript());
     recorder.close();
@@ -89,7 +94,9 @@ async function prepareSites(
   cluster: TestCluster,
   { reportDirectory }: MeasureOptions,
 ): Promise<(port: number) => SiteOptions> {
-  await query(cluster, {}, `CREATE ROLE ${APP} LOGIN PASSWORD '${APP}'`, `CREATE DATABASE ${APP} OWNER ${APP}`);
+  // Through the router, these statements would make it watch the catalog of a database that the stack does not use.
+  const primary = { port: String(primaryOf(await cluster.waitUntilHealthy()).port) };
+  await query(cluster, primary, `CREATE ROLE ${APP} LOGIN PASSWORD '${APP}'`, `CREATE DATABASE ${APP} OWNER ${APP}`);
   const directory = join(cluster.parent, 'site');
   mkdirSync(directory);
   const logFile = join(reportDirectory, `${stack.name}.log`);

@@ -1,6 +1,7 @@
 // The list of stacks. Each has a module here, and a folder if it needs source files or a lock file.
 
 import type { Stack } from '../stack.ts';
+import { asyncpg } from './asyncpg.ts';
 import { django } from './django.ts';
 import { gitea } from './gitea.ts';
 import { laravel } from './laravel.ts';
@@ -15,6 +16,7 @@ import { strapi } from './strapi.ts';
 export const STACKS: readonly Stack[] = [
   django,
   sqlalchemy,
+  asyncpg,
   spring,
   laravel,
   mediawiki,
