@@ -25,7 +25,7 @@ const MISSES_BEFORE_BACKOFF = 3;
 const SPECULATION_BACKOFF_MS = 50;
 /** With this many reads in flight on a replica, saving probes gains more than overlapping them with the reads. */
 const BUSY_REPLICA_READS = 8;
-/** The same holds for a primary on this machine, whose probe takes little time, if this share of the reads overlap. */
+/** A probe of a primary on this machine is quick, so the router defers it once this share of the reads overlap. */
 const MIN_OVERLAP_SHARE = 0.25;
 /** The moving average of that share spans about this many reads. */
 const OVERLAP_WINDOW_READS = 32;

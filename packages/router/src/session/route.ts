@@ -254,7 +254,7 @@ function getReasonToStayOnPrimary({ transaction, transactionHasWritten }: Sessio
  */
 function findReasonNotToLead(request: ClientRequest, state: SessionState): RouteReason | null {
   if (isPlainEndRequest(request)) return null;
-  // A portal is planned already and cannot move, so a fetch from it stays even if the catalog has changed.
+  // A fetch from an existing portal stays on its replica even with a stale catalog, because the portal cannot move.
   if (isPlainReadRequest(request) || isSetupRequest(request) || mayLeadWithRowLimit(request, state))
     return request.progress.usedStaleCatalog && !onlyFetchesFromPortals(request) ? routeReason('catalog-stale') : null;
   if (request.destination !== 'replica') return getDestinationReason(request);

@@ -74,8 +74,8 @@ export class OpenTransaction {
   #replayDisabledReason: string | null = null;
   #hasOnlySetup = true;
   /**
-   * What the last statement has left in the unnamed portal. A replay restores it only if that statement is `recorded`.
-   * After a leading read on a replica, it is `suspended` or `finished`.
+   * The state of the unnamed portal. `recorded` means that a recorded request bound it, so a replay restores it.
+   * `suspended` and `finished` mean that a leading read bound it on a replica, so a replay does not.
    */
   unnamedPortal: 'recorded' | 'suspended' | 'finished' = 'recorded';
   /** Why the transaction went to the primary. Null before that. */

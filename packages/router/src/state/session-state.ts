@@ -437,7 +437,9 @@ export class SessionState {
       if (followsEndedTransaction) this.transaction.disableReplay('it began with the end of another one');
     }
     this.transaction.connection = connection;
-    const replacesPortal = beginsByEndingUnnamedPortal(request);
+    // A request that failed before its Bind has left a suspended portal in place.
+    const mayKeepPortal = failed && this.transaction.unnamedPortal === 'suspended';
+    const replacesPortal = !mayKeepPortal && beginsByEndingUnnamedPortal(request);
     if (leadingPortal !== null || (connection.role === 'replica' && this.isLeadingRead(request))) {
       if (this.status !== 'E') this.transaction.recordPlainRead(request);
       if (wasSuspended || replacesPortal) this.transaction.unnamedPortal = wasSuspended ? 'suspended' : 'finished';

@@ -92,6 +92,31 @@ describe('G13: a read with a row limit in a READ COMMITTED transaction', () => {
     expect(await fetch('INSERT INTO child VALUES (1)', 0)).toBe('12CZ on primary');
   });
 
+  test('gets an error, not an empty result, from a portal that it has left on the replica', async () => {
+    const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
+    onTestFinished(() => c.end());
+    const send = async (...messages: readonly Buffer[]): Promise<string> => {
+      c.send(...messages, frontend.SYNC);
+      return (await c.untilReady()).map(formatWireMessage).join();
+    };
+    const execute = (text: string, portal = '', maxRows = 0): Buffer[] => [
+      frontend.encodeParse('', text),
+      frontend.encodeBind(portal, ''),
+      frontend.encodeExecute(portal, maxRows),
+    ];
+    const executeBeside = (text: string) =>
+      send(...execute(text, 'p'), frontend.encodeClose({ kind: 'portal', name: 'p' }));
+    await send(...execute('BEGIN'));
+    await send(...execute("SELECT set_config('app.n', '1', true)"));
+    await send(...execute('SELECT generate_series(1, 3)', '', 1));
+    await executeBeside('SAVEPOINT s');
+    // The Parse fails, so the Bind does not replace the unnamed portal.
+    expect(await send(...execute("SELECT set_config('app.n', 1, true)"))).toContain('42883');
+    await executeBeside('ROLLBACK TO s');
+    await executeBeside('INSERT INTO child VALUES (1)');
+    expect(await send(frontend.encodeExecute('', 1))).toContain('34000');
+  });
+
   test('leaves the replica when its idle client stalls replay there', async () => {
     await sql(fixture.primary, 'CREATE TABLE altered AS SELECT 1 AS i');
     await sql(replica, "ALTER SYSTEM SET max_standby_streaming_delay = '-1'");
