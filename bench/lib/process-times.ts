@@ -9,6 +9,8 @@ interface ProcessTimes {
   readonly parent: number;
   /** CPU time of the process and its reaped children, in ticks. */
   readonly ticks: number;
+  /** The reaped children's part of `ticks`. */
+  readonly childTicks: number;
 }
 
 /** Parses the parent and CPU time from /proc/PID/stat (proc(5)). Returns null for a malformed line. */
@@ -17,7 +19,7 @@ export function parseStat(line: string): ProcessTimes | null {
   const fields = line.slice(line.lastIndexOf(')') + 2).split(' ');
   const at = (index: number): number => Number(fields[index]);
   const ticks = at(11) + at(12) + at(13) + at(14);
-  return Number.isNaN(ticks) ? null : { parent: at(1), ticks };
+  return Number.isNaN(ticks) ? null : { parent: at(1), ticks, childTicks: at(13) + at(14) };
 }
 
 export type ProcessTable = ReadonlyMap<number, ProcessTimes>;
@@ -72,6 +74,23 @@ export function cpuMicroseconds(table: ProcessTable, roots: readonly number[]): 
   let ticks = 0;
   for (const pid of withDescendants(table, roots)) ticks += table.get(pid)?.ticks ?? 0;
   return ticks * MICROSECONDS_PER_TICK;
+}
+
+/**
+ * Like {@link cpuMicroseconds}, but without rounding each running process to ticks, so it suits short intervals. It
+ * counts only the main thread of a process (Documentation/scheduler/sched-stats.rst in Linux).
+ */
+export function mainThreadCpuMicroseconds(table: ProcessTable, roots: readonly number[]): number {
+  let microseconds = 0;
+  for (const pid of withDescendants(table, roots)) {
+    const { ticks, childTicks } = table.get(pid)!;
+    const nanoseconds = Number.parseInt(readOrEmpty(`/proc/${pid}/schedstat`), 10);
+    // The file is missing if the process has exited since the table was read.
+    microseconds += nanoseconds
+      ? nanoseconds / 1000 + childTicks * MICROSECONDS_PER_TICK
+      : ticks * MICROSECONDS_PER_TICK;
+  }
+  return microseconds;
 }
 
 /** Returns the proportional set size (PSS) of these processes and their descendants, in bytes. */

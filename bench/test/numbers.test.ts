@@ -57,16 +57,16 @@ describe('/proc', () => {
     `7 (${name}) S ${parent} 7 7 0 -1 4194560 1 2 3 4 ${times.join(' ')} 20 0 1 0 100 1000 10`;
 
   test('a name may hold spaces and parentheses', () => {
-    expect(parseStat(line('a) S 9 (b', 42, [1, 2, 3, 4]))).toEqual({ parent: 42, ticks: 10 });
+    expect(parseStat(line('a) S 9 (b', 42, [1, 2, 3, 4]))).toEqual({ parent: 42, ticks: 10, childTicks: 7 });
     expect(parseStat('')).toBeNull();
   });
 
   test('a process family includes all descendants, and its CPU time includes exited children', () => {
     const table = new Map([
-      [1, { parent: 0, ticks: 100 }],
-      [2, { parent: 1, ticks: 5 }],
-      [3, { parent: 2, ticks: 7 }],
-      [4, { parent: 1, ticks: 1000 }],
+      [1, { parent: 0, ticks: 100, childTicks: 0 }],
+      [2, { parent: 1, ticks: 5, childTicks: 3 }],
+      [3, { parent: 2, ticks: 7, childTicks: 0 }],
+      [4, { parent: 1, ticks: 1000, childTicks: 0 }],
     ]);
     expect([...withDescendants(table, [2, 99])]).toEqual([2, 3]);
     expect(cpuMicroseconds(table, [2])).toBe(120_000);

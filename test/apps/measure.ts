@@ -3,12 +3,13 @@
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
-import { cpuMicroseconds, readProcessTable } from '../../bench/lib/process-times.ts';
 import { injectFaults } from '../chaos/faults.ts';
 import { primaryOf, TestCluster } from '../support/cluster.ts';
 import { freePort } from '../support/free-port.ts';
+import { CREDENTIALS, createSandbox, startPrimary } from '../support/postgres-fixture.ts';
 import { isSettled } from '../support/settled.ts';
 import { until } from '../support/wait.ts';
+import { type LoadedServer, measureCpuPerRequest } from './cpu.ts';
 import { HttpClient } from './http-client.ts';
 import { Recorder } from './recorder.ts';
 import { LOG_LINE_PREFIX, type LoggedStatements, readServerLog } from './server-log.ts';
@@ -41,8 +42,8 @@ export interface Measurement {
   readonly replicas: ServerReads;
   /** The router's reasons for its routes, from `SHOW understudy.reads`, with their numbers of reads. */
   readonly reasons: ReadonlyMap<string, number>;
-  /** The primary's CPU time for a request. */
-  readonly cpuMicroseconds: { readonly direct: number; readonly routed: number };
+  /** The CPU time for a request: of a server without Understudy, and of the cluster's primary. */
+  readonly cpuMicroseconds: { readonly plain: number; readonly routed: number };
   readonly kills: { readonly count: number; readonly requests: number; readonly failures: readonly string[] };
 }
 
@@ -51,33 +52,23 @@ export async function measure(stack: Stack, options: MeasureOptions): Promise<Me
   const cluster = await TestCluster.start({ binDir: condaBin('postgresql') });
   const recorder = await Recorder.start(cluster.port);
   try {
-    const siteAt = await prepareSites(stack, cluster, options);
-    await stack.migrate(createSite(siteAt(cluster.port)));
+    const { port: primaryPort, postmasterPid } = primaryOf(await cluster.waitUntilHealthy());
+    // Through the router, the setup would make it watch the catalog of a database that the stack does not use.
+    await createRoleAndDatabase(withAddress(cluster.url, { port: String(primaryPort) }));
+    const site = await install(stack, cluster.url, cluster.parent, join(options.reportDirectory, `${stack.name}.log`));
 
-    const primary = primaryOf(await cluster.waitUntilHealthy());
-    const measureCpu = async (workload: Workload): Promise<number> => {
-      const used = (): number => cpuMicroseconds(readProcessTable(), [primary.postmasterPid!]);
-      // Pools go on growing for a few rounds, and one new backend costs as much as dozens of requests.
-      await runRounds(workload, options.durationMs / 2);
-      const [usedBefore, answeredBefore] = [used(), workload.answered];
-      await runRounds(workload, options.durationMs);
-      return (used() - usedBefore) / (workload.answered - answeredBefore);
-    };
-
-    const site = siteAt(primary.port);
-    const { workload, direct } = await withServer(site, async () => {
-      const workload = await Workload.create(await stack.open(new HttpClient(site.httpPort)));
-      // Otherwise autovacuum would do this during one of the measurements.
-      await site.runAsSuperuser('VACUUM ANALYZE');
-      return { workload, direct: await measureCpu(workload) };
+    const { workload, cpuMicroseconds } = await withWorkload(site, async workload => {
+      const routed = { postmasterPid: postmasterPid!, workload };
+      return { workload, cpuMicroseconds: await compareWithPlainServer(stack, routed, options) };
     });
-    // The recorder would slow down only this side of the comparison, so it joins afterwards.
-    const routed = await withServer(siteAt(cluster.port), () => measureCpu(workload));
-    return await withServer(siteAt(recorder.port), async () => {
-      await runRounds(workload, options.durationMs / 2, MAX_COUNTED_ROUNDS);
+    // The recorder would slow down only one side of that comparison, so it joins afterwards.
+    const database = new URL(withAddress(site.database.href, { port: String(recorder.port) }));
+    return await withServer({ ...site, database }, async () => {
+      const runRounds = (): Promise<void> => workload.runRounds(options.durationMs / 2, MAX_COUNTED_ROUNDS);
+      await runRounds();
       return {
-        cpuMicroseconds: { direct, routed },
-        ...(await countReads(cluster, recorder, () => runRounds(workload, options.durationMs / 2, MAX_COUNTED_ROUNDS))),
+        cpuMicroseconds,
+        ...(await countReads(cluster, recorder, runRounds)),
         kills: await killPrimaries(cluster, workload, options.kills),
       };
     });
@@ -88,34 +79,59 @@ export async function measure(stack: Stack, options: MeasureOptions): Promise<Me
   }
 }
 
-/** Creates the application's role, database and directory. Returns the site's options for a database port. */
-async function prepareSites(
+/** Installs the stack a second time, on a single server without agent, replicas or router, and measures both. */
+async function compareWithPlainServer(
   stack: Stack,
-  cluster: TestCluster,
-  { reportDirectory }: MeasureOptions,
-): Promise<(port: number) => SiteOptions> {
-  // Through the router, these statements would make it watch the catalog of a database that the stack does not use.
-  const primary = { port: String(primaryOf(await cluster.waitUntilHealthy()).port) };
-  await query(cluster, primary, `CREATE ROLE ${APP} LOGIN PASSWORD '${APP}'`, `CREATE DATABASE ${APP} OWNER ${APP}`);
-  const directory = join(cluster.parent, 'site');
+  routed: LoadedServer,
+  { durationMs, reportDirectory }: MeasureOptions,
+): Promise<Measurement['cpuMicroseconds']> {
+  const sandbox = await createSandbox('system', condaBin('postgresql'));
+  try {
+    // These are PostgreSQL's defaults, in place of the sandbox's small values.
+    const member = await sandbox.member('plain', 100, { operatorSettings: { shared_buffers: '128MB' } });
+    await startPrimary(member);
+    const password = encodeURIComponent(CREDENTIALS.superuser);
+    const url = `postgres://postgres:${password}@127.0.0.1:${member.spec.settings.port}/postgres`;
+    await createRoleAndDatabase(url);
+    const site = await install(stack, url, sandbox.directory, join(reportDirectory, `${stack.name}.plain.log`));
+    const [plainTime, routedTime] = await withWorkload(site, workload =>
+      measureCpuPerRequest([{ postmasterPid: member.server.pid!, workload }, routed], durationMs),
+    );
+    return { plain: plainTime!, routed: routedTime! };
+  } finally {
+    await sandbox.close();
+  }
+}
+
+async function createRoleAndDatabase(superuserUrl: string): Promise<void> {
+  await query(superuserUrl, `CREATE ROLE ${APP} LOGIN PASSWORD '${APP}'`, `CREATE DATABASE ${APP} OWNER ${APP}`);
+}
+
+/** Creates the application's directory in `parent`, and runs its migrations at the address of `superuserUrl`. */
+async function install(stack: Stack, superuserUrl: string, parent: string, logFile: string): Promise<SiteOptions> {
+  const directory = join(parent, 'site');
   mkdirSync(directory);
-  const logFile = join(reportDirectory, `${stack.name}.log`);
   writeFileSync(logFile, '');
-  const httpPort = await freePort();
-  return port => ({
+  const site: SiteOptions = {
     stack,
     directory,
     logFile,
-    httpPort,
-    database: new URL(`postgres://${APP}:${APP}@127.0.0.1:${port}/${APP}`),
-    runAsSuperuser: async sql => void (await query(cluster, { pathname: APP }, sql)),
-  });
+    httpPort: await freePort(),
+    database: new URL(`postgres://${APP}:${APP}@127.0.0.1:${new URL(superuserUrl).port}/${APP}`),
+    runAsSuperuser: async sql => void (await query(withAddress(superuserUrl, { pathname: APP }), sql)),
+  };
+  await stack.migrate(createSite(site));
+  return site;
 }
 
-/** Runs whole rounds, so that every measurement has the same mix of requests. */
-async function runRounds(workload: Workload, durationMs: number, maxRounds = Number.POSITIVE_INFINITY): Promise<void> {
-  const endAtMs = performance.now() + durationMs;
-  for (let round = 0; round < maxRounds && performance.now() < endAtMs; round++) await workload.runRound();
+/** Starts the application, creates the workload's articles, and runs `work`. */
+function withWorkload<T>(site: SiteOptions, work: (workload: Workload) => Promise<T>): Promise<T> {
+  return withServer(site, async () => {
+    const workload = await Workload.create(await site.stack.open(new HttpClient(site.httpPort)));
+    // Otherwise autovacuum would do this during the measurement.
+    await site.runAsSuperuser('VACUUM ANALYZE');
+    return await work(workload);
+  });
 }
 
 /** Logs all statements during `work`. Logging costs CPU time, so it is off in the other phases. */
@@ -126,11 +142,11 @@ async function countReads(
 ): Promise<Pick<Measurement, 'primary' | 'replicas' | 'reasons'>> {
   const { members, term } = await cluster.waitUntilHealthy();
   const configure = async (name: string, value: string): Promise<void> => {
-    await query(cluster, {}, `ALTER SYSTEM SET ${name} = '${value}'`);
+    await query(cluster.url, `ALTER SYSTEM SET ${name} = '${value}'`);
     for (const { port } of members) {
-      const server = { port: String(port) };
+      const server = withAddress(cluster.url, { port: String(port) });
       await until(`the reload of ${name}`, async () => {
-        const [row] = await query(cluster, server, `SHOW ${name}`);
+        const [row] = await query(server, `SHOW ${name}`);
         return row?.[name] === value || null;
       });
     }
@@ -160,7 +176,7 @@ async function countReads(
 /** Returns a function that gives the growth of a column of `SHOW understudy.<table>` since this call, by `key`. */
 async function watchCounters(cluster: TestCluster, table: string, key: string, column: string) {
   const read = async (): Promise<Map<string, number>> =>
-    new Map((await query(cluster, {}, `SHOW understudy.${table}`)).map(row => [String(row[key]), Number(row[column])]));
+    new Map((await query(cluster.url, `SHOW understudy.${table}`)).map(row => [String(row[key]), Number(row[column])]));
   const before = await read();
   return async () => new Map([...(await read())].map(([name, count]) => [name, count - (before.get(name) ?? 0)]));
 }
@@ -186,13 +202,13 @@ async function killPrimaries(cluster: TestCluster, workload: Workload, count: nu
   return { count, requests: workload.answered - answeredBefore + failures.length, failures };
 }
 
-/** Runs statements as superuser, by default through the router. Returns the rows of the last one. */
-async function query(
-  cluster: TestCluster,
-  address: Partial<Pick<URL, 'port' | 'pathname'>>,
-  ...statements: string[]
-): Promise<Record<string, unknown>[]> {
-  const client = new pg.Client(Object.assign(new URL(cluster.url), address).href);
+function withAddress(url: string, address: Partial<Pick<URL, 'port' | 'pathname'>>): string {
+  return Object.assign(new URL(url), address).href;
+}
+
+/** Runs statements on a new connection. Returns the rows of the last one. */
+async function query(url: string, ...statements: string[]): Promise<Record<string, unknown>[]> {
+  const client = new pg.Client(url);
   await client.connect();
   try {
     let rows: Record<string, unknown>[] = [];

@@ -62,7 +62,7 @@ export function formatTable(measurements: ReadonlyMap<string, Measurement>, comm
       count(primary.readsInWriteTransactions.length),
       count(primary.routerQueries.length),
       percent(counterError(measurement)),
-      `${(cpu.routed / cpu.direct).toFixed(2)} (${ms(cpu.routed)} / ${ms(cpu.direct)} ms)`,
+      `${(cpu.routed / cpu.plain).toFixed(2)} (${ms(cpu.routed)} / ${ms(cpu.plain)} ms)`,
       `${kills.failures.length} of ${count(kills.requests)} in ${kills.count} kills`,
     ];
   });
@@ -73,7 +73,7 @@ export function formatTable(measurements: ReadonlyMap<string, Measurement>, comm
       'reads in write transactions',
       "router's queries on the primary",
       'error of the counters',
-      "primary's CPU, routed / direct",
+      "primary's CPU, with / without Understudy",
       'failed requests',
     ],
     [

@@ -34,8 +34,17 @@ export class Workload {
     return new Workload(application, articlesByUser);
   }
 
-  /** All users at once make one edit and their reads. Rejects if a request fails or gets a wrong answer. */
-  async runRound(): Promise<void> {
+  /**
+   * Runs whole rounds until `durationMs` has passed, so that every measurement has the same mix of requests. Rejects if
+   * a request fails or gets a wrong answer.
+   */
+  async runRounds(durationMs: number, maxRounds = Number.POSITIVE_INFINITY): Promise<void> {
+    const endAtMs = performance.now() + durationMs;
+    for (let round = 0; round < maxRounds && performance.now() < endAtMs; round++) await this.#runRound();
+  }
+
+  /** All users at once make one edit and their reads. */
+  async #runRound(): Promise<void> {
     const round = ++this.#rounds;
     await Promise.all(
       this.#articlesByUser.map(async articles => {
