@@ -42,6 +42,16 @@ export function advanceCommitBound(
   return isOnlyEnd ? { ...current, position: previous.position } : current;
 }
 
+/**
+ * Converts a pg_snapshot from its binary format to its text format: a 32-bit count of running IDs, then `xmin`, `xmax`
+ * and those IDs with 64 bits each (pg_snapshot_send in xid8funcs.c).
+ */
+export function formatBinarySnapshot(bytes: Uint8Array): string {
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+  const running = Array.from({ length: view.getInt32(0) }, (_, i) => view.getBigUint64(20 + 8 * i));
+  return `${view.getBigUint64(4)}:${view.getBigUint64(12)}:${running.join(',')}`;
+}
+
 interface Snapshot {
   /** One more than the highest ID that has ended. */
   readonly xmax: bigint;

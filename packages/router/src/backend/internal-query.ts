@@ -61,33 +61,42 @@ export class PreparedInternalQuery {
  *
  * Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-FUNCTION-CALL
  */
-export class InternalFunctionCall {
+export class InternalFunctionCall<Result> {
   readonly #message: Buffer;
+  readonly #decode: (value: Buffer) => Result;
 
-  constructor(functionOid: number) {
+  /** `decode` receives the result in the binary format of its type. The function must never return NULL. */
+  constructor(functionOid: number, decode: (value: Buffer) => Result) {
     this.#message = frontend.encodeFunctionCall(functionOid);
+    this.#decode = decode;
   }
 
-  /** Returns the result as text, or null for SQL NULL. Rejects as {@link PreparedInternalQuery.run} does. */
-  run(connection: BackendConnection): Promise<string | null> {
+  /**
+   * Adds the call to the connection's write buffer, which the caller must flush. Rejects as
+   * {@link PreparedInternalQuery.run} does.
+   */
+  enqueue(connection: BackendConnection): Promise<Result> {
     const { closeReason } = connection;
     if (closeReason.error !== null) return Promise.reject(closeReason.error);
     return new Promise((resolve, reject) => {
-      let result: string | null = null;
+      let result: Result | undefined;
       let error: Error | null = null;
       connection.expectResponse({
         kind: 'function',
         isInternal: true,
-        onDone: ok => (ok ? resolve(result) : reject(error ?? closeReason.error)),
+        onDone: ok =>
+          ok && result !== undefined
+            ? resolve(result)
+            : reject(error ?? closeReason.error ?? new Error('the function returned no result')),
         rows: null,
         onError: fields => void (error = toQueryError(fields)),
         onMessage: (type, chunk, start, end) => {
-          if (type === BackendMessageType.functionCallResponse)
-            result = backend.readFunctionCallResponse(chunk, start, end);
+          if (type !== BackendMessageType.functionCallResponse) return;
+          const value = backend.readFunctionCallResponse(chunk, start, end);
+          if (value !== null) result = this.#decode(value);
         },
       });
       connection.writeBuffer.add(this.#message);
-      connection.writeBuffer.flush();
     });
   }
 }

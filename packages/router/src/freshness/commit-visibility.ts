@@ -122,7 +122,7 @@ export class CommitVisibility {
     if (monitor === null) return null;
     const snapshot = await primary.fetchSnapshot();
     const timeline = topology.replicas.find(({ id }) => id === replica.member)?.timeline;
-    const rows = await queryWithin(monitor, buildReplicaQuery(snapshot ?? ''), REPLICA_TIMEOUT_MS);
+    const rows = await queryWithin(monitor, buildReplicaQuery(snapshot), REPLICA_TIMEOUT_MS);
     const [startTime, lsn, ids] = rows[0] ?? [];
     if (startTime !== replica.startTime) return startTime === undefined ? null : RESTARTED;
     // The replica has been promoted, so it is its own primary.

@@ -5,6 +5,7 @@ import { endOfLastRecord, formatLsn, type Lsn, parseLsn } from '@understudy/core
 import {
   ClockOffsetEstimator,
   type EmptyCommit,
+  formatBinarySnapshot,
   type PrimaryObservation,
   type RoutableServer,
   SYSTEM_IDENTIFIER_QUERY,
@@ -43,8 +44,9 @@ const PRIMARY_POSITION_QUERY = positionQuery(
   'pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn())',
   "pg_catalog.current_setting('default_transaction_isolation')",
 );
-/** The OID is from pg_proc.dat. PostgreSQL never changes the OID of a released function. */
-const CURRENT_SNAPSHOT = new InternalFunctionCall(5061);
+// These OIDs are from pg_proc.dat. PostgreSQL never changes the OID of a released function.
+const CURRENT_SNAPSHOT = new InternalFunctionCall(5061, formatBinarySnapshot);
+const CURRENT_WAL_INSERT_LSN = new InternalFunctionCall(2852, value => value.readBigUInt64BE());
 const REPLICA_POSITION_QUERY = positionQuery(
   `pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused', ${START_TIME_SQL}`,
 );
@@ -75,6 +77,11 @@ export class WalPositionMonitor {
   #connectionCount = 0;
   /** The primary's timeline, which the first probe on each connection fetches. It cannot change after that. */
   #timeline: number | null = null;
+  /**
+   * The backend that answers all queries on this connection. Null before the first probe, and behind a pooler, which
+   * reports a process ID of its own at login.
+   */
+  #soleBackend: string | null = null;
   #opening: Promise<BackendConnection> | null = null;
   #lastCloseOrFailureAtMs = Number.NEGATIVE_INFINITY;
   #ended = false;
@@ -102,7 +109,20 @@ export class WalPositionMonitor {
    * Returns the primary's snapshot and the end of its WAL. Rejects if the server is not a primary or does not respond
    * in time.
    */
-  async probePrimary(): Promise<PrimaryObservation> {
+  probePrimary(): Promise<PrimaryObservation> {
+    const [backend, timeline] = [this.#soleBackend, this.#timeline];
+    if (backend === null || timeline === null || this.#isClockSampleDue) return this.#probeWithStatement();
+    return this.#withTimeout(async connection => {
+      // The snapshot must be older than the position.
+      const calls = [CURRENT_SNAPSHOT.enqueue(connection), CURRENT_WAL_INSERT_LSN.enqueue(connection)] as const;
+      connection.writeBuffer.flush();
+      const [snapshot, lsn] = await Promise.all(calls);
+      return { backend, snapshot, position: { timeline, lsn: endOfLastRecord(lsn) } };
+    });
+  }
+
+  /** Costs the primary more than two function calls, but also identifies the backend, its timeline and its clock. */
+  async #probeWithStatement(): Promise<PrimaryObservation> {
     if (this.#timeline === null) this.#lastClockSampleAtMs = Number.NEGATIVE_INFINITY;
     const [pid, snapshot, lsn, walFile, isolation] = (await this.#queryPosition(PRIMARY_POSITION_QUERY)) ?? [];
     // A WAL segment name starts with the timeline, as eight hexadecimal digits.
@@ -110,22 +130,27 @@ export class WalPositionMonitor {
     if (isolation) this.configuredIsolation = isolation;
     if (!snapshot || !lsn || this.#timeline === null) throw new Error('no position');
     const position = { timeline: this.#timeline, lsn: endOfLastRecord(parseLsn(lsn)) };
-    return { backend: this.#identifyBackend(pid), snapshot, position };
+    const backend = this.#identifyBackend(pid);
+    this.#soleBackend = Number(pid) === this.#connection?.cancelKey?.processId ? backend : null;
+    return { backend, snapshot, position };
   }
 
   /**
    * Resolves to true if no transaction has ended since the observation, which costs the primary less than a probe.
-   * Resolves to false without asking if another backend might answer: after a reconnect, or through a pooler, which
-   * reports a process ID of its own at login. Rejects if the server does not respond in time.
+   * Resolves to false without asking if another backend might answer: after a reconnect, or through a pooler.
+   * Rejects if the server does not respond in time.
    */
   async isSnapshotUnchanged({ backend, snapshot }: PrimaryObservation): Promise<boolean> {
-    if (this.#identifyBackend(this.#connection?.cancelKey?.processId) !== backend) return false;
-    return (await this.fetchSnapshot()) === snapshot;
+    return backend === this.#soleBackend && (await this.fetchSnapshot()) === snapshot;
   }
 
   /** Returns pg_current_snapshot() as text. Rejects if the server does not respond in time. */
-  fetchSnapshot(): Promise<string | null> {
-    return this.#withTimeout(connection => CURRENT_SNAPSHOT.run(connection));
+  fetchSnapshot(): Promise<string> {
+    return this.#withTimeout(connection => {
+      const snapshot = CURRENT_SNAPSHOT.enqueue(connection);
+      connection.writeBuffer.flush();
+      return snapshot;
+    });
   }
 
   /**
@@ -140,7 +165,7 @@ export class WalPositionMonitor {
   }
 
   /** The process ID is included because a pooler in front of the server may change the backend of a connection. */
-  #identifyBackend(pid: number | string | null | undefined): string {
+  #identifyBackend(pid: string | null | undefined): string {
     return `${this.#connectionCount}:${pid}`;
   }
 
@@ -185,13 +210,16 @@ export class WalPositionMonitor {
     this.#connection = null;
   }
 
+  get #isClockSampleDue(): boolean {
+    return performance.now() - this.#lastClockSampleAtMs >= CLOCK_SAMPLE_INTERVAL_MS;
+  }
+
   /** Runs a position query and returns its only row. Also samples the server's clock if a sample is due. */
   async #queryPosition({ plain, withClock }: PositionQuery): Promise<(string | null)[] | undefined> {
     // Connect first, so that connection setup does not count as round-trip time.
     if (this.#connection === null) await this.#open();
+    if (!this.#isClockSampleDue) return (await this.#withTimeout(connection => plain.run(connection)))[0];
     const sentAtMs = performance.now();
-    if (sentAtMs - this.#lastClockSampleAtMs < CLOCK_SAMPLE_INTERVAL_MS)
-      return (await this.#withTimeout(connection => plain.run(connection)))[0];
     this.#lastClockSampleAtMs = sentAtMs;
     const [row] = await this.#withTimeout(connection => withClock.run(connection));
     if (row) this.clock.record({ sentAtMs, serverTimeMs: Number(row.at(-1)) * 1000, receivedAtMs: performance.now() });
@@ -243,6 +271,7 @@ export class WalPositionMonitor {
       connection.socket.once('close', () => {
         if (this.#connection === connection) this.#connection = null;
         this.#timeline = null;
+        this.#soleBackend = null;
         this.#lastCloseOrFailureAtMs = performance.now();
       });
       this.#connectionCount += 1;

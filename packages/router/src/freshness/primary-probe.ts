@@ -67,7 +67,7 @@ export class PrimaryProber {
   #commitBound: PrimaryObservation | null = null;
   /**
    * True if the next probe first only checks that the commit bound still holds. That saves work unless a transaction
-   * has ended, so it is not tried right after one has. It yields no sample for the replicas' lag.
+   * has ended, so it is not tried right after one that the router did not know of. It yields no sample for the lag.
    */
   #checksSnapshotFirst = false;
   #hasFetchedSystemIdentifier = false;
@@ -141,7 +141,8 @@ export class PrimaryProber {
   async #sendProbe(purpose: PrimaryProbePurpose): Promise<boolean> {
     const probeId = purpose === 'floor' ? recordProbeSent(this.#owner.probes) : null;
     const bound = this.#commitBound;
-    if (probeId !== null && bound !== null && this.#checksSnapshotFirst && !this.#owner.hasUnprobedCommit) {
+    const { hasUnprobedCommit } = this.#owner;
+    if (probeId !== null && bound !== null && this.#checksSnapshotFirst && !hasUnprobedCommit) {
       const isUnchanged = await this.monitor.isSnapshotUnchanged(bound);
       if (this.#ended) return false;
       if (isUnchanged) {
@@ -157,7 +158,7 @@ export class PrimaryProber {
     if (this.#ended) return false;
     this.#owner.lag.recordPrimaryLsn(observation.position.lsn, sentAtMs);
     this.#commitBound = advanceCommitBound(bound, observation, this.flushTrigger.lastCommit);
-    this.#checksSnapshotFirst = this.#commitBound === bound;
+    this.#checksSnapshotFirst = hasUnprobedCommit || this.#commitBound === bound;
     if (probeId !== null)
       this.#owner.onProbeResult(probeId, { endOfWal: observation.position, commitBound: this.#commitBound.position });
     if (!this.#hasFetchedSystemIdentifier) {

@@ -1,6 +1,7 @@
 // Strong reads beside writers that bypass the router. The replica does not replay commits during these tests, so a read
 // whose floor is too low returns an old value.
 
+import { parseLsn } from '@understudy/core/cluster';
 import { advanceCommitBound } from '@understudy/core/routing';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, onTestFinished, test, vi } from 'vitest';
@@ -152,6 +153,26 @@ test('a snapshot counts as unchanged only on the backend that took it, and until
   const reconnected = await eventually(() => monitor.probePrimary().catch(() => null), 'a new connection');
   expect(await monitor.isSnapshotUnchanged(reconnected)).toBe(true);
   expect(await monitor.isSnapshotUnchanged({ ...reconnected, backend: after.backend })).toBe(false);
+});
+
+test('function calls return the same snapshot and position as a statement', async () => {
+  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}), 'primary');
+  onTestFinished(() => monitor.end());
+  for (const client of [await connectDirectly(fixture), await connectDirectly(fixture)]) {
+    await client.query('BEGIN; SELECT pg_current_xact_id()');
+    onTestFinished(async () => void (await client.query('ROLLBACK')));
+  }
+  await writer.query('INSERT INTO t VALUES (1)');
+  // Only the first probe on a connection is certain to be a statement.
+  const first = await monitor.probePrimary();
+  expect(first.snapshot).toMatch(/^\d+:\d+:\d+,\d+$/);
+  expect(await monitor.fetchSnapshot()).toBe(first.snapshot);
+  await writer.query('INSERT INTO t VALUES (2)');
+  const second = await monitor.probePrimary();
+  const { rows } = await writer.query('SELECT pg_current_snapshot() AS snapshot, pg_current_wal_insert_lsn() AS lsn');
+  expect(second).toMatchObject({ backend: first.backend, snapshot: rows[0].snapshot });
+  expect(second.position.lsn).toBeGreaterThan(first.position.lsn);
+  expect(second.position.lsn).toBeLessThanOrEqual(parseLsn(rows[0].lsn));
 });
 
 test("a pool's ping does not wait for a commit by another route, unless it may take a transaction's snapshot", async () => {
