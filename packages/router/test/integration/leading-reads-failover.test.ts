@@ -2,11 +2,12 @@
 
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
-import { expect, test } from 'vitest';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { sleepOnlyOn, waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
 import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
-import { connectClient, lastRoute, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
+import { connectClient, lastRoute, startReplica, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
+import { WalPositionMonitor } from '../../src/freshness/position-monitor.ts';
 import {
   extendedQuery,
   fixture,
@@ -68,6 +69,19 @@ test('G10: a transaction can read but not write after it has read a row that the
     code: '40001',
     message: expect.stringContaining('lost in a failover'),
   });
+});
+
+test('a transaction does not wait for its replica if that has restarted during a failover', async () => {
+  useOnlyReplica(n3);
+  const c = await readOn(n3);
+  await killPrimaryAndFailOver();
+  await n3.server.fence();
+  await startReplica(n2, n3, 2);
+  await readOn(n3);
+  const query = vi.spyOn(WalPositionMonitor.prototype, 'query');
+  onTestFinished(() => query.mockRestore());
+  await expect(c.query('insert into t values (1)')).rejects.toMatchObject({ code: '40001' });
+  expect(query.mock.calls.filter(([text]) => text.includes('pg_xact_status'))).toHaveLength(1);
 });
 
 test('G9: a transaction with a suspended portal can write after a failover, but gets no more rows from it', async () => {
