@@ -23,6 +23,7 @@ import {
   type LocalStatementResult,
 } from '../requests/local-response.ts';
 import { isSkipped, setSkipped } from '../requests/request-state.ts';
+import { applyDeferredTransactionControl, isDeferredTransactionControl } from '../state/deferred-control.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
 import { runRouterCommands } from './router-commands.ts';
@@ -66,8 +67,8 @@ export class LocalResponder {
     }
     // Handle BEGIN before reporting lost session state. Drivers do not wait for the response to BEGIN, so if BEGIN
     // failed, the statements pipelined behind it would run in autocommit mode.
-    if (this.#state.isDeferredTransactionControl(request)) {
-      this.sendResults(request, [commandTagResult(this.#state.applyDeferredTransactionControl(request))]);
+    if (isDeferredTransactionControl(this.#state, request)) {
+      this.sendResults(request, [commandTagResult(applyDeferredTransactionControl(this.#state, request))]);
       return null;
     }
     if (this.#state.hasUnresolvedLoss) {

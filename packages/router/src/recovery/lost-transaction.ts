@@ -23,6 +23,7 @@ import {
   referencedStatements,
 } from '../requests/client-request.ts';
 import { customSettingNamesDefinedBy } from '../state/checkout-facts.ts';
+import { isDeferredTransactionControl } from '../state/deferred-control.ts';
 import { OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
 import { awaitCatalog, findExternalEffect, getRecoveryDeadlineMs } from './external-effects.ts';
@@ -75,7 +76,7 @@ export class TransactionRecovery {
     if (decision.outcome === 'commit')
       state.transaction = new OpenTransaction(UNSPECIFIED_TRANSACTION_MODES, transaction.hints);
     else if (state.status === 'E') state.markFailureReported('E');
-    else if (!state.isDeferredTransactionControl(request))
+    else if (!isDeferredTransactionControl(state, request))
       state.abandonTransaction(primaryLostRollbackError('its client rolled it back'));
     return null;
   }

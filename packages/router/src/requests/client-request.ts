@@ -7,8 +7,10 @@ import {
   getSoleTransactionControl,
   getTransactionEndCommand,
   isQueryReplayable,
+  NO_HINTS,
   predictStatusAfterStatements,
   type QueryDestination,
+  type RoutingHints,
   type SessionEffect,
   type SetupServer,
   type SideEffectLevel,
@@ -484,3 +486,6 @@ const MAX_RETAINED_BYTES = 1024 * 1024;
 export function getCommitOrRollback(request: ClientRequest): 'commit' | 'rollback' | null {
   return getTransactionEndCommand(request.statements);
 }
+
+/** Returns the routing hints in the request's first text. */
+export const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;

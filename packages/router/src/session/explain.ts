@@ -22,6 +22,7 @@ import {
   getUnresolvedCatalogNames,
   reclassifyRequest,
 } from '../requests/client-request.ts';
+import { applyDeferredTransactionControl } from '../state/deferred-control.ts';
 import type { RouterSettings } from '../state/router-settings.ts';
 import { SessionSettings } from '../state/session-settings.ts';
 import { SessionState } from '../state/session-state.ts';
@@ -59,7 +60,7 @@ export async function explainRoute(
     new SessionSettings(settings, user),
     () => context.positions.configuredIsolation,
   );
-  if (scope === 'transaction') state.applyDeferredTransactionControl(await classify(caches, 'BEGIN'));
+  if (scope === 'transaction') applyDeferredTransactionControl(state, await classify(caches, 'BEGIN'));
   const request = await classify(caches, sql);
   const { parsed } = request.texts[0]!;
   const { topology } = context.topologyTracker;

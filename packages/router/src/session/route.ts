@@ -30,6 +30,7 @@ import {
 import { describeOpenPortals, mayFetchFromPortalLater } from '../requests/portals.ts';
 import { isSkipped } from '../requests/request-state.ts';
 import { type CursorCommand, findBufferableCursor, findCursorCommand } from '../state/cursor-commands.ts';
+import { isDeferredTransactionControl } from '../state/deferred-control.ts';
 import { findLocalCommand, type LocalCommand } from '../state/local-commands.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionState } from '../state/session-state.ts';
@@ -112,7 +113,7 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   }
   // BEGIN is deferred: a transaction starts on a backend only with its first statement, because that statement
   // determines which server is needed.
-  if (transactionServerRole === null && state.isDeferredTransactionControl(request))
+  if (transactionServerRole === null && isDeferredTransactionControl(state, request))
     return { kind: hasInFlight ? 'await' : 'router' };
   const command = findLocalCommand(request, state, context.hasDedicatedBackend);
   if (command !== null) return hasInFlight ? { kind: 'await' } : { kind: 'local', command };

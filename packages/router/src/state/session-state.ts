@@ -14,18 +14,14 @@ import {
 } from '@understudy/core/routing';
 import {
   canRunTransactionOnReplica,
-  getModesIfOnlySetTransaction,
-  getSoleTransactionControl,
   isChained,
   isEndOfTransaction,
-  NO_HINTS,
-  type RoutingHints,
   type SessionEffect,
   type SideEffectLevel,
   type TransactionModes,
   UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
-import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
+import { type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { PARSE_RESULT_TTL_MS } from '../backend/query-text-cache.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
@@ -36,18 +32,17 @@ import {
   sessionStateLostError,
 } from '../errors.ts';
 import {
-  type ClientMessage,
   type ClientRequest,
   getCommitOrRollback,
+  getHints,
   isCommit,
   mayWrite,
   mayWriteDespiteClassification,
-  onlyFetchesFromPortals,
   opensTransaction,
   runsUserCode,
 } from '../requests/client-request.ts';
-import { isLimitedReadRequest, isPlainEndRequest, isPlainReadRequest } from '../requests/leading-requests.ts';
-import { beginsByEndingUnnamedPortal, describeOpenPortals } from '../requests/portals.ts';
+import { isLimitedReadRequest, isPlainReadRequest } from '../requests/leading-requests.ts';
+import { describeOpenPortals } from '../requests/portals.ts';
 import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
 import { BufferedCursors } from './buffered-cursors.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
@@ -59,6 +54,7 @@ import { MAX_UNAUDITED_REQUESTS, SessionLoss } from './session-loss.ts';
 import type { SessionSettings } from './session-settings.ts';
 import { RouterSettingScopes } from './setting-scopes.ts';
 import { UnloggedDataTracker } from './unlogged-data.ts';
+import { updateTransaction } from './update-transaction.ts';
 
 /**
  * The response to the next request after the session's transaction or state was lost with a server. A null `failure`
@@ -380,7 +376,7 @@ export class SessionState {
   #applyCompletedRequest(inFlight: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
     const { request, failed } = inFlight;
     const mayHaveRolledBack = failed || this.status === 'E' || request.statements.some(isRollbackOrRollbackTo);
-    this.#updateTransaction(inFlight, status);
+    updateTransaction(this, inFlight, status);
     this.status = status;
     // If the request failed, first apply the statements that completed before the error.
     if (failed)
@@ -404,138 +400,6 @@ export class SessionState {
       earlier !== null && earlier.length < MAX_SETTING_REQUESTS && isRepeatableSettingChange(request)
         ? [...earlier, request]
         : null;
-  }
-
-  /** Records the request in the open transaction, or drops the record when the transaction has ended. */
-  #updateTransaction(
-    { request, connection, digest, returnedRows, failed, leadingPortal, wasSuspended }: InFlightRequest,
-    status: TransactionStatus,
-  ): void {
-    if (status === 'I') {
-      this.transaction = null;
-      return;
-    }
-    // The request may have ended one transaction and begun the next. The router reads session state back only when no
-    // transaction is open, so changes made before the new transaction are not known yet, and a replay on another server
-    // would lack them. The new transaction is therefore replayable only if the session state is unchanged.
-    const isStateUnchanged = !this.settings.needsReadBack && !this.pins.needsAudit && request.effects.length === 0;
-    const next = isStateUnchanged ? (this.#chainedTransaction(request) ?? this.#newlyBegunTransaction(request)) : null;
-    if (next !== null) {
-      this.transaction = next;
-      next.connection = connection;
-      return;
-    }
-    // If the request ended a transaction and left another open, disable replay, because replaying the request would
-    // repeat work that is already committed. This applies even if no transaction was open before the request.
-    const followsEndedTransaction = request.statements.some(isEndOfTransaction);
-    if (this.transaction === null || followsEndedTransaction) {
-      this.transaction = new OpenTransaction(
-        null,
-        getHints(request),
-        followsEndedTransaction ? null : UNSPECIFIED_TRANSACTION_MODES,
-      );
-      if (followsEndedTransaction) this.transaction.disableReplay('it began with the end of another one');
-    }
-    this.transaction.connection = connection;
-    // A request that failed before its Bind has left a suspended portal in place.
-    const mayKeepPortal = failed && this.transaction.unnamedPortal === 'suspended';
-    const replacesPortal = !mayKeepPortal && beginsByEndingUnnamedPortal(request);
-    if (leadingPortal !== null || (connection.role === 'replica' && this.isLeadingRead(request))) {
-      if (this.status !== 'E') this.transaction.recordPlainRead(request);
-      if (wasSuspended || replacesPortal) this.transaction.unnamedPortal = wasSuspended ? 'suspended' : 'finished';
-      return;
-    }
-    if (replacesPortal) this.transaction.unnamedPortal = 'recorded';
-    this.transaction.record(request, digest?.value ?? null, returnedRows ?? [], this.status === 'E');
-    this.transaction.trackSnapshotAndIsolation(request.statements, failed ? 'failed' : 'done');
-  }
-
-  /**
-   * Returns the transaction begun by COMMIT AND CHAIN or ROLLBACK AND CHAIN, which inherits the previous transaction's
-   * modes. Returns null if those modes are unknown.
-   */
-  #chainedTransaction(request: ClientRequest): OpenTransaction | null {
-    const previous = this.transaction;
-    if (previous === null || request.statements.length !== 1 || !request.statements.every(isEndOfTransaction))
-      return null;
-    // A failed transaction reverts the modes set by BEGIN and SET TRANSACTION.
-    if (this.status === 'E')
-      return previous.inheritedModes === null
-        ? null
-        : new OpenTransaction(previous.inheritedModes, previous.hints, previous.inheritedModes);
-    if (previous.modes === null || previous.replayDisabledReason !== null) return null;
-    const mayHaveOtherModes = previous.recordedRequests.some(({ request: recordedRequest }) =>
-      recordedRequest.effects.some(({ kind }) => kind === 'set-transaction' || kind === 'set-config'),
-    );
-    return mayHaveOtherModes ? null : new OpenTransaction(previous.modes, previous.hints, previous.modes);
-  }
-
-  /**
-   * If the request ends with a BEGIN that is outside any other transaction, returns the new transaction. Otherwise
-   * returns null.
-   */
-  #newlyBegunTransaction(request: ClientRequest): OpenTransaction | null {
-    const last = request.statements.at(-1);
-    if (last?.kind !== 'transaction' || last.control.kind !== 'begin') return null;
-    const previousStatement = request.statements.at(-2);
-    const beginsNewTransaction =
-      previousStatement === undefined
-        ? this.status === 'I'
-        : isEndOfTransaction(previousStatement) && !isChained(previousStatement);
-    return beginsNewTransaction ? new OpenTransaction(last.control.modes, getHints(request)) : null;
-  }
-
-  /**
-   * Returns true if the request only begins, configures or ends a transaction that is on no backend yet. The router
-   * handles such a request itself.
-   */
-  isDeferredTransactionControl(request: ClientRequest): boolean {
-    if (
-      !request.complete ||
-      request.runsUnknownSql ||
-      request.statements.length !== 1 ||
-      !request.messages.every(hasValidStatementName) ||
-      // Only a server knows whether the portal of an earlier request still exists.
-      onlyFetchesFromPortals(request)
-    )
-      return false;
-    if (this.status === 'I')
-      return request.texts.every(text => getSoleTransactionControl(text.parsed)?.kind === 'begin');
-    if (
-      this.transaction === null ||
-      this.transaction.connection !== null ||
-      this.transaction.recordedRequests.length > 0
-    )
-      return false;
-    if (this.status === 'E') return isPlainEndRequest(request);
-    const { hasRunQuery } = this.transaction;
-    return request.texts.every(
-      text =>
-        TRANSACTION_END_KINDS.has(getSoleTransactionControl(text.parsed)?.kind ?? '') ||
-        (!hasRunQuery && getModesIfOnlySetTransaction(text.parsed) !== null),
-    );
-  }
-
-  /** Applies a request for which {@link isDeferredTransactionControl} is true. Returns its command tag. */
-  applyDeferredTransactionControl(request: ClientRequest): string {
-    const control = getSoleTransactionControl(request);
-    const modes = getModesIfOnlySetTransaction(request);
-    const hadFailed = this.status === 'E';
-    if (control?.kind === 'begin') {
-      this.transaction = new OpenTransaction(control.modes, getHints(request));
-      this.status = 'T';
-    } else if (modes !== null) this.transaction?.applySetTransaction(modes);
-    else if (request.statements.some(isChained)) {
-      const { modes: inherited, hints } =
-        this.transaction ?? new OpenTransaction(UNSPECIFIED_TRANSACTION_MODES, getHints(request));
-      this.transaction = new OpenTransaction(inherited, hints, inherited);
-    } else {
-      this.transaction = null;
-      this.status = 'I';
-    }
-    this.routerSettingScopes.applyStatements(request.statements, false, this.status !== 'I');
-    if (modes !== null) return 'SET';
-    return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' || hadFailed ? 'ROLLBACK' : 'COMMIT';
   }
 
   /**
@@ -690,23 +554,9 @@ export class SessionState {
   }
 }
 
-const TRANSACTION_END_KINDS: ReadonlySet<string> = new Set(['commit', 'rollback']);
-
 const isRepeatableSettingChange = (request: ClientRequest): boolean =>
   request.complete &&
   !request.endsInFlush &&
   !request.runsUnknownSql &&
   request.bytes <= MAX_SETTING_REQUEST_BYTES &&
   request.texts.every(({ parsed }) => parsed.onlySetsConstants);
-
-const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
-
-/**
- * Returns false if the message may fail because of a missing or duplicate statement name, or if it is a DEALLOCATE.
- * Such a message must go to a backend, which produces the right response.
- */
-function hasValidStatementName({ type, statement, targetsPortal }: ClientMessage): boolean {
-  if (statement === null)
-    return type !== FrontendMessageType.bind && (type !== FrontendMessageType.describe || targetsPortal);
-  return statement.state !== 'refused' && statement.conflictsWith === null && statement.deallocates === null;
-}

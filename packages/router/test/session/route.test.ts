@@ -8,6 +8,7 @@ import { SettingValueMap } from '../../src/backend/settings-set.ts';
 import { appendMessage, type ClientRequest } from '../../src/requests/client-request.ts';
 import { setSkipped } from '../../src/requests/request-state.ts';
 import { decideRoute, IDLE_ROUTE_CONTEXT, type Route, type RouteContext } from '../../src/session/route.ts';
+import { applyDeferredTransactionControl, isDeferredTransactionControl } from '../../src/state/deferred-control.ts';
 import type { LocalCommand } from '../../src/state/local-commands.ts';
 import { SessionSettings } from '../../src/state/session-settings.ts';
 import { SessionState } from '../../src/state/session-state.ts';
@@ -26,7 +27,7 @@ interface Facts {
 /** Applies the statement to the session, as if it had run. */
 function run(state: SessionState, text: string): void {
   const request = requestFromSql(text);
-  if (state.isDeferredTransactionControl(request)) return void state.applyDeferredTransactionControl(request);
+  if (isDeferredTransactionControl(state, request)) return void applyDeferredTransactionControl(state, request);
   for (const statement of request.statements) {
     if (statement.kind !== 'router' || statement.command.kind !== 'set' || statement.command.setting.name === 'token')
       continue;

@@ -1,6 +1,7 @@
 import { describe, expect, it } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
 import { SettingValueMap } from '../../src/backend/settings-set.ts';
+import { applyDeferredTransactionControl } from '../../src/state/deferred-control.ts';
 import { type RouterSettings } from '../../src/state/router-settings.ts';
 import { SessionSettings } from '../../src/state/session-settings.ts';
 import { SessionState } from '../../src/state/session-state.ts';
@@ -16,7 +17,7 @@ describe('SessionState', () => {
       return `${failure === null ? 'done' : failure.fields.code} ${status}`;
     };
     const lose = (): void => {
-      state.applyDeferredTransactionControl(requestFromSql('begin'));
+      applyDeferredTransactionControl(state, requestFromSql('begin'));
       const primary = { role: 'primary' } as BackendConnection;
       if (state.transaction !== null) state.transaction.connection = primary;
       state.recordConnectionLost(primary, false);
