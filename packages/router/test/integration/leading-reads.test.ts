@@ -250,6 +250,28 @@ describe('G13: a READ COMMITTED transaction', () => {
     expect(await value(c, 'SELECT current_user')).toBe('postgres');
   });
 
+  test('stays off the primary when it resets its role and settings', async () => {
+    const c = await begin('SET LOCAL ROLE tenant', WHERE, "SELECT set_config('app.user', NULL, true); RESET ROLE");
+    expect(await value(c, 'SELECT current_user::text || pg_is_in_recovery()')).toBe('postgrestrue');
+    await c.query('COMMIT');
+    expect(await lastRoute(c)).toContain(`${replica.id}: `);
+  });
+
+  test.each(['COMMIT', 'ROLLBACK'])('resets to the startup settings on each server, and then runs %s', async end => {
+    const options = '-c work_mem=1234 -c role=tenant';
+    const c = await run(await connectClient(fixture, { options }), 'SET work_mem = 100', 'SET ROLE NONE');
+    const state = "current_user || current_setting('work_mem')";
+    const read = `SELECT ${state} || pg_is_in_recovery()`;
+    await run(c, 'BEGIN', 'RESET work_mem', 'RESET ROLE');
+    expect(await value(c, read)).toBe('tenant1234kBtrue');
+    await eventually(async () => (await countOpenTransactions(replica)) === 0, 'the transaction leaves the replica');
+    expect(await value(c, read)).toBe('tenant1234kBtrue');
+    await c.query('DELETE FROM child WHERE false');
+    expect(await value(c, read)).toBe('tenant1234kBfalse');
+    await c.query(end);
+    expect(await value(c, `SELECT ${state}`)).toBe(end === 'COMMIT' ? 'tenant1234kB' : 'postgres100kB');
+  });
+
   test.each([
     ['BEGIN', "SET default_transaction_isolation = 'serializable'", 'SAVEPOINT s', 'ROLLBACK TO s'],
     ['BEGIN READ ONLY', "SET default_transaction_isolation = 'serializable'"],

@@ -59,7 +59,8 @@ function isTransactionSetup({ statement, onlyCallsSetConfig = false }: Classifie
   // purpose, and the transaction could then not move.
   if (statement.reason.code === 'show') return statement.reason.detail === 'default_transaction_read_only';
   if (statement.kind !== 'session') return statement.kind === 'read' && onlyCallsSetConfig;
-  return statement.effect.kind === 'set' && !isTransactionModeSetting(statement.effect.name);
+  const { effect } = statement;
+  return (effect.kind === 'set' || effect.kind === 'reset') && !isTransactionModeSetting(effect.name);
 }
 
 /** Returns the classification of a query that could not be parsed. Such a query goes to the primary. */
