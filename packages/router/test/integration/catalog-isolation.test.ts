@@ -88,6 +88,54 @@ test.each([
   await Promise.all([owner.end(), other.end()]);
 });
 
+describe('a temporary function that one query creates, calls and drops', () => {
+  const define = (body: string): string =>
+    `CREATE OR REPLACE FUNCTION pg_temp.once(OUT n int) AS $$ DECLARE name text := 'app.' || 'once';
+     BEGIN n := 1; ${body}; END $$ LANGUAGE plpgsql`;
+  const runOnce = (c: pg.Client, body: string): Promise<unknown> =>
+    c.query(`${define(body)}; SELECT * FROM pg_temp.once(); DROP FUNCTION pg_temp.once()`);
+
+  beforeAll(async () => {
+    await sql(
+      fixture.primary,
+      `CREATE TABLE tag (i int UNIQUE); GRANT INSERT ON tag TO app;
+       CREATE SCHEMA own AUTHORIZATION app;
+       CREATE FUNCTION own.remember(text, text) RETURNS text RETURN set_config($1, $2, false)`,
+    );
+    await waitForCatalog();
+  });
+  afterAll(() => sql(fixture.primary, 'DROP SCHEMA own CASCADE'));
+
+  test("leaves the session's reads on replicas, as Sequelize's findOrCreate needs", async () => {
+    const c = await connectAs('app');
+    await runOnce(c, 'INSERT INTO tag VALUES (1); EXCEPTION WHEN unique_violation THEN n := 0');
+    await waitForCatalog();
+    await c.query('TABLE item');
+    expect(await lastRoute(c)).toMatch(/^n2/);
+    await c.end();
+  });
+
+  test.each([
+    "PERFORM set_config('app.once', 'mine', false)",
+    "PERFORM set_config(name, 'mine', false)",
+    "SET app.once = 'mine'",
+    "PERFORM own.remember(name, 'mine')",
+    "PERFORM pg_temp.helper(name, 'mine')",
+  ])('keeps the setting of %s with its session', async body => {
+    const [owner, other] = [await connectAs('app'), await connectAs('app')];
+    await owner.query('CREATE FUNCTION pg_temp.helper(text, text) RETURNS text RETURN set_config($1, $2, false)');
+    await runOnce(owner, body);
+    await owner.query('DROP FUNCTION pg_temp.helper');
+    await waitForCatalog();
+    const read = "SELECT nullif(current_setting('app.once', true), '')";
+    expect([await valueOf(other, `/* understudy:primary */ ${read}`), await valueOf(owner, read)]).toEqual([
+      null,
+      'mine',
+    ]);
+    await Promise.all([owner.end(), other.end()]);
+  });
+});
+
 test('a schema counts for a role as soon as the role may use it', async () => {
   const [app, admin] = [await connectAs('app'), await connectClient(fixture)];
   await admin.query('GRANT guest TO app');

@@ -13,6 +13,7 @@ import {
   isReplicaReadReason,
 } from './classify-statement.ts';
 import { onlySelectsLiterals, onlySetsConstants } from './constant-settings.ts';
+import { findTemporaryFunction } from './temporary-function.ts';
 import { findUnloggedDataUse, NO_UNLOGGED_DATA } from './unlogged-data.ts';
 
 /**
@@ -20,8 +21,11 @@ import { findUnloggedDataUse, NO_UNLOGGED_DATA } from './unlogged-data.ts';
  * any statement needs the primary.
  */
 export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: ClassificationContext): ParsedQuery {
-  const classified: ClassifiedStatement[] = [];
-  for (const { stmt } of tree.stmts ?? []) if (stmt !== undefined) classified.push(classifyStatement(stmt, context));
+  const nodes = (tree.stmts ?? []).flatMap(({ stmt }) => stmt ?? []);
+  const classified = nodes.map((node, i) => {
+    const temporaryFunction = findTemporaryFunction(nodes[i - 1], context.facts);
+    return classifyStatement(node, temporaryFunction === null ? context : { ...context, temporaryFunction });
+  });
   const statements = classified.map(classification => classification.statement);
   const [destination, reason] = getDestinationWithHints(statements, hints);
   const isMultiplexable =

@@ -6,6 +6,7 @@ import { getBuiltinCategory, UNREPEATABLE_BUILTINS } from '../builtins/functions
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
 import { isTimeDependentFunction } from '../builtins/time-functions.ts';
 import { type CatalogLookup, classifyFunction, type FunctionRoutingOverrides } from '../catalog/database-facts.ts';
+import type { TransitiveEffects } from '../catalog/dependency-closure.ts';
 import { analyzeFunctionSource } from '../catalog/function-source.ts';
 import type { FunctionCall, SessionEffect, Statement, TransactionControl } from '../statement/parsed-query.ts';
 import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
@@ -38,6 +39,7 @@ import { getDdlSideEffects } from './ddl-side-effects.ts';
 import { getSessionEffectOfCall } from './function-effects.ts';
 import { isPlainTableDdl } from './plain-table-ddl.ts';
 import { type ReferencedObjectEffects, resolveReferencedObjectEffects } from './resolve-references.ts';
+import { isCallOf, type TemporaryFunction } from './temporary-function.ts';
 
 /** One statement with all the results of its classification. */
 export interface ClassifiedStatement {
@@ -74,6 +76,8 @@ export interface ClassifiedStatement {
 export interface ClassificationContext {
   readonly facts: CatalogLookup;
   readonly overrides: FunctionRoutingOverrides;
+  /** The function that the previous statement of the same query has defined. */
+  readonly temporaryFunction?: TemporaryFunction;
 }
 
 const reason = (code: ClassificationReasonCode, detail: string = ''): ClassificationReason => ({ code, detail });
@@ -377,7 +381,7 @@ function classifyCalls(references: StatementReferences, context: ClassificationC
     if (functions.has(qualifiedName)) continue;
     const functionCall = { schema: call.schema, name: call.name };
     functions.set(qualifiedName, functionCall);
-    const userFunction = context.facts.getFunctionEffects(functionCall, references);
+    const userFunction = getUserFunctionEffects(functionCall, references, context);
     const classification = classifyFunction(functionCall, userFunction, context.overrides);
     isMultiplexable &&= classification.kind === 'multiplexable';
     if (classification.kind === 'primary')
@@ -415,6 +419,19 @@ function classifyCalls(references: StatementReferences, context: ClassificationC
     isUnrepeatable,
     isMultiplexable,
   };
+}
+
+function getUserFunctionEffects(
+  { schema, name }: FunctionCall,
+  references: StatementReferences,
+  { facts, temporaryFunction }: ClassificationContext,
+): TransitiveEffects | null {
+  const effects = facts.getFunctionEffects({ schema, name }, references);
+  if (effects === null || temporaryFunction === undefined) return effects;
+  const calls = references.calls.filter(call => call.schema === schema && call.name === name);
+  return calls.every(call => isCallOf(temporaryFunction, call))
+    ? { ...effects, sideEffects: temporaryFunction.sideEffects }
+    : effects;
 }
 
 const readsServerSetting = ({ schema, name, constantArguments }: FunctionCallSite): boolean =>

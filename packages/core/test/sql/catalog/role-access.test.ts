@@ -111,6 +111,20 @@ it('a temporary function counts for the statement that names it, and for a table
   expect(sideEffectsOf({ ...catalog, dependencies: [['w10', 'f1']] }, 'app', 'delete from item')).toBe('unknown');
 });
 
+it.each([
+  ['state', 'pg_temp.f(out n int)', '', 'select pg_temp.f()'],
+  ['unknown', 'pg_temp.f()', '', 'select pg_temp.f(), pg_temp.f(1)'],
+  ['unknown', 'pg_temp.f()', '', 'select pg_temp.f(), pg_temp.g()'],
+  ['unknown', 'pg_temp.f()', '', 'select pg_temp_3.f()'],
+  ['unknown', 'pg_temp.f()', '', 'rollback; select pg_temp.f()'],
+  ['unknown', 'pg_temp.f(n int)', '', 'select pg_temp.f()'],
+  ['unknown', 'shop.f()', '', 'select pg_temp.f()'],
+  ['unknown', 'pg_temp.f()', "set app.x = 'y'", 'select pg_temp.f()'],
+])('the side effects are %s if a query creates %s %s and runs %s', (expected, signature, clause, rest) => {
+  const sql = `create function ${signature} returns int ${clause} as 'begin end' language plpgsql; ${rest}`;
+  expect(sideEffectsOf(withNamesakesIn('pg_temp_3'), 'app', sql)).toBe(expected);
+});
+
 describe('in a database with too many functions to follow dynamic SQL', () => {
   const enlarge = (catalog: SampleCatalog): SampleCatalog => ({
     ...catalog,
