@@ -11,7 +11,7 @@
 //
 // `decideRecovery` decides whether a transaction is replayed, and whether equal responses suffice to continue it.
 
-import { isTransactionIndependentRead, type Statement } from '@understudy/core/sql';
+import { behavesAsReadCommitted, isTransactionIndependentRead, type Statement } from '@understudy/core/sql';
 import { BackendMessageType } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import type { ResponseProgress } from '../backend/pending-responses.ts';
@@ -80,7 +80,7 @@ export async function replayTransaction(
       const [isolation] = await connection.query(
         mustTakeSnapshot ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
       );
-      if (purpose === 'end' || (isolation?.[0] === 'read committed' && !mayChangeModes))
+      if (purpose === 'end' || (behavesAsReadCommitted(isolation?.[0]) && !mayChangeModes))
         recordedRequests = dropLeadingReads(recordedRequests);
     }
   } catch (error) {

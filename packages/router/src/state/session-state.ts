@@ -13,6 +13,7 @@ import {
   type SessionConsistencyState,
 } from '@understudy/core/routing';
 import {
+  behavesAsReadCommitted,
   canRunTransactionOnReplica,
   isChained,
   isEndOfTransaction,
@@ -208,15 +209,12 @@ export class SessionState {
     return modes != null && (modes.readOnly ?? this.settings.current.defaultTransactionModes.readOnly) !== true;
   }
 
-  /**
-   * True if the open transaction is READ COMMITTED, as an autocommit statement of the session would be. The two then
-   * differ in no mode that a read on a replica can observe.
-   */
+  /** True if the open transaction behaves as READ COMMITTED, as an autocommit statement of the session would. */
   get isTransactionReadCommitted(): boolean {
     const { transaction } = this;
     if (transaction === null || transaction.modes === null || transaction.modes.deferrable !== null) return false;
     const sessionDefault = this.defaultIsolation;
-    return sessionDefault === 'read committed' && (transaction.isolation ?? sessionDefault) === sessionDefault;
+    return behavesAsReadCommitted(sessionDefault) && behavesAsReadCommitted(transaction.isolation ?? sessionDefault);
   }
 
   /** Returns true if the request is a read that the open transaction need not repeat when it leaves a replica. */
@@ -240,7 +238,8 @@ export class SessionState {
 
   /**
    * Returns true if a replica can run the request as a standalone read: in autocommit mode, although the client is in a
-   * transaction. That transaction must have nothing to open on a server yet.
+   * transaction. That transaction must have nothing to open on a server yet, and no isolation level other than the
+   * session's default, because a read can ask for the level.
    */
   canRunStandalone(request: ClientRequest): boolean {
     const { transaction } = this;
@@ -248,6 +247,7 @@ export class SessionState {
       this.status === 'T' &&
       transaction?.connection === null &&
       transaction.recordedRequests.length === 0 &&
+      (transaction.isolation === null || transaction.isolation === this.defaultIsolation) &&
       this.isLeadingRead(request)
     );
   }

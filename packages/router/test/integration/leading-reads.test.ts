@@ -422,6 +422,52 @@ describe('G13: a READ COMMITTED transaction', () => {
   });
 });
 
+describe('a READ UNCOMMITTED transaction, which PostgreSQL treats as READ COMMITTED,', () => {
+  const BEGIN = 'BEGIN ISOLATION LEVEL READ UNCOMMITTED';
+  const LEVEL = "current_setting('transaction_isolation')";
+
+  test.each([
+    [[BEGIN]],
+    [[`${BEGIN}, READ WRITE`]],
+    [['BEGIN', 'SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED']],
+    [['SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL READ UNCOMMITTED', 'BEGIN']],
+  ])('reads the latest commits on a replica until it writes, and keeps its level: %j', async statements => {
+    const c = await run(await connectClient(fixture), ...statements);
+    const read = `SELECT count(*)::int AS n, ${LEVEL} AS level, pg_is_in_recovery() AS r FROM child`;
+    const [first] = (await c.query(read)).rows;
+    expect(first).toMatchObject({ level: 'read uncommitted', r: true });
+    await sql(fixture.primary, 'INSERT INTO child VALUES (1)');
+    expect((await c.query(read)).rows).toEqual([{ ...first, n: first.n + 1 }]);
+    await c.query('INSERT INTO child VALUES (1)');
+    expect((await c.query(read)).rows).toEqual([{ ...first, n: first.n + 2, r: false }]);
+    await c.query('ROLLBACK');
+  });
+
+  test('leaves the replica while its client is idle, and then reads there again', async () => {
+    const c = await run(await connectClient(fixture), BEGIN, WHERE);
+    await eventually(async () => (await countOpenTransactions(replica)) === 0, 'the transaction leaves the replica');
+    expect(await value(c, `SELECT ${LEVEL} || pg_is_in_recovery()`)).toBe('read uncommittedtrue');
+    await c.query('COMMIT');
+  });
+
+  test.each([
+    [[BEGIN, 'SELECT 1 / 0', 'SELECT 1', 'COMMIT']],
+    [[BEGIN, 'SELECT 1', 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED', 'COMMIT']],
+    [[BEGIN, 'SELECT 1', 'COMMIT AND CHAIN', `SELECT ${LEVEL}`, 'COMMIT', `SELECT ${LEVEL}`]],
+    [
+      [
+        "SET default_transaction_isolation = 'read uncommitted'",
+        'BEGIN ISOLATION LEVEL READ COMMITTED',
+        `SELECT ${LEVEL}`,
+        'COMMIT',
+      ],
+    ],
+  ])('answers like a server: %j', async statements => {
+    const [routed, direct] = await Promise.all([connectClient(fixture), connectDirectly(fixture)]);
+    expect(await runStatements(routed, statements)).toEqual(await runStatements(direct, statements));
+  });
+});
+
 describe('a transaction that may write stays on the primary', () => {
   test.each(['REPEATABLE READ', 'SERIALIZABLE'])('at %s', async level => {
     const c = await begin(`SET TRANSACTION ISOLATION LEVEL ${level}`);

@@ -95,6 +95,10 @@ function formatModes({ isolation, readOnly, deferrable }: TransactionModes): str
   return modes.length === 0 ? '' : ` ${modes.join(', ')}`;
 }
 
+/** Returns true for READ COMMITTED, and for READ UNCOMMITTED, which PostgreSQL treats alike (xact.h). */
+export const behavesAsReadCommitted = (isolation: string | null | undefined): boolean =>
+  isolation === 'read committed' || isolation === 'read uncommitted';
+
 /**
  * Returns true if the transaction is read only and not SERIALIZABLE. A hot standby does not allow SERIALIZABLE
  * (predicate.c).
