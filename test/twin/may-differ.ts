@@ -213,7 +213,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'PREPARE and the protocol',
-    how: 'SQL-level and protocol-level prepared statements have separate names. Use EXECUTE for statements created with PREPARE, and Bind for protocol-level ones. A `DEALLOCATE` of a protocol-level statement must be alone in its query string.',
+    how: 'SQL-level and protocol-level prepared statements have separate names. Use EXECUTE for statements created with PREPARE, and Bind for protocol-level ones. A `DEALLOCATE` of a protocol-level statement must be alone in its query string, apart from SAVEPOINT and RELEASE.',
     why: 'Protocol-level statements follow the client to each server, under names that the router assigns.',
     allows: null,
   },

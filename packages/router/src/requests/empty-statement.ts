@@ -4,7 +4,8 @@
 //
 // Source: exec_bind_message and exec_describe_statement_message in src/backend/tcop/postgres.c
 
-import { type ErrorFields, frontend } from '@understudy/wire';
+import { findStatementEnds, type Statement } from '@understudy/core/sql';
+import { type ErrorFields, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
 import { EMPTY_STATEMENT_NAME } from '../backend/prepared-statements.ts';
@@ -47,12 +48,30 @@ export function sendDescribeWithoutColumns(description: StatementDescription, co
 }
 
 /** Takes the place of a client's DEALLOCATE. The real statement stays on the backend, where other clients share it. */
-export const DEALLOCATE_SQL: string = `DEALLOCATE "${EMPTY_STATEMENT_NAME}"`;
+const DEALLOCATE_SQL: string = `DEALLOCATE "${EMPTY_STATEMENT_NAME}"`;
 
 /** Returns a copy of a DEALLOCATE's text that has `DEALLOCATE_SQL` and no parameters. */
 export function withDeallocateSql(text: CachedQueryText): CachedQueryText {
   const sql = Buffer.from(`${DEALLOCATE_SQL}\0`);
   return { ...text, textAndParameterTypes: Buffer.concat([sql, Buffer.alloc(2)]), textBytes: sql.length };
+}
+
+/** Returns the client's Query with `DEALLOCATE_SQL` in place of its DEALLOCATE. Its other statements are savepoints. */
+export function encodeQueryWithDeallocateSql(
+  { chunk, start, end }: ClientMessage,
+  statements: readonly Statement[],
+): Buffer {
+  if (statements.length === 1) return frontend.encodeQuery(DEALLOCATE_SQL);
+  const textStart = start + FRAME_HEADER_BYTES;
+  const boundaries = [0, ...findStatementEnds(chunk.subarray(textStart, end - 1))];
+  const index = statements.findIndex(({ kind }) => kind === 'session');
+  const frame = Buffer.concat([
+    chunk.subarray(start, textStart + boundaries[index]!),
+    Buffer.from(`;${DEALLOCATE_SQL}`),
+    chunk.subarray(textStart + boundaries[index + 1]!, end),
+  ]);
+  frame.writeInt32BE(frame.length - 1, 1);
+  return frame;
 }
 
 /** Makes the next `DEALLOCATE_SQL` succeed or fail, depending on whether the client's statement exists. */

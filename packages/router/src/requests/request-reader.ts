@@ -255,7 +255,7 @@ export class RequestReader implements FrameHandler {
       ? this.#classifier.classifyBytes(chunk, start + FRAME_HEADER_BYTES, end - 1)
       : this.#classifier.classifyUnscannable(chunk, start + FRAME_HEADER_BYTES, end - 1);
     if (this.#mustWaitForParser(sql, parserReplacement)) return false;
-    const name = getDeallocatedName(sql);
+    const name = getDeallocatedName(sql) ?? getNameDeallocatedAmongSavepoints(sql);
     if (name !== null && this.#mustWaitForName(name)) return false;
     const request = this.#getOrCreateOpenRequest('query');
     const target = this.#findStatementToDeallocate(name);
@@ -293,11 +293,13 @@ export class RequestReader implements FrameHandler {
     target: ClientPreparedStatement | null,
     request: RequestBuilder,
   ): StatementNameChange | null {
-    if (target !== null) return this.#statementNames.remove([target.clientName], request);
-    if (!containsDeallocateAll(sql)) return null;
-    const change = this.#statementNames.removeAll(request);
+    if (target === null && !containsDeallocateAll(sql)) return null;
+    const change =
+      target === null
+        ? this.#statementNames.removeAll(request)
+        : this.#statementNames.remove([target.clientName], request);
     const deallocateIndex = sql.parsed.statements.findIndex(
-      statement => statement.kind === 'session' && isDeallocateAllEffect(statement.effect),
+      statement => statement.kind === 'session' && (target !== null || isDeallocateAllEffect(statement.effect)),
     );
     return {
       reportOutcome: (ok, completedCount) =>
@@ -543,6 +545,19 @@ function isLoneBegin({ texts, messages, progress, runsUnknownSql }: RequestBuild
 function getDeallocatedName({ parsed }: StatementCacheEntry): string | null {
   const effect = parsed.statements.length === 1 ? parsed.effects[0] : undefined;
   return effect?.kind === 'deallocate' ? effect.name : null;
+}
+
+/**
+ * Returns the statement name if the text has one `DEALLOCATE name`, and otherwise only SAVEPOINT and RELEASE. psqlODBC
+ * sends this in a transaction, so that an error would not abort it.
+ */
+function getNameDeallocatedAmongSavepoints({ parsed: { statements, effects } }: StatementCacheEntry): string | null {
+  const [effect] = effects;
+  if (effect?.kind !== 'deallocate') return null;
+  const savepointCommands = statements.filter(
+    statement => statement.kind === 'transaction' && ['savepoint', 'release'].includes(statement.control.kind),
+  );
+  return savepointCommands.length === statements.length - 1 ? effect.name : null;
 }
 
 /**

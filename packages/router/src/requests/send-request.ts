@@ -26,7 +26,7 @@ import {
   getSideEffectsOfCalledCode,
 } from './client-request.ts';
 import {
-  DEALLOCATE_SQL,
+  encodeQueryWithDeallocateSql,
   prepareForDeallocate,
   sendDescribeWithoutColumns,
   sendParameterCheck,
@@ -300,8 +300,8 @@ const RUN_UNNAMED_STATEMENT: Buffer = Buffer.concat([
 ]);
 
 /**
- * Sends a simple Query. `message.statement` is set only if the Query is a DEALLOCATE of a prepared statement. Such a
- * Query is rewritten.
+ * Sends a simple Query. `message.statement` is set only if the Query deallocates a prepared statement. Such a Query
+ * is rewritten.
  */
 function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
   const { request, connection } = target;
@@ -310,11 +310,11 @@ function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
   connection.statementCache.dropUnnamed();
   connection.statementCache.endSyncGroup();
   const expected = withNameChangeCallback(SHARED_PENDING_RESPONSE_BY_KIND.query, message);
+  // A Query is always the last message of its request, so the Query's text is the last of `executedTexts`.
+  const { statements = [], effects = [] } = request.executedTexts.at(-1)?.parsed ?? {};
   if (request.progress.internalCommands !== null) {
-    // A Query is always the last message of its request, so the Query's text is the last of `executedTexts`. No
-    // internal command is added after a lone DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several
+    // No internal command is added after a lone DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several
     // statements.
-    const { statements = [], effects = [] } = request.executedTexts.at(-1)?.parsed ?? {};
     const commands = statements.map(request.progress.internalCommands);
     const isLoneDiscard = statements.length === 1 && effects[0]?.kind === 'discard';
     if (commands.some(({ length }) => length > 0) && !isLoneDiscard)
@@ -322,7 +322,7 @@ function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
   }
   if (deallocatedStatement === null) return forwardUnchanged(message, connection, expected);
   prepareForDeallocate(true, connection);
-  connection.writeBuffer.add(frontend.encodeQuery(DEALLOCATE_SQL));
+  connection.writeBuffer.add(encodeQueryWithDeallocateSql(message, statements));
   connection.expectResponse(expected);
 }
 

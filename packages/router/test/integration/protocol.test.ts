@@ -271,6 +271,31 @@ const TRAPS: Exchanges = {
     step(1, encodeParse('', 'deallocate d1'), encodeBind('', ''), encodeExecute(), SYNC),
     step(1, encodeQuery('deallocate d1')),
   ],
+  'trap 13: DEALLOCATE between savepoint commands, as psqlODBC sends it': [
+    step(1, encodeQuery('begin')),
+    ...[
+      'SAVEPOINT s;DEALLOCATE "Plan";RELEASE s',
+      'SAVEPOINT "é;"; /* ; */ DEALLOCATE PREPARE "Plan" -- ;',
+      'DEALLOCATE "Plan"; RELEASE "é;";',
+    ].flatMap((sql, i) => [
+      step(1, encodeParse('Plan', `select ${i}`), encodeBind('', 'Plan'), encodeExecute(), SYNC),
+      step(1, encodeQuery(sql)),
+    ]),
+    step(1, encodeQuery('SAVEPOINT s;DEALLOCATE "Plan";RELEASE s')),
+    step(1, encodeQuery('rollback')),
+  ],
+  'trap 13: DEALLOCATE between savepoint commands that fail': [
+    step(1, encodeParse('d2', 'select 1'), SYNC),
+    step(1, encodeQuery('savepoint s; deallocate d2')),
+    step(1, encodeQuery('begin')),
+    step(1, encodeQuery('savepoint s; release missing; deallocate d2')),
+    step(1, encodeQuery('savepoint t; deallocate d2')),
+    step(1, encodeQuery('rollback to s')),
+    step(1, encodeBind('', 'd2'), encodeExecute(), SYNC),
+    step(1, encodeQuery('savepoint t; deallocate d2; release missing')),
+    step(1, encodeQuery('rollback')),
+    step(1, encodeBind('', 'd2'), encodeExecute(), SYNC),
+  ],
   'trap 12: DISCARD ALL drops prepared statements': [
     step(1, encodeParse('gone', 'select 1'), SYNC),
     step(1, encodeQuery('discard all')),
