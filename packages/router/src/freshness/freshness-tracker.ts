@@ -84,7 +84,10 @@ export class FreshnessTracker {
 
   recordReplicaRead(id: MemberId, session: SessionConsistencyState): void {
     const state = this.#positions.getServerState(id);
-    if (state !== undefined) recordReplicaRead(state, session);
+    // A server that is no longer polled cannot have been past the end of the primary's WAL, as after a commit.
+    if (state === undefined || id === this.#positions.primaryProber?.server.id)
+      recordCommit(this.#positions.consistencyState, session);
+    else recordReplicaRead(state, session);
   }
 
   onReadStarted(id: MemberId): void {

@@ -39,6 +39,7 @@ import type { LongReadMonitorSession } from './long-reads.ts';
 import { MultiplexedReader } from './multiplexed-read.ts';
 import { RequestOutcomeHandler } from './outcome-handler.ts';
 import { SharedReader } from './shared-read.ts';
+import { UnlistedReplicaHandler } from './unlisted-replica.ts';
 
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([FrontendMessageType.copyData]);
 /** After the session has ended, the client has this long to close its side of the socket before it is disconnected. */
@@ -95,6 +96,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   readonly #outcomeHandler: RequestOutcomeHandler;
   readonly #lossHandler: SessionLossHandler;
   readonly #dispatcher: RequestDispatcher;
+  readonly #unlistedReplica: UnlistedReplicaHandler;
   readonly #onEnd: () => void;
   readonly #token: string | null;
   #isProcessingQueue = false;
@@ -153,6 +155,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#outcomeHandler = new RequestOutcomeHandler(this.#components, this.#waiter, this);
     this.#lossHandler = new SessionLossHandler(this.#components, this.#waiter, this);
     inFlight.setObserver(this.#outcomeHandler);
+    this.#unlistedReplica = new UnlistedReplicaHandler(this.#components);
     this.#dispatcher = new RequestDispatcher(
       this.#components,
       this.#waiter,
@@ -320,9 +323,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#failOnUnexpectedError(error);
     }
     this.#isProcessingQueue = false;
-    const { context, state } = this.#components;
+    const { context, state, inFlight } = this.#components;
     if (!mustRetakeLocks(state)) context.replayGate.leave(state);
     this.#releaseIdleConnections();
+    if (inFlight.size === 0 && !this.#waiter.isWaiting) this.#unlistedReplica.onIdle();
     this.#updateBackpressure();
   }
 
@@ -454,13 +458,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const isPrimaryWritable = topology.primary.kind === 'open';
     if (isPrimaryWritable && topology.term !== this.#writablePrimarySince.term)
       this.#writablePrimarySince = { term: topology.term, atMs: performance.now() };
-    backends.forEach(connection => {
-      if (connection.role === 'primary') {
-        if (connection.term < topology.term) this.#abandonOldPrimary(connection, new Error('the primary has changed'));
-      } else if (!topology.replicas.some(replica => replica.id === connection.member)) {
-        connection.destroy(new Error(`${connection.member} is no replica any more`));
-      }
-    });
+    if (backends.primary !== null && backends.primary.term < topology.term)
+      this.#abandonOldPrimary(backends.primary, new Error('the primary has changed'));
+    this.#unlistedReplica.onTopology();
     this.#lossHandler.listenerHandover.onTopology();
   }
 
