@@ -22,6 +22,7 @@ import {
 } from '@understudy/core/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
+import { isLargeObjectCall } from './large-objects.ts';
 import { createRequestProgress, type RequestProgress } from './request-progress.ts';
 import { READY, type RequestState } from './request-state.ts';
 import type { StatementNameChange } from './statement-names.ts';
@@ -325,6 +326,7 @@ export function runsUserCode({ reason }: Statement): boolean {
  * in its SQL. The result is `unknown` for permanent state too.
  */
 export function getSideEffectsOfCalledCode(request: ClientRequest): SideEffectLevel {
+  if (isLargeObjectCall(request.messages)) return 'nothing';
   if (request.texts.some(({ parsed }) => parsed.sideEffects === 'unknown' || parsed.sideEffects === 'permanent'))
     return 'unknown';
   const runsUnseenCode = request.kind === 'function' || request.runsUnknownSql || request.progress.usedStaleCatalog;
@@ -423,6 +425,7 @@ export const isConfinedToFailedTransaction = (request: ClientRequest, statusBefo
 
 /** Returns true if the request can be run again after its effects were rolled back. */
 export function isReplayable(request: ClientRequest): boolean {
+  if (isLargeObjectCall(request.messages)) return true;
   return (
     request.kind !== 'function' &&
     !request.runsUnknownSql &&
