@@ -18,8 +18,8 @@ interface Message {
 }
 
 /**
- * Returns true if a request's messages are one call of such a function. The call leaves no session state, and a rollback
- * undoes it: a descriptor is closed when its transaction ends (AtEOXact_LargeObject in be-fsstubs.c).
+ * Returns true if a request's messages are one call of such a function. The call leaves no session state, and a
+ * rollback undoes it: a descriptor is closed when its transaction ends (AtEOXact_LargeObject in be-fsstubs.c).
  */
 export function isLargeObjectCall(messages: readonly Message[]): boolean {
   if (messages[0]?.type !== FrontendMessageType.functionCall) return false;

@@ -3,11 +3,11 @@
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { expect, onTestFinished, test, vi } from 'vitest';
-import { sleepOnlyOn, waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
-import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
-import { connectClient, lastRoute, startReplica, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
-import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
-import { WalPositionMonitor } from '../../src/freshness/position-monitor.ts';
+import { sleepOnlyOn, waitForSleepingQueries } from '../../../../../test/support/manual-failover.ts';
+import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
+import { connectClient, lastRoute, startReplica, toRoutableServer } from '../../../../../test/support/proxy-fixture.ts';
+import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
+import { WalPositionMonitor } from '../../../src/freshness/position-monitor.ts';
 import {
   extendedQuery,
   fixture,
@@ -18,8 +18,8 @@ import {
   shortenReplicaWait,
   useFailoverFixture,
   waitForCatalog,
-} from './support/failover-fixture.ts';
-import { runStatements } from './support/statement-results.ts';
+} from '../support/failover-fixture.ts';
+import { runStatements } from '../support/statement-results.ts';
 
 useFailoverFixture();
 

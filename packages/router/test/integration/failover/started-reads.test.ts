@@ -3,11 +3,11 @@
 import type { Socket } from 'node:net';
 import { frontend } from '@understudy/wire';
 import { expect, onTestFinished, test } from 'vitest';
-import { failOverTo } from '../../../../test/support/manual-failover.ts';
-import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
-import { connectClient, lastRoute, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
-import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
-import { fixture, n2, n3, rowsOnNewPrimary, useFailoverFixture, waitForCatalog } from './support/failover-fixture.ts';
+import { failOverTo } from '../../../../../test/support/manual-failover.ts';
+import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
+import { connectClient, lastRoute, toRoutableServer } from '../../../../../test/support/proxy-fixture.ts';
+import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
+import { fixture, n2, n3, rowsOnNewPrimary, useFailoverFixture, waitForCatalog } from '../support/failover-fixture.ts';
 
 useFailoverFixture();
 

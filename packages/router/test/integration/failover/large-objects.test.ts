@@ -2,11 +2,17 @@
 
 import { backend, FrontendMessageType, frontend, MessageWriter } from '@understudy/wire';
 import { expect, onTestFinished, test } from 'vitest';
-import { waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
-import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
-import { connectClient } from '../../../../test/support/proxy-fixture.ts';
-import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
-import { fixture, killPrimaryAndFailOver, n2, useFailoverFixture, waitForCatalog } from './support/failover-fixture.ts';
+import { waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
+import { CREDENTIALS, sql } from '../../../../../test/support/postgres-fixture.ts';
+import { connectClient } from '../../../../../test/support/proxy-fixture.ts';
+import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
+import {
+  fixture,
+  killPrimaryAndFailOver,
+  n2,
+  useFailoverFixture,
+  waitForCatalog,
+} from '../support/failover-fixture.ts';
 
 useFailoverFixture();
 
