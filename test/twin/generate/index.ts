@@ -134,6 +134,7 @@ const LEADING_SQL = {
     'start transaction',
     'begin read write',
     'begin isolation level read committed',
+    'begin isolation level read uncommitted',
     'begin read only',
   ],
   reads: [
@@ -160,6 +161,8 @@ const LEADING_SQL = {
     `set local work_mem = 'much'`,
     `set local timezone = 'Asia/Tokyo'`,
     'set local role twin_app',
+    'reset role',
+    'reset work_mem',
     `select set_config('app¤.who', 'l', true)`,
     `select set_config('app¤.who', 's', false)`,
     `select set_config(n, '7MB', true) from unnest('{work_mem}'::text[]) n`,
