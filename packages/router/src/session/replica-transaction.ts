@@ -15,6 +15,7 @@ import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { RequestOutcomeHandler } from './outcome-handler.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 import { canRunInReplicaTransaction, getConsistencyLevel } from './route.ts';
+import { isPrimary } from './unlisted-replica.ts';
 
 /** Dispatches requests whose transaction, or whose earlier messages, are already on a backend. */
 export class ReplicaTransactionDispatcher {
@@ -49,6 +50,7 @@ export class ReplicaTransactionDispatcher {
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const waitResult = this.#waitForWalReplay(
       request,
+      connection,
       state.transaction?.replayDisabledReason === null ? freshWaitMs : holdTimeoutMs,
     );
     return waitResult ?? this.moveToPrimary(request, connection, routeReason('replica-behind', connection.member));
@@ -85,8 +87,8 @@ export class ReplicaTransactionDispatcher {
     // cannot move to another server.
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const waitResult =
-      this.#waitForWalReplay(request, freshWaitMs) ??
-      (mayFetchFromPortalLater(request) ? this.#waitForWalReplay(request, holdTimeoutMs) : null);
+      this.#waitForWalReplay(request, entry.connection, freshWaitMs) ??
+      (mayFetchFromPortalLater(request) ? this.#waitForWalReplay(request, entry.connection, holdTimeoutMs) : null);
     return (
       waitResult ?? this.#sender.splitRequest(request, entry, routeReason('replica-behind', entry.connection.member))
     );
@@ -105,7 +107,9 @@ export class ReplicaTransactionDispatcher {
       (state.runsUnderExistingSnapshot(request) || this.#isReplicaFreshEnough(request, connection))
     )
       return this.#sender.sendContinuation(request);
-    const waitResult = canRunOnReplica ? this.#waitForWalReplay(request, context.options.holdTimeoutMs) : null;
+    const waitResult = canRunOnReplica
+      ? this.#waitForWalReplay(request, connection, context.options.holdTimeoutMs)
+      : null;
     if (waitResult === null) connection.destroy(new Error(`${connection.member} cannot take the rest of a group`));
     return 'blocked';
   }
@@ -163,11 +167,13 @@ export class ReplicaTransactionDispatcher {
 
   /**
    * Blocks the request until the probe for its read barrier completes or a replica catches up. Returns null instead if
-   * the request has already waited for `timeoutMs`, or has no barrier to wait for.
+   * the request has already waited for `timeoutMs` or has no barrier to wait for, or if the server of `connection` was
+   * promoted and so no longer replays WAL.
    */
-  #waitForWalReplay(request: ClientRequest, timeoutMs: number): DispatchResult | null {
-    const { freshness } = this.#components.context;
+  #waitForWalReplay(request: ClientRequest, connection: BackendConnection, timeoutMs: number): DispatchResult | null {
+    const { freshness, topologyTracker } = this.#components.context;
     const { progress } = request;
+    if (isPrimary(topologyTracker.topology, connection.member)) return null;
     if (progress.barrier === null || freshness.countWaitMs(progress) >= timeoutMs) return null;
     if (freshness.isBarrierPending(progress.barrier)) progress.awaitedProbeId = progress.barrier.probeId;
     return this.#waiter.blockOnCancellable(request, freshness.waitForProbeOrReplay(progress.barrier));

@@ -52,5 +52,6 @@ export class UnlistedReplicaHandler {
   }
 }
 
-const isPrimary = ({ primary }: Topology, member: string): boolean =>
+/** True if `member` is the primary, whether or not it accepts writes yet. */
+export const isPrimary = ({ primary }: Topology, member: string): boolean =>
   primary.kind !== 'absent' && primary.server.id === member;

@@ -51,6 +51,14 @@ test.each(REPLICAS)('G9: a portal returns its other rows after a failover if its
   expect(await fetchRest(c)).toBe('DDCZ');
 });
 
+test.each(REPLICAS)('G9: a further read before the Sync sees new commits if its replica %s', async (_, replica) => {
+  const c = await startFetching(replica());
+  await failOver();
+  await (await connectClient(fixture)).query('insert into t values (4711)');
+  c.send(frontend.encodeParse('', 'table t'), frontend.encodeBind('', ''), frontend.encodeExecute(), frontend.SYNC);
+  expect((await c.untilReady()).map(formatWireMessage).join()).toContain('4711');
+});
+
 test.each(REPLICAS)('G9: a transaction finishes its read and can then write if its replica %s', async (_, replica) => {
   await useOnlyReplica(replica());
   const c = await connectClient(fixture);
