@@ -136,13 +136,13 @@ export const messageTooLargeError = (bytes: number, limitBytes: number): RouterF
 export const queryCanceledError = (): RouterFailure => error('57014', 'canceling statement due to user request');
 
 /**
- * The primary was lost, and the transaction that was open on it certainly did not commit. `reason` explains why the
- * router did not rerun the transaction on the new primary.
+ * A server was lost, and the transaction that was open on it certainly did not commit. `reason` explains why the
+ * router did not rerun the transaction on another server.
  */
-export const primaryLostRollbackError = (reason: string): RouterFailure =>
+export const serverLostRollbackError = (reason: string): RouterFailure =>
   error(
     '57P01',
-    'the primary was lost: the open transaction is rolled back',
+    'the server was lost: the open transaction is rolled back',
     `It was not replayed: ${reason}.`,
     'Roll back, then run the transaction again.',
   );

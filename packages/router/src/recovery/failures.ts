@@ -5,14 +5,14 @@ import {
   backendCrashedError,
   commitOutcomeUnknownError,
   noServerAvailableError,
-  primaryLostRollbackError,
   type RouterFailure,
   readInterruptedError,
+  serverLostRollbackError,
   transactionReplayFailedError,
 } from '../errors.ts';
 
 const CREATE_ERROR: Readonly<Record<RecoveryFailure['error'], (reason: string) => RouterFailure>> = {
-  'rolled-back': primaryLostRollbackError,
+  'rolled-back': serverLostRollbackError,
   'outcome-unknown': commitOutcomeUnknownError,
   'replay-failed': transactionReplayFailedError,
   'read-interrupted': readInterruptedError,

@@ -12,7 +12,7 @@ import {
 import { withSettingNames } from '@understudy/core/routing';
 import { isEndOfTransaction, UNSPECIFIED_TRANSACTION_MODES } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
-import { primaryLostRollbackError, transactionReplayFailedError } from '../errors.ts';
+import { serverLostRollbackError, transactionReplayFailedError } from '../errors.ts';
 import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
@@ -77,7 +77,7 @@ export class TransactionRecovery {
       state.transaction = new OpenTransaction(UNSPECIFIED_TRANSACTION_MODES, transaction.hints);
     else if (state.status === 'E') state.markFailureReported('E');
     else if (!isDeferredTransactionControl(state, request))
-      state.abandonTransaction(primaryLostRollbackError('its client rolled it back'));
+      state.abandonTransaction(serverLostRollbackError('its client rolled it back'));
     return null;
   }
 

@@ -28,8 +28,8 @@ import { PARSE_RESULT_TTL_MS } from '../backend/query-text-cache.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import {
   inFailedTransactionError,
-  primaryLostRollbackError,
   type RouterFailure,
+  serverLostRollbackError,
   sessionStateLostError,
 } from '../errors.ts';
 import {
@@ -411,7 +411,7 @@ export class SessionState {
     if (lostConnection.role === 'primary') this.recordBackendStateLost();
     else this.#isReplicaConnectionDirty = false;
     if (!hadInFlight && this.transaction?.connection === lostConnection)
-      this.abandonTransaction(primaryLostRollbackError(reason));
+      this.abandonTransaction(serverLostRollbackError(reason));
   }
 
   /** Gives up the open transaction of an idle client. The client's next request fails, unless it is a ROLLBACK. */
