@@ -61,7 +61,9 @@ export class ConnectionCache {
       throw error;
     } finally {
       this.#inUseCount -= 1;
-      for (const wake of this.#waiters) wake();
+      // A waiter that wakes up without an idle connection opens its own, so the others wait for their turn.
+      const waiters = [...this.#waiters];
+      for (const wake of this.#idle.length > 0 ? waiters.slice(0, 1) : waiters) wake();
     }
   }
 
