@@ -105,6 +105,8 @@ async function compareWithPlainServer(
 
 async function createRoleAndDatabase(superuserUrl: string): Promise<void> {
   await query(superuserUrl, `CREATE ROLE ${APP} LOGIN PASSWORD '${APP}'`, `CREATE DATABASE ${APP} OWNER ${APP}`);
+  // Autovacuum processes template1 once after initdb. That would count for whichever server is being measured then.
+  await query(withAddress(superuserUrl, { pathname: 'template1' }), 'VACUUM ANALYZE');
 }
 
 /** Creates the application's directory in `parent`, and runs its migrations at the address of `superuserUrl`. */
