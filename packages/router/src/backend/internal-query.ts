@@ -20,7 +20,13 @@ export class PreparedInternalQuery {
   constructor(sql: string) {
     const name = `question_${++lastQueryId}`;
     this.#parseMessage = frontend.encodeParse(name, sql);
-    this.#executeMessages = Buffer.concat([frontend.encodeBind('', name), frontend.encodeExecute(), frontend.SYNC]);
+    this.#executeMessages = Buffer.concat([
+      frontend.encodeBind('', name),
+      frontend.encodeExecute(),
+      // Inside a transaction, the portal would keep its snapshot and hold back VACUUM.
+      frontend.encodeClose({ kind: 'portal', name: '' }),
+      frontend.SYNC,
+    ]);
   }
 
   /**
@@ -44,6 +50,7 @@ export class PreparedInternalQuery {
       connection.writeBuffer.add(this.#executeMessages);
       connection.expectResponse({ kind: 'bind', isInternal: true, onDone: null, rows: null, onError });
       connection.expectResponse({ kind: 'execute', isInternal: true, onDone: null, rows, onError });
+      connection.expectResponse({ kind: 'close', isInternal: true, onDone: null, rows: null, onError });
       const onDone = (): void => {
         error ??= closeReason.error;
         if (error !== null) return reject(error);

@@ -15,6 +15,7 @@ import { StatementRefused } from '../backend/errors.ts';
 import { InternalFunctionCall, PreparedInternalQuery } from '../backend/internal-query.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
+import { ProbeTransaction } from './probe-transaction.ts';
 
 /**
  * A position query in two variants. `withClock` also returns the values that are needed only now and then, and the
@@ -82,6 +83,8 @@ export class WalPositionMonitor {
    * reports a process ID of its own at login.
    */
   #soleBackend: string | null = null;
+  /** Null while `#soleBackend` is, because an open transaction would occupy one of a pooler's backends. */
+  #probeTransaction: ProbeTransaction | null = null;
   #opening: Promise<BackendConnection> | null = null;
   #lastCloseOrFailureAtMs = Number.NEGATIVE_INFINITY;
   #ended = false;
@@ -98,10 +101,11 @@ export class WalPositionMonitor {
   }
 
   /**
-   * Runs arbitrary SQL on the monitor's connection and returns the rows as text. Rejects on a server error or a
-   * timeout.
+   * Runs arbitrary SQL on the monitor's connection, in a transaction of its own, and returns the rows as text. Rejects
+   * on a server error or a timeout.
    */
   query(sql: string): Promise<(string | null)[][]> {
+    this.#probeTransaction?.end();
     return this.#withTimeout(connection => connection.query(sql));
   }
 
@@ -110,6 +114,7 @@ export class WalPositionMonitor {
    * in time.
    */
   probePrimary(): Promise<PrimaryObservation> {
+    this.#probeTransaction?.beforeProbe();
     const [backend, timeline] = [this.#soleBackend, this.#timeline];
     if (backend === null || timeline === null || this.#isClockSampleDue) return this.#probeWithStatement();
     return this.#withTimeout(async connection => {
@@ -131,7 +136,10 @@ export class WalPositionMonitor {
     if (!snapshot || !lsn || this.#timeline === null) throw new Error('no position');
     const position = { timeline: this.#timeline, lsn: endOfLastRecord(parseLsn(lsn)) };
     const backend = this.#identifyBackend(pid);
-    this.#soleBackend = Number(pid) === this.#connection?.cancelKey?.processId ? backend : null;
+    if (Number(pid) === this.#connection?.cancelKey?.processId) {
+      this.#soleBackend = backend;
+      this.#probeTransaction ??= new ProbeTransaction(this.#connection);
+    }
     return { backend, snapshot, position };
   }
 
@@ -146,6 +154,7 @@ export class WalPositionMonitor {
 
   /** Returns pg_current_snapshot() as text. Rejects if the server does not respond in time. */
   fetchSnapshot(): Promise<string> {
+    this.#probeTransaction?.beforeProbe();
     return this.#withTimeout(connection => {
       const snapshot = CURRENT_SNAPSHOT.enqueue(connection);
       connection.writeBuffer.flush();
@@ -235,6 +244,10 @@ export class WalPositionMonitor {
       this.#watchdog = setTimeout(() => this.#closeIfUnresponsive(), this.#options.connectTimeoutMs).unref();
     try {
       return await query(connection);
+    } catch (error) {
+      // A failed transaction would refuse all further probes.
+      this.#probeTransaction?.end();
+      throw error;
     } finally {
       this.#pendingQueries -= 1;
     }
@@ -272,6 +285,7 @@ export class WalPositionMonitor {
         if (this.#connection === connection) this.#connection = null;
         this.#timeline = null;
         this.#soleBackend = null;
+        this.#probeTransaction = null;
         this.#lastCloseOrFailureAtMs = performance.now();
       });
       this.#connectionCount += 1;
