@@ -7,6 +7,7 @@ import { createSessionConsistencyState } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
 import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';
+import { listScannableReplicas } from './catalog/replica-scan.ts';
 import { CommitVisibility } from './freshness/commit-visibility.ts';
 import { FreshnessTracker } from './freshness/freshness-tracker.ts';
 import { PositionTracker } from './freshness/position-tracker.ts';
@@ -124,7 +125,7 @@ export class Router {
       databases: new DatabaseRegistry(
         options,
         parser,
-        () => this.serverAddresses,
+        { servers: () => this.serverAddresses, replicas: () => listScannableReplicas(topologyTracker.topology) },
         message => onEvent({ kind: 'warning', message }),
       ),
       pools,

@@ -16,7 +16,7 @@ import type { RouterOptions } from '../options.ts';
 import { connectAsClientRole, connectAsRouterRole } from '../pool/internal-connection.ts';
 import type { ClientIdentity } from '../pool/pool-users.ts';
 import { CatalogCache } from './catalog-cache.ts';
-import { CatalogPoller } from './catalog-poller.ts';
+import { CatalogPoller, type CatalogPollerOptions } from './catalog-poller.ts';
 
 /** Maximum number of databases whose state is cached. */
 const MAX_DATABASES = 100;
@@ -38,6 +38,8 @@ export interface DatabaseCaches {
   sessionCount: number;
 }
 
+type ServerLists = Pick<CatalogPollerOptions, 'servers' | 'replicas'>;
+
 interface Database {
   readonly poller: CatalogPoller;
   readonly schemaVersions: SchemaVersions;
@@ -54,7 +56,7 @@ interface Database {
 export class DatabaseRegistry {
   readonly #options: RouterOptions;
   readonly #parser: SqlParser;
-  readonly #getServers: () => readonly ServerAddress[];
+  readonly #serverLists: ServerLists;
   readonly #warn: (message: string) => void;
   /** The functions that the options allow or deny. The classifiers hold this same object, so it is updated in place. */
   readonly #overrides: FunctionRoutingOverrides;
@@ -71,16 +73,11 @@ export class DatabaseRegistry {
    */
   readonly parseCounts: ParseCacheCounts = { sent: 0, reused: 0 };
 
-  constructor(
-    options: RouterOptions,
-    parser: SqlParser,
-    servers: () => readonly ServerAddress[],
-    warn: (message: string) => void,
-  ) {
+  constructor(options: RouterOptions, parser: SqlParser, serverLists: ServerLists, warn: (message: string) => void) {
     this.#warn = warn;
     this.#options = options;
     this.#parser = parser;
-    this.#getServers = servers;
+    this.#serverLists = serverLists;
     this.#overrides = toFunctionOverrides(options);
   }
 
@@ -127,7 +124,7 @@ export class DatabaseRegistry {
   #addDatabase(name: string, lastClient: ClientIdentity): Database {
     if (this.#databases.size >= MAX_DATABASES) this.#evictDatabase();
     const poller = new CatalogPoller({
-      servers: this.#getServers,
+      ...this.#serverLists,
       open: address => this.#openCatalogConnection(address, name, database),
       onUpdate: () => {
         invalidateStatements(database.schemaVersions);
