@@ -1,5 +1,5 @@
 // Replays the messages with which real drivers connect and do one read-only unit of work. driver-messages.txt holds
-// excerpts of the application suite's recordings, with the tables replaced by one.
+// excerpts of recordings made with recorder.ts, with the tables replaced by one.
 
 import { readFileSync, statSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
@@ -68,7 +68,8 @@ it.each(readScripts(fileURLToPath(new URL('driver-messages.txt', import.meta.url
     expect(await replay(steps)).toEqual([]);
 
     const sent = steps.flatMap(step => (step.kind === 'say' ? step.messages : []));
-    const reads = sent.flatMap(message => ('sql' in message && message.sql.includes('articles') ? [message.sql] : []));
+    const statements = sent.flatMap(message => ('sql' in message ? message.sql.split(';') : []));
+    const reads = statements.filter(sql => sql.includes('articles'));
     expect({ primary: onPrimary(), replica: onReplica() }).toEqual({
       primary: [],
       replica: expect.arrayContaining(reads.map(sql => expect.stringContaining(sql))),

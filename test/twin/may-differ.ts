@@ -206,6 +206,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
+    what: 'A query string with only BEGIN, settings, savepoints and reads',
+    how: 'The logs, `pg_stat_activity` and a function that calls `current_query()` show its statements separately. If the string has syntax that only a newer PostgreSQL accepts, the statements before the error have run, so the client must roll back.',
+    why: 'The router splits the string, so that the reads can run on replicas.',
+    allows: null,
+  },
+  {
     what: 'Repeated unnamed statements',
     how: 'After several runs PostgreSQL may use a generic plan, as it does for named statements. A constant expression that always fails, such as `1/0`, then fails even in a branch that is never taken.',
     why: 'Repeated queries are prepared once for all clients.',

@@ -163,6 +163,7 @@ const LEADING_SQL = {
     'set local role twin_app',
     'reset role',
     'reset work_mem',
+    'show transaction isolation level',
     `select set_config('app¤.who', 'l', true)`,
     `select set_config('app¤.who', 's', false)`,
     `select set_config(n, '7MB', true) from unnest('{work_mem}'::text[]) n`,
@@ -197,9 +198,20 @@ function generateLeadingReads(client: ClientModel, all: readonly ClientModel[], 
     return usesPortals && sql.includes('pg_cursors') ? next() : sql;
   };
   const begin = r.pick(LEADING_SQL.begins);
-  const steps: Step[] = [
-    r.chance(0.3) ? say(...extended(begin), ...extended(next()), { type: 'S' }) : say(...withoutPortal(begin)),
+  const inOneString = (first: string): Message[] => [
+    {
+      type: 'Q',
+      sql: [first, ...Array.from({ length: r.int(1, 3) }, next), ...(r.chance(0.1) ? ['commit'] : [])].join('; '),
+    },
   ];
+  const encodeBegin = r.pick<() => Message[]>([
+    () => withoutPortal(begin),
+    () => withoutPortal(begin),
+    () => [...extended(begin), ...extended(next()), { type: 'S' }],
+    () => [...extended(begin), { type: 'Q', sql: next() }],
+    () => inOneString(begin),
+  ]);
+  const steps: Step[] = [say(...encodeBegin())];
   // The router takes the transaction of an idle client off its replica.
   const pausing = all.find(other => other !== client);
   for (let count = r.int(1, 7); count > 0; count--) {
@@ -207,7 +219,8 @@ function generateLeadingReads(client: ClientModel, all: readonly ClientModel[], 
     if (r.chance(0.15)) steps.push({ kind: 'past', sql: `insert into w§a.log(what) values ('missed')` });
     if (pausing !== undefined && r.chance(0.01))
       steps.push({ kind: 'say', session: pausing.name, messages: [{ type: 'Q', sql: 'select pg_sleep(0.12)' }] });
-    steps.push(say(...encode(next()), ...(r.chance(0.15) ? encode(next()) : [])));
+    const messages = r.chance(0.15) ? inOneString(next()) : encode(next());
+    steps.push(say(...messages, ...(r.chance(0.15) ? encode(next()) : [])));
   }
   return [...steps, say(...encode(r.pick(['commit', 'commit', 'rollback']))), { kind: 'release' }];
 }

@@ -43,4 +43,5 @@ export * from './syntax/parser.ts';
 export * from './transaction/modes.ts';
 export * from './transaction/pending-ddl.ts';
 export * from './transaction/replayable.ts';
+export { splitTransactionQuery } from './transaction/split-query.ts';
 export * from './transaction/state.ts';

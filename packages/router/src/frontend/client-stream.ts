@@ -34,6 +34,8 @@ export interface ClientSocket extends WritableSocket {
 export class ClientStream {
   readonly #out: WriteBuffer;
   #reportedParameters: ReportedParameters = NO_REPORTED_PARAMETERS;
+  /** While changes are deferred, the values that the client has really received. See {@link deferParameters}. */
+  #parametersBeforeDeferral: ReportedParameters | null = null;
   /** The values reported at startup. RESET restores these values. */
   #startupParameters: ReportedParameters = NO_REPORTED_PARAMETERS;
   /** The parameter values for which `#canScanAnySql` was last computed; see {@link canScanSql}. */
@@ -146,7 +148,7 @@ export class ClientStream {
   syncParameters(parameters: ReportedParameters): void {
     if (parameters === this.#reportedParameters) return;
     for (const [name, value] of parameters)
-      if (this.#reportedParameters.get(name) !== value) this.#out.add(backend.encodeParameterStatus(name, value));
+      if (this.#reportedParameters.get(name) !== value) this.#sendParameter(name, value);
     this.#reportedParameters = parameters;
     if (this.#startupParameters === NO_REPORTED_PARAMETERS) this.#startupParameters = parameters;
   }
@@ -157,8 +159,33 @@ export class ClientStream {
    */
   sendResetParameters(names: ReadonlySet<string>): void {
     for (const [name, value] of this.#startupParameters)
-      if (names.has(name.toLowerCase()) && this.recordReportedParameter(name, value))
-        this.#out.add(backend.encodeParameterStatus(name, value));
+      if (names.has(name.toLowerCase()) && this.recordReportedParameter(name, value)) this.#sendParameter(name, value);
+  }
+
+  /** Forwards a backend's ParameterStatus, unless changes are deferred. */
+  forwardParameter(chunk: Buffer, start: number, end: number): void {
+    if (this.#parametersBeforeDeferral === null) this.addRange(chunk, start, end);
+  }
+
+  #sendParameter(name: string, value: string): void {
+    if (this.#parametersBeforeDeferral === null) this.#out.add(backend.encodeParameterStatus(name, value));
+  }
+
+  /**
+   * Defers ParameterStatus until {@link flushParameters}, for a query string that runs in parts. A server reports only
+   * the values that differ at the end of the string (ReportChangedGUCOptions in guc.c).
+   */
+  deferParameters(): void {
+    this.#parametersBeforeDeferral ??= this.#reportedParameters;
+  }
+
+  /** Sends the deferred changes. Call this before sending ReadyForQuery. */
+  flushParameters(): void {
+    if (this.#parametersBeforeDeferral === null) return;
+    const current = this.#reportedParameters;
+    this.#reportedParameters = this.#parametersBeforeDeferral;
+    this.#parametersBeforeDeferral = null;
+    this.syncParameters(current);
   }
 
   /**

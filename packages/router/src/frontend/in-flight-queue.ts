@@ -393,10 +393,11 @@ export class InFlightQueue implements BackendConnectionOwner {
     if (entry.replacementError !== null) this.#client.add(entry.replacementError.toErrorResponse());
     const resetSettings = this.#observer.getSettingsResetByRequest(entry);
     if (resetSettings.size > 0) this.#client.sendResetParameters(new Set(resetSettings.keys()));
-    if (entry.request.endsInFlush) setSkipped(entry.request, entry.failed || entry.replacementError !== null);
+    if (entry.request.hasNextPart) setSkipped(entry.request, entry.failed || entry.replacementError !== null);
     else if (entry.isStandalone) this.#client.add(backend.READY_FOR_QUERY[entry.failed ? 'E' : 'T']);
     else {
       if (connection.status === 'I') this.#client.flushNotifications();
+      this.#client.flushParameters();
       this.#client.addRange(chunk, start, end);
     }
     // If a read left a transaction open on a replica although its SQL contains no BEGIN, close the connection, because
@@ -473,7 +474,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     // `#onReady` sends that value instead.
     if (entry !== undefined && this.#observer.getSettingsResetByRequest(entry).has(name.toLowerCase())) return;
     if (name !== 'in_hot_standby' && this.#client.recordReportedParameter(name, value))
-      this.#client.addRange(chunk, start, end);
+      this.#client.forwardParameter(chunk, start, end);
   }
 
   #forwardNotice(entry: InFlightRequest | undefined, chunk: Buffer, start: number, end: number): void {

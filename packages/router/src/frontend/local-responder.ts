@@ -106,8 +106,10 @@ export class LocalResponder {
     const { status } = this.#state;
     if (status === 'I') this.#client.flushNotifications();
     for (const message of encodeLocalResponse(request, results, status)) {
-      if (resetNames.length > 0 && message === backend.READY_FOR_QUERY[status])
-        this.#client.sendResetParameters(new Set(resetNames));
+      if (message === backend.READY_FOR_QUERY[status]) {
+        if (resetNames.length > 0) this.#client.sendResetParameters(new Set(resetNames));
+        this.#client.flushParameters();
+      }
       this.#client.add(message);
     }
     for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
@@ -177,13 +179,15 @@ export class LocalResponder {
     this.#client.add(failure.toErrorResponse());
     if (backendParameters !== null) this.#client.syncParameters(backendParameters);
     this.#sendReadyForQuery(request, status);
-    setSkipped(request, !request.complete || request.endsInFlush);
+    setSkipped(request, !request.complete || request.hasNextPart);
     skipUnsentMessages(request);
     request.progress.sentMessageCount = request.messages.length;
   }
 
-  #sendReadyForQuery({ complete, endsInFlush }: ClientRequest, status: TransactionStatus): void {
+  #sendReadyForQuery({ complete, hasNextPart }: ClientRequest, status: TransactionStatus): void {
     if (status === 'I') this.#client.flushNotifications();
-    if (complete && !endsInFlush) this.#client.add(backend.READY_FOR_QUERY[status]);
+    if (!complete || hasNextPart) return;
+    this.#client.flushParameters();
+    this.#client.add(backend.READY_FOR_QUERY[status]);
   }
 }

@@ -117,6 +117,7 @@ const TIMEOUT_SETTINGS = ['statement_timeout', 'transaction_timeout'] as const;
 export function isStatelessRead(request: ClientRequest, settings: SettingValueMap): boolean {
   if (
     !request.complete ||
+    request.hasNextPart ||
     request.progress.needsDedicatedConnection ||
     request.progress.sentMessageCount > 0 ||
     request.bytes > MAX_REQUEST_BYTES ||

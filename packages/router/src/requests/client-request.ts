@@ -74,10 +74,10 @@ interface RequestContent {
   /** The Sync has arrived, or this kind of request needs none. */
   complete: boolean;
   /**
-   * The request was split off at a Flush, or after a BEGIN. The router ends it with a Sync on the backend, but sends
-   * the client no ReadyForQuery, because the client's own Sync is still to come.
+   * The request was split off at a Flush, after a BEGIN, or from a query string. The backend gets it as a complete
+   * request, but the client gets a ReadyForQuery only after the last part.
    */
-  endsInFlush: boolean;
+  hasNextPart: boolean;
   /**
    * The classified SQL texts that the request refers to, in order, whether it executes them or only prepares them. One
    * text may contain several statements. Consecutive messages with the same text add it once.
@@ -110,7 +110,7 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number):
     messages: [],
     bytes: 0,
     complete: kind !== 'extended',
-    endsInFlush: false,
+    hasNextPart: false,
     texts: [],
     executedTexts: [],
     classifierGeneration: -1,
@@ -492,3 +492,13 @@ export function getCommitOrRollback(request: ClientRequest): 'commit' | 'rollbac
 
 /** Returns the routing hints in the request's first text. */
 export const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
+
+/**
+ * Returns false if the message may fail because of a missing or duplicate statement name, or if it is a DEALLOCATE.
+ * Such a message must go to a backend, which produces the right response.
+ */
+export function hasValidStatementName({ type, statement, targetsPortal }: ClientMessage): boolean {
+  if (statement === null)
+    return type !== FrontendMessageType.bind && (type !== FrontendMessageType.describe || targetsPortal);
+  return statement.state !== 'refused' && statement.conflictsWith === null && statement.deallocates === null;
+}

@@ -39,7 +39,7 @@ export function encodeLocalResponse(
       if (result.rowDescription !== null) out.push(result.rowDescription);
       pushRowsAndCommandComplete(out, result);
     }
-    out.push(backend.READY_FOR_QUERY[status]);
+    if (!request.hasNextPart) out.push(backend.READY_FOR_QUERY[status]);
     return out;
   }
   let resultIndex = 0;

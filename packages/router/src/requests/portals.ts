@@ -72,7 +72,7 @@ export function describeOpenPortals(request: ClientRequest): OpenPortals {
   const open = [...lastMessages.values()].filter(message => isBind(message) || keepsPortal(message));
   if (open.length === 0) return 'none';
   if (open.some(message => isBind(message) || getRowLimit(message) <= 0)) return 'other';
-  return request.endsInFlush || open.some(namesPortal) ? 'paged' : 'unnamed';
+  return request.hasNextPart || open.some(namesPortal) ? 'paged' : 'unnamed';
 }
 
 const isBind = ({ type }: ClientMessage): boolean => type === FrontendMessageType.bind;

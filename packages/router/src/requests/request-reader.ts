@@ -7,6 +7,7 @@ import {
   type ParsedQuery,
   type SqlClassifier,
   type StatementCacheEntry,
+  splitTransactionQuery,
 } from '@understudy/core/sql';
 import { FRAME_HEADER_BYTES, type FrameHandler, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
@@ -20,6 +21,7 @@ import {
   type ClientRequest,
   containsDeallocateAll,
   createRequest,
+  hasValidStatementName,
   isDeallocateAllEffect,
   onlyPreparesStatements,
   type RequestBuilder,
@@ -62,6 +64,11 @@ export interface RequestReceiver {
    * replica or may start on a replica.
    */
   isInReplicaTransaction(request: ClientRequest): boolean;
+  /**
+   * Returns the session's transaction status if its reads may still use replicas: no transaction is open (`I`), or one
+   * that has not needed the primary (`T`). Returns null otherwise, and while requests before `request` are unfinished.
+   */
+  getStatusIfOffPrimary(request: ClientRequest | null): 'I' | 'T' | null;
   /**
    * Returns true if the classifier tokenizes this SQL text as the server does, given the client's encoding and
    * settings.
@@ -255,10 +262,42 @@ export class RequestReader implements FrameHandler {
       ? this.#classifier.classifyBytes(chunk, start + FRAME_HEADER_BYTES, end - 1)
       : this.#classifier.classifyUnscannable(chunk, start + FRAME_HEADER_BYTES, end - 1);
     if (this.#mustWaitForParser(sql, parserReplacement)) return false;
-    const name = getDeallocatedName(sql) ?? getNameDeallocatedAmongSavepoints(sql);
+    const name = getNameDeallocatedByQuery(sql);
     if (name !== null && this.#mustWaitForName(name)) return false;
-    const request = this.#getOrCreateOpenRequest('query');
-    const target = this.#findStatementToDeallocate(name);
+    this.#splitOffBeginBeforeQuery();
+    const parts = this.#splitQuery(sql, chunk, start, end);
+    if (parts === null) this.#addQuery(this.#getOrCreateOpenRequest('query'), sql, chunk, start, end);
+    else this.#addQueryParts(parts);
+    return true;
+  }
+
+  #splitQuery({ parsed }: StatementCacheEntry, chunk: Buffer, start: number, end: number): readonly string[] | null {
+    if (parsed.statements.length < 2 || this.#openRequest !== null) return null;
+    const status = this.#receiver.getStatusIfOffPrimary(null);
+    if (status === null) return null;
+    const text = chunk.toString('latin1', start + FRAME_HEADER_BYTES, end - 1);
+    return splitTransactionQuery(
+      text,
+      parsed,
+      status === 'T',
+      statement => this.#classifier.classifyText(statement).parsed,
+    );
+  }
+
+  #addQueryParts(parts: readonly string[]): void {
+    let previousPart: RequestBuilder | null = null;
+    for (const [i, text] of parts.entries()) {
+      const request = this.#getOrCreateOpenRequest('query');
+      request.hasNextPart = i < parts.length - 1;
+      if (previousPart !== null) request.state = { kind: 'after-part', previousPart };
+      const query = frontend.encodeQuery(text);
+      this.#addQuery(request, this.#classifier.classifyText(text), query, 0, query.length);
+      previousPart = request;
+    }
+  }
+
+  #addQuery(request: RequestBuilder, sql: StatementCacheEntry, chunk: Buffer, start: number, end: number): void {
+    const target = this.#findStatementToDeallocate(getNameDeallocatedByQuery(sql));
     const change = this.#applyDeallocations(sql, target, request);
     if (this.#statementNames.get('') !== null) this.#statementNames.remove([''], request);
     this.#completeWithoutSync(
@@ -266,7 +305,6 @@ export class RequestReader implements FrameHandler {
       createMessage(FrontendMessageType.query, chunk, start, end, target, change),
       sql,
     );
-    return true;
   }
 
   /**
@@ -474,9 +512,21 @@ export class RequestReader implements FrameHandler {
     this.#receiver.onRequest(appendMessage(request, flush));
   }
 
+  /**
+   * Does the same before a simple Query, such as the SAVEPOINT of pgJDBC's `autosave`. The BEGIN must be certain to
+   * succeed, because after an error a server would skip everything up to a later Sync.
+   */
+  #splitOffBeginBeforeQuery(): void {
+    const request = this.#openRequest;
+    if (request?.state.kind !== 'ready' || !request.messages.every(hasValidStatementName)) return;
+    if (this.#receiver.getStatusIfOffPrimary(request) !== 'I') return;
+    this.#splitOffBegin();
+    if (request.hasNextPart) this.#openRequest = null;
+  }
+
   /** Completes a request before its Sync. The later messages form a new request, which is skipped if this one fails. */
   #endPart(request: RequestBuilder): void {
-    request.endsInFlush = true;
+    request.hasNextPart = true;
     request.complete = true;
     this.#openRequest = {
       ...createRequest('extended', this.#receiver.nowMs()),
@@ -559,6 +609,9 @@ function getNameDeallocatedAmongSavepoints({ parsed: { statements, effects } }: 
   );
   return savepointCommands.length === statements.length - 1 ? effect.name : null;
 }
+
+const getNameDeallocatedByQuery = (sql: StatementCacheEntry): string | null =>
+  getDeallocatedName(sql) ?? getNameDeallocatedAmongSavepoints(sql);
 
 /**
  * Returns the prepared DEALLOCATE as it must run now. The text that a backend needs depends on whether the name belongs

@@ -31,7 +31,7 @@ export interface RequestInDoubt {
 export type RequestState =
   /** The request can be routed, or continued on the backend that has its first messages. */
   | { readonly kind: 'ready' }
-  /** The preceding messages were split off at a Flush. If they fail, this request is skipped. */
+  /** An earlier part was split off; see `hasNextPart`. If that part fails, this request is skipped. */
   | { readonly kind: 'after-part'; readonly previousPart: { readonly state: RequestState } }
   /** The request has failed, and its remaining messages are skipped up to the Sync. */
   | { readonly kind: 'skipped' }

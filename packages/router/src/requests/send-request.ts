@@ -179,7 +179,7 @@ function sendMessage(message: ClientMessage, target: RequestOnConnection): void 
       connection.statementCache.endSyncGroup();
       return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.sync);
     case FrontendMessageType.flush:
-      if (!target.request.endsInFlush) return forwardUnchanged(message, connection, null);
+      if (!target.request.hasNextPart) return forwardUnchanged(message, connection, null);
       connection.statementCache.endSyncGroup();
       connection.writeBuffer.add(frontend.SYNC);
       return connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);

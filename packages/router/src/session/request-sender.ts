@@ -127,6 +127,7 @@ export class RequestSender {
         requestTransactionIdIfNeeded(this.#components, request, connection, commit);
       const entry = createInFlightRequest(request, connection, statusBefore, retry, performance.now(), reason, commit);
       entry.isStandalone = isStandalone;
+      if (request.kind === 'query' && request.hasNextPart && !isStandalone) this.#components.client.deferParameters();
       this.#markLeadingPortal(entry);
       if (connection.role === 'primary') noticeStatisticsOfOneServer(this.#components, request, connection.member);
       inFlight.push(entry);

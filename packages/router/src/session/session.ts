@@ -296,6 +296,16 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return this.#components.state.isTransactionOnOrEligibleForReplica && this.areEarlierRequestsDone(request);
   }
 
+  getStatusIfOffPrimary(request: ClientRequest | null): 'I' | 'T' | null {
+    const { context, state, inFlight } = this.#components;
+    const isOnPrimary =
+      context.options.readsInTransactions === 'primary' ||
+      state.routerSettings.route === 'primary' ||
+      state.transaction?.hasBeenOnPrimary === true;
+    if (isOnPrimary || state.status === 'E' || inFlight.size > 0) return null;
+    return this.areEarlierRequestsDone(request) ? state.status : null;
+  }
+
   canScanSql(chunk: Buffer, start: number, end: number): boolean {
     return this.#components.client.canScanSql(chunk, start, end);
   }

@@ -6,11 +6,10 @@ import {
   isChained,
   UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
-import { FrontendMessageType } from '@understudy/wire';
 import {
-  type ClientMessage,
   type ClientRequest,
   getHints,
+  hasValidStatementName,
   onlyFetchesFromPortals,
 } from '../requests/client-request.ts';
 import { isPlainEndRequest } from '../requests/leading-requests.ts';
@@ -70,14 +69,4 @@ export function applyDeferredTransactionControl(state: SessionState, request: Cl
   state.routerSettingScopes.applyStatements(request.statements, false, state.status !== 'I');
   if (modes !== null) return 'SET';
   return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' || hadFailed ? 'ROLLBACK' : 'COMMIT';
-}
-
-/**
- * Returns false if the message may fail because of a missing or duplicate statement name, or if it is a DEALLOCATE.
- * Such a message must go to a backend, which produces the right response.
- */
-function hasValidStatementName({ type, statement, targetsPortal }: ClientMessage): boolean {
-  if (statement === null)
-    return type !== FrontendMessageType.bind && (type !== FrontendMessageType.describe || targetsPortal);
-  return statement.state !== 'refused' && statement.conflictsWith === null && statement.deallocates === null;
 }

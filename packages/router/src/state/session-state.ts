@@ -556,7 +556,7 @@ export class SessionState {
 
 const isRepeatableSettingChange = (request: ClientRequest): boolean =>
   request.complete &&
-  !request.endsInFlush &&
+  !request.hasNextPart &&
   !request.runsUnknownSql &&
   request.bytes <= MAX_SETTING_REQUEST_BYTES &&
   request.texts.every(({ parsed }) => parsed.onlySetsConstants);

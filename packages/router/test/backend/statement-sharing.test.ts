@@ -26,6 +26,7 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
     mayParameterTypeAddEffects: () => false,
     areEarlierRequestsDone: () => true,
     isInReplicaTransaction: () => false,
+    getStatusIfOffPrimary: () => null,
     onTerminate: () => undefined,
     canScanSql: () => true,
     onMayResume: () => undefined,

@@ -89,6 +89,7 @@ test.each([
       mayParameterTypeAddEffects: () => false,
       areEarlierRequestsDone: () => true,
       isInReplicaTransaction: () => false,
+      getStatusIfOffPrimary: () => null,
       canScanSql: () => true,
       nowMs: () => 0,
     },

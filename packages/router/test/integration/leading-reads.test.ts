@@ -60,6 +60,28 @@ beforeAll(async () => {
 
 afterAll(() => fixture?.close());
 
+describe('G13: a query string with several statements', () => {
+  test.each([
+    'BEGIN; SET TRANSACTION ISOLATION LEVEL READ COMMITTED',
+    'BEGIN; TABLE parent',
+    'BEGIN; SAVEPOINT s; TABLE parent; RELEASE s',
+    'BEGIN; SHOW TRANSACTION ISOLATION LEVEL',
+  ])('%s keeps the reads on a replica until the first write', async text => {
+    const c = await run(await connectClient(fixture), text);
+    expect(await isOnReplica(c)).toBe(true);
+    expect(await isOnReplica(await run(c, 'INSERT INTO child VALUES (1)'))).toBe(false);
+    await c.query('ROLLBACK');
+  });
+
+  test('applies its settings to its reads, and again after the move', async () => {
+    const c = await connectClient(fixture);
+    const results = await c.query('BEGIN; SET LOCAL ROLE tenant; SELECT current_user, pg_is_in_recovery() AS r');
+    expect(results).toMatchObject([{}, {}, { rows: [{ current_user: 'tenant', r: true }] }]);
+    expect(await value(c, 'INSERT INTO child VALUES (1, current_user) RETURNING note')).toBe('tenant');
+    await c.query('ROLLBACK');
+  });
+});
+
 describe('G13: a read with a row limit in a READ COMMITTED transaction', () => {
   /** Returns a function that runs a statement in an open transaction, and reports its response and its server. */
   async function beginWithPortals() {

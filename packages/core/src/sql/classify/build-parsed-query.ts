@@ -56,12 +56,18 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
 }
 
 const SAVEPOINT_COMMANDS: ReadonlySet<string> = new Set(['savepoint', 'release', 'rollback-to']);
+/**
+ * MediaWiki and pgJDBC ask for these settings between reads. Other settings may differ between the servers on purpose,
+ * and the transaction could then not move.
+ */
+const SETTINGS_SHOWN_ON_REPLICAS: ReadonlySet<string> = new Set([
+  'default_transaction_read_only',
+  'transaction_isolation',
+]);
 
 function isTransactionSetup({ statement, onlyCallsSetConfig = false }: ClassifiedStatement): boolean {
   if (statement.kind === 'transaction') return SAVEPOINT_COMMANDS.has(statement.control.kind);
-  // MediaWiki asks for this setting between the reads of a page view. Other settings may differ between the servers on
-  // purpose, and the transaction could then not move.
-  if (statement.reason.code === 'show') return statement.reason.detail === 'default_transaction_read_only';
+  if (statement.reason.code === 'show') return SETTINGS_SHOWN_ON_REPLICAS.has(statement.reason.detail);
   if (statement.kind !== 'session') return statement.kind === 'read' && onlyCallsSetConfig;
   const { effect } = statement;
   return (effect.kind === 'set' || effect.kind === 'reset') && !isTransactionModeSetting(effect.name);

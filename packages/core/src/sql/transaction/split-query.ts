@@ -1,0 +1,66 @@
+// Splits a query string that mixes BEGIN, settings, savepoints and reads, as psqlODBC and many hand-written wrappers
+// send it. Each part can then be routed as if it had arrived alone, so the transaction does not need the primary.
+//
+// Inside a transaction block, the statements of one string behave like separate queries, except that the first error
+// skips the rest.
+// Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-MULTI-STATEMENT
+
+import type { ParsedQuery } from '../statement/parsed-query.ts';
+import { getModesIfOnlySetTransaction, getSoleTransactionControl, isEndOfTransaction, isPlainRead } from './modes.ts';
+
+/** Larger strings are not split, because each part is padded and costs a round trip. */
+const MAX_STATEMENTS = 32;
+const MAX_LENGTH = 64 * 1024;
+/**
+ * The server reads the whole string before it runs any of it. Without these characters, a statement that changes the
+ * encoding or the meaning of backslashes cannot change how a later part is read.
+ */
+const SETTING_DEPENDENT_TEXT = /[^\t\n\r -~]|\\|u&'/i;
+
+type StatementRole = 'begin' | 'modes' | 'setup' | 'deallocate' | 'read' | 'end';
+
+/**
+ * Returns the parts of `text`, or null if it must be sent whole. In each part, spaces replace the earlier text, so that
+ * the position in an error refers to the client's string.
+ *
+ * @param query The classification of `text`.
+ * @param isInTransaction False if no transaction is open. The string is then split only if it starts with BEGIN.
+ */
+export function splitTransactionQuery(
+  text: string,
+  query: ParsedQuery,
+  isInTransaction: boolean,
+  classify: (statement: string) => ParsedQuery,
+): readonly string[] | null {
+  const count = query.statements.length;
+  if (count > MAX_STATEMENTS || text.length > MAX_LENGTH || SETTING_DEPENDENT_TEXT.test(text)) return null;
+  // Hints and current_query() refer to the whole string.
+  if (query.functions.some(({ name }) => name === 'current_query')) return null;
+  if (Object.values(query.hints).some(hint => hint !== null)) return null;
+  // A semicolon in a literal or a comment would yield more pieces than there are statements.
+  const pieces = [...text.matchAll(/[^;]+/g)].filter(([piece]) => piece.trim() !== '');
+  if (pieces.length !== count) return null;
+
+  const starts: number[] = [];
+  let previous: StatementRole | null = null;
+  for (const { 0: piece, index } of pieces) {
+    const role = getRole(classify(piece));
+    const mustBegin = previous === null && !isInTransaction;
+    if (role === null || (role === 'begin') !== mustBegin || previous === 'end') return null;
+    if (role !== previous || (role !== 'setup' && role !== 'read')) starts.push(index);
+    previous = role;
+  }
+  return starts.length < 2 ? null : starts.map((start, i) => ' '.repeat(start) + text.slice(start, starts[i + 1]));
+}
+
+/** Returns null for a statement that needs the primary. Nothing is gained by splitting its string. */
+function getRole(query: ParsedQuery): StatementRole | null {
+  const [statement] = query.statements;
+  if (statement === undefined) return null;
+  if (getSoleTransactionControl(query)?.kind === 'begin') return 'begin';
+  if (isEndOfTransaction(statement)) return 'end';
+  if (getModesIfOnlySetTransaction(query) !== null) return 'modes';
+  if (query.isTransactionSetup && !query.dependsOnTime) return 'setup';
+  if (statement.kind === 'session' && statement.effect.kind === 'deallocate') return 'deallocate';
+  return statement.kind === 'read' && isPlainRead(query) ? 'read' : null;
+}
