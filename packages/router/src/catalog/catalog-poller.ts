@@ -116,7 +116,10 @@ export class CatalogPoller {
 
   constructor(options: CatalogPollerOptions) {
     this.#options = options;
-    this.#replicaScan = new ReplicaCatalogScan(options);
+    this.#replicaScan = new ReplicaCatalogScan(options, durationMs => {
+      // One slow scan of the primary must not slow down all later polls, and neither must a busy replica.
+      this.#scanDurationMs = Math.min(this.#scanDurationMs, durationMs);
+    });
   }
 
   /** True if the copy may not match the database's current catalog. */

@@ -38,13 +38,16 @@ export interface ReplicaScanOptions {
 /** Compares a copy of one database's catalog with a replica's catalog, over one connection that it opens on demand. */
 export class ReplicaCatalogScan {
   readonly #options: ReplicaScanOptions;
+  readonly #onScanned: (durationMs: number) => void;
   #connection: Promise<BackendConnection> | null = null;
   #replicaIndex = 0;
   #timesBehind = 0;
   #reconnectAtMs = 0;
   #isRunning = false;
 
-  constructor(options: ReplicaScanOptions) {
+  /** `onScanned` receives the duration of each scan, without the wait for the replica. */
+  constructor(options: ReplicaScanOptions, onScanned: (durationMs: number) => void) {
+    this.#onScanned = onScanned;
     this.#options = options;
   }
 
@@ -71,7 +74,10 @@ export class ReplicaCatalogScan {
       const isListed = replicas.some(each => each.host === host && each.port === port);
       if (isListed && (await waitForReplay(replica, endOfWal))) {
         this.#timesBehind = 0;
-        return matchesFingerprint(index, await queryValue(replica, SCAN_CATALOG_SQL));
+        const beganAtMs = performance.now();
+        const fingerprint = await queryValue(replica, SCAN_CATALOG_SQL);
+        this.#onScanned(performance.now() - beganAtMs);
+        return matchesFingerprint(index, fingerprint);
       }
       if (!isListed || ++this.#timesBehind >= MAX_TIMES_BEHIND) this.#giveUpReplica();
     } catch {

@@ -25,6 +25,9 @@ async function pollAfter(statements: string): Promise<string> {
     .join();
 }
 
+const pollUntilOnlyReplicaIsScanned = () =>
+  eventually(async () => (await pollAfter('INSERT INTO t VALUES (1)')) === 'replica', 'only the replica is scanned');
+
 beforeAll(async () => {
   cluster = await startTestCluster(1, { autovacuum: 'off' });
   replica = cluster.replicas[0]!;
@@ -41,10 +44,7 @@ beforeEach(async () => {
     onUpdate,
     onReadability: () => undefined,
   });
-  await eventually(
-    async () => (await pollAfter('INSERT INTO t VALUES (1)')) === 'replica',
-    'only the replica is scanned',
-  );
+  await pollUntilOnlyReplicaIsScanned();
 });
 afterEach(async () => {
   poller.stop();
@@ -59,7 +59,7 @@ test('a schema change that bypasses the router is found by the next poll', async
 test('it is also found if the replica has not replayed it', async () => {
   await sql(replica, 'SELECT pg_wal_replay_pause()');
   onTestFinished(async () => void (await sql(replica, 'SELECT pg_wal_replay_resume()')));
-  await pollAfter('SET LOCAL synchronous_commit = off; CREATE VIEW unreplayed AS TABLE t');
+  await pollAfter('CREATE VIEW unreplayed AS TABLE t');
   expect(onUpdate).toHaveBeenCalled();
 });
 
@@ -74,6 +74,26 @@ test('it is also found if the replica does not respond', async () => {
   } finally {
     process.kill(pid, 'SIGCONT');
   }
+});
+
+test('one slow scan of the primary does not slow down later polls', async () => {
+  const now = performance.now.bind(performance);
+  // Only the scan of the primary leaves its transaction open.
+  const hasScanned = () => queries.mock.calls.some(([text]) => text.endsWith('EXECUTE catalog_fingerprint'));
+  let jumpMs = 0;
+  queries.mockClear();
+  const clock = vi.spyOn(performance, 'now').mockImplementation(() => now() + (jumpMs ||= hasScanned() ? 1_000 : 0));
+  onTestFinished(() => clock.mockRestore());
+  await pollAfter('CREATE VIEW slowly_found AS TABLE t');
+  expect(jumpMs).toBe(1_000);
+  await pollUntilOnlyReplicaIsScanned();
+  expect(poller.getReadWaitMs(300)).toBe(300);
+});
+
+test('scans return to the replica after its connection was lost', async () => {
+  await sql(replica, `SELECT pg_terminate_backend(pid, 30000) FROM (${SCANNING_BACKENDS}) backends`);
+  expect(await pollAfter('INSERT INTO t VALUES (1)')).toMatch(/primary$/);
+  await pollUntilOnlyReplicaIsScanned();
 });
 
 test('a parser setting that changes only on the primary is found', async () => {
