@@ -84,10 +84,15 @@ export async function applySettings(connection: BackendConnection, wanted: Setti
   connection.appliedSettings = wanted;
 }
 
-/** Defines custom settings, so that they read as '' and not as NULL. Never rejects. */
+/**
+ * Defines custom settings, so that they read as '' and not as NULL. A setting that has a value, such as the role's
+ * default, keeps it. Never rejects.
+ */
 async function defineSettingNames(connection: BackendConnection, names: readonly string[]): Promise<void> {
   connection.leftovers = withSettingNames(connection.leftovers, names);
-  const calls = names.map(name => `pg_catalog.set_config(${quoteAsciiLiteral(name)}, '', false)`);
+  const calls = names
+    .map(quoteAsciiLiteral)
+    .map(name => `COALESCE(pg_catalog.current_setting(${name}, true), pg_catalog.set_config(${name}, '', false))`);
   // A library loaded on this connection may have reserved the prefix, and the name then cannot be defined.
   await connection.query(`SELECT ${calls.join(', ')}`).catch(() => undefined);
 }
