@@ -37,8 +37,8 @@ async function replay([connect, ...steps]: readonly Step[]): Promise<string[]> {
   const errors: string[] = [];
   for (const { messages } of steps.filter(step => step.kind === 'say')) {
     const encoded = messages.map(message => encodeMessage(message, { run: 0, slot: 0 }));
-    // A driver sends Flush in order to wait for the description of its statement.
-    const flushEnd = messages.findIndex(({ type }) => type === 'H') + 1;
+    // Some drivers wait for the description of their statement before they bind it.
+    const flushEnd = messages.findIndex(({ type }, i) => type === 'H' && messages[i + 1]?.type === 'B') + 1;
     if (flushEnd > 0) {
       client.send(...encoded.slice(0, flushEnd));
       await client.until('T');

@@ -147,6 +147,7 @@ const LEADING_SQL = {
     'select 1 / (2 - i) from generate_series(1, 3) i',
     'select 1 / 0',
     'select missing from w§a.log',
+    'select from missing',
     'copy w§a.log to stdout',
     '',
   ],
@@ -187,7 +188,7 @@ function generateLeadingReads(client: ClientModel, all: readonly ClientModel[], 
   const say = (...messages: Message[]): Step => ({ kind: 'say', session: client.name, messages });
   const extended = (sql: string): Message[] => [{ type: 'P', name: '', sql }, ...bindAndExecute('', '', [], 0)];
   const withoutPortal = (sql: string): Message[] =>
-    r.chance(0.5) ? [{ type: 'Q', sql }] : [...extended(sql), { type: 'S' }];
+    r.chance(0.5) ? [{ type: 'Q', sql }] : r.chance(0.8) ? [...extended(sql), { type: 'S' }] : encodeAsPg8000(sql);
   const usesPortals = r.chance(0.4);
   const encode = (sql: string): Message[] =>
     usesPortals && sql.startsWith('select') && r.chance(0.8) ? generatePortalUse(sql, r) : withoutPortal(sql);
@@ -224,6 +225,15 @@ function generateLeadingReads(client: ClientModel, all: readonly ClientModel[], 
   }
   return [...steps, say(...encode(r.pick(['commit', 'commit', 'rollback']))), { kind: 'release' }];
 }
+
+/** pg8000 prepares and executes in separate requests, and sends a Flush after every message. */
+const encodeAsPg8000 = (sql: string): Message[] => [
+  { type: 'P', name: '', sql },
+  { type: 'H' },
+  { type: 'S' },
+  ...bindAndExecute('', '', [], 0).flatMap((message): Message[] => [message, { type: 'H' }]),
+  { type: 'S' },
+];
 
 /**
  * Runs a query as drivers with a row limit or a fetch size do. The portal of such a query may end when the transaction

@@ -27,6 +27,7 @@ import { markForReparse, RESULT_TYPE_CHANGED_FRAME } from '../requests/prepare.t
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import { setSkipped } from '../requests/request-state.ts';
 import {
+  hasReadFailedOnMissingTable,
   type InFlightRequest,
   isPreResultMessage,
   mayHaveCommitted,
@@ -333,6 +334,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       this.#observer.onSessionEnded();
       return;
     }
+    entry.isReadOfMissingTable = !this.#transactionHasWritten() && hasReadFailedOnMissingTable(entry, fields);
     if (wasConvertedToExtendedProtocol(entry)) dropRowDescriptionOfFailedWrite(entry);
     this.#sendWithheld(entry);
     entry.responseStarted = true;

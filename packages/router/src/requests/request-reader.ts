@@ -484,6 +484,7 @@ export class RequestReader implements FrameHandler {
     const request = this.#openRequest;
     // The request is empty right after it was split at a previous Flush, so there is nothing to flush.
     if (request === null || request.messages.length === 0) return;
+    if (isFlushRedundant(request, chunk, end)) return;
     // In a replica transaction, split the request at each Flush. The router can then check for each part whether the
     // replica is fresh enough and is able to run the part.
     const canSplitOnReplica =
@@ -575,6 +576,22 @@ function canInsertSync({ statements, messages }: RequestBuilder): boolean {
   if (statements.some(({ reason }) => reason.code === 'copy-in')) return false;
   const endIndex = statements.findIndex(isEndOfTransaction);
   return endIndex < 0 || (endIndex === statements.length - 1 && messages.at(-1)?.type === FrontendMessageType.execute);
+}
+
+/**
+ * Returns true if the client cannot be waiting at the Flush that ends at `end`, because the rest of its statement and
+ * the Sync have arrived too. pg8000 sends a Flush after every message. Without them, the request is routed as a whole.
+ */
+function isFlushRedundant({ messages }: RequestBuilder, chunk: Buffer, end: number): boolean {
+  let at = end;
+  const skip = (type: number): boolean => {
+    if (chunk[at] !== type || at + FRAME_HEADER_BYTES > chunk.length) return false;
+    at += 1 + chunk.readUInt32BE(at + 1);
+    return true;
+  };
+  if (messages.length === 1 && messages[0]?.type === FrontendMessageType.bind && skip(FrontendMessageType.execute))
+    skip(FrontendMessageType.flush);
+  return skip(FrontendMessageType.sync);
 }
 
 /** Returns true if the request consists of one execution of BEGIN, and none of it has been dispatched. */

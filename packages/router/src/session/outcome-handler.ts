@@ -140,7 +140,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
     this.#schemaChanges.onCompleted(entry, status);
     this.#trackSequenceValues(entry);
-    if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary');
+    if (sideEffects !== 'nothing' && !entry.isReadOfMissingTable) this.auditor.addUnaudited(request, 'primary');
     if (sideEffects !== 'nothing' || request.statements.some(runsUserCode)) {
       state.recordPossibleDdl(performance.now());
       sendContext.textCache.invalidateParseResults();

@@ -2,7 +2,7 @@
 // response the client has received, because that determines whether the request can still be retried.
 
 import type { RouteReason } from '@understudy/core/routing';
-import { BackendMessageType, type TransactionStatus } from '@understudy/wire';
+import { BackendMessageType, type ErrorFields, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { RouterFailure } from '../errors.ts';
 import { type ClientRequest, isCommit, mayWrite, predictTransactionStatus } from '../requests/client-request.ts';
@@ -35,6 +35,8 @@ export interface InFlightRequest {
   responseStarted: boolean;
   /** True if the response contains an error. A PANIC does not count, because it leaves the outcome unknown. */
   failed: boolean;
+  /** True for a read before its transaction's first write that never ran, because it names a missing table. */
+  isReadOfMissingTable: boolean;
   /** Size of the response so far. */
   bytes: number;
   /**
@@ -107,6 +109,7 @@ export function createInFlightRequest(
     willRetry: false,
     responseStarted: false,
     failed: false,
+    isReadOfMissingTable: false,
     bytes: 0,
     digest: isAutocommit ? null : new ResponseDigest(),
     returnedRows: !isAutocommit && mayReturnSequenceValues(request) ? [] : null,
@@ -175,3 +178,22 @@ export function toStatementSample(
 }
 
 const EMPTY_FINGERPRINT: Uint8Array = new Uint8Array();
+
+const UNDEFINED_TABLE = '42P01';
+const [POSITION_FIELD, CONTEXT_FIELD] = [0x50, 0x57];
+
+/**
+ * Returns true if the error shows that the request, a single read, failed in parse analysis for lack of a table. The
+ * same error from inside a function has a context, and no position in the client's text.
+ */
+export function hasReadFailedOnMissingTable(entry: InFlightRequest, { code, others }: ErrorFields): boolean {
+  const statements = entry.request.texts.flatMap(({ parsed }) => parsed.statements);
+  return (
+    code === UNDEFINED_TABLE &&
+    others?.has(POSITION_FIELD) === true &&
+    !others.has(CONTEXT_FIELD) &&
+    entry.bytes === 0 &&
+    statements.length === 1 &&
+    statements[0]?.kind === 'read'
+  );
+}

@@ -348,8 +348,10 @@ export class SessionState {
     // A replay might find another value, and nothing in the response of a write would show that.
     if (request.effects.some(({ kind }) => kind === 'read-sequence-state'))
       this.transaction?.disableReplay('it has called currval() or lastval()');
-    this.transactionHasWritten ||= mayWrite(request);
-    this.#mayHaveWrittenUndetected ||= mayWriteDespiteClassification(request);
+    if (!inFlight.isReadOfMissingTable) {
+      this.transactionHasWritten ||= mayWrite(request);
+      this.#mayHaveWrittenUndetected ||= mayWriteDespiteClassification(request);
+    }
     if (sideEffects === 'unknown') {
       const isPermanent = request.texts.some(({ parsed }) => parsed.sideEffects === 'permanent');
       this.pins.add(isPermanent ? 'state of an extension' : 'settings that cannot be known');

@@ -3,7 +3,8 @@
 import { isChained, isEndOfTransaction, UNSPECIFIED_TRANSACTION_MODES } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type ClientRequest, getHints } from '../requests/client-request.ts';
-import { beginsByEndingUnnamedPortal } from '../requests/portals.ts';
+import { isPlainEndRequest } from '../requests/leading-requests.ts';
+import { beginsByEndingUnnamedPortal, getPortalName } from '../requests/portals.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import { OpenTransaction } from './open-transaction.ts';
 
@@ -20,7 +21,16 @@ interface TransactionOwner {
 /** Records the request in the open transaction, or drops the record when the transaction has ended. */
 export function updateTransaction(
   state: TransactionOwner,
-  { request, connection, digest, returnedRows, failed, leadingPortal, wasSuspended }: InFlightRequest,
+  {
+    request,
+    connection,
+    digest,
+    returnedRows,
+    failed,
+    leadingPortal,
+    wasSuspended,
+    isReadOfMissingTable,
+  }: InFlightRequest,
   status: TransactionStatus,
 ): void {
   if (status === 'I') {
@@ -51,10 +61,16 @@ export function updateTransaction(
     if (followsEndedTransaction) state.transaction.disableReplay('it began with the end of another one');
   }
   state.transaction.connection = connection;
+  // pg8000 prepares its COMMIT in a request of its own, which leaves nothing for a replay to restore.
+  if (onlyPreparesTransactionEnd(request)) return;
   // A request that failed before its Bind has left a suspended portal in place.
   const mayKeepPortal = failed && state.transaction.unnamedPortal === 'suspended';
   const replacesPortal = !mayKeepPortal && beginsByEndingUnnamedPortal(request);
-  if (leadingPortal !== null || (connection.role === 'replica' && state.isLeadingRead(request))) {
+  if (
+    leadingPortal !== null ||
+    isReadOfMissingTable ||
+    (connection.role === 'replica' && state.isLeadingRead(request))
+  ) {
     if (state.status !== 'E') state.transaction.recordPlainRead(request);
     if (wasSuspended || replacesPortal) state.transaction.unnamedPortal = wasSuspended ? 'suspended' : 'finished';
     return;
@@ -63,6 +79,12 @@ export function updateTransaction(
   state.transaction.record(request, digest?.value ?? null, returnedRows ?? [], state.status === 'E');
   state.transaction.trackSnapshotAndIsolation(request.statements, failed ? 'failed' : 'done');
 }
+
+const onlyPreparesTransactionEnd = (request: ClientRequest): boolean =>
+  request.statements.length === 0 &&
+  request.texts.length > 0 &&
+  isPlainEndRequest(request) &&
+  request.messages.every(message => getPortalName(message) === null);
 
 /**
  * Returns the transaction begun by COMMIT AND CHAIN or ROLLBACK AND CHAIN, which inherits the previous transaction's
