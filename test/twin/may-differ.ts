@@ -207,7 +207,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'A query string with only BEGIN, settings, savepoints and reads',
-    how: 'The logs, `pg_stat_activity` and a function that calls `current_query()` show its statements separately. If the string has syntax that only a newer PostgreSQL accepts, the statements before the error have run, so the client must roll back.',
+    how: 'The logs, `pg_stat_activity` and a function that calls `current_query()` show its statements separately, and `idle_in_transaction_session_timeout` counts the time between them. If the string has syntax that only a newer PostgreSQL accepts, the statements before the error have run, so the client must roll back.',
     why: 'The router splits the string, so that the reads can run on replicas.',
     allows: null,
   },

@@ -76,13 +76,14 @@ export class RequestWaiter {
     });
     let cancellation: Promise<void> | undefined;
     const cancel = (): void => {
-      cancellation ??= this.#cancelStatement(request);
+      cancellation ??= this.cancelStatement(request);
       abort();
     };
     return this.blockOn(this.awaitOrInterruptOnCancel(doneOrAborted, cancel).then(() => cancellation));
   }
 
-  async #cancelStatement(request: ClientRequest): Promise<void> {
+  /** Fails the request with 57014 if it is still at the head of the queue. No request may be in flight. */
+  async cancelStatement(request: ClientRequest): Promise<void> {
     const { queue, responder } = this.#components;
     if (queue.head !== request) return;
     await responder.abortBackendTransaction(request);

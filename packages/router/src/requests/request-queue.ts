@@ -1,6 +1,7 @@
 // The queue of a session's requests that have not been sent yet. The queue's size in bytes drives backpressure on the
 // client.
 
+import { isEndOfTransaction } from '@understudy/core/sql';
 import { Deque } from '../backend/deque.ts';
 import type { ClientRequest } from './client-request.ts';
 
@@ -48,6 +49,19 @@ export class RequestQueue {
   markDispatched(request: ClientRequest): void {
     this.#setQueuedBytes(request, 0);
     if (request.complete && this.#requests.peek() === request) this.#requests.shift();
+  }
+
+  /**
+   * Records a cancel request for the remaining parts of the running query string, if that string was split. A final COMMIT or
+   * ROLLBACK is left to run, as it would be after a cancel that comes too late.
+   */
+  cancelQueryParts(): void {
+    for (const request of this.#requests) {
+      const { kind, state, statements, hasNextPart } = request;
+      if (kind === 'query' && state.kind === 'after-part' && !statements.some(isEndOfTransaction))
+        request.state = { ...state, isCanceled: true };
+      if (!hasNextPart) return;
+    }
   }
 
   /** Puts requests back at the front of the queue for a retry. */

@@ -32,7 +32,12 @@ export type RequestState =
   /** The request can be routed, or continued on the backend that has its first messages. */
   | { readonly kind: 'ready' }
   /** An earlier part was split off; see `hasNextPart`. If that part fails, this request is skipped. */
-  | { readonly kind: 'after-part'; readonly previousPart: { readonly state: RequestState } }
+  | {
+      readonly kind: 'after-part';
+      readonly previousPart: { readonly state: RequestState };
+      /** True if the client has sent a cancel request, which may have come too late for the earlier part. */
+      readonly isCanceled?: true;
+    }
   /** The request has failed, and its remaining messages are skipped up to the Sync. */
   | { readonly kind: 'skipped' }
   | RequestInDoubt

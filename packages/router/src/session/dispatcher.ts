@@ -82,7 +82,9 @@ export class RequestDispatcher {
     const { classifier, state, inFlight, backends } = this.#components;
     if (request.state.kind === 'after-part') {
       if (inFlight.size > 0) return 'blocked';
-      request.state = isSkipped(request.state.previousPart) ? request.state.previousPart.state : READY;
+      const { previousPart, isCanceled } = request.state;
+      request.state = isSkipped(previousPart) ? previousPart.state : READY;
+      if (isCanceled && !isSkipped(request)) return this.#waiter.blockOn(this.#waiter.cancelStatement(request));
     }
     if (request.progress.sentMessageCount === 0) {
       state.settings.preserveLoginDefaults(backends.user.defaults.overrides);

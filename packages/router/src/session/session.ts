@@ -588,8 +588,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * received the cancel.
    */
   async cancel(): Promise<void> {
-    const { context, responder, inFlight, state } = this.#components;
+    const { context, responder, inFlight, queue, state } = this.#components;
     context.stats.cancels += 1;
+    queue.cancelQueryParts();
     if (this.#sharedReader.cancel()) return this.#resume();
     const multiplexedRequest = this.#multiplexedReader.abandon();
     if (multiplexedRequest !== null) {

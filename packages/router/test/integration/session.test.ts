@@ -225,6 +225,29 @@ describe('sessions through the proxy', () => {
       await once(socket, 'close');
     }
 
+    test('cancels the rest of a split query string if the part in flight completes', async () => {
+      const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
+      const find = "SELECT pid FROM pg_stat_activity WHERE query LIKE '%before_split'";
+      const pid = await eventually(async () => {
+        for (const text of [
+          'rollback',
+          'begin isolation level repeatable read read only',
+          'select 1 as before_split',
+        ]) {
+          c.send(frontend.encodeQuery(text));
+          await c.untilReady();
+        }
+        return Number((await Promise.all(fixture.replicas.map(replica => sql(replica, find)))).flat()[0]?.['pid']);
+      }, 'a transaction on a replica');
+      // A backend ignores a cancel that arrives before it has read its query.
+      process.kill(pid, 'SIGSTOP');
+      c.send(frontend.encodeQuery('savepoint s; select 2'));
+      await cancelWith(c.key!).finally(() => process.kill(pid, 'SIGCONT'));
+      const error = (await c.untilReady()).find(({ type }) => type === 'E');
+      expect(error && readErrorFields(error.frame).code).toBe('57014');
+      await c.end();
+    });
+
     test.each([
       [0, 4],
       [2, 32],

@@ -17,7 +17,7 @@ const MAX_LENGTH = 64 * 1024;
  */
 const SETTING_DEPENDENT_TEXT = /[^\t\n\r -~]|\\|u&'/i;
 
-type StatementRole = 'begin' | 'modes' | 'setup' | 'deallocate' | 'read' | 'end';
+type StatementRole = 'begin' | 'modes' | 'setup' | 'deallocate' | 'read' | 'unresolved' | 'end';
 
 /**
  * Returns the parts of `text`, or null if it must be sent whole. In each part, spaces replace the earlier text, so that
@@ -62,5 +62,8 @@ function getRole(query: ParsedQuery): StatementRole | null {
   if (getModesIfOnlySetTransaction(query) !== null) return 'modes';
   if (query.isTransactionSetup && !query.dependsOnTime) return 'setup';
   if (statement.kind === 'session' && statement.effect.kind === 'deallocate') return 'deallocate';
-  return statement.kind === 'read' && isPlainRead(query) ? 'read' : null;
+  if (statement.kind !== 'read' || query.dependsOnTime) return null;
+  // The table may be new, and the router may know it by the time this part runs.
+  if (statement.reason.code === 'relation-unknown') return 'unresolved';
+  return isPlainRead(query) ? 'read' : null;
 }

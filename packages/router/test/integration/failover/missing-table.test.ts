@@ -18,7 +18,10 @@ async function beginAndFail(statement: string) {
 }
 
 test('G6: a transaction that has tried to read a missing table continues after a failover', async () => {
-  const [recovered, failed] = [await beginAndFail('table missing'), await beginAndFail('table missing')];
+  const [recovered, failed] = [
+    await beginAndFail('savepoint odbc; table t; table missing'),
+    await beginAndFail('table missing'),
+  ];
   await recovered.query('rollback to s');
   await killPrimaryAndFailOver();
   await expect(failed.query('table t')).rejects.toMatchObject({ code: '25P02' });

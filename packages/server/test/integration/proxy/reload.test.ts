@@ -74,7 +74,8 @@ describe('reloading the options of a running proxy', () => {
 
   test('a smaller pool closes excess connections, and a larger one opens more', async () => {
     const clients = await Promise.all(Array.from({ length: 4 }, () => connectClient(fixture)));
-    const holdAll = (): Promise<unknown> => Promise.all(clients.map(c => c.query('/* understudy:primary */ BEGIN; SELECT 1')));
+    const holdAll = (): Promise<unknown> =>
+      Promise.all(clients.map(c => c.query('/* understudy:primary */ BEGIN; SELECT 1')));
     const commitAll = (): Promise<unknown> => Promise.all(clients.map(c => c.query('COMMIT')));
     const connections = async (): Promise<number> => {
       const { rows } = await (clients[0] as (typeof clients)[number]).query('SHOW understudy.pools');
