@@ -52,8 +52,8 @@ export class RequestQueue {
   }
 
   /**
-   * Records a cancel request for the remaining parts of the running query string, if that string was split. A final COMMIT or
-   * ROLLBACK is left to run, as it would be after a cancel that comes too late.
+   * Records a cancel request for the remaining parts of the running query string, if that string was split. A final
+   * COMMIT or ROLLBACK is left to run, as it would be after a cancel that comes too late.
    */
   cancelQueryParts(): void {
     for (const request of this.#requests) {
