@@ -9,7 +9,7 @@ import { UnmanagedCluster } from '../../support/unmanaged-cluster.ts';
 
 useRelaxedTimeouts();
 
-// test/long/adopt-one-machine.test.ts covers failovers, restarts and the other refused commands.
+// test/long/adopt-one-machine.slow.test.ts covers failovers, restarts and the other refused commands.
 it.runIf(has('postgresql-15'))('a local server is adopted without etcd, and outlives its cluster', async () => {
   const [unmanaged, cluster] = [await UnmanagedCluster.prepare(), await TestCluster.prepare()];
   const server = await unmanaged.primary('mine');

@@ -1,4 +1,4 @@
-// Mutation testing for the simulator. Each mutation injects one bug into the protocol, and `mutations.test.ts` verifies
+// Mutation testing for the simulator. Each mutation injects one bug into the protocol, and `mutations.slow.test.ts` verifies
 // that an invariant catches it.
 
 import type {
