@@ -1,4 +1,5 @@
-// An in-place restore of a multi-machine cluster with durability quorum. cluster/member-services.slow.test.ts covers async.
+// An in-place restore of a multi-machine cluster with durability quorum. cluster/member-services.slow.test.ts covers
+// async.
 
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -1,5 +1,5 @@
-// Mutation testing for the simulator. Each mutation injects one bug into the protocol, and `mutations.slow.test.ts` verifies
-// that an invariant catches it.
+// Mutation testing for the simulator. Each mutation injects one bug into the protocol, and `mutations.slow.test.ts`
+// verifies that an invariant catches it.
 
 import type {
   ClusterState,
