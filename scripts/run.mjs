@@ -31,6 +31,7 @@ const PROGRAMS = {
     machines: ['test/machines/main.ts', 'network and machine faults, in network namespaces'],
     mutation: ['test/mutation/main.ts', "deliberate faults in the router's decisions, against their table tests"],
     node: ['scripts/test-node.mjs', 'the unit tests and one cluster on other versions of Node.js'],
+    overload: ['test/overload/main.ts', 'kills of the primary beside busy processes: one promotion each'],
     regress: ['test/regress/main.ts', "PostgreSQL's regression suite through the router"],
     sim: ['packages/core/test/sim/cli.ts', 'the failover simulator'],
     soak: ['test/soak/main.ts', 'many clients on few backend connections'],

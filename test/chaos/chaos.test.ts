@@ -1,6 +1,7 @@
 import { describe, expect, it } from 'vitest';
 import { type Append, checkHistory, type History, longestGapMs } from './checker.ts';
 import { FAULTS, planFaults, SIMPLE_FAULTS } from './faults.ts';
+import { findNeedlessCopies, findOverreactions, type ObservedEvent } from './harm-checker.ts';
 import { runChaos } from './run.ts';
 
 function append(item: string, change: Partial<Append> = {}): Append {
@@ -64,6 +65,29 @@ describe('the checker', () => {
   it('measures the longest gap around a fault', () => {
     const appends = [10, 20, 520, 530].map(endedAtMs => append('x', { endedAtMs }));
     expect([longestGapMs(appends, 15, 600), longestGapMs(appends, 525, 600)]).toEqual([500, 10]);
+  });
+});
+
+describe('the harm checker', () => {
+  const parse = (texts: readonly string[]): ObservedEvent[] =>
+    texts.map(message => ({ kind: message.split(' ')[0], member: message.split(' ')[1], message }) as ObservedEvent);
+  const failover = ['primary-elected n2', 'primary-promoted n2'];
+
+  it.each([
+    [[], null, []],
+    [['server-fenced n1', ...failover], 'n1', []],
+    [[], 'n1', ['0 promotions instead of 1']],
+    [failover, null, ['1 promotions instead of 0']],
+    [[...failover, ...failover], 'n1', ['2 promotions instead of 1']],
+    [['server-fenced n3', ...failover], 'n1', ['server-fenced n3']],
+    [[...failover, 'server-fenced n1'], 'n1', ['server-fenced n1']],
+  ])('in %j after a crash of %s, finds %j', (events, crashed, found) => {
+    expect(findOverreactions(parse(events), crashed)).toEqual(found);
+  });
+
+  it('accepts only the copy of a member whose data was deleted', () => {
+    const events = parse(['clone-started n1', 'clone-started n2', 'rewind-finished n3']);
+    expect(findNeedlessCopies(events, 'n1')).toEqual(['clone-started n2']);
   });
 });
 

@@ -182,7 +182,7 @@ async function injectAll(
   return faults;
 }
 
-async function waitForWrites({ appends }: Workload): Promise<void> {
+export async function waitForWrites({ appends }: Workload): Promise<void> {
   const seen = appends.length;
   const acknowledged = (): number => appends.slice(seen).filter(({ outcome }) => outcome === 'acknowledged').length;
   await until(`${WRITES_BETWEEN} more writes`, () => (acknowledged() >= WRITES_BETWEEN ? true : null));
