@@ -129,7 +129,7 @@ it('has loaded the regression scripts', () => {
   for (const file of ISOLATED_SCRIPT_FILES) expect(readScripts(file)).not.toEqual([]);
 });
 
-describe('a cluster and a plain server', () => {
+describe('G10: a cluster and a plain server', () => {
   let servers: TwinServers;
   let twin: Twin;
   let directory = '';

@@ -1,7 +1,8 @@
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { TestCluster } from '../../support/cluster.ts';
+import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
 
@@ -60,5 +61,20 @@ describe('adding and removing members under load', () => {
     expect([primary.code, primary.stderr]).toEqual([6, expect.stringContaining('because it is the primary')]);
     const unknownMember = await cluster.command('replica', 'remove', 'n9');
     expect([unknownMember.code, unknownMember.stderr]).toEqual([2, expect.stringContaining('There is no member n9')]);
+  });
+
+  it('G8: the last running server is not wiped, and a paused cluster recovers only when it is resumed', async () => {
+    const before = await cluster.waitUntilHealthy();
+    expectSuccess(await cluster.command('pause'));
+    process.kill(primaryOf(before).postmasterPid!, 'SIGKILL');
+    await cluster.waitForStatus('the crash is noticed', s => s.verdict === 'no-primary');
+    for (const operation of ['rebuild', 'remove'])
+      expect(await cluster.command('replica', operation, 'n2', '--yes'), operation).toMatchObject({ code: 6 });
+    const { term, members } = await cluster.status();
+    expect([term, ...members.map(m => m.postmasterPid)]).toEqual([before.term, null, before.members[1]!.postmasterPid]);
+    expectSuccess(await cluster.command('resume'));
+    await cluster.waitUntilHealthy();
+    const pool = cluster.pool(1);
+    expect((await pool.query('table counters').finally(() => pool.end())).rowCount).toBe(1000);
   });
 });

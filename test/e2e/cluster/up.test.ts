@@ -118,7 +118,7 @@ describe('one command starts a cluster', () => {
     await client.end();
   });
 
-  it('is not reported as healthy until a killed router is listening again', async () => {
+  it('G14: is not reported as healthy until a killed router is listening again', async () => {
     const { pid } = (await cluster.status()).router;
     process.kill(pid!, 'SIGKILL');
     await cluster.waitForStatus('another router', ({ router, verdict }) => router.pid !== pid && verdict === 'healthy');

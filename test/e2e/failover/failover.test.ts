@@ -33,7 +33,7 @@ describe('the primary dies', () => {
     return writers;
   }
 
-  it('G2, G6: kill -9 under writers loses no acknowledged row, and the connections survive', async () => {
+  it('G2, G5, G6: kill -9 under writers causes one failover, loses no acknowledged row, and the connections survive', async () => {
     const before = await cluster.waitUntilHealthy();
     const old = primaryOf(before);
     const writers = await startWriters(4);

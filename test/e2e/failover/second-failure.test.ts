@@ -82,7 +82,7 @@ describe('a second failure', () => {
     expect([after.term, after.primary]).toEqual([before.term, before.primary]);
   });
 
-  it("G2, G3: the primary's agent and PostgreSQL freeze, and resume after a failover: nothing is lost, and the old primary becomes a replica", async () => {
+  it("G2, G3, G5: the primary's agent and PostgreSQL freeze, and resume after a failover: nothing is lost, and the old primary becomes a replica", async () => {
     const before = await cluster.waitUntilHealthy();
     const old = primaryOf(before);
     await underWriters(300, async () => {

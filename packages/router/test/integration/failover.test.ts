@@ -124,7 +124,7 @@ describe('a primary is lost', () => {
     await c.query('INSERT INTO t VALUES (9)');
   });
 
-  test('a COMMIT that was not sent before the loss is reported as rolled back', async () => {
+  test('G9: a COMMIT that was not sent before the loss is reported as rolled back', async () => {
     const c = await connectClient(fixture);
     await c.query('BEGIN');
     await c.query('INSERT INTO t VALUES (7)');
@@ -135,7 +135,7 @@ describe('a primary is lost', () => {
     expect((await c.query('SELECT count(*)::int AS n FROM t')).rows).toEqual([{ n: 0 }]);
   });
 
-  test('a write in flight has an unknown outcome; a statement in a transaction does not', async () => {
+  test('G9: a write in flight has an unknown outcome; a statement in a transaction does not', async () => {
     const [c, d] = [await connectClient(fixture), await connectClient(fixture)];
     await d.query('/* understudy:primary */ BEGIN');
     const writing = expectFailure(c.query('WITH s AS (SELECT pg_sleep(60)) INSERT INTO t SELECT 5 FROM s'));

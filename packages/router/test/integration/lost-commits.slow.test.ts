@@ -14,6 +14,7 @@ import { connectClient, lastRoute, testProxyOptions } from '../../../../test/sup
 import { WireClient } from '../../../../test/support/wire-client.ts';
 import {
   blockCatalogRefresh,
+  blockCommit,
   extendedQuery,
   FAILOVER_OPTIONS,
   fixture,
@@ -31,35 +32,6 @@ import { runStatements } from './support/statement-results.ts';
 useFailoverFixture();
 
 describe('a commit in flight', () => {
-  /**
-   * Starts a commit that blocks waiting for a synchronous standby. With `wal` set to `'lost'`, its WAL does not reach
-   * any replica either.
-   */
-  async function blockCommit<T>(
-    wal: 'replicated' | 'lost',
-    commit: () => Promise<T>,
-  ): Promise<{ readonly outcome: Promise<T> }> {
-    if (wal === 'lost') for (const replica of [n2, n3]) await replica.server.stopReceivingWal(5_000);
-    await fixture.primary.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
-    const outcome = commit();
-    await eventually(
-      async () =>
-        (await sql(fixture.primary, "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event = 'SyncRep'")).length === 1,
-      'the commit waits',
-    );
-    if (wal === 'replicated') await waitForReplicaCatchUp(fixture);
-    return { outcome };
-  }
-
-  test.each(['replicated', 'lost'] as const)('of a transaction (WAL %s) takes effect exactly once', async wal => {
-    const c = await connectClient(fixture);
-    await runStatements(c, ['begin', 'insert into t values (7)']);
-    const { outcome } = await blockCommit(wal, () => runStatements(c, ['commit']));
-    await killPrimaryAndFailOver();
-    expect(await outcome).toEqual(['COMMIT [] I']);
-    expect(await rowsOnNewPrimary()).toEqual([7, 100, 101, 102, 103, 104]);
-  });
-
   test.each([
     [['listen news', 'begin']],
     [['listen news', 'begin', 'savepoint a', 'unlisten news', 'rollback to a']],

@@ -6,37 +6,24 @@ import { connect, eventually, sql } from '../../../../test/support/postgres-fixt
 import { connectClient, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
 import {
   blockCatalogRefresh,
+  COMMITTED,
+  commit,
   fixture,
   killPrimaryAndFailOver,
   n2,
   n3,
+  openTransaction,
   rowsOnNewPrimary,
+  setUp,
   useFailoverFixture,
-  waitForCatalog,
   waitForCatalogRefresh,
 } from './support/failover-fixture.ts';
 import { runStatements } from './support/statement-results.ts';
 
 useFailoverFixture();
 
-const COMMITTED = 'COMMIT [] I';
 const NOT_CONTINUED = expect.stringMatching(/^40001 .* I$/);
 const LOCK_WAITS = "SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
-
-async function setUp(text: string): Promise<void> {
-  await sql(fixture.primary, text);
-  await waitForReplicaCatchUp(fixture);
-}
-
-/** Returns a new client that has run these statements in an open transaction on the primary. */
-async function openTransaction(...texts: string[]): Promise<pg.Client> {
-  const c = await connectClient(fixture);
-  await waitForCatalog(c);
-  for (const text of ["set understudy.route = 'primary'", 'begin', ...texts]) await c.query(text);
-  return c;
-}
-
-const commit = async (c: pg.Client): Promise<string | undefined> => (await runStatements(c, ['commit']))[0];
 
 /** Fails over. `work` runs on the new primary after it has opened, but before this router knows, as another's would. */
 async function failOverBehindOtherRouter(work: () => Promise<unknown>): Promise<void> {
@@ -45,23 +32,6 @@ async function failOverBehindOtherRouter(work: () => Promise<unknown>): Promise<
 }
 
 describe('a transaction that held locks on the lost primary', () => {
-  test('does not continue with an advisory or table lock, however it took the lock, and the others do', async () => {
-    await setUp(`INSERT INTO t VALUES (1); CREATE TABLE a (); CREATE TABLE b (); CREATE TABLE guarded (i int);
-      CREATE FUNCTION locks_b() RETURNS void LANGUAGE plpgsql AS 'BEGIN LOCK b IN SHARE MODE; END';
-      CREATE FUNCTION guard() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(2); RETURN NEW; END';
-      CREATE TRIGGER guard BEFORE INSERT ON guarded FOR EACH ROW EXECUTE FUNCTION guard()`);
-    const holders = [
-      await openTransaction('select pg_advisory_xact_lock(1)'),
-      await openTransaction('lock a in exclusive mode'),
-      await openTransaction('select locks_b()'),
-      await openTransaction('insert into guarded values (1)'),
-    ];
-    const rowHolder = await openTransaction('select from t as alias where i = 1 for update of alias');
-    await killPrimaryAndFailOver();
-    for (const c of holders) expect(await commit(c)).toMatch(/^(40001|57P01) .* I$/);
-    expect(await commit(rowHolder)).toBe(COMMITTED);
-  });
-
   test('takes its row lock again before a waiting client of its router gets it', async () => {
     await setUp("INSERT INTO post (title) VALUES ('')");
     const append = (text: string): string => `update post set title = title || '${text}'`;

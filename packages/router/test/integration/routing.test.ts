@@ -36,7 +36,24 @@ describe('the proxy in front of a primary and two replicas', () => {
     expect(await lastRoute(c)).toMatch(to === 'primary' ? /^n1: / : /^n[23]: /);
   });
 
-  test('a read after a write sees it, on any connection', async () => {
+  test('G1: a write runs on the primary, even if it looks like a read', async () => {
+    const c = await connectClient(fixture);
+    const insert = 'INSERT INTO written VALUES (inet_server_port()) RETURNING port';
+    await c.query(`CREATE TABLE written (port int); CREATE FUNCTION writes() RETURNS int LANGUAGE sql AS '${insert}';
+      CREATE VIEW writing AS SELECT writes()`);
+    const writes = [
+      insert,
+      `WITH w AS (${insert}) TABLE w`,
+      'SELECT writes()',
+      'TABLE writing',
+      `EXPLAIN ANALYZE ${insert}`,
+    ];
+    for (const text of writes) await c.query(text);
+    const { port } = fixture.primary.spec.settings;
+    expect((await c.query('TABLE written')).rows).toEqual(writes.map(() => ({ port })));
+  });
+
+  test('G4: a read after a write sees it, on any connection', async () => {
     const [writer, reader] = [await connectClient(fixture), await connectClient(fixture)];
     await writer.query('CREATE TABLE seen (i int)');
     for (let i = 0; i < 200; i++) {

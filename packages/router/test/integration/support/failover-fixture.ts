@@ -4,7 +4,7 @@ import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach } from 'vitest';
 import { ClusterTemplate } from '../../../../../test/support/cluster-template.ts';
-import { failOverTo } from '../../../../../test/support/manual-failover.ts';
+import { failOverTo, waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
 import { eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -14,6 +14,7 @@ import {
   testProxyOptions,
 } from '../../../../../test/support/proxy-fixture.ts';
 import { type ReceivedMessage } from '../../../../../test/support/wire-client.ts';
+import { runStatements } from './statement-results.ts';
 
 export const FAILOVER_OPTIONS = { holdTimeoutMs: 20_000 };
 
@@ -101,3 +102,40 @@ export const shortenReplicaWait = (): Promise<void> =>
 export const extendedQuery = (text: string): Buffer =>
   Buffer.concat([frontend.encodeParse('', text), frontend.encodeBind('', ''), frontend.encodeExecute()]);
 export const messageTypes = (messages: readonly ReceivedMessage[]): string => messages.map(({ type }) => type).join('');
+
+/**
+ * Starts a commit that blocks waiting for a synchronous standby. With `wal` set to `'lost'`, its WAL does not reach
+ * any replica either.
+ */
+export async function blockCommit<T>(
+  wal: 'replicated' | 'lost',
+  commit: () => Promise<T>,
+): Promise<{ readonly outcome: Promise<T> }> {
+  if (wal === 'lost') for (const replica of [n2, n3]) await replica.server.stopReceivingWal(5_000);
+  await fixture.primary.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
+  const outcome = commit();
+  await eventually(
+    async () =>
+      (await sql(fixture.primary, "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event = 'SyncRep'")).length === 1,
+    'the commit waits',
+  );
+  if (wal === 'replicated') await waitForReplicaCatchUp(fixture);
+  return { outcome };
+}
+
+export const COMMITTED = 'COMMIT [] I';
+
+export async function setUp(text: string): Promise<void> {
+  await sql(fixture.primary, text);
+  await waitForReplicaCatchUp(fixture);
+}
+
+/** Returns a new client that has run these statements in an open transaction on the primary. */
+export async function openTransaction(...texts: string[]): Promise<pg.Client> {
+  const c = await connectClient(fixture);
+  await waitForCatalog(c);
+  for (const text of ["set understudy.route = 'primary'", 'begin', ...texts]) await c.query(text);
+  return c;
+}
+
+export const commit = async (c: pg.Client): Promise<string | undefined> => (await runStatements(c, ['commit']))[0];

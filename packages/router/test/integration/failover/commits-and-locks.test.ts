@@ -1,0 +1,48 @@
+// The basic cases of ../lost-commits.slow.test.ts and ../lost-locks.slow.test.ts.
+
+import { describe, expect, test } from 'vitest';
+import { connectClient } from '../../../../../test/support/proxy-fixture.ts';
+import {
+  blockCommit,
+  COMMITTED,
+  commit,
+  fixture,
+  killPrimaryAndFailOver,
+  openTransaction,
+  rowsOnNewPrimary,
+  setUp,
+  useFailoverFixture,
+} from '../support/failover-fixture.ts';
+import { runStatements } from '../support/statement-results.ts';
+
+useFailoverFixture();
+
+describe('G9: a commit in flight', () => {
+  test.each(['replicated', 'lost'] as const)('of a transaction (WAL %s) takes effect exactly once', async wal => {
+    const c = await connectClient(fixture);
+    await runStatements(c, ['begin', 'insert into t values (7)']);
+    const { outcome } = await blockCommit(wal, () => runStatements(c, ['commit']));
+    await killPrimaryAndFailOver();
+    expect(await outcome).toEqual(['COMMIT [] I']);
+    expect(await rowsOnNewPrimary()).toEqual([7, 100, 101, 102, 103, 104]);
+  });
+});
+
+describe('G6: a transaction that held locks on the lost primary', () => {
+  test('does not continue with an advisory or table lock, however it took the lock, and the others do', async () => {
+    await setUp(`INSERT INTO t VALUES (1); CREATE TABLE a (); CREATE TABLE b (); CREATE TABLE guarded (i int);
+      CREATE FUNCTION locks_b() RETURNS void LANGUAGE plpgsql AS 'BEGIN LOCK b IN SHARE MODE; END';
+      CREATE FUNCTION guard() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(2); RETURN NEW; END';
+      CREATE TRIGGER guard BEFORE INSERT ON guarded FOR EACH ROW EXECUTE FUNCTION guard()`);
+    const holders = [
+      await openTransaction('select pg_advisory_xact_lock(1)'),
+      await openTransaction('lock a in exclusive mode'),
+      await openTransaction('select locks_b()'),
+      await openTransaction('insert into guarded values (1)'),
+    ];
+    const rowHolder = await openTransaction('select from t as alias where i = 1 for update of alias');
+    await killPrimaryAndFailOver();
+    for (const c of holders) expect(await commit(c)).toMatch(/^(40001|57P01) .* I$/);
+    expect(await commit(rowHolder)).toBe(COMMITTED);
+  });
+});

@@ -1,0 +1,28 @@
+// The shortest real major upgrade. major-upgrade.slow.test.ts has the refusals, the archive and the interruptions.
+
+import { expect, it, onTestFinished } from 'vitest';
+import { TestCluster } from '../../support/cluster.ts';
+import { expectSuccess } from '../../support/program.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { has } from '../../support/requirements.ts';
+
+useRelaxedTimeouts();
+
+it.runIf(has('micromamba'))('a major upgrade keeps the rows and the client, and can be rolled back', async () => {
+  const cluster = await TestCluster.prepare();
+  onTestFinished(() => cluster.destroy());
+  expectSuccess(await cluster.up('--provider', 'conda', '--postgres', '17', '--replicas', '1'));
+  const read = "SELECT current_setting('server_version_num')::int / 10000 AS major, sum(id)::int FROM t";
+  const [client, laterClient] = [cluster.client(), cluster.client()];
+  await client.connect();
+  await client.query('CREATE TABLE t AS SELECT generate_series(1, 100) AS id');
+
+  expectSuccess(await cluster.command('upgrade', '--postgres', '18', '--yes'));
+  expect((await client.query(read)).rows).toEqual([{ major: 18, sum: 5050 }]);
+  expect((await cluster.waitUntilHealthy()).members.map(({ version }) => version?.slice(0, 2))).toEqual(['18', '18']);
+  await client.query('DELETE FROM t').finally(() => client.end());
+
+  expectSuccess(await cluster.command('upgrade', '--rollback', '--yes'));
+  await laterClient.connect();
+  expect((await laterClient.query(read).finally(() => laterClient.end())).rows).toEqual([{ major: 17, sum: 5050 }]);
+});

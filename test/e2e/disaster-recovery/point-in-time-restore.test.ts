@@ -1,0 +1,29 @@
+import { join } from 'node:path';
+import { expect, it, onTestFinished } from 'vitest';
+import { TestCluster } from '../../support/cluster.ts';
+import { expectSuccess } from '../../support/program.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { until } from '../../support/wait.ts';
+
+useRelaxedTimeouts();
+
+it('G12: a restore has every commit up to the target time, and no later one', async () => {
+  const cluster = await TestCluster.prepare();
+  expectSuccess(await cluster.up('--replicas', '1', '--backups-to', join(cluster.parent, 'archive')));
+  onTestFinished(() => cluster.destroy());
+  const query = async (sql: string): Promise<Record<string, unknown>[]> => {
+    const client = cluster.client();
+    await client.connect();
+    return (await client.query(sql).finally(() => client.end())).rows;
+  };
+
+  await cluster.waitForStatus('a base backup in the archive', ({ archive }) => (archive?.backups ?? 0) > 0);
+  await query('create table orders as select generate_series(1, 3) as id');
+  // The clock is read in whole milliseconds, so the target is rounded up to lie after that commit.
+  const targetTime = new Date(Date.now() + 1).toISOString();
+  await until('the target time has passed', () => new Date().toISOString() > targetTime || null);
+  await query('delete from orders');
+
+  expectSuccess(await cluster.command('restore', '--to', targetTime, '--yes'));
+  expect(await query('select id from orders order by id')).toEqual([{ id: 1 }, { id: 2 }, { id: 3 }]);
+});
