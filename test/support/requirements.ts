@@ -22,6 +22,7 @@ const BASIC_PROGRAMS =
 /** Requirements that are not a program on PATH. */
 const CONDITIONS: Readonly<Record<string, () => boolean>> = {
   root: () => process.getuid?.() === 0,
+  'loop devices': () => existsSync('/dev/loop-control'),
   'postgresql-15': () => existsSync(join(DEBIAN_BIN, 'postgres')),
   pg_cron: () => existsSync(join(DEBIAN_BIN, '../lib/pg_cron.so')),
   postgis: () => existsSync(join(DEBIAN_BIN, '../lib/postgis-3.so')),

@@ -1,4 +1,4 @@
-// Small asynchronous helpers: an abortable sleep, polling with a timeout, and a wake-up signal.
+// Small asynchronous helpers: an abortable sleep, polling with a timeout, a wake-up signal, and a queue.
 
 import { setTimeout as timeout } from 'node:timers/promises';
 
@@ -46,5 +46,22 @@ export class WakeSignal {
     const outcome = this.#pending ? 'notified' : 'timeout';
     this.#pending = false;
     return outcome;
+  }
+}
+
+/** Runs asynchronous tasks one at a time, in the order of their submission. */
+export class SerialQueue {
+  #last: Promise<unknown> = Promise.resolve();
+
+  /** Returns the task's result or error. A failure does not affect later tasks. */
+  run<T>(task: () => Promise<T>): Promise<T> {
+    const result = this.#last.then(task);
+    this.#last = result.catch(() => undefined);
+    return result;
+  }
+
+  /** Resolves when the tasks that were submitted so far have ended. */
+  async drain(): Promise<void> {
+    await this.#last;
   }
 }

@@ -332,6 +332,10 @@ export interface MemberReport {
    * operations that need space fail.
    */
   readonly diskFullForMs?: number;
+  /** Why one of the member's disks takes no writes, whether or not the server runs. Absent if all work or are just full. */
+  readonly diskFailure?: string;
+  /** The age of the last test write that showed the member's disks to work. */
+  readonly diskVerifiedAgoMs?: number;
   /**
    * Which other members this replica can connect to. Replicas probe each other only while one of them has lost contact
    * with the primary; at other times this field is null or absent.

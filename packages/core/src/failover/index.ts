@@ -10,6 +10,7 @@ export { resolveRestartScope } from './checks/primary-checks.ts';
 export { planPromotion, requireDemotable } from './checks/standby-checks.ts';
 export { decideNextActions } from './decide.ts';
 export { withFirstPrimary } from './election/bootstrap.ts';
+export { shouldLetLeaseExpire } from './election/fencing.ts';
 export * from './election/reachability.ts';
 export { getVoteFromReport } from './election/votes.ts';
 export { getLsnIfClusterIdle } from './idle.ts';

@@ -25,6 +25,7 @@ import {
   getLsnIfClusterIdle,
   getPrimaryReportOverdueAtMs,
   selectPeersToProbe,
+  shouldLetLeaseExpire,
 } from '@understudy/core/failover';
 import {
   findExitCause,
@@ -120,7 +121,6 @@ export class Agent {
   /** Signalled when something has changed, so that the loop decides now instead of at the next tick. */
   readonly #wakeup = new WakeSignal();
   readonly #idleMode: IdleModeDetector;
-  #termPromisedAtMs = Number.NEGATIVE_INFINITY;
   #lastActionStartedAtMs = Number.NEGATIVE_INFINITY;
   #lastObserveError: Error | null = null;
   #stopping = false;
@@ -200,7 +200,7 @@ export class Agent {
     const { server, promotionMarker } = this.#deps;
     if (promotionMarker.exists) {
       await server.fence();
-      promotionMarker.remove();
+      await promotionMarker.remove();
       this.#emit(
         'server-fenced',
         `Understudy killed PostgreSQL on ${this.#options.member}. Its promotion had been interrupted, and must not take effect later.`,
@@ -388,7 +388,7 @@ export class Agent {
    * may the member's report count as a vote in an election.
    */
   #isObservationCurrent(): boolean {
-    return this.#monitor.validAsOfMs >= Math.max(this.#executor.lastActionEndedAtMs, this.#termPromisedAtMs);
+    return this.#monitor.validAsOfMs >= Math.max(this.#executor.lastActionEndedAtMs, this.#executor.promisedAtMs);
   }
 
   #reportAndDecide(): void {
@@ -405,13 +405,14 @@ export class Agent {
     // PostgreSQL writes a file at every login, so a full disk makes logins fail. In that case only the full disk is
     // reported.
     this.#maintenance.recordLoginRefusal(
-      this.#monitor.diskFullForMs === null ? this.#monitor.loginError : null,
+      report.diskFullForMs === undefined ? this.#monitor.loginError : null,
       this.#monitor.hasNeverResponded,
     );
     this.#updateIdleMode(now);
-    this.#storeClient.publishReport(report, now, this.#extraIdleWaitMs());
-    if (this.#storeClient.state) this.#accessSync.sync(this.#storeClient.state, report);
-    if (this.#storeClient.state) this.#lagSync.sync(this.#storeClient.state, report);
+    if (!shouldLetLeaseExpire(this.#storeClient.state, report))
+      this.#storeClient.publishReport(report, now, this.#extraIdleWaitMs());
+    if (this.#storeClient.state) void this.#accessSync.sync(this.#storeClient.state, report);
+    if (this.#storeClient.state) void this.#lagSync.sync(this.#storeClient.state, report);
     const settingsProposal = this.#storeClient.state && this.#settingsSync.sync(this.#storeClient.state, report);
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
       this.#settingsMonitor
@@ -492,8 +493,7 @@ export class Agent {
         void this.#storeClient.submitChange(action.nextState, reason, inputs);
         return;
       default:
-        if (this.#executor.isBackingOff(action.kind)) return;
-        if (action.kind === 'promise') this.#termPromisedAtMs = monotonicMs();
+        if (this.#executor.mustWait(action.kind)) return;
         if (action.kind === 'set-synchronous-names' && this.#storeClient.hasChangeInDoubt) {
           void this.#storeClient.invalidateInDoubtChanges();
           return;
@@ -518,7 +518,6 @@ export class Agent {
     const server = this.#monitor.report();
     if (!server) return null;
     const sourceReport = this.#sourceMonitor.buildReport(server);
-    const { diskFullForMs } = this.#monitor;
     const failure = this.#localState.lastFailureMessage;
     return {
       id: this.#options.member,
@@ -541,7 +540,7 @@ export class Agent {
       ...(sourceReport === null ? {} : { source: sourceReport }),
       ...this.#transitionEvents.reportFields,
       ...(failure === null ? {} : { failure }),
-      ...(diskFullForMs === null ? {} : { diskFullForMs }),
+      ...this.#monitor.disk.reportFields,
       ...(this.#storeClient.state?.paused ? { isPaused: true } : {}),
       ...this.#maintenance.reportFields,
       sight: this.#peerProbe.reachability(this.#localState.primarySilentMs(monotonicMs())),

@@ -248,6 +248,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     report.failure,
     report.findings?.map(({ code }) => code).join(),
     report.isDamaged,
+    report.diskFailure,
     report.isPaused,
     report.diskFullForMs !== undefined,
     startedAtMs,

@@ -2,6 +2,7 @@
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { type Command, CommanderError } from 'commander';
+import { flushLogs } from '../log/background-writer.ts';
 import type { CommandContext } from './context/command-context.ts';
 import { detectProgramName, findDataFlagValue } from './context/command-hints.ts';
 import { withRewrittenCommandHints } from './context/hint-terminal.ts';
@@ -81,6 +82,7 @@ export async function main(): Promise<never> {
     detectProgramName(process.argv[1] ?? '', process.cwd()),
   );
   await Promise.all([process.stdout, process.stderr].map(stream => new Promise(resolve => stream.write('', resolve))));
+  await flushLogs();
   process.exit(exitCode);
 }
 

@@ -28,6 +28,7 @@ export function watchApiCertificate(
   warn: (message: string) => void,
 ): () => void {
   return watchFiles(current, {
+    paths: Object.values(files),
     read: () => loadApiTls(files),
     apply: tls => api.replaceCertificate(tls),
     warn: reason => warn(`The API goes on with its certificate as it was: ${reason}`),

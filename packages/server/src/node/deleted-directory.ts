@@ -2,12 +2,15 @@
 // keep their ports, and no command could find them.
 
 import { readFileSync, watch } from 'node:fs';
+import { readFile } from 'node:fs/promises';
 import type { StatusDocument } from '../api/types.ts';
 import { readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { findLockHolderPid } from '../cluster-dir/lock.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
+import { flushLogs } from '../log/background-writer.ts';
 import { errnoOf } from '../postgres/os/errors.ts';
 import { findProcess } from '../postgres/os/processes.ts';
+import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
 
 /** The file system's notifications are faster, but they are not available everywhere. */
 const POLL_INTERVAL_MS = 5000;
@@ -17,22 +20,23 @@ const POLL_INTERVAL_MS = 5000;
  * cluster around an adopted server, whose data is elsewhere.
  */
 export function whenDirectoryDeleted(paths: ClusterPaths, signal: AbortSignal): Promise<void> {
-  const readCreationTime = (): unknown =>
-    (JSON.parse(readFileSync(paths.marker, 'utf8')) as { createdAtMs?: number }).createdAtMs;
+  const parseCreationTime = (text: string): unknown => (JSON.parse(text) as { createdAtMs?: number }).createdAtMs;
   return new Promise(resolve => {
     if (readAdoptedServerFile(paths) !== null) return;
-    const createdAtMs = readCreationTime();
+    const createdAtMs = parseCreationTime(readFileSync(paths.marker, 'utf8'));
     // One missing file or a read error must not end a cluster, so both the marker and the lock must be lost.
-    const hasLostMarker = (): boolean => {
+    const hasLostMarker = async (): Promise<boolean> => {
       try {
-        return readCreationTime() !== createdAtMs;
+        return parseCreationTime(await readFile(paths.marker, 'utf8')) !== createdAtMs;
       } catch (error) {
         return errnoOf(error) === 'ENOENT';
       }
     };
-    const check = (): void => {
-      if (hasLostMarker() && findLockHolderPid(paths.lock) !== process.pid) resolve();
-    };
+    // A read may hang on a stalled disk, so only one runs at a time.
+    const checks = new CoalescingWriter<void>(async () => {
+      if ((await hasLostMarker()) && !signal.aborted && findLockHolderPid(paths.lock) !== process.pid) resolve();
+    });
+    const check = (): void => void checks.put();
     const timer = setInterval(check, POLL_INTERVAL_MS).unref();
     signal.addEventListener('abort', () => clearInterval(timer), { once: true });
     try {
@@ -53,6 +57,7 @@ export async function endClusterProcesses({ members }: StatusDocument, exitCode:
   // The agents go first, because they would restart their servers.
   for (const { agentPid } of members) if (agentPid !== null) sendSignal(agentPid, 'SIGKILL');
   for (const server of servers) if (server?.command === 'postgres') sendSignal(server.pid, 'SIGQUIT');
+  await flushLogs();
   process.exit(exitCode);
 }
 

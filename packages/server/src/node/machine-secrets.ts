@@ -65,6 +65,7 @@ export class MachineSecrets {
       onReport: () => undefined,
     });
     const unwatchFile = watchFiles(this.#generations, {
+      paths: [this.#path],
       read: () => {
         const file = readSecretGenerations(this.#path);
         // Reject a file that lacks the secrets in use, such as an outdated file or another cluster's file. With the

@@ -11,7 +11,7 @@ import { memberPaths } from '../postgres/formats/layout.ts';
 import type { PostgresError } from '../postgres/os/errors.ts';
 import { findOrInstallPostgres, type PostgresInstallation } from '../provision/binaries.ts';
 import { requireNothingLeftBehind } from '../provision/upgrade/check.ts';
-import { recoverUpgrade, replaceState } from '../provision/upgrade/directories.ts';
+import { recoverUpgrade } from '../provision/upgrade/directories.ts';
 import {
   buildTargetSpec,
   readUpgradeRecord,
@@ -94,9 +94,9 @@ async function drainPrimary(
   const drained = supervisor.stopDecisionsAndAwaitDrain(id, settings.failover.drainTimeoutMs);
   const { state } = store.current;
   const intent = { kind: 'restart', id, member, startedAtMs: 0, fromTerm: state.rule!.term, atMs: Date.now() } as const;
-  await replaceState(store, { ...state, intent });
+  await store.update(latest => ({ ...latest, intent }));
   await drained;
-  await replaceState(store, { ...store.current.state, intent: null, upgradingTo: to.major });
+  await store.update(latest => ({ ...latest, intent: null, upgradingTo: to.major }));
 }
 
 async function convert(

@@ -23,6 +23,7 @@ import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import { isWildcardAddress, loadRouterTls } from '../cluster-dir/tls.ts';
+import { flushLogs } from '../log/background-writer.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
@@ -125,6 +126,10 @@ export class Supervisor {
   #stopping: Promise<void> | null = null;
   /** True while no agent and no archiver may start. */
   #isSuspended = false;
+  /** While this is false, the status needs no disk. An upgrade begins with `suspendServers`. */
+  #mayHaveUpgradeRecord = true;
+  /** The `restoredTimeline` of the last state. Restored data is in place before the state names its timeline. */
+  #restoredTimeline: number | undefined;
   #onDrained: (operationId: string) => void = () => undefined;
   #resolveStopped: (code: number) => void = () => undefined;
 
@@ -206,7 +211,8 @@ export class Supervisor {
       archive: this.#archiver?.status ?? null,
       storeContact: storeContact?.() ?? null,
     });
-    const unconfirmedUpgrade = findUnconfirmedUpgrade(paths);
+    if (!this.#isSuspended) this.#mayHaveUpgradeRecord &&= existsSync(paths.upgradeRecord);
+    const unconfirmedUpgrade = this.#mayHaveUpgradeRecord && findUnconfirmedUpgrade(paths);
     return {
       ...status,
       ...(this.#settingsWarning !== null && { settingsWarning: this.#settingsWarning }),
@@ -240,6 +246,7 @@ export class Supervisor {
   /** Stops the servers, their agents and the archiver until `resumeServers`. The router and the API keep running. */
   async suspendServers(): Promise<void> {
     this.#isSuspended = true;
+    this.#mayHaveUpgradeRecord = true;
     await this.#stopMembers();
     for (const id of this.#members.keys()) this.#view.removeMember(id);
     this.#members.clear();
@@ -342,6 +349,7 @@ export class Supervisor {
       this.operator.close();
       await this.#api?.close();
     } finally {
+      await flushLogs();
       await this.#options.afterStop?.();
     }
   }
@@ -404,9 +412,12 @@ export class Supervisor {
   #reconcileMembers(state: ClusterState): void {
     for (const id of this.#members.keys()) if (!state.members[id]) this.#removeMember(id);
     if (this.#stopping || this.#isSuspended) return;
+    const timeline = state.restoredTimeline;
+    const isNewRestore = timeline !== this.#restoredTimeline;
+    this.#restoredTimeline = timeline;
     for (const spec of Object.values(state.members).sort((a, b) => (a.id < b.id ? -1 : 1))) {
       if (!this.#isLocal(spec.id) || this.#pendingWork.has(spec.id)) continue;
-      const timeline = state.restoredTimeline;
+      if (this.#members.has(spec.id) && !isNewRestore) continue;
       if (timeline && existsSync(restorePaths(memberDirectory(this.#options.paths, spec.id), timeline).restored))
         this.#completeRestore(spec.id, timeline);
       else if (!this.#members.has(spec.id)) this.#startMember(spec);

@@ -70,7 +70,7 @@ export {
   type TablespaceRelocation,
 } from './instance/tablespaces.ts';
 export { choosePostgresOsAccount, chownToAccount, type OsAccount } from './os/account.ts';
-export { type DiskProbeResult, getDiskSizeBytes, isDiskFullError } from './os/disk.ts';
+export { getDiskSizeBytes, isDiskFullError } from './os/disk.ts';
 export { PostgresError } from './os/errors.ts';
 export { exists, restrictPermissions } from './os/files.ts';
 export {

@@ -32,6 +32,7 @@ export function watchEtcdCertificate(
 ): () => void {
   if (etcdTls === null || etcd.tls === null) return () => undefined;
   return watchFiles<EtcdTls>(etcd.tls, {
+    paths: Object.values(etcdTls),
     read: () => readEtcdTlsFiles(etcdTls),
     apply: tls => store.useTls(tls),
     warn: reason => warn(`etcd is shown the certificate as it was: ${reason}`),

@@ -386,6 +386,7 @@ function describeMemberActivity(report: MemberReport, spec: MemberSpec): string 
     const done = formatMegabytes(operation.bytesDone);
     return operation.bytesTotal ? `cloning, ${done} of ${formatMegabytes(operation.bytesTotal)}` : `cloning, ${done}`;
   }
+  if (report.diskFailure !== undefined) return `unable to write to its disk (${report.diskFailure})`;
   if (report.diskFullForMs !== undefined) return 'out of disk space';
   if (operation?.kind === 'initdb') return 'running initdb';
   if (operation && !(operation.kind === 'starting' && server.kind === 'starting')) return operation.kind;

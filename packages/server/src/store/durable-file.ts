@@ -1,12 +1,13 @@
 // Crash-safe replacement of small files, such as the cluster state and the file that holds a member's election term.
 
 import { closeSync, fsyncSync, openSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { open, rename, rm, writeFile } from 'node:fs/promises';
 import { dirname } from 'node:path';
 
 /**
  * Replaces a file atomically, so that a crash leaves either the old or the new content. Writes a temporary file, fsyncs
- * it, renames it, and fsyncs the directory. The function is synchronous on purpose: callers must not proceed until the
- * content is durable, and the files are small.
+ * it, renames it, and fsyncs the directory. This blocks the process, so one that reports health must use
+ * `writeFileDurablyAsync`.
  */
 export function writeFileDurably(path: string, content: string, mode = 0o600): void {
   const tempPath = `${path}.new`;
@@ -23,6 +24,22 @@ export function writeFileDurably(path: string, content: string, mode = 0o600): v
   } finally {
     closeSync(directory);
   }
+}
+
+/** Like `writeFileDurably`, without blocking. Calls for one path must not overlap. */
+export async function writeFileDurablyAsync(path: string, content: string): Promise<void> {
+  const tempPath = `${path}.new`;
+  const removeTempFile = (): Promise<void> => rm(tempPath, { force: true, recursive: true });
+  try {
+    await removeTempFile();
+    await writeFile(tempPath, content, { flag: 'wx', mode: 0o600, flush: true });
+    await rename(tempPath, path);
+  } catch (error) {
+    await removeTempFile();
+    throw error;
+  }
+  const directory = await open(dirname(path), 'r');
+  await directory.sync().finally(() => directory.close());
 }
 
 /**

@@ -1,6 +1,7 @@
 // The store of a single-machine cluster, which keeps the cluster state in a file.
 
-import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync } from 'node:fs';
+import { rename, rm, writeFile } from 'node:fs/promises';
 import {
   type ClusterState,
   type CompareAndSwapResult,
@@ -13,16 +14,18 @@ import {
   type VersionedState,
 } from '@understudy/core/cluster';
 import { parseClusterState } from '@understudy/core/schemas';
+import { SerialQueue } from '../waiting.ts';
 import { StoreCache } from './cache.ts';
-import { writeFileDurably } from './durable-file.ts';
+import { writeFileDurably, writeFileDurablyAsync } from './durable-file.ts';
 
 /**
- * A store backed by a file, which only the supervisor writes (with fsync). Compare-and-swap needs no locking, because
+ * A store backed by a file, which only the supervisor writes (with fsync). Compare-and-swap needs no file lock, because
  * every change goes through this object. Agents access the store over IPC through `RemoteStore`.
  */
 export class EmbeddedStore implements Store {
   readonly #path: string;
   readonly #cache: StoreCache;
+  readonly #writes = new SerialQueue();
   #closed = false;
 
   private constructor(path: string, versioned: VersionedState) {
@@ -34,7 +37,7 @@ export class EmbeddedStore implements Store {
   static create(path: string, state: ClusterState): EmbeddedStore {
     if (existsSync(path)) throw new UnderstudyError('not-our-directory', { path });
     const store = new EmbeddedStore(path, { revision: 1, state });
-    store.#write(store.current);
+    writeFileDurably(path, formatStateFile(store.current));
     return store;
   }
 
@@ -53,18 +56,15 @@ export class EmbeddedStore implements Store {
   }
 
   compareAndSwap(expectedRevision: number, nextState: ClusterState): Promise<CompareAndSwapResult> {
-    if (this.#closed) return Promise.reject(new Error('the store is closed'));
-    const previous = this.current;
-    if (previous.revision !== expectedRevision) return Promise.resolve({ kind: 'conflict', current: previous });
-    const versioned = { revision: expectedRevision + 1, state: nextState };
-    try {
-      this.#write(versioned);
-    } catch (error) {
-      return Promise.reject(error);
-    }
-    setImmediate(() => this.#savePrevious(previous));
-    this.#cache.applyState(versioned);
-    return Promise.resolve({ kind: 'done', current: versioned });
+    return this.#enqueue(async () => {
+      if (this.current.revision !== expectedRevision) return { kind: 'conflict', current: this.current };
+      return { kind: 'done', current: await this.#replace(nextState) };
+    });
+  }
+
+  /** Changes the state without a conflict: `change` is called when all earlier changes are complete. */
+  async update(change: (state: ClusterState) => ClusterState): Promise<void> {
+    await this.#enqueue(() => this.#replace(change(this.current.state)));
   }
 
   publishReport(report: MemberReport): Promise<void> {
@@ -83,31 +83,38 @@ export class EmbeddedStore implements Store {
   }
 
   /** Rejects further writes and removes all listeners. Another process may then take over the file. */
-  close(): Promise<void> {
+  async close(): Promise<void> {
     this.#closed = true;
     this.#cache.close();
-    return Promise.resolve();
+    await this.#writes.drain();
   }
 
-  #write(versioned: VersionedState): void {
-    writeFileDurably(this.#path, `${stringifyWithLsns(versioned)}\n`);
+  #enqueue<T>(write: () => Promise<T>): Promise<T> {
+    return this.#closed ? Promise.reject(new Error('the store is closed')) : this.#writes.run(write);
   }
 
-  /**
-   * Saves the previous state to a second file, as an aid for manual repair. The write is atomic but best-effort, and
-   * `compareAndSwap` does not wait for it.
-   */
-  #savePrevious(previous: VersionedState): void {
-    if (this.#closed) return;
+  async #replace(state: ClusterState): Promise<VersionedState> {
+    const previous = this.current;
+    const versioned = { revision: previous.revision + 1, state };
+    const saved = this.#savePrevious(previous);
+    await writeFileDurablyAsync(this.#path, formatStateFile(versioned)).finally(() => saved);
+    this.#cache.applyState(versioned);
+    return versioned;
+  }
+
+  /** Saves the previous state to a second file, as an aid for manual repair. The write is atomic but best-effort. */
+  async #savePrevious(previous: VersionedState): Promise<void> {
     const tempPath = `${this.#path}.previous.new`;
     try {
-      writeFileSync(tempPath, `${stringifyWithLsns(previous)}\n`, { mode: 0o600 });
-      renameSync(tempPath, `${this.#path}.previous`);
+      await writeFile(tempPath, formatStateFile(previous), { mode: 0o600 });
+      await rename(tempPath, `${this.#path}.previous`);
     } catch {
-      rmSync(tempPath, { force: true });
+      await rm(tempPath, { force: true }).catch(() => undefined);
     }
   }
 }
+
+const formatStateFile = (versioned: VersionedState): string => `${stringifyWithLsns(versioned)}\n`;
 
 /** Reads and validates a state file. Throws `state-corrupt` or `state-newer`. */
 export function readStateFile(path: string): VersionedState {

@@ -2,6 +2,7 @@ import { appendFileSync, mkdirSync, readFileSync, rmSync, statSync, truncateSync
 import { join } from 'node:path';
 import type { ClusterEvent, UnsavedEvent } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
+import { flushLogs } from '../../src/log/background-writer.ts';
 import { EventLog } from '../../src/status/event-log.ts';
 import { testDirectory, threeMembers } from '../store/fixture.ts';
 
@@ -21,7 +22,7 @@ const messages = (log: EventLog): readonly string[] => all(log).map(({ message }
 const LIMIT_BYTES = 8 * 1024 * 1024;
 
 describe('events', () => {
-  test('are numbered, published, and written to a file that only the owner can read', () => {
+  test('are numbered, published, and written to a file that only the owner can read', async () => {
     const file = path();
     const log = new EventLog(file);
     const received: ClusterEvent[] = [];
@@ -30,6 +31,7 @@ describe('events', () => {
     log.append(draft('two'));
     stop();
     log.append(draft('three'));
+    await flushLogs();
     expect(received.map(({ id, message }) => [id, message])).toEqual([
       [1, 'one'],
       [2, 'two'],
@@ -74,34 +76,38 @@ describe('events', () => {
 });
 
 describe('a reopened log', () => {
-  test('continues its numbering', () => {
+  test('continues its numbering', async () => {
     const file = path();
     const first = new EventLog(file);
     first.append(draft('one'));
     first.append(draft('two'));
+    await flushLogs();
     const second = new EventLog(file);
     expect(all(second)).toEqual(all(first));
     expect(second.append(draft('three')).id).toBe(3);
   });
 
-  test('skips a truncated line and keeps later events', () => {
+  test('skips a truncated line and keeps later events', async () => {
     const file = path();
     const first = new EventLog(file);
     first.append(draft('one'));
     first.append(draft('two'));
+    await flushLogs();
     truncateSync(file, statSync(file).size - 5);
     const second = new EventLog(file);
     expect(messages(second)).toEqual(['one']);
     second.append(draft('after'));
     second.append(draft('and after'));
+    await flushLogs();
     expect(messages(new EventLog(file))).toEqual(['one', 'after', 'and after']);
   });
 
   test.each(['null', '7', '"text"', '[]', '{}', '{"id":"x","kind":"decision"}', 'hello', ''])(
     'skips a line that is %j',
-    line => {
+    async line => {
       const file = path();
       new EventLog(file).append(draft('one'));
+      await flushLogs();
       appendFileSync(file, `${line}\n`);
       const log = new EventLog(file);
       expect(messages(log)).toEqual(['one']);
@@ -119,11 +125,13 @@ describe('a reopened log', () => {
 });
 
 describe('the file', () => {
-  test('is rotated when it is large, and the numbering continues', () => {
+  test('is rotated when it is large, and the numbering continues', async () => {
     const file = path();
     const log = new EventLog(file);
     log.append(draft('x'.repeat(LIMIT_BYTES)));
+    await flushLogs();
     log.append(draft('two'));
+    await flushLogs();
     expect(statSync(`${file}.1`).size).toBeGreaterThan(LIMIT_BYTES);
     expect(statSync(file).size).toBeLessThan(1000);
     expect(all(new EventLog(file)).map(({ id }) => id)).toEqual([1, 2]);
@@ -132,29 +140,35 @@ describe('the file', () => {
     expect(new EventLog(file).append(draft('three')).id).toBe(2);
   });
 
-  test('has at most one rotated copy', () => {
+  test('has at most one rotated copy', async () => {
     const file = path();
     const log = new EventLog(file);
-    for (let i = 0; i < 4; i++) log.append(draft('x'.repeat(LIMIT_BYTES)));
+    for (let i = 0; i < 4; i++) {
+      log.append(draft('x'.repeat(LIMIT_BYTES)));
+      await flushLogs();
+    }
     expect(statSync(file).size + statSync(`${file}.1`).size).toBeLessThan(2 * LIMIT_BYTES + 10_000);
     expect(() => statSync(`${file}.2`)).toThrow('ENOENT');
   });
 
-  test('causes no failure while it is unwritable, and is written again later', () => {
+  test('causes no failure while it is unwritable, and is written again later', async () => {
     const file = join(testDirectory(), 'later', 'events.jsonl');
     const log = new EventLog(file);
     log.append(draft('lost'));
+    await flushLogs();
     expect(messages(log)).toEqual(['lost']);
     mkdirSync(join(file, '..'));
     log.append(draft('kept'));
+    await flushLogs();
     expect(messages(new EventLog(file))).toEqual(['kept']);
   });
 
-  test('is repaired by the next event if it ends in a partial line', () => {
+  test('is repaired by the next event if it ends in a partial line', async () => {
     const file = path();
     writeFileSync(file, '{"id":5,"kind":"decision","mess');
     const log = new EventLog(file);
     log.append(draft('one'));
+    await flushLogs();
     expect(messages(new EventLog(file))).toEqual(['one']);
   });
 });

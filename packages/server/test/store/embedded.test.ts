@@ -9,7 +9,6 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { join } from 'node:path';
-import { setImmediate } from 'node:timers/promises';
 import { stringifyWithLsns, UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
@@ -46,8 +45,9 @@ describe('the embedded store', () => {
     });
     store.watch(after);
     await store.compareAndSwap(1, pausedAt(1));
+    await expect.poll(() => store.current.revision).toBe(3);
     expect(before.revisions).toEqual([1, 2, 3]);
-    expect(after.revisions).toEqual([1, 3]);
+    expect(after.revisions).toEqual([1, 2, 3]);
   });
 
   test('does not deliver the report of a removed member', async () => {
@@ -73,7 +73,6 @@ describe('the state file', () => {
     const { store, path } = newStore();
     await store.compareAndSwap(1, pausedAt(1));
     await store.compareAndSwap(2, pausedAt(2));
-    await setImmediate();
     expect(EmbeddedStore.open(`${path}.previous`).current).toEqual({ revision: 2, state: pausedAt(1) });
     expect(readdirSync(join(path, '..')).sort()).toEqual(['state.json', 'state.json.previous']);
   });
@@ -113,7 +112,6 @@ describe('the state file', () => {
     const { store, path } = newStore();
     mkdirSync(join(`${path}.previous`, 'in-the-way'), { recursive: true });
     expect((await store.compareAndSwap(1, pausedAt(1))).kind).toBe('done');
-    await setImmediate();
     expect(readdirSync(join(path, '..')).sort()).toEqual(['state.json', 'state.json.previous']);
   });
 

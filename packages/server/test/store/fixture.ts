@@ -7,12 +7,16 @@ import { MessageChannel, type MessagePort } from 'node:worker_threads';
 import type { ClusterState, MemberReport } from '@understudy/core/cluster';
 import { onTestFinished } from 'vitest';
 import { createInitialState, createMemberSpec } from '../../src/cluster-dir/members.ts';
+import { flushLogs } from '../../src/log/background-writer.ts';
 import type { IpcLink } from '../../src/store/link.ts';
 
 /** Creates a temporary directory that is removed when the test ends. */
 export function testDirectory(): string {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-test-'));
-  onTestFinished(() => rmSync(directory, { recursive: true, force: true }));
+  onTestFinished(async () => {
+    await flushLogs();
+    rmSync(directory, { recursive: true, force: true });
+  });
   return directory;
 }
 

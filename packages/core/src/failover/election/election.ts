@@ -53,6 +53,7 @@ import {
   isMemberLive,
   isMemberLost,
   listPotentialVoters,
+  maySharePrimaryDiskFailure,
   msSinceLastReport,
   toCommitQuorum,
 } from '../model/view-queries.ts';
@@ -90,6 +91,7 @@ function prepareVote(view: AgentView, rule: QuorumRule, nowMs: number): readonly
       ),
     ];
   if (server?.kind !== 'stopped' || !hasRepairBackoffElapsed(view, nowMs)) return [];
+  if (getLocalMemberReport(view)?.diskFailure !== undefined) return [];
   // Delay starting the server in two cases:
   // 1. The server was shut down cleanly. It counts as a vote while it is stopped, but not while it is starting.
   // 2. The server is the crashed primary, and the replicas can elect a successor without its vote. Crash recovery would
@@ -329,6 +331,7 @@ export function canReplacePrimaryWithDataLoss(view: AgentView, rule: QuorumRule,
   return listPotentialVoters(view, rule, nowMs).some(id => {
     const server = getMemberReport(view, id)?.server;
     if (server?.kind !== 'replica' || !canBecomePrimary(view.state.members[id])) return false;
+    if (maySharePrimaryDiskFailure(view, rule, id, nowMs)) return false;
     const walEnd = server.walEnd ?? {
       timeline: server.timeline,
       lsn: server.receiveLsn ?? server.replayLsn ?? 0n,

@@ -8,11 +8,11 @@
 // acknowledge each commit.
 
 import { formatMeasuredDuration } from '../../cluster/duration.ts';
-import type { QuorumRule } from '../../cluster/index.ts';
+import type { ClusterState, MemberReport, QuorumRule } from '../../cluster/index.ts';
 import { describePromise } from '../../cluster/wording/protocol-steps.ts';
 import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
-import { createDecision, getHighestTerm, getLocalMemberReport } from '../model/view-queries.ts';
+import { createDecision, getHighestTerm, getLocalMemberReport, isElectionInProgress } from '../model/view-queries.ts';
 
 /**
  * Returns the `promise` and `fence` actions that are needed now. The agent performs them even while it is busy with
@@ -111,4 +111,13 @@ export function isPrimaryLeaseValid(view: AgentView, rule: QuorumRule, nowMs: nu
   if (rule.acks > 0) return true;
   const isOnlyMember = Object.keys(view.state.members).every(id => id === view.self);
   return isOnlyMember || nowMs - view.local.leaseRenewalSentAtMs <= view.config.leaseMs;
+}
+
+/**
+ * Returns true if the agent should publish no report. Without synchronous standbys, an election needs the old primary's
+ * vote or the expiry of its lease. A fenced primary whose disk fails cannot vote, so it stops renewing the lease.
+ */
+export function shouldLetLeaseExpire(state: ClusterState | null, report: MemberReport): boolean {
+  if (state?.rule?.primary !== report.id || state.rule.acks > 0 || !isElectionInProgress(state)) return false;
+  return report.diskFailure !== undefined && (report.postmasterPid === null || report.operation?.kind === 'stopping');
 }

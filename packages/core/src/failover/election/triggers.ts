@@ -22,7 +22,7 @@ import {
   getLeaseClockDriftMarginMs,
   getMemberReport,
   hasStaggerDelayElapsed,
-  isInFailoverCooldown,
+  isDiskFailoverDelayed,
   isMemberLive,
   isMemberLost,
   listPotentialVoters,
@@ -114,7 +114,8 @@ function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number):
   }
   if (!isMemberLive(view, rule.primary, nowMs)) return null;
   if (getActivePrimary(getMemberReport(view, rule.primary), rule)) return detectPartitionFailure(view, rule, nowMs);
-  if (getMemberReport(view, rule.primary)?.server.kind === 'failing' && isInFailoverCooldown(view, nowMs)) return null;
+  const server = getMemberReport(view, rule.primary)?.server;
+  if (server?.kind === 'failing' && isDiskFailoverDelayed(view, server.forMs, nowMs)) return null;
   // The primary's agent is live, but its server is not working as the primary. That agent normally starts an election
   // itself, so the other members step in only after a timeout.
   const actionableAtMs =

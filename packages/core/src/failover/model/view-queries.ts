@@ -171,7 +171,7 @@ export function getLiveReports(view: AgentView, nowMs: number): LiveMemberReport
 
 /** Returns true if the report shows a server that has this cluster's data and can vote without a repair. */
 export function canVote(state: ClusterState, report: MemberReport | null | undefined): boolean {
-  if (!report || hasForeignSystemId(state, report)) return false;
+  if (!report || report.diskFailure !== undefined || hasForeignSystemId(state, report)) return false;
   return report.server.kind === 'replica' || report.server.kind === 'starting' || report.server.kind === 'stopped';
 }
 
@@ -197,8 +197,34 @@ export function canElectWithoutLoss(state: ClusterState, rule: QuorumRule, voter
  * because starting one fences (kills) the primary.
  */
 export function canReplacePrimary(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
-  const voters = listPotentialVoters(view, rule, nowMs).map(id => getMemberReport(view, id)!);
-  return canElectWithoutLoss(view.state, rule, voters);
+  const voters = listPotentialVoters(view, rule, nowMs).filter(
+    id => !maySharePrimaryDiskFailure(view, rule, id, nowMs),
+  );
+  return canElectWithoutLoss(
+    view.state,
+    rule,
+    voters.map(id => getMemberReport(view, id)!),
+  );
+}
+
+/**
+ * Returns true if the primary's disk is failing, and this member has completed no write since that began. Disks often
+ * stall together, and each member notices it at a different time.
+ */
+export function maySharePrimaryDiskFailure(view: AgentView, rule: QuorumRule, id: MemberId, nowMs: number): boolean {
+  const primary = getMemberReport(view, rule.primary)?.server;
+  const member = view.members[id];
+  if (primary?.kind !== 'failing' || member?.report.diskVerifiedAgoMs === undefined) return false;
+  const reportAgeMs = nowMs - member.lastSeenAtMs + (member.report.restMs ?? 0);
+  return member.report.diskVerifiedAgoMs + reportAgeMs > primary.forMs + msSinceLastReport(view, rule.primary);
+}
+
+/** During the failover cooldown, a disk must fail for `hangTimeoutMs` multiplied by this number. */
+const COOLDOWN_DISK_TIMEOUT_MULTIPLIER = 10;
+
+/** Returns true if the last failover is too recent to replace a primary whose disk has failed for `forMs`. */
+export function isDiskFailoverDelayed(view: AgentView, forMs: number, nowMs: number): boolean {
+  return isInFailoverCooldown(view, nowMs) && forMs < COOLDOWN_DISK_TIMEOUT_MULTIPLIER * view.config.hangTimeoutMs;
 }
 
 /** Returns true if the member's data directory belongs to another cluster. */

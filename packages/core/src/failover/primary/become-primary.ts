@@ -6,6 +6,7 @@
 
 import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import { formatLsn, type QuorumRule, type ServerReport } from '../../cluster/index.ts';
+import { canReplacePrimaryWithDataLoss } from '../election/election.ts';
 import { isPrimaryLeaseValid } from '../election/fencing.ts';
 import { decideToStartElection } from '../election/triggers.ts';
 import type { AgentDecision } from '../model/action.ts';
@@ -18,6 +19,7 @@ import {
   getLocalMemberReport,
   getWalEndIfNoUpstream,
   hasRepairBackoffElapsed,
+  isDiskFailoverDelayed,
   isDiskFull,
   isInFailoverCooldown,
   predatesRestore,
@@ -147,6 +149,8 @@ function handleStoppedPrimary(
         `PostgreSQL on the primary ${view.self} ${attempts >= 2 ? 'failed to start' : 'crashed or was killed'}`,
       ),
     ];
+  if (getLocalMemberReport(view)?.diskFailure !== undefined)
+    return handleFailingDisk(view, rule, { forMs: nowMs - view.local.observed.primaryActiveAtMs }, nowMs);
   // A server that fails to start on a full disk will start once there is space, so do not raise the alarm that suggests
   // accepting data loss.
   const alarms = isDiskFull(getLocalMemberReport(view))
@@ -219,13 +223,15 @@ function handleHungPrimary(
 function handleFailingDisk(
   view: AgentView,
   rule: QuorumRule,
-  server: Extract<ServerReport, { kind: 'failing' }>,
+  server: { readonly forMs: number },
   nowMs: number,
 ): readonly AgentDecision[] {
   if (server.forMs < view.config.hangTimeoutMs) return [];
-  if (isInFailoverCooldown(view, nowMs))
+  if (isDiskFailoverDelayed(view, server.forMs, nowMs))
     return [createAlarmDecision('primary-failing', { blockedByEarlierFailover: true })];
   const cause = `the disk of the primary ${view.self} completed no fsync for ${formatMeasuredDuration(server.forMs)}`;
+  if (canReplacePrimaryWithDataLoss(view, rule, nowMs))
+    return [decideToStartElection(view, 'primary-failing', server.forMs, cause)];
   return decideElectionOrAlarm(view, rule, nowMs, server.forMs, cause, 'primary-failing');
 }
 

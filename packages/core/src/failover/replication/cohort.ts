@@ -9,7 +9,13 @@ import { formatCommitQuorum } from '../../cluster/wording/synchronous-standbys.t
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
-import { canBeSyncStandby, createDecision, createStateChangeDecision, isMemberLive } from '../model/view-queries.ts';
+import {
+  canBeSyncStandby,
+  createDecision,
+  createStateChangeDecision,
+  getMemberReport,
+  isMemberLive,
+} from '../model/view-queries.ts';
 import { isSameSyncQuorum, nextSyncQuorumChangeStep } from './cohort-plan.ts';
 import { formatSynchronousStandbyNames, parseSyncQuorum, type SyncQuorum } from './synchronous-names.ts';
 import { filterSyncStandbysByZone } from './zones.ts';
@@ -63,18 +69,26 @@ export function computeDesiredSyncQuorum(
   const { durability, members } = view.state;
   if (durability.mode === 'async') return { cohort: [], acks: 0 };
   const streaming = getStreamingMembers(server, rule);
+  // Without writes, a replica keeps streaming although its disk fails. It cannot vote, so it would block a failover.
+  const getDiskFailingMs = (id: MemberId): number => {
+    const replica = getMemberReport(view, id)?.server;
+    return replica?.kind === 'failing' ? replica.forMs : 0;
+  };
   const shouldStayInCohort = (id: MemberId): boolean => {
     const streamedAtMs = Math.max(
       view.local.lastStreamedAtMs[id] ?? 0,
       view.local.startedAtMs,
       view.local.observed.ruleAtMs,
     );
-    return nowMs - streamedAtMs <= view.config.replicaTimeoutMs;
+    return Math.max(nowMs - streamedAtMs, getDiskFailingMs(id)) <= view.config.replicaTimeoutMs;
   };
   const shouldJoinCohort = (id: MemberId): boolean => {
     const flushLsn = streaming.get(id)?.flushLsn ?? null;
     return (
-      flushLsn !== null && isMemberLive(view, id, nowMs) && lagBytes(server.flushLsn, flushLsn) <= MAX_JOIN_LAG_BYTES
+      flushLsn !== null &&
+      getDiskFailingMs(id) === 0 &&
+      isMemberLive(view, id, nowMs) &&
+      lagBytes(server.flushLsn, flushLsn) <= MAX_JOIN_LAG_BYTES
     );
   };
   const eligible = Object.keys(members)
@@ -170,7 +184,7 @@ export function decideSyncStandbyChanges(
 
 /** Says which synchronous standbys were added or removed and why, and what a commit waits for afterwards. */
 function describeSyncStandbyChange(
-  { state }: AgentView,
+  { state, members }: AgentView,
   rule: QuorumRule,
   next: SyncQuorum,
   server: PrimaryServerReport,
@@ -178,6 +192,7 @@ function describeSyncStandbyChange(
   const explainRemoval = (id: MemberId): string => {
     if (state.members[id]?.lifecycle !== 'member') return 'it is being removed';
     if (state.durability.mode === 'async') return 'replication is now configured as asynchronous';
+    if (members[id]?.report.server.kind === 'failing') return 'it cannot write to its disk';
     return getStreamingMembers(server, rule).has(id) ? 'the configuration excludes it' : 'it has stopped streaming WAL';
   };
   return (

@@ -74,6 +74,9 @@ function chooseFollowSteps(view: AgentView, rule: QuorumRule, nowMs: number): re
   const primaryReport = getMemberReport(view, rule.primary);
   const primary = isMemberLive(view, rule.primary, nowMs) ? getActivePrimary(primaryReport, rule) : null;
   if (server === undefined) return [];
+  // Starts and repairs would fail for a reason that says nothing about the data.
+  if (getLocalMemberReport(view)?.diskFailure !== undefined && server.kind !== 'absent')
+    return [createAlarmDecision('replica-failing')];
   if (view.local.isDamaged && server.kind !== 'absent') return recloneCorruptReplica(view, rule, primary, nowMs);
   switch (server.kind) {
     case 'absent':

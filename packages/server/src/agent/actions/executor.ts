@@ -58,6 +58,8 @@ export class ActionExecutor {
   #runningAction: Promise<void> | null = null;
   #runningFence: Promise<void> | null = null;
   #lastActionEndedAtMs = Number.NEGATIVE_INFINITY;
+  #isPromising = false;
+  #promisedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(context: ActionContext) {
     this.#context = context;
@@ -73,12 +75,18 @@ export class ActionExecutor {
     return this.#lastActionEndedAtMs;
   }
 
+  /** When the last promise became durable (monotonic clock). */
+  get promisedAtMs(): number {
+    return this.#promisedAtMs;
+  }
+
   get busy(): boolean {
     return this.#runningAction !== null || this.#runningFence !== null;
   }
 
-  /** True if an action of this kind failed recently and its backoff has not expired. */
-  isBackingOff(kind: AgentAction['kind']): boolean {
+  /** True during the backoff after a failed action of this kind, and while a promise or fence is already running. */
+  mustWait(kind: AgentAction['kind']): boolean {
+    if ((kind === 'promise' && this.#isPromising) || (kind === 'fence' && this.#runningFence !== null)) return true;
     return this.#context.now() < (this.#failures.get(kind)?.retryAtMs ?? 0);
   }
 
@@ -90,7 +98,7 @@ export class ActionExecutor {
   async execute(action: LocalAction, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
     switch (action.kind) {
       case 'promise':
-        return this.#promiseTerm(action.term, reason, inputs);
+        return await this.#promiseTerm(action.term, reason, inputs);
       case 'begin-confirm':
         return this.#beginPrimaryConfirmation(action.term);
       case 'confirm':
@@ -102,13 +110,7 @@ export class ActionExecutor {
     }
   }
 
-  /**
-   * Aborts the running operation and fences the server.
-   *
-   * `decideNextActions` returns the fence action again after every observation, so a repeated call waits for the fence
-   * that is already in progress. If a repeated call resolved at once, the agent would wake up and decide again in a
-   * tight loop. That loop would starve the Node.js event loop, and the fence would never complete.
-   */
+  /** Aborts the running operation and fences the server. */
   async #fence(
     action: Extract<AgentAction, { kind: 'fence' }>,
     reason: string,
@@ -143,7 +145,7 @@ export class ActionExecutor {
     try {
       const { signal } = this.#abortController;
       await this.#apply(action, reason, inputs, signal).catch(async (error: unknown) => {
-        this.#freeDiskReserveOrRethrow(error);
+        await this.#freeDiskReserveOrRethrow(error);
         await this.#apply(action, reason, inputs, signal);
       });
       log(`${action.kind} took ${Math.round(now() - startMs)} ms: ${reason}`);
@@ -164,27 +166,31 @@ export class ActionExecutor {
     }
   }
 
-  #promiseTerm(term: number, reason: string, inputs: AgentDecision['inputs']): void {
+  async #promiseTerm(term: number, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
+    this.#isPromising = true;
     try {
       try {
-        this.#context.termPromiseFile.promiseTerm(term);
+        await this.#context.termPromiseFile.promiseTerm(term);
       } catch (error) {
-        this.#freeDiskReserveOrRethrow(error);
-        this.#context.termPromiseFile.promiseTerm(term);
+        await this.#freeDiskReserveOrRethrow(error);
+        await this.#context.termPromiseFile.promiseTerm(term);
       }
+      this.#promisedAtMs = this.#context.now();
       this.#failures.delete('promise');
       this.#context.emit('promised', reason, { ...inputs, term });
     } catch (error) {
       this.#recordFailure({ kind: 'promise', term }, error);
+    } finally {
+      this.#isPromising = false;
     }
   }
 
   /**
    * Frees the reserved disk space after a disk-full error, so that the caller can retry once. Rethrows any other error.
    */
-  #freeDiskReserveOrRethrow(error: unknown): void {
+  async #freeDiskReserveOrRethrow(error: unknown): Promise<void> {
     if (!isDiskFullError(error)) throw error;
-    this.#context.server.freeDiskReserve();
+    await this.#context.server.disk.freeReservedSpace();
   }
 
   #recordFailure(action: AgentAction, error: unknown): void {
@@ -393,7 +399,7 @@ export class ActionExecutor {
     const { synchronousNames: currentNames } = await server.readReplicationSettings();
     if (currentNames.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
     if (dropIfLeftOver) await dropSlotsBeforePromotion(this.#context, dropIfLeftOver);
-    promotionMarker.write(term);
+    await promotionMarker.write(term);
     const promoted = server.promote(timeline, PROMOTE_TIMEOUT_MS);
     const advanced = server.advanceSequences(promoted, PROMOTE_TIMEOUT_MS).catch((error: Error) => {
       this.#context.log(`sequences could not skip numbers after the promotion: ${error.message}`);
@@ -421,10 +427,10 @@ export class ActionExecutor {
       localState.promotionXidCount = advance?.xidCount ?? null;
     } catch (error) {
       await server.fence();
-      promotionMarker.remove();
+      await promotionMarker.remove();
       throw error;
     }
-    promotionMarker.remove();
+    await promotionMarker.remove();
   }
 
   /**

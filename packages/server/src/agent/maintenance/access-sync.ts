@@ -17,6 +17,10 @@ export class AccessRulesSync {
   /** The file's text and the version of the rules when they last agreed. */
   #synced: { readonly text: string; readonly version: number; readonly digest: string } | null = null;
   #hasIgnoredEdits = false;
+  /** The version of the rules that the file is being compared with, or null. */
+  #checkingVersion: number | null = null;
+  /** The version of the last comparison, or null if the data directory has been replaced since. */
+  #checkedVersion: number | null = null;
   #isWriting = false;
   #needsReload = false;
   #failure: { readonly message: string; readonly retryAtMs: number } | null = null;
@@ -26,9 +30,10 @@ export class AccessRulesSync {
     this.#onChange = onChange;
   }
 
-  /** True while the file of a stopped server is written. The server must not start with the old rules. */
+  /** True while the file of a stopped server may need or gets a change. The server must not start with the old rules. */
   get delaysStart(): boolean {
-    return this.#isWriting && this.#server.pid === null;
+    const isUnchecked = this.#checkingVersion !== null && this.#checkingVersion !== this.#checkedVersion;
+    return (isUnchecked || this.#isWriting) && this.#server.pid === null;
   }
 
   get reportFields(): Pick<MemberReport, 'accessVersion' | 'hbaDigest'> {
@@ -39,19 +44,22 @@ export class AccessRulesSync {
   }
 
   /** Call this in every iteration of the agent's loop. */
-  sync(state: ClusterState, { server, operation }: MemberReport): void {
+  async sync(state: ClusterState, { server, operation }: MemberReport): Promise<void> {
     // A reload signal would end a postmaster that has not installed its signal handlers yet.
-    if (this.#isWriting || operation?.kind === 'starting' || state.released !== undefined) return;
+    if (this.#checkingVersion !== null || operation?.kind === 'starting' || state.released !== undefined) return;
     if (server.kind === 'absent' || ['initdb', 'cloning', 'rewinding'].includes(operation?.kind ?? '')) {
       this.#synced = null;
+      this.#checkedVersion = null;
       return;
     }
     if (performance.now() < (this.#failure?.retryAtMs ?? 0)) return;
-    try {
-      this.#syncFile(state);
-    } catch (error) {
-      this.#recordFailure(error as Error);
-    }
+    const version = state.access?.version ?? 0;
+    this.#checkingVersion = version;
+    await this.#syncFile(state).catch((error: Error) => this.#recordFailure(error));
+    this.#checkingVersion = null;
+    if (version !== this.#checkedVersion || this.#isWriting) this.#onChange();
+    this.#checkedVersion = version;
+    this.#isWriting = false;
   }
 
   /** Returns why this member's pg_hba.conf does not hold what an operator would expect, or null. */
@@ -64,11 +72,11 @@ export class AccessRulesSync {
     return differs ? 'The primary has other lines in pg_hba.conf' : null;
   }
 
-  #syncFile({ access }: ClusterState): void {
+  async #syncFile({ access }: ClusterState): Promise<void> {
     const { spec } = this.#server;
     if (this.#needsReload && this.#server.pid !== null) this.#server.reload();
     this.#needsReload = false;
-    const text = readIfExists(spec.paths.hbaFile);
+    const text = await readIfExists(spec.paths.hbaFile);
     const version = access?.version ?? 0;
     // A missing file is restored with the rules of Understudy's own roles, before the server starts.
     if (text === '') return;
@@ -78,7 +86,7 @@ export class AccessRulesSync {
       hasPrivateSocket: spec.settings.adopted === null,
     };
     const wanted = access === undefined ? text : withManagedHbaRules(withAccessBlock(text, access, transport), spec);
-    if (wanted !== text) return void this.#write(wanted);
+    if (wanted !== text) return await this.#write(wanted);
     // The previous agent may have ended between writing the file and the reload.
     if (this.#synced === null && access !== undefined && this.#server.pid !== null) this.#server.reload();
     this.#failure = null;
@@ -89,15 +97,9 @@ export class AccessRulesSync {
 
   async #write(text: string): Promise<void> {
     this.#isWriting = true;
-    try {
-      await rewriteFileAtomically(this.#server.spec.paths.hbaFile, text);
-      this.#needsReload = true;
-      this.#failure = null;
-    } catch (error) {
-      this.#recordFailure(error as Error);
-    }
-    this.#isWriting = false;
-    this.#onChange();
+    await rewriteFileAtomically(this.#server.spec.paths.hbaFile, text);
+    this.#needsReload = true;
+    this.#failure = null;
   }
 
   #recordFailure({ message }: Error): void {

@@ -2,7 +2,8 @@
 // an ALTER SYSTEM, and goes into the cluster state. On every member, the cluster's settings then go into the file. The
 // file's other lines are left alone, so they apply to this member only.
 
-import { existsSync, type FSWatcher, readFileSync, rmSync, watch } from 'node:fs';
+import { type FSWatcher, watch } from 'node:fs';
+import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import {
   type ClusterState,
@@ -15,7 +16,7 @@ import {
 import { parseAutoConf, withAutoConfChanges } from '../../postgres/config/auto-conf.ts';
 import { readIfExists } from '../../postgres/config/settings-files.ts';
 import type { PostgresServer } from '../../postgres/index.ts';
-import { writeFileAtomically } from '../../postgres/os/files.ts';
+import { exists, writeFileAtomically } from '../../postgres/os/files.ts';
 
 const AUTO_CONF = 'postgresql.auto.conf';
 /** After a failed write, for example on a full disk, the server can start with the old file for this long. */
@@ -44,6 +45,13 @@ export class ClusterSettingsSync {
    */
   #baseline: string | null | undefined;
   #appliedVersion = 0;
+  #isChecking = false;
+  /** The version of the settings in the latest state. */
+  #wantedVersion = 0;
+  /** The version that the file was last compared with, or null if the data directory has been replaced since. */
+  #checkedVersion: number | null = null;
+  /** The result of the last comparison, with the state that it is based on. */
+  #proposal: (SettingsProposal & { readonly state: ClusterState }) | null = null;
   #isWriting = false;
   #retryAtMs = 0;
   #lastErrorMessage: string | null = null;
@@ -53,9 +61,10 @@ export class ClusterSettingsSync {
     this.#deps = deps;
   }
 
-  /** True while the file of a stopped server is written. The server must not start meanwhile. */
+  /** True while the file of a stopped server may need or gets a change. The server must not start meanwhile. */
   get delaysStart(): boolean {
-    return this.#isWriting && this.#deps.server.pid === null;
+    const isUnchecked = this.#isChecking && this.#checkedVersion !== this.#wantedVersion;
+    return (isUnchecked || this.#isWriting) && this.#deps.server.pid === null;
   }
 
   get #autoConfPath(): string {
@@ -68,27 +77,41 @@ export class ClusterSettingsSync {
 
   /**
    * Call this in every iteration of the agent's loop. Returns the change that the cluster state needs, again and again
-   * until it is made. Until then the file is not changed.
+   * until it is made. Until then the file is not changed. The file is read and written in the background.
    */
   sync(state: ClusterState, { server, operation }: MemberReport): SettingsProposal | null {
     // A reload signal would end a postmaster that has not installed its signal handlers yet.
-    if (this.#isWriting || operation?.kind === 'starting' || state.released !== undefined) return null;
-    try {
-      this.#watchFile();
-      const isReplaced = server.kind === 'absent' || ['initdb', 'cloning', 'rewinding'].includes(operation?.kind ?? '');
-      const isPrimary = state.rule?.primary === this.#deps.member;
-      if (this.#baseline === undefined && isPrimary && existsSync(this.#baselinePath))
-        this.#baseline = readFileSync(this.#baselinePath, 'utf8');
-      if (!isReplaced) return this.#syncFile(state, isPrimary);
-      this.#forgetBaseline();
-    } catch (error) {
-      this.#reportError(error as Error);
-    }
-    return null;
+    if (operation?.kind === 'starting' || state.released !== undefined) return null;
+    this.#watchFile();
+    this.#wantedVersion = state.postgres?.version ?? 0;
+    if (server.kind === 'absent' || ['initdb', 'cloning', 'rewinding'].includes(operation?.kind ?? '')) {
+      this.#checkedVersion = null;
+      this.#proposal = null;
+      this.#forgetBaseline().catch((error: Error) => this.#reportError(error));
+    } else if (!this.#isChecking) void this.#check(state);
+    return this.#proposal?.state === state ? this.#proposal : null;
   }
 
-  #syncFile(state: ClusterState, isPrimary: boolean): SettingsProposal | null {
-    const text = readIfExists(this.#autoConfPath);
+  async #check(state: ClusterState): Promise<void> {
+    this.#isChecking = true;
+    const proposal = await this.#syncFile(state).catch((error: Error) => {
+      this.#reportError(error);
+      if (this.#isWriting) this.#retryAtMs = performance.now() + RETRY_MS;
+      return null;
+    });
+    const isNewProposal = proposal !== null && this.#proposal?.state !== state;
+    if (isNewProposal || this.#isWriting || this.#checkedVersion !== this.#wantedVersion) this.#deps.onFileChange();
+    this.#proposal = proposal && { ...proposal, state };
+    this.#checkedVersion = state.postgres?.version ?? 0;
+    this.#isChecking = false;
+    this.#isWriting = false;
+  }
+
+  async #syncFile(state: ClusterState): Promise<SettingsProposal | null> {
+    const isPrimary = state.rule?.primary === this.#deps.member;
+    if (this.#baseline === undefined && isPrimary && (await exists(this.#baselinePath)))
+      this.#baseline = await readIfExists(this.#baselinePath);
+    const text = await readIfExists(this.#autoConfPath);
     if (typeof this.#baseline === 'string' && text !== this.#baseline) {
       const nextState = withSettingChanges(
         state,
@@ -100,21 +123,11 @@ export class ClusterSettingsSync {
     }
     const { version = 0, values = {} } = state.postgres ?? {};
     const wanted = withAutoConfChanges(text, values);
-    if (!isPrimary) this.#forgetBaseline();
+    if (!isPrimary) await this.#forgetBaseline();
     if (wanted === text && version === this.#appliedVersion && (!isPrimary || text === this.#baseline)) return null;
     if (performance.now() < this.#retryAtMs) return null;
     this.#isWriting = true;
-    void this.#write(text, wanted, version, isPrimary).then(
-      () => {
-        this.#isWriting = false;
-        this.#deps.onFileChange();
-      },
-      (error: Error) => {
-        this.#reportError(error);
-        this.#isWriting = false;
-        this.#retryAtMs = performance.now() + RETRY_MS;
-      },
-    );
+    await this.#write(text, wanted, version, isPrimary);
     return null;
   }
 
@@ -130,9 +143,10 @@ export class ClusterSettingsSync {
     this.#lastErrorMessage = null;
   }
 
-  #forgetBaseline(): void {
-    if (this.#baseline !== null) rmSync(this.#baselinePath, { force: true });
+  async #forgetBaseline(): Promise<void> {
+    if (this.#baseline === null) return;
     this.#baseline = null;
+    await rm(this.#baselinePath, { force: true });
   }
 
   #reportError(error: Error): void {

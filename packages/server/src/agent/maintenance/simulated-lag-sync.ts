@@ -11,6 +11,7 @@ export class SimulatedLagSync {
   /** The lag in the server's file, or null if unknown, because a previous agent may have left one. */
   #lagMs: number | null = null;
   #lastErrorMessage: string | null = null;
+  #isSyncing = false;
 
   constructor(server: PostgresServer, onError: (error: Error) => void) {
     this.#server = server;
@@ -18,18 +19,21 @@ export class SimulatedLagSync {
   }
 
   /** Call this in every iteration of the agent's loop. Any other write of understudy.conf removes the lag. */
-  sync(state: ClusterState, { id, server, operation }: MemberReport): void {
-    if (server.kind !== 'replica' || operation !== null || state.released !== undefined) return;
+  async sync(state: ClusterState, { id, server, operation }: MemberReport): Promise<void> {
+    if (this.#isSyncing || server.kind !== 'replica' || operation !== null || state.released !== undefined) return;
     const lagMs = getAppliedLagMs(state, id, server.receiver?.streaming === true);
     if ((lagMs === 0 && this.#lagMs === 0) || this.#server.pid === null) return;
     const { account, paths, settings } = this.#server.spec;
+    this.#isSyncing = true;
     try {
-      if (replaceApplyDelay(account, paths.dataDirectory, lagMs || settings.applyDelayMs)) this.#server.reload();
+      if (await replaceApplyDelay(account, paths.dataDirectory, lagMs || settings.applyDelayMs)) this.#server.reload();
       this.#lagMs = lagMs;
       this.#lastErrorMessage = null;
     } catch (error) {
       if ((error as Error).message !== this.#lastErrorMessage) this.#onError(error as Error);
       this.#lastErrorMessage = (error as Error).message;
+    } finally {
+      this.#isSyncing = false;
     }
   }
 }

@@ -5,7 +5,6 @@
 
 import type { FailoverConfig, ServerReport } from '@understudy/core/cluster';
 import {
-  type DiskProbeResult,
   findWalFileBeingReplayed,
   isProcessSuspended,
   PostgresError,
@@ -13,11 +12,14 @@ import {
   readServerProcessStats,
   type ServerObservation,
 } from '../../postgres/index.ts';
+import { DiskMonitor } from './disk-monitor.ts';
 import { HangTimer } from './hang-timer.ts';
 import { WalReceiverMessageAgeTracker } from './receiver-message-clock.ts';
 
 /** How often the disk is probed. Each probe is a write and an fsync. */
 const DISK_PROBE_INTERVAL_MS = 1000;
+/** A probe that takes this long may explain why a server does not respond. The disk of such a server is probed this often. */
+const DISK_WAIT_MS = 200;
 /**
  * How often the disk is probed while the cluster has no writes. Probing continues then, because other programs can fill
  * the disk.
@@ -59,6 +61,7 @@ const SERVER_ALIVE_ERRORS: ReadonlySet<string> = new Set(['authentication-failed
  * result of the observation that started last is kept.
  */
 export class ServerMonitor {
+  readonly disk: DiskMonitor;
   readonly #server: PostgresServer;
   readonly #config: FailoverConfig;
   readonly #now: () => number;
@@ -81,11 +84,6 @@ export class ServerMonitor {
   #isSuspended = false;
   readonly #hangTimer: HangTimer;
   readonly #messageAgeTracker = new WalReceiverMessageAgeTracker();
-  /** The result of the last disk probe if it found a problem, otherwise null. */
-  #diskProblem: { readonly report: DiskProbeResult; readonly sinceMs: number } | null = null;
-  /** Measures how long a disk probe has been pending, discounting time during which the machine was starved of CPU. */
-  readonly #diskHangTimer: HangTimer;
-  #diskProbedAtMs = Number.NEGATIVE_INFINITY;
   #runningObservation: Promise<void> | null = null;
   #observedAtMs = Number.NEGATIVE_INFINITY;
   #observeDurationMs = 0;
@@ -97,7 +95,7 @@ export class ServerMonitor {
     this.#config = config;
     this.#now = now;
     this.#hangTimer = new HangTimer(config.heartbeatMs * 2);
-    this.#diskHangTimer = new HangTimer(config.heartbeatMs * 2);
+    this.disk = new DiskMonitor(server.disk, config.heartbeatMs, now);
   }
 
   /** The last complete observation of the running server. */
@@ -142,22 +140,12 @@ export class ServerMonitor {
    * True if the last observation and the last disk probe both succeeded, and the postmaster is not stopped by a signal.
    */
   get isHealthy(): boolean {
-    return (
-      this.#failedObservations === 0 && this.#loginError === null && this.#diskProblem === null && !this.#isSuspended
-    );
+    return this.#failedObservations === 0 && this.#loginError === null && this.disk.isHealthy && !this.#isSuspended;
   }
 
   /** True if the postmaster was stopped by a signal (SIGSTOP) at the last check of its process state. */
   get isSuspended(): boolean {
     return this.#isSuspended;
-  }
-
-  /**
-   * How long the disk has been full, whether or not the server runs. Null unless the last disk probe found the disk
-   * full.
-   */
-  get diskFullForMs(): number | null {
-    return this.#diskProblem?.report.kind === 'full' ? Math.round(this.#now() - this.#diskProblem.sinceMs) : null;
   }
 
   get systemId(): string | null {
@@ -170,10 +158,9 @@ export class ServerMonitor {
    */
   updateHangTimers(): void {
     const { pid } = this.#server;
+    this.disk.update(() => (pid === null ? null : readServerProcessStats(pid)));
     if (pid === null) return;
     const now = this.#now();
-    if (this.#diskProblem?.report.kind === 'hanging')
-      this.#diskHangTimer.recordSample(now, readServerProcessStats(pid), false);
     this.#isSuspended = isProcessSuspended(pid);
     // Process statistics are read only for an unresponsive server, because that takes several file reads per process.
     const isUnresponsive = this.#isSuspended || this.#hangTimer.weightedHangMs > this.#config.heartbeatMs;
@@ -184,6 +171,13 @@ export class ServerMonitor {
     // A successful ping counts only if it is recent and came after the server's last response to an observation.
     this.#respondsToPing =
       this.#pingSucceededAtMs > (this.#respondedAtMs ?? 0) && now - this.#pingSucceededAtMs < PING_TIMEOUT_MS;
+    // A server that waits for its disk is not hung, and killing it would not help. The disk is judged instead.
+    const hasResponded = this.#respondedAtMs !== null;
+    this.#probeDisk(hasResponded && this.#hangTimer.weightedHangMs > 2 * this.#config.heartbeatMs && !this.#isIdle());
+    if (hasResponded && !this.#isSuspended && this.disk.pendingMs > DISK_WAIT_MS) {
+      if (this.disk.isOverdue) this.#hangTimer.restart(now);
+      return;
+    }
     this.#hangTimer.recordSample(now, isUnresponsive ? readServerProcessStats(pid) : null, this.#respondsToPing);
   }
 
@@ -201,6 +195,8 @@ export class ServerMonitor {
     if (this.#report?.kind === 'starting') return { ...this.#report, sinceMs: hangMs };
     if (this.#report?.kind !== 'primary' && this.#report?.kind !== 'replica') return this.#report;
     const lastRole = this.#report.kind;
+    const { failure } = this.disk;
+    if (failure) return { kind: 'failing', was: lastRole, fault: 'fsync', forMs: failure.forMs };
     // Allow more time if the server responds to pings, because the agent's query is then probably waiting for a lock. A
     // client transaction that runs through a router may hold that lock. If the server were reported as unresponsive,
     // the router would not forward that client's COMMIT, and the lock would never be released.
@@ -208,7 +204,7 @@ export class ServerMonitor {
       ? this.#config.hangTimeoutMs
       : Math.min(UNRESPONSIVE_AFTER_MS, this.#config.hangTimeoutMs);
     if (hangMs >= thresholdMs) return { kind: 'unresponsive', forMs: hangMs, was: lastRole };
-    return this.#diskFailureReport(lastRole) ?? this.#report;
+    return this.#report;
   }
 
   /**
@@ -282,20 +278,18 @@ export class ServerMonitor {
       // An observation that started later has already delivered a newer result.
       if (startMs < this.#validAsOfMs) return;
       this.#respondedAtMs = this.#now();
-      // PostgreSQL has flushed more WAL, so the disk is not hung.
       if (
         observed.kind === 'primary' &&
         this.#observation?.kind === 'primary' &&
         observed.flushLsn > this.#observation.flushLsn
       )
-        this.#diskHangTimer.restart(this.#respondedAtMs);
+        this.disk.recordWalFlush();
       this.#observation = this.#withMessageAge(observed, this.#respondedAtMs);
       this.#report = toServerReport(this.#observation);
       this.#systemId = observed.systemId;
       this.#failedObservations = 0;
       this.#hangTimer.restart(this.#respondedAtMs);
       this.#validAsOfMs = startMs;
-      this.#probeDisk();
     } catch (error) {
       if (!(error instanceof PostgresError)) throw error;
       if (this.#server.pid !== pid) return;
@@ -378,29 +372,12 @@ export class ServerMonitor {
     this.#report = stoppedReport;
     this.#validAsOfMs = startMs;
     this.#systemId = stoppedReport.kind === 'absent' ? null : systemId;
-    if (stoppedReport.kind !== 'absent') this.#probeDisk();
+    if (stoppedReport.kind !== 'absent') this.#probeDisk(false);
   }
 
-  /** Probes the disk in the background, so that a hung disk does not block the observation. */
-  #probeDisk(): void {
-    const now = this.#now();
-    if (now - this.#diskProbedAtMs < (this.#isIdle() ? IDLE_DISK_PROBE_INTERVAL_MS : DISK_PROBE_INTERVAL_MS)) return;
-    this.#diskProbedAtMs = now;
-    void this.#server.probeDisk(DISK_PROBE_INTERVAL_MS).then(report => {
-      const hasProblem = report.kind !== 'healthy';
-      if (this.#diskProblem?.report.kind !== 'hanging') this.#diskHangTimer.restart(this.#now());
-      this.#diskProblem = hasProblem ? { report, sinceMs: this.#diskProblem?.sinceMs ?? now } : null;
-    });
-  }
-
-  #diskFailureReport(lastRole: 'primary' | 'replica'): ServerReport | null {
-    if (!this.#diskProblem || this.#diskProblem.report.kind === 'full') return null;
-    const { report, sinceMs } = this.#diskProblem;
-    const isHanging = report.kind === 'hanging';
-    const forMs = Math.round(isHanging ? this.#diskHangTimer.weightedHangMs : this.#now() - sinceMs);
-    return isHanging && forMs < UNRESPONSIVE_AFTER_MS
-      ? null
-      : { kind: 'failing', was: lastRole, fault: 'fsync', forMs };
+  #probeDisk(isUrgent: boolean): void {
+    const usualIntervalMs = this.#isIdle() ? IDLE_DISK_PROBE_INTERVAL_MS : DISK_PROBE_INTERVAL_MS;
+    this.disk.probeIfDue(isUrgent ? DISK_WAIT_MS : usualIntervalMs, this.#server.pid);
   }
 }
 

@@ -4,7 +4,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { writeFileDurably } from '../../store/durable-file.ts';
+import { writeFileDurablyAsync } from '../../store/durable-file.ts';
 
 /**
  * The file that holds a member's promised term. The file is written with fsync before the member reports the promise.
@@ -28,15 +28,15 @@ export class PromisedTermFile {
   }
 
   /**
-   * Records on disk that this member has promised `term`.
+   * Records on disk that this member has promised `term`. Calls must not overlap.
    *
    * @throws RangeError if `term` is lower than the term already promised.
    */
-  promiseTerm(term: number): void {
+  async promiseTerm(term: number): Promise<void> {
     if (term < this.#term)
       throw new RangeError(`the record of changes of the primary cannot go back from ${this.#term} to ${term}`);
     if (term === this.#term) return;
-    writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);
+    await writeFileDurablyAsync(this.#path, `${JSON.stringify({ term })}\n`);
     this.#term = term;
   }
 }

@@ -1,8 +1,9 @@
 // A marker file that protects against a promotion that was interrupted by a crash of the agent.
 
-import { existsSync, rmSync } from 'node:fs';
+import { existsSync } from 'node:fs';
+import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { writeFileDurably } from '../../store/durable-file.ts';
+import { writeFileDurablyAsync } from '../../store/durable-file.ts';
 
 /**
  * Marks a promotion that has started and is not known to have finished. PostgreSQL may still complete such a promotion
@@ -20,12 +21,12 @@ export class PromotionMarker {
     return existsSync(this.#path);
   }
 
-  /** The marker is on disk when this returns. */
-  write(term: number): void {
-    writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);
+  /** The marker is on disk when this resolves. */
+  async write(term: number): Promise<void> {
+    await writeFileDurablyAsync(this.#path, `${JSON.stringify({ term })}\n`);
   }
 
-  remove(): void {
-    rmSync(this.#path, { force: true });
+  async remove(): Promise<void> {
+    await rm(this.#path, { force: true });
   }
 }

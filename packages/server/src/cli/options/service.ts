@@ -1,6 +1,7 @@
 // Builds the settings and the context of the `member` and `proxy` services from the command line.
 
 import { UnderstudyError } from '@understudy/core/cluster';
+import { writeOutputInBackground } from '../../log/background-writer.ts';
 import { type ServiceContext } from '../../node/member-service.ts';
 import { loadServiceSettings, type ServiceSettings } from '../../settings/service.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
@@ -32,6 +33,7 @@ export function createServiceContext(
   { settings, name }: Pick<ServiceSettings, 'settings' | 'name'>,
   role: 'member' | 'proxy',
 ): ServiceContext {
+  writeOutputInBackground();
   const log = createTerminalLog(context.terminal, {
     level: settings.logLevel,
     format: settings.logFormat,

@@ -6,6 +6,7 @@ import { removeUrlPassword } from '../../api/redact.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
 import { type ProgressListener } from '../../cluster-dir/progress.ts';
 import { waitForRequestedRestart } from '../../cluster-dir/restart-request.ts';
+import { writeOutputInBackground } from '../../log/background-writer.ts';
 import { endClusterProcesses, whenDirectoryDeleted } from '../../node/deleted-directory.ts';
 import { startSupervisor } from '../../node/start-supervisor.ts';
 import { type Supervisor } from '../../node/supervisor.ts';
@@ -43,6 +44,7 @@ export async function runForeground(
   context: CommandContext,
   options: ForegroundOptions,
 ): Promise<void> {
+  writeOutputInBackground();
   const interruptSignal = context.trapInterrupts();
   await runSupervisorOnce({ loadedSettings, directory, context, options, interruptSignal });
   while (await waitForRequestedRestart(clusterPaths(directory), interruptSignal))

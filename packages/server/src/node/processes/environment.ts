@@ -13,6 +13,8 @@ const MOSTLY_WAITING: NodeJS.ProcessEnv = { ...FIXED_MMAP_THRESHOLD, MALLOC_AREN
  * certificates only against the authorities that their settings name.
  */
 const NO_EXTRA_CERTIFICATES = { NODE_EXTRA_CA_CERTS: undefined };
+/** On a stalled disk, each of an agent's tasks can occupy a thread. Fencing and name resolution need one too. */
+const SPARE_THREADS = { UV_THREADPOOL_SIZE: '16' };
 
 /** Returns the environment of a detached supervisor. The user's own variables take precedence. */
 export function buildSupervisorEnvironment(own: NodeJS.ProcessEnv): NodeJS.ProcessEnv {
@@ -26,7 +28,7 @@ export function buildChildEnvironment(program: string, own: NodeJS.ProcessEnv): 
   if (program === 'archive/main') return inherited;
   // The proxy's worker threads must not wait for each other's allocations.
   return {
-    ...(program === 'proxy/main' ? FIXED_MMAP_THRESHOLD : MOSTLY_WAITING),
+    ...(program === 'proxy/main' ? FIXED_MMAP_THRESHOLD : { ...MOSTLY_WAITING, ...SPARE_THREADS }),
     ...inherited,
     ...NO_EXTRA_CERTIFICATES,
   };

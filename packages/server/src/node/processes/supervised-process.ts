@@ -2,7 +2,7 @@
 // backoff. Agents, the proxy and the archiver all run this way.
 
 import type { ChildProcess } from 'node:child_process';
-import { createWriteStream, renameSync, statSync, type WriteStream } from 'node:fs';
+import { type BackgroundWriter, openLogFile } from '../../log/background-writer.ts';
 import type { IpcLink } from '../../store/link.ts';
 import { createLinkToChild } from '../../store/process-link.ts';
 import { spawnProgram } from './spawn-program.ts';
@@ -11,8 +11,6 @@ const MIN_BACKOFF_MS = 100;
 const MAX_BACKOFF_MS = 5000;
 /** The backoff is reset after a child has run for this long. */
 const STABLE_AFTER_MS = 10_000;
-/** A log file larger than this is rotated when the child starts. One old file is retained. */
-const LOG_LIMIT_BYTES = 8 * 1024 * 1024;
 
 /** The first descriptor after stdin, stdout, stderr and the IPC channel. */
 export const FIRST_INHERITED_FD = 4;
@@ -36,6 +34,7 @@ export interface SupervisedProcessOptions {
 /** A child process that is restarted whenever it exits, with exponential backoff if it keeps failing. */
 export class SupervisedProcess {
   readonly #options: SupervisedProcessOptions;
+  readonly #log: BackgroundWriter;
   #process: ChildProcess | null = null;
   #backoffMs = MIN_BACKOFF_MS;
   #restartTimer: NodeJS.Timeout | null = null;
@@ -43,6 +42,7 @@ export class SupervisedProcess {
 
   constructor(options: SupervisedProcessOptions) {
     this.#options = options;
+    this.#log = openLogFile(options.logFile);
     this.#start();
   }
 
@@ -107,28 +107,10 @@ export class SupervisedProcess {
     }
   }
 
-  /**
-   * Pipes the child's output to its log file. If the log cannot be written, the output is discarded so that neither
-   * process blocks.
-   */
+  /** The output is read even while the log's disk is stalled, because a full pipe could block the child. */
   #pipeToLog(child: ChildProcess): void {
-    const { name, logFile } = this.#options;
-    const log = openLog(logFile);
-    const outputs = [child.stdout!, child.stderr!];
-    log.on('error', () => {
-      for (const output of outputs) output.resume();
-    });
-    for (const output of outputs) output.pipe(log, { end: false });
-    child.on('error', error => log.write(`${name}: ${error.message}\n`));
-    child.once('close', () => log.end());
+    for (const output of [child.stdout!, child.stderr!])
+      output.setEncoding('utf8').on('data', (text: string) => this.#log.write(text));
+    child.on('error', error => this.#log.write(`${this.#options.name}: ${error.message}\n`));
   }
-}
-
-function openLog(path: string): WriteStream {
-  try {
-    if ((statSync(path, { throwIfNoEntry: false })?.size ?? 0) > LOG_LIMIT_BYTES) renameSync(path, `${path}.1`);
-  } catch {
-    // If rotation fails, the log keeps growing.
-  }
-  return createWriteStream(path, { flags: 'a', mode: 0o600 });
 }

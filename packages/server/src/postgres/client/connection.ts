@@ -24,7 +24,7 @@ export interface Endpoint {
   /** The database to connect to. If absent, `AGENT_DATABASE` is tried first, then `postgres` and `template1`. */
   readonly database?: string;
   /** Other logins or addresses, tried in order if the server rejects this one. */
-  readonly fallbacks?: readonly (RoleCredentials & Partial<Pick<Endpoint, 'host' | 'peerAccount'>>)[];
+  readonly fallbacks?: readonly (RoleCredentials & Partial<Pick<Endpoint, 'host'>>)[];
   /** True if the role is a superuser, so that the session can also override superuser-only settings. */
   readonly isSuperuser?: boolean;
   /** True to keep the defaults that other connections override (`SESSION_SETTINGS`), in order to read them. */

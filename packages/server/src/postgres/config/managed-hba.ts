@@ -47,8 +47,11 @@ export function withManagedHbaRules(
  */
 export async function reconcileHbaRules(spec: ServerSpec): Promise<'changed' | 'same'> {
   const { account, paths, settings } = spec;
-  const osUser = account?.name ?? userInfo().username;
-  const identLines = [AGENT_ROLE, REPLICATION_ROLE].map(role => `${IDENT_MAP}  ${osUser}  ${role}`);
+  // An agent that runs as root connects as root; see createPeerAuthSocket.
+  const osUsers = account === null ? [userInfo().username] : [account.name, 'root'];
+  const identLines = osUsers.flatMap(user =>
+    [AGENT_ROLE, REPLICATION_ROLE].map(role => `${IDENT_MAP}  ${user}  ${role}`),
+  );
   const changed = [
     await updateFile(account, paths.hbaFile, text => withManagedHbaRules(text, spec)),
     settings.adopted === null &&

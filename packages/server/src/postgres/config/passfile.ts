@@ -6,11 +6,15 @@
 // walreceiver cannot authenticate. The replica connects to its next upstream under another application_name, so the
 // deleted file never reappears.
 
-import { existsSync, lchownSync, mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { mkdir, readdir, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { OsAccount } from '../os/account.ts';
+import { SerialQueue } from '../../waiting.ts';
+import { chownToAccount, type OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
-import { replaceFileWithoutFsync } from '../os/files.ts';
+import { exists, replaceFileWithoutFsync } from '../os/files.ts';
+
+/** Changes run one at a time, so that no deletion can happen between the check and the write of `updatePassfile`. */
+const changes = new SerialQueue();
 
 /** Returns the path of the password file for this application_name. */
 export function passfilePath(passfileDirectory: string, applicationName: string): string {
@@ -26,21 +30,22 @@ export function writePassfile(
   passfileDirectory: string,
   applicationName: string,
   password: string,
-): void {
-  mkdirSync(passfileDirectory, { recursive: true, mode: 0o700 });
-  if (account) lchownSync(passfileDirectory, account.uid, account.gid);
-  const path = passfilePath(passfileDirectory, applicationName);
-  removeExcept(passfileDirectory, path);
-  replaceFileWithoutFsync(account, path, formatPassfileLine(password));
+): Promise<void> {
+  return changes.run(async () => {
+    await mkdir(passfileDirectory, { recursive: true, mode: 0o700 });
+    await chownToAccount(account, passfileDirectory);
+    const path = passfilePath(passfileDirectory, applicationName);
+    await removeExcept(passfileDirectory, path);
+    await replaceFileWithoutFsync(account, path, formatPassfileLine(password));
+  });
 }
 
-/**
- * Updates the password if the file exists. This function must never recreate a deleted file. It is synchronous, as is
- * removePassfiles, so no deletion can happen between the check and the write.
- */
-export function updatePassfile(account: OsAccount | null, path: string, password: string): void {
-  if (existsSync(path) && readFileSync(path, 'utf8') !== formatPassfileLine(password))
-    replaceFileWithoutFsync(account, path, formatPassfileLine(password));
+/** Updates the password if the file exists. This function must never recreate a deleted file. */
+export function updatePassfile(account: OsAccount | null, path: string, password: string): Promise<void> {
+  return changes.run(async () => {
+    if ((await exists(path)) && (await readFile(path, 'utf8')) !== formatPassfileLine(password))
+      await replaceFileWithoutFsync(account, path, formatPassfileLine(password));
+  });
 }
 
 function formatPassfileLine(password: string): string {
@@ -48,19 +53,19 @@ function formatPassfileLine(password: string): string {
 }
 
 /** Deletes all password files, so that no walreceiver can authenticate from now on. */
-export function removePassfiles(passfileDirectory: string): void {
-  removeExcept(passfileDirectory, null);
+export function removePassfiles(passfileDirectory: string): Promise<void> {
+  return changes.run(() => removeExcept(passfileDirectory, null));
 }
 
-function removeExcept(directory: string, exceptPath: string | null): void {
+async function removeExcept(directory: string, exceptPath: string | null): Promise<void> {
   let names: readonly string[];
   try {
-    names = readdirSync(directory);
+    names = await readdir(directory);
   } catch (error) {
     if (errnoOf(error) === 'ENOENT') return;
     throw error;
   }
   for (const path of names.map(name => join(directory, name))) {
-    if (path !== exceptPath) rmSync(path, { force: true });
+    if (path !== exceptPath) await rm(path, { force: true });
   }
 }

@@ -5,10 +5,10 @@
 // 2. user.conf
 // 3. understudy.conf, with the settings that failover depends on
 
-import { readFileSync } from 'node:fs';
 import { appendFile, copyFile, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { PostgresSettings } from '@understudy/core/cluster';
+import { SerialQueue } from '../../waiting.ts';
 import { chownToAccount, type OsAccount } from '../os/account.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { exists, replaceFileWithoutFsync, syncDirectory, syncFile, writeFileAtomically } from '../os/files.ts';
@@ -23,6 +23,9 @@ import {
   renderUnderstudyConf,
   type ServerSettings,
 } from './settings.ts';
+
+/** Changes of understudy.conf run one at a time, so that `replaceApplyDelay` cannot undo another change. */
+const managedConfigChanges = new SerialQueue();
 
 export const CONFIG_INCLUDE_LINES = `
 # Added by Understudy: the last one that sets a value wins.
@@ -87,7 +90,7 @@ export async function adaptCopiedSettingsFiles(
   replicationAuth: 'password' | 'certificate',
 ): Promise<void> {
   const path = join(dataDirectory, 'postgresql.conf');
-  const text = readIfExists(path);
+  const text = await readIfExists(path);
   const hasIncludes = text.includes("include = 'understudy.conf'");
   if (!hasIncludes) {
     await writeFileAtomically(account, path, `${text}${CONFIG_INCLUDE_LINES}`);
@@ -108,7 +111,7 @@ export async function createMissingSettingsFiles(
 ): Promise<void> {
   const config = join(dataDirectory, 'postgresql.conf');
   if (!(await exists(config))) await writeFileAtomically(account, config, '');
-  if (!readIfExists(config).includes("'understudy.conf'")) await appendFile(config, CONFIG_INCLUDE_LINES);
+  if (!(await readIfExists(config)).includes("'understudy.conf'")) await appendFile(config, CONFIG_INCLUDE_LINES);
   for (const [name, text] of [
     ['pg_hba.conf', renderHba(replicationAuth)],
     ['pg_ident.conf', ''],
@@ -176,11 +179,14 @@ export async function writeManagedSettingsFiles(inputs: ManagedConfigInputs): Pr
   // PostgreSQL logs a missing include_if_exists file at each reload in every process, and at each query of
   // pg_file_settings, which the agent runs every few seconds.
   const inheritedPath = join(dataDirectory, INHERITED_SETTINGS_FILE);
-  if (settings.adopted === null && !(await exists(inheritedPath))) replaceFileWithoutFsync(account, inheritedPath, '');
+  if (settings.adopted === null && !(await exists(inheritedPath)))
+    await replaceFileWithoutFsync(account, inheritedPath, '');
   await Promise.all([
     writeFileAtomically(account, join(dataDirectory, 'understudy-defaults.conf'), renderDefaultsConf(settings)),
     removeAutoConfOverrides(account, dataDirectory, major),
-    writeFileAtomically(account, managedConfigPath(dataDirectory), renderManagedConfig(inputs)),
+    managedConfigChanges.run(() =>
+      writeFileAtomically(account, managedConfigPath(dataDirectory), renderManagedConfig(inputs)),
+    ),
   ]);
 }
 
@@ -195,7 +201,7 @@ export async function writeDefaultsFile(
 ): Promise<void> {
   const path = join(dataDirectory, 'understudy-defaults.conf');
   const text = renderDefaultsConf(settings);
-  if (readIfExists(path) !== text) await writeFileAtomically(account, path, text);
+  if ((await readIfExists(path)) !== text) await writeFileAtomically(account, path, text);
 }
 
 /**
@@ -206,19 +212,20 @@ export async function writeDefaultsFile(
 export async function writeManagedConfigWithoutFsync(inputs: ManagedConfigInputs): Promise<void> {
   const { account, dataDirectory, major } = inputs;
   await removeAutoConfOverrides(account, dataDirectory, major);
-  replaceFileWithoutFsync(account, managedConfigPath(dataDirectory), renderManagedConfig(inputs));
+  await managedConfigChanges.run(() =>
+    replaceFileWithoutFsync(account, managedConfigPath(dataDirectory), renderManagedConfig(inputs)),
+  );
 }
 
-/**
- * Sets recovery_min_apply_delay in understudy.conf, and returns true if that changed the file. This function is
- * synchronous, so that it cannot undo a concurrent change of the replication settings.
- */
-export function replaceApplyDelay(account: OsAccount | null, dataDirectory: string, delayMs: number): boolean {
-  const path = managedConfigPath(dataDirectory);
-  const text = readIfExists(path);
-  const changed = text.replace(/^(recovery_min_apply_delay = ')\d+/m, (_, prefix: string) => `${prefix}${delayMs}`);
-  if (changed !== text) replaceFileWithoutFsync(account, path, changed);
-  return changed !== text;
+/** Sets recovery_min_apply_delay in understudy.conf, and returns true if that changed the file. */
+export function replaceApplyDelay(account: OsAccount | null, dataDirectory: string, delayMs: number): Promise<boolean> {
+  return managedConfigChanges.run(async () => {
+    const path = managedConfigPath(dataDirectory);
+    const text = await readIfExists(path);
+    const changed = text.replace(/^(recovery_min_apply_delay = ')\d+/m, (_, prefix: string) => `${prefix}${delayMs}`);
+    if (changed !== text) await replaceFileWithoutFsync(account, path, changed);
+    return changed !== text;
+  });
 }
 
 /** Makes the changes of writeManagedConfigWithoutFsync durable. */
@@ -256,7 +263,7 @@ export async function removeAutoConfOverrides(
   major: number,
 ): Promise<readonly string[]> {
   const path = join(dataDirectory, 'postgresql.auto.conf');
-  const text = readIfExists(path);
+  const text = await readIfExists(path);
   const managed = managedSettingNames(major);
   const names = text
     .split('\n')
@@ -266,9 +273,9 @@ export async function removeAutoConfOverrides(
   return names;
 }
 
-export function readIfExists(path: string): string {
+export async function readIfExists(path: string): Promise<string> {
   try {
-    return readFileSync(path, 'utf8');
+    return await readFile(path, 'utf8');
   } catch (error) {
     if (errnoOf(error) === 'ENOENT') return '';
     throw error;

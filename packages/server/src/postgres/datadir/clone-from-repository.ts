@@ -194,7 +194,7 @@ async function runStandbyUntilCaughtUp(
     ...(await computeRecoverySettings(spec, staging)),
   ].flatMap(setting => ['-c', setting]);
   const logOffset = await readLogSize(paths.logFile);
-  writePassfile(account, paths.passfileDirectory, applicationName, credentials.replication);
+  await writePassfile(account, paths.passfileDirectory, applicationName, credentials.replication);
   try {
     const postmaster = await spawnPostmaster(
       provider,
@@ -214,7 +214,7 @@ async function runStandbyUntilCaughtUp(
       detail,
     });
   } finally {
-    removePassfiles(paths.passfileDirectory);
+    await removePassfiles(paths.passfileDirectory);
   }
 }
 

@@ -34,7 +34,7 @@ export async function copyStoppedServer(
     await rm(staging, { recursive: true, force: true });
     return false;
   }
-  replaceFileWithoutFsync(account, join(staging, 'standby.signal'), '');
+  await replaceFileWithoutFsync(account, join(staging, 'standby.signal'), '');
   await rename(staging, target.dataDirectory);
   return true;
 }

@@ -103,7 +103,7 @@ export async function streamImportUntilCutover(
   };
   await writeManagedSettingsFiles({ ...configInputs, replication: { ...ISOLATED_REPLICATION_SETTINGS, upstream } });
   await writeFileAtomically(account, join(directory, 'standby.signal'), '');
-  writePassfile(account, paths.passfileDirectory, applicationName, source.password);
+  await writePassfile(account, paths.passfileDirectory, applicationName, source.password);
   options.onBegin();
   let result: StreamingResult | null = null;
   try {
@@ -135,7 +135,7 @@ export async function streamImportUntilCutover(
       }
     } while (!(await canCutOver(result, directory, options)));
   } finally {
-    removePassfiles(paths.passfileDirectory);
+    await removePassfiles(paths.passfileDirectory);
   }
   await rm(join(directory, 'standby.signal'), { force: true });
   await writeManagedSettingsFiles({ ...configInputs, replication: ISOLATED_REPLICATION_SETTINGS });

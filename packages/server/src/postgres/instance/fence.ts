@@ -2,13 +2,16 @@
 // is also fenced before its files are removed.
 
 import { rm } from 'node:fs/promises';
+import { sleep } from '../../waiting.ts';
 import { memberPaths, stagingDirectoryPath } from '../formats/layout.ts';
 import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 import { PostgresError } from '../os/errors.ts';
 import { listServerProcesses, type ProcessInfo } from '../os/processes.ts';
-import { pollUntil } from '../os/wait.ts';
+import { monotonicMs, pollUntil } from '../os/wait.ts';
 
 const POLL_MS = 5;
+/** A process that outlives SIGKILL for this long waits for a disk, and is then checked only this often. */
+const SLOW_POLL_MS = 250;
 
 /**
  * Kills every process of the server in this data directory, waits until they are gone, and returns how many were
@@ -24,6 +27,7 @@ export async function fenceServer(dataDirectory: string, timeoutMs: number): Pro
   const killed = new Set<string>();
   const pidFile = await readPostmasterPidFile(dataDirectory).catch(() => null);
   let remaining: readonly ProcessInfo[] = [];
+  const startedAtMs = monotonicMs();
   const done = await pollUntil(
     async () => {
       remaining = await listServerProcesses(dataDirectory);
@@ -34,6 +38,7 @@ export async function fenceServer(dataDirectory: string, timeoutMs: number): Pro
         killed.add(`${info.pid} ${info.startedAt}`);
         trySignal(info.pid, 'SIGKILL');
       }
+      if (monotonicMs() - startedAtMs > SLOW_POLL_MS) await sleep(SLOW_POLL_MS);
       return null;
     },
     { intervalMs: POLL_MS, timeoutMs },

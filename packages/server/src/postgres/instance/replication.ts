@@ -52,8 +52,8 @@ async function writeSettingsAndPassfile(
   const { account, paths, provider, settings } = spec;
   const { upstream } = replication;
   if (upstream)
-    writePassfile(account, paths.passfileDirectory, upstream.applicationName, streamingPassword(spec, upstream));
-  else removePassfiles(paths.passfileDirectory);
+    await writePassfile(account, paths.passfileDirectory, upstream.applicationName, streamingPassword(spec, upstream));
+  else await removePassfiles(paths.passfileDirectory);
   const { major } = provider.version;
   await write({
     account,
@@ -68,7 +68,7 @@ async function writeSettingsAndPassfile(
 /** Updates a replica's password file, so that its next connection to the upstream uses the current password. */
 export async function refreshUpstreamPassfile(spec: ServerSpec): Promise<void> {
   const { upstream } = await loadReplicationSettings(spec.paths.dataDirectory);
-  if (upstream) updatePassfile(spec.account, upstreamPassfile(spec, upstream), streamingPassword(spec, upstream));
+  if (upstream) await updatePassfile(spec.account, upstreamPassfile(spec, upstream), streamingPassword(spec, upstream));
 }
 
 function streamingPassword({ credentials }: ServerSpec, { source }: Upstream): string {

@@ -1,7 +1,6 @@
 // The agent's handle to its PostgreSQL server. It manages the postmaster process and the administrative connections,
 // and delegates most operations to the other files of this folder.
 
-import { join } from 'node:path';
 import type {
   Lsn,
   PostgresSettings,
@@ -27,7 +26,7 @@ import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 import { readLogicalSlotFiles } from '../formats/slot-files.ts';
 import { readStoppedPrimaryTimeline } from '../formats/timeline-files.ts';
 import type { PostgresProvider } from '../install/provider.ts';
-import { DiskProbe, type DiskProbeResult } from '../os/disk.ts';
+import { DiskProbe } from '../os/disk.ts';
 import { PostgresError } from '../os/errors.ts';
 import { openPostmasterPipe, type PostmasterPipe } from '../os/postmaster-pipe.ts';
 import { monotonicMs, pollUntil, raceTimeout } from '../os/wait.ts';
@@ -98,7 +97,7 @@ const NEXT_XID_AT_START_SQL = `SELECT (split_part(next_xid, ':', 1)::numeric * 4
  */
 export class PostgresServer {
   #spec: ServerSpec;
-  readonly #disk: DiskProbe;
+  readonly disk: DiskProbe;
   readonly #onExit: (exit: PostmasterExit) => void;
   readonly #connections = new ConnectionCache();
   /** Separate connections for maintenance, which may block on catalog locks and must not delay observations. */
@@ -123,9 +122,9 @@ export class PostgresServer {
     this.#objectReconciler = new ManagedObjectReconciler(spec.credentials);
     this.#unqueryableReplica = new UnqueryableReplicaTracker(spec.paths, this.#logOffset, false);
     const { memberDirectory, dataDirectory } = spec.paths;
-    this.#disk = new DiskProbe(
+    this.disk = new DiskProbe(
       spec.settings.adopted === null ? memberDirectory : dataDirectory,
-      join(dataDirectory, 'pg_wal'),
+      dataDirectory,
       spec.account,
     );
   }
@@ -165,15 +164,14 @@ export class PostgresServer {
    * authentication works even if the passwords were changed (see withManagedHbaRules), and falls back to TCP.
    */
   get endpoint(): Endpoint {
-    const { account, credentials, paths, settings } = this.spec;
+    const { credentials, paths, settings } = this.spec;
     const { fallbacks, ...agent } = superuserLoginWithFallbacks(credentials);
     const host = this.#tcpHost;
     const socketDir = settings.adopted === null ? socketDirectory(paths.memberDirectory) : null;
     if (socketDir === null) return { host, port: settings.port, ...agent, fallbacks };
-    const tcpLogins = [agent, ...fallbacks].map(login => ({ ...login, host, peerAccount: null }));
+    const tcpLogins = [agent, ...fallbacks].map(login => ({ ...login, host }));
     return {
       host: socketDir,
-      peerAccount: account,
       port: settings.port,
       ...agent,
       fallbacks: [...fallbacks, ...tcpLogins],
@@ -621,16 +619,6 @@ export class PostgresServer {
 
   async listSlots(timeoutMs: number): Promise<readonly ReplicationSlot[]> {
     return await this.#withConnection(timeoutMs, connection => listSlots(connection, this.spec.provider.version.major));
-  }
-
-  /** Checks whether the disk under the data directory accepts writes. Returns within `timeoutMs`. */
-  async probeDisk(timeoutMs: number): Promise<DiskProbeResult> {
-    return await this.#disk.probe(timeoutMs);
-  }
-
-  /** Deletes the file that reserves disk space. On a full disk, this makes room for a write that must not fail. */
-  freeDiskReserve(): void {
-    this.#disk.freeReservedSpace();
   }
 
   /**

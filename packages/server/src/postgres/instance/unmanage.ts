@@ -97,7 +97,7 @@ export async function removeManagedFiles({ paths }: ServerSpec): Promise<void> {
     if (record.startFile !== null)
       await editFile(record.startFile, text => text.replace(/^(\s*)disabled\b/m, '$1auto'));
   }
-  removePassfiles(passfileDirectory);
+  await removePassfiles(passfileDirectory);
   await rm(join(memberDirectory, 'promise.json'), { force: true });
   await removeAdoptionRecord(memberDirectory);
   for (const name of ['understudy.conf', DEFAULTS_FILE, INHERITED_SETTINGS_FILE, 'understudy.probe'])

@@ -1,21 +1,25 @@
-// Checks that the disk under a data directory has free space and completes writes, without ever blocking the agent.
+// Checks that every file system that a server writes to has free space and completes writes, without blocking the agent.
 
-import { closeSync, constants, fstatSync, ftruncateSync, openSync, rmSync } from 'node:fs';
-import { open, statfs } from 'node:fs/promises';
-import { join } from 'node:path';
+import { constants, readFileSync } from 'node:fs';
+import { open, readdir, readFile, readlink, rm, stat, statfs } from 'node:fs/promises';
+import { dirname, join, resolve } from 'node:path';
 import type { OsAccount } from './account.ts';
 import { chownToAccount } from './account.ts';
 import { errnoOf } from './errors.ts';
-import { monotonicMs, raceTimeout } from './wait.ts';
 
-/** The result of a test write and fsync on the disk of a data directory. */
+/** The result of a test write and fsync on each file system. */
 export type DiskProbeResult =
-  | { readonly kind: 'healthy'; readonly freeBytes: number; readonly fsyncMs: number }
-  | { readonly kind: 'full'; readonly freeBytes: number }
-  /** The write or the fsync failed with `errno`. */
-  | { readonly kind: 'failed'; readonly errno: string }
-  /** The current probe has been running for this long. */
-  | { readonly kind: 'hanging'; readonly durationMs: number };
+  | { readonly kind: 'healthy' | 'full' }
+  /** The write or the fsync in `directory` failed with `errno`. */
+  | { readonly kind: 'failed'; readonly directory: string; readonly errno: string };
+
+/** A directory that the probe is testing. `device` is its st_dev, or null while that is unknown. */
+export interface ProbedDirectory {
+  readonly path: string;
+  readonly device: bigint | null;
+  /** True if pg_wal is on the same file system. */
+  readonly holdsWal: boolean;
+}
 
 /** The file that the probe writes. It also reserves some disk space; see freeReservedSpace. */
 const PROBE_FILE = 'understudy.probe';
@@ -34,34 +38,55 @@ const BLOCK_BYTES = 4096;
  */
 const MIN_FREE_BYTES = 16 * 1024 ** 2;
 
-/**
- * Probes the disk under a data directory. At most one probe runs at a time, because on a hung disk each probe would
- * occupy one of Node's few file system threads forever. A call made while a probe is running waits for that probe's
- * result.
- */
+/** Outside the probe's own directory, these errors say nothing about the disk. A tablespace may just have been dropped. */
+const UNRELATED_ERRORS: ReadonlySet<unknown> = new Set(['ENOENT', 'ENOTDIR', 'EACCES', 'EPERM']);
+
+/** Probes the file systems of the data directory, of pg_wal, of the tablespaces and of the log, one after another. */
 export class DiskProbe {
   readonly #directory: string;
-  /** The location of pg_wal, whose free space is checked too, because it may be on a separate disk. */
-  readonly #walDirectory: string;
+  readonly #dataDirectory: string;
   readonly #account: OsAccount | null;
-  #pendingProbe: { readonly probeStartedAtMs: number; readonly report: Promise<DiskProbeResult> } | null = null;
+  #current: ProbedDirectory;
 
-  constructor(directory: string, walDirectory: string, account: OsAccount | null) {
+  /** `directory` holds the probe file. */
+  constructor(directory: string, dataDirectory: string, account: OsAccount | null) {
     this.#directory = directory;
-    this.#walDirectory = walDirectory;
+    this.#dataDirectory = dataDirectory;
     this.#account = account;
+    this.#current = { path: directory, device: null, holdsWal: false };
   }
 
-  /** Returns within `timeoutMs`, even if the disk hangs. */
-  async probe(timeoutMs: number): Promise<DiskProbeResult> {
-    this.#pendingProbe ??= this.#startProbe();
-    const { report, probeStartedAtMs } = this.#pendingProbe;
-    return (
-      (await raceTimeout(report, timeoutMs)) ?? {
-        kind: 'hanging',
-        durationMs: Math.round(monotonicMs() - probeStartedAtMs),
+  /** The directory that the running probe waits for. */
+  get current(): ProbedDirectory {
+    return this.#current;
+  }
+
+  /** Never rejects, but takes as long as a disk is stalled. Calls must not overlap. */
+  async probe(postmasterPid: number | null): Promise<DiskProbeResult> {
+    const [wal, tablespaces] = [join(this.#dataDirectory, 'pg_wal'), join(this.#dataDirectory, 'pg_tblspc')];
+    const walDevice = await this.#findDevice(wal).catch(() => null);
+    const oids = await readdir(tablespaces).catch(() => []);
+    const essential = [this.#directory, this.#dataDirectory, wal, ...oids.map(oid => join(tablespaces, oid))];
+    const tested = new Set<bigint>();
+    for (const path of new Set([...essential, ...(await listLogDirectories(this.#dataDirectory, postmasterPid))])) {
+      try {
+        const device = await this.#findDevice(path);
+        if (tested.has(device)) continue;
+        this.#current = { path, device, holdsWal: device === walDevice };
+        // Do not rely on the test write to fail. A process that runs as root can still use the blocks that the file
+        // system reserves for root, but PostgreSQL cannot.
+        if (essential.includes(path) && (await freeBytesAt(path)) < MIN_FREE_BYTES) return { kind: 'full' };
+        await this.#testWrite(path);
+        tested.add(device);
+      } catch (error) {
+        // PostgreSQL ignores a failed write to its log. Only a write that hangs stops it.
+        if (!essential.includes(path) || (path !== this.#directory && UNRELATED_ERRORS.has(errnoOf(error)))) continue;
+        return isDiskFullError(error)
+          ? { kind: 'full' }
+          : { kind: 'failed', directory: path, errno: errnoOf(error) ?? String(error) };
       }
-    );
+    }
+    return { kind: 'healthy' };
   }
 
   /**
@@ -69,16 +94,50 @@ export class DiskProbe {
    * its small files on a full disk: understudy.conf, and the member's election vote in promise.json. The next
    * successful probe restores the file.
    */
-  freeReservedSpace(): void {
+  async freeReservedSpace(): Promise<void> {
     const path = join(this.#directory, PROBE_FILE);
-    if (!truncateOneBlock(path)) rmSync(path, { force: true });
+    if (!(await truncateOneBlock(path))) await rm(path, { force: true });
   }
 
-  #startProbe(): { probeStartedAtMs: number; report: Promise<DiskProbeResult> } {
-    const report = checkFreeSpaceAndTestWrite(this.#directory, this.#walDirectory, this.#account).finally(() => {
-      this.#pendingProbe = null;
-    });
-    return { probeStartedAtMs: monotonicMs(), report };
+  async #findDevice(path: string): Promise<bigint> {
+    this.#current = { path, device: null, holdsWal: false };
+    return (await stat(path, { bigint: true })).dev;
+  }
+
+  async #testWrite(directory: string): Promise<void> {
+    const path = join(directory, PROBE_FILE);
+    const file = await open(path, PROBE_FLAGS, 0o600);
+    try {
+      // No file stays in PostgreSQL's directories, where backups and rewinds would find it.
+      await (directory === this.#directory ? chownToAccount(this.#account, path) : rm(path, { force: true }));
+      await file.writeFile(Buffer.alloc(PROBE_BYTES));
+      await file.datasync();
+    } finally {
+      await file.close();
+    }
+  }
+}
+
+/** Returns the directories of the postmaster's stderr, if that is a file, and of the logging collector's files. */
+async function listLogDirectories(dataDirectory: string, postmasterPid: number | null): Promise<readonly string[]> {
+  if (postmasterPid === null) return [];
+  const stderr = await readlink(`/proc/${postmasterPid}/fd/2`).catch(() => '');
+  // Each line has a format and a path (update_metainfo_datafile in syslogger.c).
+  const collected = await readFile(join(dataDirectory, 'current_logfiles'), 'utf8').catch(() => '');
+  const files = [...(collected.match(/(?<=^\w+ ).+/gm) ?? []), ...(/^\/(?!dev\/)/.test(stderr) ? [stderr] : [])];
+  return files.map(file => dirname(resolve(dataDirectory, file)));
+}
+
+/**
+ * Returns how many writes a block device has completed (Documentation/block/stat.rst), or null if that is unknown, as
+ * for a network file system. The read is synchronous, because /sys never waits for a disk.
+ */
+export function countCompletedWrites(device: bigint): number | null {
+  const [major, minor] = [(device >> 8n) & 0xfffn, (device & 0xffn) | ((device >> 12n) & 0xfff00n)];
+  try {
+    return Number(readFileSync(`/sys/dev/block/${major}:${minor}/stat`, 'utf8').trim().split(/ +/)[4]);
+  } catch {
+    return null;
   }
 }
 
@@ -86,21 +145,17 @@ export class DiskProbe {
  * Shortens a file by one block. Returns false if it is missing, is not larger than one block, or cannot be opened
  * safely.
  */
-function truncateOneBlock(path: string): boolean {
-  let file: number;
+async function truncateOneBlock(path: string): Promise<boolean> {
+  // Check and truncate through one file descriptor, because the directory's owner could replace the file with a
+  // symbolic link at any moment.
+  const file = await open(path, constants.O_WRONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK).catch(() => null);
+  if (file === null) return false;
   try {
-    // Check and truncate through one file descriptor, because the directory's owner could replace the file with a
-    // symbolic link at any moment.
-    file = openSync(path, constants.O_WRONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK);
-  } catch {
-    return false;
-  }
-  try {
-    const { size } = fstatSync(file);
-    if (size > BLOCK_BYTES) ftruncateSync(file, size - BLOCK_BYTES);
+    const { size } = await file.stat();
+    if (size > BLOCK_BYTES) await file.truncate(size - BLOCK_BYTES);
     return size > BLOCK_BYTES;
   } finally {
-    closeSync(file);
+    await file.close();
   }
 }
 
@@ -120,34 +175,4 @@ export function isDiskFullError(error: unknown): boolean {
 async function freeBytesAt(path: string): Promise<number> {
   const { bavail, bsize } = await statfs(path);
   return bavail * bsize;
-}
-
-async function checkFreeSpaceAndTestWrite(
-  directory: string,
-  walDirectory: string,
-  account: OsAccount | null,
-): Promise<DiskProbeResult> {
-  const startedAtMs = monotonicMs();
-  try {
-    const freeBytes = Math.min(
-      await freeBytesAt(directory),
-      await freeBytesAt(walDirectory).catch(() => Number.POSITIVE_INFINITY),
-    );
-    // Do not rely on the test write to fail. A process that runs as root can still use the blocks that the file system
-    // reserves for root, but PostgreSQL cannot.
-    if (freeBytes < MIN_FREE_BYTES) return { kind: 'full', freeBytes };
-    const path = join(directory, PROBE_FILE);
-    const file = await open(path, PROBE_FLAGS, 0o600);
-    try {
-      await file.writeFile(Buffer.alloc(PROBE_BYTES));
-      await file.datasync();
-    } finally {
-      await file.close();
-    }
-    await chownToAccount(account, path);
-    return { kind: 'healthy', freeBytes, fsyncMs: Math.round((monotonicMs() - startedAtMs) * 10) / 10 };
-  } catch (error) {
-    if (isDiskFullError(error)) return { kind: 'full', freeBytes: 0 };
-    return { kind: 'failed', errno: errnoOf(error) ?? String(error) };
-  }
 }

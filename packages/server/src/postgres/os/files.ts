@@ -3,8 +3,7 @@
 
 import { execFile } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
-import { lchownSync, renameSync, rmSync, writeFileSync } from 'node:fs';
-import { chmod, type FileHandle, mkdir, open, readdir, rename, rm, stat } from 'node:fs/promises';
+import { chmod, type FileHandle, mkdir, open, readdir, rename, rm, stat, writeFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { chownToAccount, type OsAccount } from './account.ts';
@@ -39,20 +38,20 @@ export async function writeFileAtomically(
 }
 
 /**
- * Replaces a file atomically, with synchronous calls and without fsync, so a machine crash may bring the old content
- * back. The file has mode 0600 and is owned by the account.
+ * Replaces a file atomically, without fsync, so a machine crash may bring the old content back. The file has mode
+ * 0600 and is owned by the account.
  *
- * Meant for files that change during a failover, when an fsync or a thread pool round trip would add to the downtime.
+ * Meant for files that change during a failover, when an fsync would add to the downtime.
  * Use it only for files that are rewritten at every server start.
  */
-export function replaceFileWithoutFsync(account: OsAccount | null, path: string, content: string): void {
+export async function replaceFileWithoutFsync(account: OsAccount | null, path: string, content: string): Promise<void> {
   const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
   try {
-    writeFileSync(tempPath, content, { mode: 0o600, flag: 'wx' });
-    if (account) lchownSync(tempPath, account.uid, account.gid);
-    renameSync(tempPath, path);
+    await writeFile(tempPath, content, { mode: 0o600, flag: 'wx' });
+    await chownToAccount(account, tempPath);
+    await rename(tempPath, path);
   } catch (error) {
-    rmSync(tempPath, { force: true });
+    await rm(tempPath, { force: true });
     throw error;
   }
 }

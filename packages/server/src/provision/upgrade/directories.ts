@@ -4,7 +4,7 @@
 import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
-import { type ClusterState, stringifyWithLsns } from '@understudy/core/cluster';
+import { stringifyWithLsns } from '@understudy/core/cluster';
 import { buildRolledBackState, buildUpgradedState, decideUpgradeRecovery } from '@understudy/core/failover';
 import {
   ensureTraversableDirectory,
@@ -49,8 +49,7 @@ export async function recoverUpgrade(paths: ClusterPaths, store: EmbeddedStore, 
   if (recovery === 'roll-back') await swapInPreviousData(paths, store, record);
   // The discarded data may have filled the disk, so it must go before the state is written.
   await discardUpgradeData(paths);
-  const { upgradingTo, ...state } = store.current.state;
-  if (upgradingTo !== undefined) await replaceState(store, state);
+  if (store.current.state.upgradingTo !== undefined) await store.update(({ upgradingTo: _, ...state }) => state);
   // A failure stays recorded until the waiting command has read it.
   if (record.failure === undefined) rmSync(paths.upgradeRecord);
 }
@@ -75,7 +74,7 @@ async function swapInUpgradedData(paths: ClusterPaths, store: EmbeddedStore, rec
   recordBinaries(paths, record.to);
   if (store.current.state.systemId !== data.systemId) {
     writeFileDurably(previousState(paths), stringifyWithLsns(store.current));
-    await replaceState(store, buildUpgradedState(store.current.state, data));
+    await store.update(state => buildUpgradedState(state, data));
   }
   writeUpgradeRecord(paths, { ...record, step: 'analyze' });
 }
@@ -87,7 +86,7 @@ async function swapInPreviousData(paths: ClusterPaths, store: EmbeddedStore, rec
   // The saved state is deleted only after it has been put back.
   if (!existsSync(previousState(paths))) return;
   const saved = readStateFile(previousState(paths)).state;
-  await replaceState(store, buildRolledBackState(saved, store.current.state, record.rolledBackAtMs!));
+  await store.update(state => buildRolledBackState(saved, state, record.rolledBackAtMs!));
 }
 
 async function replaceMembers({ members, root }: ClusterPaths, replacement: string, keepAt: string): Promise<void> {
@@ -100,9 +99,4 @@ async function replaceMembers({ members, root }: ClusterPaths, replacement: stri
 function recordBinaries(paths: ClusterPaths, binaries: RecordedBinaries): void {
   const content = inspectClusterDirectory(paths);
   if (content.kind === 'ours') writeDirectoryMarker(paths, { ...content.marker, binDir: undefined, ...binaries });
-}
-
-/** `state` must be derived from `store.current` without an await in between, so that the write cannot conflict. */
-export async function replaceState(store: EmbeddedStore, state: ClusterState): Promise<void> {
-  await store.compareAndSwap(store.current.revision, state);
 }

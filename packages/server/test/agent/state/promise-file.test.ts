@@ -4,41 +4,41 @@ import { expect, test } from 'vitest';
 import { PromisedTermFile } from '../../../src/agent/state/promise-file.ts';
 import { testDirectory } from '../../store/fixture.ts';
 
-test('starts at term 0, and a promise survives reopening', () => {
+test('starts at term 0, and a promise survives reopening', async () => {
   const directory = testDirectory();
   const promises = new PromisedTermFile(directory);
   expect(promises.term).toBe(0);
-  promises.promiseTerm(3);
+  await promises.promiseTerm(3);
   expect(promises.term).toBe(3);
   expect(new PromisedTermFile(directory).term).toBe(3);
-  promises.promiseTerm(7);
+  await promises.promiseTerm(7);
   expect(new PromisedTermFile(directory).term).toBe(7);
 });
 
-test('a lower term cannot be promised', () => {
+test('a lower term cannot be promised', async () => {
   const directory = testDirectory();
   const promises = new PromisedTermFile(directory);
-  promises.promiseTerm(7);
-  expect(() => promises.promiseTerm(6)).toThrow(RangeError);
+  await promises.promiseTerm(7);
+  await expect(promises.promiseTerm(6)).rejects.toThrow(RangeError);
   expect([promises.term, new PromisedTermFile(directory).term]).toEqual([7, 7]);
 });
 
-test('repeating a promise does not write the file', () => {
+test('repeating a promise does not write the file', async () => {
   const directory = testDirectory();
   const promises = new PromisedTermFile(directory);
-  promises.promiseTerm(7);
+  await promises.promiseTerm(7);
   const { ino } = statSync(join(directory, 'promise.json'));
-  promises.promiseTerm(7);
+  await promises.promiseTerm(7);
   expect(statSync(join(directory, 'promise.json')).ino).toBe(ino);
 });
 
-test('the term is unchanged if the write fails', () => {
+test('the term is unchanged if the write fails', async () => {
   const directory = join(testDirectory(), 'member');
   mkdirSync(directory);
   const promises = new PromisedTermFile(directory);
-  promises.promiseTerm(2);
+  await promises.promiseTerm(2);
   rmSync(directory, { recursive: true });
-  expect(() => promises.promiseTerm(3)).toThrow('ENOENT');
+  await expect(promises.promiseTerm(3)).rejects.toThrow('ENOENT');
   expect(promises.term).toBe(2);
 });
 

@@ -155,7 +155,7 @@ test('a replica whose password was revoked cannot stream, regardless of its sett
   const isStreaming = async (): Promise<boolean> =>
     (await sql(n1, "SELECT 1 FROM pg_stat_replication WHERE application_name = 'n6_t1'")).length === 1;
   await eventually(isStreaming, 'n6 streams');
-  removePassfiles(n6.spec.paths.passfileDirectory);
+  await removePassfiles(n6.spec.paths.passfileDirectory);
   await sql(n1, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE application_name = 'n6_t1'");
   await eventually(
     async () => /fe_sendauth: no password supplied/.test(await n6.server.readLogTail()),
@@ -237,11 +237,7 @@ test('binaries are copied completely, and an incomplete copy is replaced', async
 });
 
 test('the disk is probed', async () => {
-  expect(await n1.server.probeDisk(5000)).toMatchObject({
-    kind: 'healthy',
-    freeBytes: expect.any(Number),
-    fsyncMs: expect.any(Number),
-  });
+  expect(await n1.server.disk.probe(n1.server.pid)).toEqual({ kind: 'healthy' });
 });
 
 interface CorruptingRelay {

@@ -89,13 +89,13 @@ test('an atomic write leaves no temporary file behind', async () => {
 
 test('only one password file exists at a time, and none after streaming is revoked', async () => {
   const passfileDirectory = join(directory, 'pass');
-  writePassfile(null, passfileDirectory, 'n2_t1', 'a:b\\c');
+  await writePassfile(null, passfileDirectory, 'n2_t1', 'a:b\\c');
   expect(await readFile(passfilePath(passfileDirectory, 'n2_t1'), 'utf8')).toBe('*:*:*:*:a\\:b\\\\c\n');
-  writePassfile(null, passfileDirectory, 'n2_t2', 'secret');
+  await writePassfile(null, passfileDirectory, 'n2_t2', 'secret');
   expect(await readdir(passfileDirectory)).toEqual(['n2_t2.pgpass']);
-  removePassfiles(passfileDirectory);
+  await removePassfiles(passfileDirectory);
   expect(await readdir(passfileDirectory)).toEqual([]);
-  removePassfiles(join(directory, 'never-made'));
+  await removePassfiles(join(directory, 'never-made'));
 });
 
 describe('timelines', () => {

@@ -232,7 +232,7 @@ async function replicateDatabases(context: ImportContext, followOptions: ImportS
   const { spec, source, target, programs, onNote, signal } = context;
   const { account, paths } = spec;
   const subscriptions = new Map<string, DatabaseSubscription>();
-  writePassfile(account, paths.passfileDirectory, 'source', source.password);
+  await writePassfile(account, paths.passfileDirectory, 'source', source.password);
   try {
     for (const database of context.databases) {
       // The name is deterministic, so that if this import is killed, the next attempt can find and drop its slot and
@@ -275,7 +275,7 @@ async function replicateDatabases(context: ImportContext, followOptions: ImportS
             `Drop the replication slot and the publication ${name} on the old server, or the slot fills its disk. That failed here: ${error.message}`,
           ),
         );
-    removePassfiles(paths.passfileDirectory);
+    await removePassfiles(paths.passfileDirectory);
   }
 }
 

@@ -1,0 +1,146 @@
+// Each file system of a one-machine cluster stalls in turn, and then all at once.
+
+import { execFileSync } from 'node:child_process';
+import { chownSync, mkdirSync, readFileSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import type { ClusterEvent } from '@understudy/core/cluster';
+import type pg from 'pg';
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, vi } from 'vitest';
+import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
+import { TestCluster } from '../../support/cluster.ts';
+import { hasLoopDisks, LoopDisk } from '../../support/loop-disk.ts';
+import { expectSuccess } from '../../support/program.ts';
+
+describe.runIf(hasLoopDisks())('stalled disks', () => {
+  let cluster: TestCluster;
+  let pool: pg.Pool;
+  let before: StatusDocument;
+  let lastEventId: number;
+  /** `root` holds the state and Understudy's logs. The others belong to n1. */
+  let disks: Record<'root' | 'data' | 'wal' | 'tablespace', LoopDisk>;
+
+  const events = (): readonly ClusterEvent[] =>
+    readFileSync(join(cluster.data, 'events.jsonl'), 'utf8')
+      .trim()
+      .split('\n')
+      .map(line => JSON.parse(line) as ClusterEvent);
+  const newEvents = (kinds: RegExp): readonly string[] =>
+    events()
+      .filter(({ id, kind }) => id > lastEventId && kinds.test(kind))
+      .map(({ message }) => message);
+  const write = (): Promise<unknown> => pool.query('insert into notes values (1)');
+  const thawAll = (): void => {
+    for (const disk of Object.values(disks)) disk.thaw();
+  };
+  const makePrimary = async (id: string): Promise<void> => {
+    if ((await cluster.waitUntilHealthy()).primary !== id)
+      expectSuccess(await cluster.command('switchover', '--to', id, '--yes'));
+    before = await cluster.waitUntilHealthy();
+    lastEventId = events().at(-1)!.id;
+  };
+
+  beforeAll(async () => {
+    cluster = await TestCluster.prepare();
+    const root = new LoopDisk(cluster.data);
+    const [wal, tablespace] = [new LoopDisk(join(cluster.parent, 'wal')), new LoopDisk(join(cluster.parent, 'space'))];
+    expectSuccess(await cluster.up('--replicas', '0'));
+    const member = join(cluster.data, 'members', 'n1');
+    const location = join(tablespace.path, 'location');
+    const { uid, gid } = statSync(join(member, 'data'));
+    mkdirSync(location, { mode: 0o700 });
+    chownSync(location, uid, gid);
+    pool = cluster.pool(2);
+    await pool.query(`create tablespace other location '${location}'`);
+    await pool.query('create table notes (n int)');
+    expectSuccess(await cluster.command('down'));
+    execFileSync('mv', [join(member, 'data', 'pg_wal'), wal.path]);
+    symlinkSync(join(wal.path, 'pg_wal'), join(member, 'data', 'pg_wal'));
+    execFileSync('mv', [member, cluster.parent]);
+    disks = { data: new LoopDisk(member), root, wal, tablespace };
+    execFileSync('cp', ['-a', `${cluster.parent}/n1/.`, member]);
+    vi.stubEnv(
+      'NODE_OPTIONS',
+      `--require ${fileURLToPath(new URL('../../support/trace-blocking-calls.cjs', import.meta.url))}`,
+    );
+    vi.stubEnv('BLOCKING_CALLS_FILE', join(cluster.parent, 'blocking-calls'));
+    expectSuccess(await cluster.up());
+    vi.unstubAllEnvs();
+    for (let i = 0; i < 2; i++) expectSuccess(await cluster.command('replica', 'add'));
+  });
+  beforeEach(() => makePrimary('n1'));
+  afterEach(thawAll);
+  afterAll(async () => {
+    await pool.end();
+    await cluster.command('down');
+    for (const disk of Object.values(disks)) disk.remove();
+    await cluster.destroy();
+  });
+
+  it.each(['data', 'wal', 'tablespace'] as const)(
+    'a primary whose %s disk stalls is replaced, and rejoins without a copy',
+    async name => {
+      await write();
+      const trace = join(cluster.parent, 'blocking-calls');
+      writeFileSync(trace, '');
+      disks[name].freeze();
+      await write();
+      await cluster.waitForStatus(
+        'another primary, and the cause',
+        ({ primary, summary }) =>
+          primary !== null && primary !== 'n1' && summary.includes('n1 is unable to write to its disk'),
+      );
+      await write();
+      expect.soft(readFileSync(trace, 'utf8')).toBe('');
+      rmSync(trace);
+      thawAll();
+      expect((await cluster.waitUntilHealthy()).term).toBe(before.term + 1);
+      expect(newEvents(/^clone/)).toEqual([]);
+    },
+  );
+
+  it('a stalled replica is reported, and blocks neither commits nor a failover', async () => {
+    await makePrimary('n2');
+    disks.wal.freeze();
+    await cluster.waitForStatus(
+      'n1 outside the cohort',
+      ({ alarms, durability }) =>
+        alarms.some(({ code }) => code === 'replica-failing') && !durability.cohort.includes('n1'),
+    );
+    await write();
+    process.kill(before.members.find(({ id }) => id === 'n2')!.postmasterPid!, 'SIGKILL');
+    await cluster.waitForStatus('n3 as the primary', ({ primary }) => primary === 'n3');
+    await write();
+    thawAll();
+    await cluster.waitUntilHealthy();
+    expect(newEvents(/^clone/)).toEqual([]);
+  });
+
+  it('nothing is killed or replaced when all disks stall together', async () => {
+    for (const disk of Object.values(disks)) disk.freeze();
+    const written = write();
+    await cluster.waitForStatus(
+      'three alarms',
+      ({ alarms }) => alarms.filter(({ code }) => code.endsWith('-failing')).length === 3,
+    );
+    thawAll();
+    await written;
+    const after = await cluster.waitUntilHealthy();
+    expect(newEvents(/term-raised|server-fenced|agent-exited/)).toEqual([]);
+    expect(after.members.map(member => member.postmasterPid)).toEqual(
+      before.members.map(member => member.postmasterPid),
+    );
+  });
+
+  it('a primary without synchronous standbys is replaced too', async () => {
+    expectSuccess(await cluster.command('down'));
+    expectSuccess(await cluster.up('--durability', 'async'));
+    await cluster.waitForStatus('asynchronous commits', ({ durability }) => durability.acks === 0);
+    await makePrimary('n1');
+    disks.data.freeze();
+    await cluster.waitForStatus('another primary', ({ primary }) => primary !== null && primary !== 'n1');
+    await write();
+    thawAll();
+    await cluster.waitUntilHealthy();
+  });
+});
