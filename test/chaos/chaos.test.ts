@@ -108,7 +108,7 @@ describe('the fault plan', () => {
 });
 
 describe('a cluster under faults', () => {
-  it('G2, G3, G4, G6: loses no acknowledged write, serves no stale read, and reports outcomes correctly', {
+  it('G2, G3, G4, G6, G14: loses no acknowledged write, serves no stale read, and reports outcomes and its status correctly', {
     timeout: 200_000,
   }, async () => {
     const report = await runChaos({
@@ -134,6 +134,8 @@ describe('a cluster under faults', () => {
       repeatedIds: [],
       lateIds: [],
       missedNotifications: [],
+      wrongStatus: [],
+      harm: [],
     });
     expect(Object.values(report.coordination ?? { none: 0 })).not.toContain(0);
     expect(report.faults.map(({ fault }) => fault).toSorted()).toEqual(SIMPLE_FAULTS.toSorted());

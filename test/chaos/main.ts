@@ -1,7 +1,7 @@
 // The command-line entry point of the long chaos runs.
 //
 //     npm run check -- chaos [--minutes 10] [--seed 1] [--replicas 2] [--acts ordinary|starving] [--report DIR]
-//     npm run check -- chaos [--faults 100] [--only FAULT,…] [--against CHECKOUT]
+//     npm run check -- chaos [--faults 100] [--only FAULT,…] [--against CHECKOUT] [--one-machine]
 //     npm run check -- chaos --workload orms [--driver prisma] [--minutes 10] [--seed 1] [--replicas 2]
 //     npm run check -- chaos --workload pgbench [--mode simple|extended|prepared] [--minutes 10]
 //       [--seed 1] [--replicas 2]
@@ -16,6 +16,7 @@ import { runOrms } from './orms.ts';
 import { PGBENCH_MODES, runPgbench } from './pgbench.ts';
 import { renderReportPage } from './report.ts';
 import { runChaos } from './run.ts';
+import { ServiceCluster } from './service-cluster.ts';
 import { OVERLOAD_ACTIONS } from './starve.ts';
 
 const { values } = parseArgs({
@@ -28,6 +29,8 @@ const { values } = parseArgs({
     only: { type: 'string' },
     /** Runs the cluster of another built checkout. */
     against: { type: 'string' },
+    /** Runs `understudy up` even where member services with etcd are possible. */
+    'one-machine': { type: 'boolean', default: false },
     seed: { type: 'string', default: '1' },
     replicas: { type: 'string', default: '2' },
     /** Instead of crashes and hangs, `ordinary` performs DBA actions, and `starving` overloads the machine. */
@@ -69,7 +72,12 @@ if (values.workload === 'pgbench') {
 } else {
   const report = acts
     ? await runDbaActions({ ...options, acts })
-    : await runChaos({ ...options, ...faultOptions, scope: 'all' });
+    : await runChaos({
+        ...options,
+        ...faultOptions,
+        scope: !values['one-machine'] && ServiceCluster.isSupported() ? 'machines' : 'one-machine',
+        logDirectory: join(values.report, 'cluster-logs'),
+      });
   const { appends: _, marks: __, ...summary } = report;
   writeFileSync(join(values.report, 'report.html'), renderReportPage(report));
   writeReport(summary, report.clean);

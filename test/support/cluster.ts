@@ -3,6 +3,7 @@
 
 import { spawnSync } from 'node:child_process';
 import { mkdirSync } from 'node:fs';
+import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
@@ -81,6 +82,10 @@ export class TestCluster extends ClusterControls {
 
   get url(): string {
     return this.#url;
+  }
+
+  memberDirectory(member: string): string {
+    return join(this.data, 'members', member);
   }
 
   /** Runs `understudy <args> --data …`. Arguments after `--` stay at the end. */

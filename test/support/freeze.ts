@@ -19,8 +19,8 @@ export function signalAll(pids: readonly number[], name: NodeJS.Signals): void {
  * Returns the PIDs of a member's PostgreSQL, the postmaster first. A caller that kills them in order then leaves the
  * postmaster no time to notice a dead child and report it as a crash.
  */
-export async function postgresPids(cluster: TestCluster, member: string): Promise<number[]> {
-  const found = await listServerProcesses(join(cluster.data, 'members', member, 'data'));
+export async function postgresPids(cluster: Pick<TestCluster, 'memberDirectory'>, member: string): Promise<number[]> {
+  const found = await listServerProcesses(join(cluster.memberDirectory(member), 'data'));
   const isChild = (parentPid: number): number => Number(found.some(({ pid }) => pid === parentPid));
   return [...found].sort((a, b) => isChild(a.parentPid) - isChild(b.parentPid)).map(({ pid }) => pid);
 }

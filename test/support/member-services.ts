@@ -21,7 +21,7 @@ export class MemberService {
   readonly file: string;
   readonly data: string;
   readonly port: number;
-  readonly #httpPort: number;
+  readonly httpPort: number;
   readonly #secrets: ClusterSecrets;
   #service: ChildProcess | null = null;
   #ended: Promise<ProcessResult> | null = null;
@@ -38,7 +38,7 @@ export class MemberService {
     this.file = options.file;
     this.data = options.data;
     this.port = options.port;
-    this.#httpPort = options.httpPort;
+    this.httpPort = options.httpPort;
     this.#secrets = options.secrets;
   }
 
@@ -78,13 +78,13 @@ export class MemberService {
   /** Runs a command against this member's HTTP API. */
   operate(...args: string[]): Promise<ProcessResult> {
     const env = { NO_COLOR: '1', UNDERSTUDY_TOKEN: this.#secrets.token };
-    return run(process.execPath, [UNDERSTUDY_BIN, ...args, '--url', `http://127.0.0.1:${this.#httpPort}`], { env });
+    return run(process.execPath, [UNDERSTUDY_BIN, ...args, '--url', `http://127.0.0.1:${this.httpPort}`], { env });
   }
 
   /** Waits until the status that this member reports satisfies `matches`. */
   waitForStatus(description: string, matches: (status: StatusDocument) => boolean): Promise<StatusDocument> {
     const fetchStatus = async (): Promise<StatusDocument> => {
-      const response = await fetch(`http://127.0.0.1:${this.#httpPort}/status`);
+      const response = await fetch(`http://127.0.0.1:${this.httpPort}/status`);
       if (!response.ok) throw new Error(`the status was answered with ${response.status}`);
       return (await response.json()) as StatusDocument;
     };

@@ -1,0 +1,184 @@
+// A cluster as it runs on several machines, here on one: etcd, a proxy, and member services that each have their own
+// disk. All processes of a member work in that member's directory, which is how they are found.
+
+import { type ChildProcess, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { chmodSync, closeSync, existsSync, mkdtempSync, openSync, readFileSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { parse, stringify } from 'yaml';
+import type { StatusDocument } from '../../packages/server/src/api/types.ts';
+import { EtcdCluster } from '../support/etcd-fixture.ts';
+import { freePort } from '../support/free-port.ts';
+import { signalAll } from '../support/freeze.ts';
+import { findProcessesUsing, trackSharedMemory } from '../support/leaks.ts';
+import { type MemberService, MemberServiceFactory } from '../support/member-services.ts';
+import type { ProcessResult } from '../support/program.ts';
+import { has, reportMissing } from '../support/requirements.ts';
+import { isSettled } from '../support/settled.ts';
+import { until, untilStatus } from '../support/wait.ts';
+import { LOOP_DISK_PROGRAMS, LoopDisk } from './loop-disk.ts';
+import { type Api, getJson } from './observer.ts';
+import type { Period } from './status-checker.ts';
+
+/** Removes the cluster in directory $1 when its input closes, so that even a killed run leaves no frozen disk. */
+const CLEANUP_SCRIPT = `read -r _
+for disk in "$1"/*/disk; do fsfreeze --unfreeze "$disk"; done
+for signal in STOP KILL; do
+  for p in /proc/[0-9]*; do cd -P "$p/cwd" && case "$PWD/" in "$1"/*) [ "$p" = /proc/$$ ] || kill -$signal "\${p#/proc/}";; esac; done
+done
+cd /; umount --lazy "$1"/*/disk; rm -rf "$1"`;
+
+export class ServiceCluster {
+  readonly parent: string = mkdtempSync(join(tmpdir(), 'understudy-chaos-'));
+  readonly etcdOutages: Period[] = [];
+  readonly #members: MemberService[] = [];
+  readonly #removeSharedMemory = trackSharedMemory();
+  readonly #cleanup: ChildProcess;
+  readonly #etcd: EtcdCluster;
+  readonly #bin: string;
+  #url = '';
+
+  private constructor(etcd: EtcdCluster, bin: string) {
+    this.#etcd = etcd;
+    this.#bin = bin;
+    chmodSync(this.parent, 0o755);
+    this.#cleanup = spawn('sh', ['-c', CLEANUP_SCRIPT, 'sh', this.parent], {
+      stdio: ['pipe', 'ignore', 'ignore'],
+      detached: true,
+    });
+  }
+
+  /** Prints what is missing, as `has` does. */
+  static isSupported(): boolean {
+    return (
+      has('root', 'etcd', ...LOOP_DISK_PROGRAMS) &&
+      reportMissing(existsSync('/dev/loop-control') ? [] : ['loop devices'])
+    );
+  }
+
+  /** Resolves when the cluster is healthy. `bin` is the path of the `understudy` command. */
+  static async start(replicas: number, bin: string): Promise<ServiceCluster> {
+    const cluster = new ServiceCluster(await EtcdCluster.start(1), bin);
+    try {
+      await cluster.#start(replicas + 1);
+      return cluster;
+    } catch (error) {
+      await cluster.destroy();
+      throw error;
+    }
+  }
+
+  get url(): string {
+    return this.#url;
+  }
+
+  get apis(): readonly Api[] {
+    return this.#members.map(({ name, httpPort }) => ({ member: name, httpPort }));
+  }
+
+  disk(member: string): LoopDisk {
+    return new LoopDisk(join(this.parent, member, 'disk'));
+  }
+
+  memberDirectory(member: string): string {
+    return join(this.#data(member), 'members', member);
+  }
+
+  command(...args: string[]): Promise<ProcessResult> {
+    return this.#members[0]!.operate(...args);
+  }
+
+  /**
+   * Returns the status of a member that sees a problem, if there is one, with the PIDs of all agents. Rejects unless
+   * all members answer with the same term.
+   */
+  async status(): Promise<StatusDocument> {
+    const all = await Promise.all(this.apis.map(api => getJson<StatusDocument>(api, '/status')));
+    const status = all.find(each => !isSettled(each)) ?? all[0]!;
+    if (all.some(({ term }) => term !== status.term)) throw new Error('the members report different terms');
+    const local = all.flatMap(({ members }) => members.filter(({ agentPid }) => agentPid !== null));
+    const agentPidOf = (id: string): number | null => local.find(member => member.id === id)?.agentPid ?? null;
+    return { ...status, members: status.members.map(member => ({ ...member, agentPid: agentPidOf(member.id) })) };
+  }
+
+  waitForStatus(
+    what: string,
+    matches: (status: StatusDocument) => boolean,
+    timeoutMs?: number,
+  ): Promise<StatusDocument> {
+    return untilStatus(what, matches, [() => this.status()], timeoutMs);
+  }
+
+  /** Kills all processes of these members and discards their unsynced writes. They start again after `work`. */
+  async whilePoweredOff(members: readonly string[], work: () => Promise<unknown>): Promise<void> {
+    const pids = (): number[] => members.flatMap(id => findProcessesUsing(join(this.parent, id)).map(({ pid }) => pid));
+    const disks = members.map(id => this.disk(id));
+    // No process may live to see the errors of its disk, or the end of another process.
+    signalAll(pids(), 'SIGSTOP');
+    await Promise.all(disks.map(disk => disk.cutPower()));
+    for (const disk of disks)
+      await until(`the unmounting of ${disk.path}`, () => {
+        signalAll(pids(), 'SIGKILL');
+        return disk.unmount().catch(() => null);
+      });
+    try {
+      await work();
+    } finally {
+      for (const disk of disks) await disk.mount();
+      for (const id of members) this.#spawn('member', join(this.parent, id));
+    }
+  }
+
+  /** etcd hangs (SIGSTOP) or is gone (SIGKILL) until `work` has ended. */
+  async withoutEtcd(signal: 'SIGSTOP' | 'SIGKILL', work: () => Promise<unknown>): Promise<void> {
+    await this.#etcd.signal(0, signal);
+    const fromMs = performance.now();
+    await work();
+    this.etcdOutages.push({ fromMs, toMs: performance.now() });
+    if (signal === 'SIGSTOP') await this.#etcd.signal(0, 'SIGCONT');
+    else this.#etcd.startNode(0);
+    await this.#etcd.waitUntilHealthy();
+  }
+
+  async destroy(): Promise<void> {
+    this.#cleanup.stdin!.end();
+    await once(this.#cleanup, 'exit');
+    await this.#etcd.stop();
+    this.#removeSharedMemory();
+  }
+
+  async #start(size: number): Promise<void> {
+    const factory = new MemberServiceFactory(this.parent, this.#etcd.endpoints, { provider: 'embedded' }, 'postgres');
+    for (let i = 1; i <= size; i++) {
+      const id = `n${i}`;
+      this.#members.push(await factory.write(id, null, { initialMembers: size, data: this.#data(id) }));
+      await this.disk(id).create();
+      this.#spawn('member', join(this.parent, id));
+    }
+    const first = this.#members[0]!;
+    const { cluster, secrets, etcd } = parse(readFileSync(first.file, 'utf8'));
+    const own = { name: 'proxy', host: '127.0.0.1', port: await freePort(), data: join(this.parent, 'proxy') };
+    writeFileSync(join(this.parent, 'proxy.yaml'), stringify({ cluster, secrets, etcd, ...own }));
+    this.#spawn('proxy', this.parent);
+    this.#url = `postgres://postgres:${first.secrets.superuser}@${own.host}:${own.port}/postgres`;
+    await this.waitForStatus(
+      'a healthy cluster with its proxy',
+      s => isSettled(s) && s.members.length === size && s.endpoints.router.includes(`:${own.port}`),
+    );
+  }
+
+  #data(member: string): string {
+    return join(this.disk(member).path, 'understudy');
+  }
+
+  #spawn(kind: 'member' | 'proxy', cwd: string): void {
+    const log = openSync(join(cwd, `${kind}.log`), 'a');
+    spawn(process.execPath, [this.#bin, kind, '--config', `${kind}.yaml`], {
+      cwd,
+      stdio: ['ignore', log, log],
+      detached: true,
+    });
+    closeSync(log);
+  }
+}
