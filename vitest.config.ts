@@ -20,6 +20,7 @@ interface ProjectOptions {
   readonly exclude?: readonly string[];
   readonly timeoutMs: number;
   readonly isSerial?: boolean;
+  /** If false, files share a process and its modules, which often take longer to load than the tests take to run. */
   readonly isolate?: boolean;
 }
 
@@ -52,11 +53,10 @@ export default defineConfig({
       project('unit', ['{packages/*,bench,examples/*}/test/**/*.test.ts'], {
         exclude: ['packages/*/test/{integration,sim}/**'],
         timeoutMs: 30_000,
-        // Loading the modules again for each file would take longer than the tests.
         isolate: false,
       }),
-      project('sim', ['packages/core/test/sim/**/*.test.ts'], { timeoutMs: 600_000 }),
-      project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000 }),
+      project('sim', ['packages/core/test/sim/**/*.test.ts'], { timeoutMs: 600_000, isolate: false }),
+      project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000, isolate: false }),
       project('e2e', ['test/{e2e,aged,apps,browser,clients,twin}/**/*.test.ts'], {
         exclude: [...SERIAL, APPS],
         timeoutMs: 240_000,

@@ -14,12 +14,16 @@ const [END] = ANY_PORT_RANGE;
 /** Ports are reserved in blocks, because a cluster's members use consecutive ports. */
 const STRIDE = 8;
 
-/** Reservations are held until this process exits. */
 const reservations: Server[] = [];
 
+/** Ends this process's reservations. */
+export function releasePorts(): void {
+  for (const reservation of reservations.splice(0)) reservation.close();
+}
+
 /**
- * Returns a free port. It and the seven ports after it are reserved against other tests for the lifetime of this
- * process. Throws if none is free.
+ * Returns a free port. It and the seven ports after it are reserved against other tests until `releasePorts` or the
+ * end of this process. Throws if none is free.
  */
 export async function freePort(): Promise<number> {
   const slots = (END - FIRST) / STRIDE;
