@@ -97,7 +97,7 @@ async function diverge(old: TestMember, next: TestMember): Promise<void> {
     'replay',
   );
   await next.server.stopReceivingWal(TIMEOUT_MS);
-  await next.server.promote(null, TIMEOUT_MS);
+  await next.server.promote(null, AbortSignal.timeout(TIMEOUT_MS));
   await next.server.setSynchronousNames({ kind: 'none' }, TIMEOUT_MS);
   for (const member of [old, next]) await runTransactions(member, TRANSACTIONS_AFTER_FORK);
   await old.server.stop(TIMEOUT_MS);

@@ -55,7 +55,7 @@ export async function promoteExternally(replica: TestMember): Promise<void> {
   const hasPolled = `SELECT FROM pg_stat_activity WHERE query = $q$${SERVER_ROLE_QUERY}$q$
     HAVING bool_and(state = 'idle' AND query_start > '${String(at)}')`;
   await eventually(async () => (await sql(replica, hasPolled)).length, 'the router has polled the replica');
-  await replica.server.promote(null, 60_000);
+  await replica.server.promote(null, AbortSignal.timeout(60_000));
 }
 
 /**
@@ -77,7 +77,7 @@ export async function failOverTo(
   // A promotion waits only briefly for the end of replay. Without it there is no transaction ID boundary, and the
   // status of an in-doubt commit stays unknown.
   await eventually(async () => (await sql(next, HAS_REPLAYED_ALL)).length, 'the end of replay');
-  const promoted = next.server.promote(null, 60_000);
+  const promoted = next.server.promote(null, AbortSignal.timeout(60_000));
   const advance = await next.server.advanceSequences(promoted, 60_000);
   const { timeline, switchLsn, xidBoundary } = await promoted;
   const slot = `slot_${other.id}`;

@@ -118,7 +118,7 @@ describe('understudy proxy in front of servers that Understudy did not start', (
     const writing = authors(() => writes >= before + 300);
     await replica.server.stopReceivingWal(5_000);
     await replica.server.setSynchronousNames({ kind: 'none' }, 60_000);
-    await replica.server.promote(null, 60_000);
+    await replica.server.promote(null, AbortSignal.timeout(60_000));
     await writing;
     expect(writes).toBeGreaterThanOrEqual(600);
     expect(failures.map(error => error.message)).toEqual([]);

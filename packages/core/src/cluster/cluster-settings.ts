@@ -39,6 +39,11 @@ export function withSettingChanges(state: ClusterState, changes: SettingChanges)
   return { ...state, postgres: { ...state.postgres, version: version + 1, values: kept } };
 }
 
+/** Returns the settings that have a value. */
+export function withoutResets(changes: SettingChanges): PostgresSettings {
+  return Object.fromEntries(Object.entries(changes).filter((entry): entry is [string, string] => entry[1] !== null));
+}
+
 /** Returns the sorted names that have different values, or that only one of the arguments has. */
 export function listChangedSettings(before: SettingChanges, after: SettingChanges): readonly string[] {
   const [a, b] = [new Map(Object.entries(before)), new Map(Object.entries(after))];

@@ -221,6 +221,12 @@ export const ERROR_CATALOG = {
       'See `understudy status`. When the problem is solved, run the same command again: it continues where it stopped.',
     exit: 'refused',
   },
+  'setting-rolled-back': {
+    message:
+      'PostgreSQL on {member} does not start with the new value of {names}: {why}. It runs with the previous value again, and no further server was restarted.',
+    action: 'Remove the cause, and make the change again. If the value is in a configuration file, correct it there.',
+    exit: 'refused',
+  },
   'move-refused': {
     message: '{why}',
     action:

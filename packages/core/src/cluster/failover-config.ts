@@ -19,8 +19,8 @@ export interface FailoverConfig {
   /** A replica that is absent for longer than this is removed from the set of synchronous standbys. */
   readonly replicaTimeoutMs: number;
   /**
-   * If an election has not finished within this time, any member may start a new election with a higher term (election
-   * epoch).
+   * How long the others wait for the agent of a failed primary to step down, and for missing votes. A start or a
+   * promotion is given up after ten times as long without progress.
    */
   readonly electionTimeoutMs: number;
   /** How long a switchover waits for open transactions to finish. */

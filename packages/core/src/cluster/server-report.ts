@@ -97,8 +97,7 @@ export type ServerReport =
       readonly logicalSlotFiles?: LogicalSlotFiles;
     }
   /**
-   * The postmaster is running but has not accepted a query yet. `sinceMs` is a duration: how long the agent has been
-   * waiting for the server.
+   * The postmaster is running but has not accepted a query yet.
    *
    * `closed` is set if a replica has reached a consistent recovery state but still refuses connections. This happens
    * while the replica waits for a transaction with many subtransactions to end on the primary. `closed.followsAs` is
@@ -108,7 +107,6 @@ export type ServerReport =
    */
   | {
       readonly kind: 'starting';
-      readonly sinceMs: number;
       readonly closed?: { readonly followsAs: string | null };
       readonly replaying?: string;
     }

@@ -249,6 +249,11 @@ export interface MemberReport {
   readonly systemId: string | null;
   readonly server: ServerReport;
   readonly operation: MemberOperation | null;
+  /**
+   * On the elected primary, while its server runs but not as the primary: the time since the server last made progress
+   * in its start or promotion.
+   */
+  readonly noProgressMs?: number;
   readonly postmasterPid: number | null;
   /** server_version_num of the running server, or null if it is unknown. */
   readonly serverVersion: number | null;
@@ -263,6 +268,10 @@ export interface MemberReport {
   readonly pendingRestart?: readonly string[];
   /** The `version` of the cluster's settings that the running server has loaded. */
   readonly settingsVersion?: number;
+  /** The cluster's settings that have changed since the server last started. Absent if there are none. */
+  readonly untriedSettings?: readonly string[];
+  /** Set if the server started only with the previous values of these settings. `cause` is PostgreSQL's message. */
+  readonly rolledBack?: { readonly names: readonly string[]; readonly cause: string };
   /** The `version` of the cluster's access rules that the server's pg_hba.conf has. */
   readonly accessVersion?: number;
   /** A digest of the lines in pg_hba.conf that Understudy does not manage. Absent on an adopted server. */

@@ -12,7 +12,7 @@ import type { QuorumRule } from '../cluster/index.ts';
 import { bootstrapCluster } from './election/bootstrap.ts';
 import { participateInElection } from './election/election.ts';
 import { decideSplitBrainSafeguards } from './election/fencing.ts';
-import { decideElectionIfPrimaryFailed } from './election/triggers.ts';
+import { decideElectionIfPrimaryFailed, decideElectionIfPromotionStalled } from './election/triggers.ts';
 import type { AgentDecision } from './model/action.ts';
 import { createAlarmDecision } from './model/alarms.ts';
 import type { AgentView } from './model/view.ts';
@@ -58,7 +58,8 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
   const restartDecisions = decideRestartForHotStandbySettings(view, nowMs);
   if (isStandby) return restartDecisions.length > 0 ? restartDecisions : decideStandbyClusterActions(view, rule, nowMs);
   const safetyDecisions = decideSplitBrainSafeguards(view, nowMs);
-  if (view.local.busy) return safetyDecisions;
+  if (view.local.busy)
+    return safetyDecisions.length > 0 ? safetyDecisions : decideElectionIfPromotionStalled(view, rule, nowMs);
   if (restartDecisions.length > 0) return [...safetyDecisions, ...restartDecisions];
   if (isElectionInProgress(view.state)) return [...safetyDecisions, ...participateInElection(view, rule, nowMs)];
   if (safetyDecisions.length > 0) return safetyDecisions;

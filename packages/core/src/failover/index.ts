@@ -34,6 +34,7 @@ export { findReleaseCommandBlocker } from './operations/release.ts';
 export * from './operations/restart-view.ts';
 export * from './operations/restore.ts';
 export * from './operations/rolling-restart.ts';
+export * from './operations/settings-rollback.ts';
 export {
   doElectionAndCommitQuorumsOverlap,
   isElectionQuorumAtLeastAsStrict,
@@ -41,12 +42,14 @@ export {
   nextSyncQuorumChangeStep,
   type SyncQuorumChangeStep,
 } from './replication/cohort-plan.ts';
+export { shouldBeStreaming } from './replication/follow.ts';
 export {
   assessLogicalSlots,
   describeLostLogicalSlots,
   isUsableSlotCopy,
   type LogicalSlotRisk,
 } from './replication/logical-slots.ts';
+export * from './replication/repeated-fault.ts';
 export { getAppliedLagMs, getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from './replication/simulated-lag.ts';
 export * from './replication/slot-maintenance.ts';
 export { ARCHIVE_SLOT, MANAGED_SLOT_PREFIX, memberSlotName } from './replication/slots.ts';

@@ -151,7 +151,10 @@ const failover = z.strictObject({
     'replicaTimeoutMs',
     'The acknowledgement of a replica that has been away for longer than this no longer counts.',
   ),
-  electionTimeoutMs: failoverSetting('electionTimeoutMs', 'A failover that takes longer than this starts again.'),
+  electionTimeoutMs: failoverSetting(
+    'electionTimeoutMs',
+    'How long the replicas wait for a failed primary to step down. A start or promotion is given up after ten times as long without progress.',
+  ),
   drainTimeoutMs: failoverSetting('drainTimeoutMs', 'How long a switchover waits for open transactions to end.'),
   flapBlockMs: failoverSetting(
     'flapBlockMs',

@@ -212,7 +212,9 @@ describe('a full disk', () => {
 
   it('prevents a replica from being cloned and from taking over', () => {
     const reports = withFull('n2');
-    expect(kinds({ self: 'n2', reports, local: { isDamaged: true } })).toEqual(['alarm replica-disk-full']);
+    expect(
+      kinds({ self: 'n2', reports, local: { dataFault: { symptom: 'invalid page', isRepeated: false } } }),
+    ).toEqual(['alarm replica-disk-full']);
     const intent = { kind: 'switchover', id: 'w', to: 'n2', fromTerm: 7, atMs: 0 } as const;
     expect(kinds({ self: 'n1', reports, state: { intent } })).toEqual(['change-store']);
   });
@@ -239,8 +241,8 @@ describe('an election', () => {
     expect(at(streaming('n3'), 7)).toEqual(['promise', 'isolate']);
     expect(at(streaming('n3'), 8)).toEqual(['isolate']);
     expect(at(stopped(true), 8)).toEqual(['start-isolated']);
-    expect(at({ kind: 'starting', sinceMs: 10 }, 8)).toEqual([]);
-    expect(at({ kind: 'starting', sinceMs: 10, closed: { followsAs: 'n3_t7' } }, 8)).toEqual(['fence']);
+    expect(at({ kind: 'starting' }, 8)).toEqual([]);
+    expect(at({ kind: 'starting', closed: { followsAs: 'n3_t7' } }, 8)).toEqual(['fence']);
     expect(at(replica(), 8)).toEqual([]);
   });
 
@@ -534,7 +536,7 @@ describe('a primary that stopped', () => {
     expect(
       kinds({
         self: 'n1',
-        reports: healthyReports({ n1: { kind: 'starting', sinceMs: 9, closed: { followsAs: 'n1_t6' } } }),
+        reports: healthyReports({ n1: { kind: 'starting', closed: { followsAs: 'n1_t6' } } }),
       }),
     ).toEqual(['fence']);
   });
@@ -602,14 +604,14 @@ describe('a replica', () => {
       kinds({
         self,
         reports: own({ kind: 'absent' }),
-        local: { repair: { attempts: 2, lastAttemptAtMs: NOW_MS - 900, failureCause: 'unknown' } },
+        local: { repair: { attempts: 2, lastAttemptAtMs: NOW_MS - 900 } },
       }),
     ).toEqual([]);
     expect(
       kinds({
         self,
         reports: own({ kind: 'absent' }),
-        local: { repair: { attempts: 5, lastAttemptAtMs: NOW_MS - 9000, failureCause: 'unknown' } },
+        local: { repair: { attempts: 5, lastAttemptAtMs: NOW_MS - 9000 } },
       }),
     ).toEqual(['clone', 'alarm repair-failed']);
   });
@@ -627,12 +629,18 @@ describe('a replica', () => {
     expect(kinds({ self, reports: promised(1500), state: ELECTION, local })).toContain('fence');
   });
 
-  it('that fails to start is eventually cloned, unless the cause is in its environment', () => {
-    const tried = (failureCause: 'unknown' | 'environment') => ({
-      repair: { attempts: 3, lastAttemptAtMs: NOW_MS - 9000, failureCause },
-    });
-    expect(kinds({ self, reports: own(stopped(true)), local: tried('unknown') })).toEqual(['clone']);
-    expect(kinds({ self, reports: own(stopped(true)), local: tried('environment') })).toEqual(['start-isolated']);
+  it('that fails to start is cloned only on evidence against its data, and only once for it', () => {
+    const after = (attempts: number, isRepeated?: boolean) => {
+      const dataFault = isRepeated === undefined ? null : { symptom: 'invalid page', isRepeated };
+      return kinds({
+        self,
+        reports: own(stopped(true)),
+        local: { repair: { attempts, lastAttemptAtMs: 0 }, dataFault },
+      });
+    };
+    expect(after(50)).toEqual(['start-isolated', 'alarm repair-failed']);
+    expect(after(2, false)).toEqual(['clone']);
+    expect(after(2, true)).toEqual(['start-isolated', 'alarm rebuild-ineffective']);
   });
 
   it('stops streaming under the name of another term', () => {
@@ -641,7 +649,7 @@ describe('a replica', () => {
 
   it('that accepts no connections is restarted unless it follows in the current term', () => {
     const closed = (followsAs: string | null) =>
-      kinds({ self, reports: own({ kind: 'starting', sinceMs: 9000, closed: { followsAs } }) });
+      kinds({ self, reports: own({ kind: 'starting', closed: { followsAs } }) });
     expect([closed('n3_t7'), closed('n3_t6'), closed(null)]).toEqual([[], ['fence'], ['fence']]);
   });
 

@@ -199,19 +199,20 @@ describe('the standby leader', () => {
     });
   });
 
-  test('is cloned again for missing WAL only if its slot shows that the WAL was removed', () => {
+  test('is cloned again for missing WAL only if its walreceiver reports that the WAL was removed', () => {
     const notStreaming = streamingAs('leader', { receiver: null });
     const since = {
       lastStreamedAtMs: { n1: NOW_MS - 40_000 },
       observed: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, primaryActiveAtMs: NOW_MS },
     };
-    const ahead = (slotLsn: bigint | null) => observation([seen({ lsn: 5000n, slotLsn })]);
+    const ahead = observation([seen({ lsn: 5000n })]);
+    const dataFault = { symptom: 'the WAL has already been removed', isRepeated: false };
     const situation = { self: 'n1', servers: { n1: notStreaming }, local: since };
-    expect(kinds({ ...situation, source: ahead(1001n) })).toEqual(['copy-source']);
-    expect(kinds({ ...situation, source: ahead(900n) })).toEqual(['source-silent']);
+    expect(kinds({ ...situation, source: ahead, local: { dataFault } })).toEqual(['copy-source']);
+    expect(kinds({ ...situation, source: ahead })).toEqual(['source-silent']);
     expect(kinds({ ...situation, source: observation([seen()]) })).toEqual([]);
     expect(
-      kinds({ ...situation, source: ahead(1001n), local: { ...since, lastStreamedAtMs: { n1: NOW_MS - 1000 } } }),
+      kinds({ ...situation, source: ahead, local: { ...since, lastStreamedAtMs: { n1: NOW_MS - 1000 } } }),
     ).toEqual([]);
   });
 
@@ -270,9 +271,7 @@ describe('a follower in a standby cluster', () => {
 
   test('clones the leader when it has no data, once the leader is running', () => {
     expect(kinds({ self: 'n2', servers: { n2: { kind: 'absent' } } })).toEqual(['clone']);
-    expect(kinds({ self: 'n2', servers: { n1: { kind: 'starting', sinceMs: 1 }, n2: { kind: 'absent' } } })).toEqual(
-      [],
-    );
+    expect(kinds({ self: 'n2', servers: { n1: { kind: 'starting' }, n2: { kind: 'absent' } } })).toEqual([]);
   });
 
   test('replaces an unresponsive leader with the most advanced replica, without promises', () => {

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import type { ServerReport } from '../../src/cluster/index.ts';
-import { decideNextActions } from '../../src/failover/index.ts';
+import { decideNextActions, isRepeatedFault } from '../../src/failover/index.ts';
 import {
   buildState,
   buildView,
@@ -94,47 +94,26 @@ describe('a term that cannot be established', () => {
       promisedTerm: 8,
     },
   );
-  const after = (ms: number, n1: ServerReport, terms = 1): readonly string[] =>
-    kinds({
+  const decideAfter = (primaryForMs: number) => {
+    const observed = { ...seen(60_000)!.observed!, primaryActiveSinceMs: NOW_MS - primaryForMs };
+    const startupBarrier = { term: 8, barrierLsn: 1100n, confirmed: false, recordedAtWallMs: 0 };
+    const view = buildView({
       self: 'n2',
-      reports: [report('n1', n1, { promisedTerm: 8 }), leads, report('n3', replica(), { promisedTerm: 8 })],
-      state: buildState({ rule: rule(terms) }),
-      local: { ...seen(ms), startupBarrier: { term: 8, barrierLsn: 1100n, confirmed: false, recordedAtWallMs: 0 } },
+      reports: [leads, report('n3', replica(), { promisedTerm: 8 })],
+      state: buildState({ rule: rule(1) }),
+      local: { observed, startupBarrier, lastStreamedAtMs: {} },
     });
+    return decideNextActions(view, NOW_MS).map(({ action }) => action);
+  };
 
-  it('is replaced soon if a replica outside its cohort could acknowledge', () => {
-    expect([after(5900, replica()), after(6000, replica(), 4)]).toEqual([[], ['change-store']]);
+  it('does not count a slow promotion against its cohort', () => {
+    expect(decideAfter(4900)).toEqual([]);
   });
 
-  it('backs off with each unestablished term if no other replica is ready', () => {
-    expect([
-      after(6000, CRASHED, 1),
-      after(6000, CRASHED, 2),
-      after(12_000, CRASHED, 2),
-      after(95_000, CRASHED, 9),
-    ]).toEqual([['change-store'], [], ['change-store'], []]);
-    expect(after(96_000, CRASHED, 9)).toEqual(['change-store']);
-  });
-
-  it('keeps its primary in the next term if that votes in time', () => {
-    const proposal = { term: 9, by: 'n2', trigger: 'election-stalled', atMs: 0, noticedMs: 0 } as const;
-    const behind = [report('n1', replica(), { promisedTerm: 9 }), report('n3', replica(), { promisedTerm: 9 })];
-    const electing = (n2: ServerReport, ms: number): string | undefined => {
-      const reports = [...behind, report('n2', n2, { promisedTerm: 9 })];
-      const state = buildState({ proposal, rule: rule(1) });
-      const [decision] = decideNextActions(
-        buildView({ self: 'n1', reports, state, local: { ...seen(ms), promisedTerm: 9 } }),
-        NOW_MS,
-      );
-      return decision?.action.kind === 'change-store' ? decision.action.nextState.rule?.primary : undefined;
-    };
-    const answered = replica({
-      timeline: 5,
-      walEnd: { timeline: 5, lsn: 1200n, history: [{ timeline: 4, endLsn: 1000n }] },
-    });
-    expect(electing(CRASHED, 2900)).toBeUndefined();
-    expect(electing(answered, 2900)).toBe('n2');
-    expect(electing(CRASHED, 3100)).toBe('n1');
+  it('drops the standby that does not stream, and keeps its primary', () => {
+    expect(decideAfter(5100)).toMatchObject([
+      { nextState: { proposal: { term: 7 }, rule: { ...rule(1), cohort: [], acks: 0 } } },
+    ]);
   });
 });
 
@@ -175,33 +154,31 @@ describe('cloning a replica again', () => {
   ): readonly string[] => kinds({ self: 'n2', reports: [report('n1', primary()), report('n2', n2), n3], local });
   const cloning = report('n3', replica(), { operation: { kind: 'cloning', bytesDone: 1, bytesTotal: null } });
 
-  it('ignores the time before the replica requested WAL', () => {
-    const asked = (followingSinceMs: number): readonly string[] =>
-      kindsFor(
-        { lastStreamedAtMs: { n2: NOW_MS - 60_000 }, cascade: { upstreamStreamedAtMs: NOW_MS, followingSinceMs } },
-        undefined,
-        replica({ followsAs: 'n2_t7' }),
-      );
-    expect([asked(NOW_MS - 100), asked(NOW_MS - 60_000)]).toEqual([[], ['clone']]);
-    const cascade = { upstreamStreamedAtMs: NOW_MS, followingSinceMs: NOW_MS - 60_000 };
-    const observed = {
-      proposalAtMs: 0,
-      ruleAtMs: 0,
-      intentAtMs: 0,
-      primaryActiveAtMs: NOW_MS,
-      primaryActiveSinceMs: NOW_MS - 100,
-    };
-    expect(kindsFor({ lastStreamedAtMs: {}, cascade, observed }, undefined, replica({ followsAs: 'n2_t7' }))).toEqual(
-      [],
-    );
+  it('does not follow from missing WAL alone, however long that lasts', () => {
+    const waiting = replica({ followsAs: 'n2_t7' });
+    const local = { lastStreamedAtMs: {} };
+    expect(kindsFor(local, undefined, waiting)).toEqual([]);
+    expect(kindsFor({ ...local, streamingError: 'could not connect' }, undefined, waiting)).toEqual(['alarm']);
+  });
+
+  it.each([
+    ['no checkpoint record at 0/16B3748', 'no checkpoint record at 1/28', true, true],
+    ['block 1 of base/5/16384', 'block 1 of base/5/16384', true, true],
+    ['block 1 of base/5/16384', 'block 1 of base/5/16999', true, false],
+    ['segment 000000010000000000000004 removed', 'segment 000000010000000000000009 removed', true, false],
+    ['segment 000000010000000000000004 removed', 'segment 000000010000000000000009 removed', false, true],
+  ])('after "%s", "%s" in a copy that has worked (%s) is a repeat: %s', (symptom, next, hasWorked, expected) => {
+    expect(isRepeatedFault({ symptom, hasWorked }, next)).toBe(expected);
   });
 
   it('replaces corrupt data, unless another member is being cloned', () => {
     expect([
-      kindsFor({ isDamaged: true }),
-      kindsFor({ isDamaged: true }, cloning),
-      kindsFor({ isDamaged: false }),
+      kindsFor({ dataFault: { symptom: 'invalid page', isRepeated: false } }),
+      kindsFor({ dataFault: { symptom: 'invalid page', isRepeated: false } }, cloning),
+      kindsFor({ dataFault: null }),
     ]).toEqual([['clone'], [], []]);
-    expect(kindsFor({ isDamaged: true }, undefined, { kind: 'starting', sinceMs: 9000 })).toEqual(['clone']);
+    expect(
+      kindsFor({ dataFault: { symptom: 'invalid page', isRepeated: false } }, undefined, { kind: 'starting' }),
+    ).toEqual(['clone']);
   });
 });

@@ -127,7 +127,7 @@ export function report(id: MemberId, server: ServerReport, change: Partial<Membe
 const LOCAL: LocalAgentState = {
   promisedTerm: 7,
   busy: false,
-  repair: { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' },
+  repair: { attempts: 0, lastAttemptAtMs: 0 },
   startedAtMs: 0,
   leaseRenewalSentAtMs: NOW_MS,
   startupBarrier: { term: 7, barrierLsn: 900n, confirmed: true, recordedAtWallMs: 0 },

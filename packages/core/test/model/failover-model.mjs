@@ -2,8 +2,8 @@
 // small cluster, and checks that no newly promoted primary lacks an acknowledged write. Crashes and partitions need no
 // steps of their own: an absent member simply takes no steps, and every interleaving is visited.
 //
-//   node failover-model.mjs [terms=3] [entries=2] [limit=3000000] [trace=0] complete in about two minutes, 1,346,018
-//   states node --max-old-space-size=20000 failover-model.mjs terms=4 entries=1 limit=9000000 5,732,896 states
+//   node failover-model.mjs [terms=3] [entries=2] [limit=9000000] [trace=0] complete in 3,817,079
+//   states; give Node.js --max-old-space-size=6000
 //
 // Each of these options disables one rule. The model then finds a lost write, and prints the shortest trace to it:
 //   recruit=1 promote after one vote instead of an election quorum joint=0 an election under an unestablished rule
@@ -28,7 +28,7 @@ const RESTORE = on('restore', '0'),
   OLD_VOTES = on('oldvotes', '0');
 const MAX_TERM = +(opt.terms ?? 3),
   MAX_WRITES = +(opt.entries ?? 2),
-  LIMIT = +(opt.limit ?? 3e6);
+  LIMIT = +(opt.limit ?? 9e6);
 const MEMBERS = [0, 1, 2];
 
 // Sets of members are bit masks. A WAL is a string in which a letter is a write, and a digit marks the promotion that
@@ -227,7 +227,7 @@ function* steps(s) {
         n.rule.before = [];
       }),
     ];
-  if (rule.established && leads) yield* cohortSteps(s);
+  if (leads) yield* cohortSteps(s);
 }
 
 // The store makes the primary of an established term the primary of the next one. That member then stops its server,

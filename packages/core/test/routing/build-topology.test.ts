@@ -94,7 +94,7 @@ describe('there is no primary', () => {
     expect(state).toMatchObject({ kind: 'absent', next: server('n1') });
     for (const [found, promisedTerm] of [
       [replica(), 6],
-      [{ kind: 'starting', sinceMs: 10 } as const, 7],
+      [{ kind: 'starting' } as const, 7],
     ] as const)
       expect(topology({ reports: { n1: report('n1', found, { promisedTerm }) } }).primary).not.toHaveProperty('next');
   });
@@ -102,7 +102,7 @@ describe('there is no primary', () => {
   test.each<ServerReport>([
     { kind: 'absent' },
     { kind: 'stopped', cleanShutdown: false, timeline: 4, checkpointLsn: 0n, crashed: true },
-    { kind: 'starting', sinceMs: 10 },
+    { kind: 'starting' },
     replica(),
     { kind: 'unresponsive', forMs: 600, was: 'primary' },
     { kind: 'failing', forMs: 600, was: 'primary', fault: 'disk-full' },

@@ -1,9 +1,10 @@
 // The program behind `npm run check -- sim`. It runs a range of seeds, and prints a minimal fault list and trace for
-// the first one that violates an invariant. Options: --seed N, --seeds COUNT, --mutation NAME, --trace, --keep-going.
+// the first one that violates an invariant. Options: --seed N, --seeds COUNT, --mutation NAME, --trace, --keep-going,
+// and --slow, which runs only the seeds in which actions are slow.
 
 import { describeFault } from './faults.ts';
 import { MUTATIONS } from './mutations.ts';
-import { runScenario, runSeed, shrinkScenario } from './run.ts';
+import { runScenario, runSeed, SLOW_SEED_INTERVAL, shrinkScenario } from './run.ts';
 
 const args = process.argv.slice(2);
 const option = (name: string): string | undefined => {
@@ -13,12 +14,13 @@ const option = (name: string): string | undefined => {
 
 const mutationName = option('mutation');
 const mutation = mutationName === undefined ? undefined : new MUTATIONS[mutationName]!();
-const first = Number(option('seed') ?? 1);
+const step = args.includes('--slow') ? SLOW_SEED_INTERVAL : 1;
+const first = Math.ceil(Number(option('seed') ?? 1) / step) * step;
 const count = Number(option('seeds') ?? (option('seed') === undefined ? 1000 : 1));
 const startedMs = performance.now();
 let [violations, failovers, acknowledgements, virtualMs] = [0, 0, 0, 0];
 
-for (let seed = first; seed < first + count; seed++) {
+for (let seed = first; seed < first + count * step; seed += step) {
   const outcome = runSeed(seed, mutation, args.includes('--trace'));
   if (args.includes('--trace')) console.log(outcome.lines.join('\n'));
   failovers += outcome.failovers;

@@ -36,7 +36,7 @@ const KINDS = [
   'acks',
 ] as const;
 
-export type FaultKind = (typeof KINDS)[number];
+export type FaultKind = (typeof KINDS)[number] | 'misconfigure' | 'damage';
 
 /**
  * The state change that sets off an armed fault. Random timing would rarely hit the moment right after such a change.
@@ -139,6 +139,11 @@ function generateArmed(random: SeededRandom, members: number, forMs: number): re
   return [first!, ...rest, ...armed];
 }
 
+/** Stops one server, and makes its starts fail for long enough to provoke a repair. */
+export function generateStartFailure(random: SeededRandom, members: number): Fault {
+  return { ...draw(random, members, ['misconfigure'], 0), forMs: 60_000 };
+}
+
 export function describeFault(fault: Fault): string {
   const target = fault.target === 'primary' ? 'the primary' : `n${fault.target + 1}`;
   const when = fault.trigger ? ` ${fault.delayMs?.toFixed(0)} ms after the next ${fault.trigger}` : '';
@@ -189,6 +194,16 @@ function applyFault(world: SimWorld, kind: FaultKind, id: string, other: string,
   switch (kind) {
     case 'crash-postgres':
       postgres.kill(true);
+      return null;
+    case 'misconfigure':
+      postgres.kill(true);
+      postgres.isMisconfigured = true;
+      return () => {
+        postgres.isMisconfigured = false;
+      };
+    case 'damage':
+      postgres.kill(true);
+      postgres.isDamaged = true;
       return null;
     case 'crash-agent':
       agent.crash();
@@ -380,6 +395,7 @@ export function healAllFaults(world: SimWorld): void {
   world.store.available = true;
   for (const agent of world.agents.values()) {
     agent.postgres.setDisk('healthy');
+    agent.postgres.isMisconfigured = false;
     thaw(world, agent.id);
     thawAgent(world, agent.id);
     agent.start();

@@ -20,6 +20,9 @@ export class InvariantViolation extends Error {
   }
 }
 
+/** L6: one election may be under way when the last fault ends, and that fault may have hit its winner. */
+const MAX_FAILOVERS_AFTER_FAULTS = 2;
+
 interface Loss {
   /** The only member that has the lost WAL. It reports the exact loss when it returns. */
   readonly holder: MemberId;
@@ -42,6 +45,7 @@ export class InvariantChecker {
   acknowledged: SimWalRecord[] = [];
   acknowledgements = 0;
   failovers = 0;
+  #failoversAfterFaults = 0;
   losses: Loss[] = [];
   /** Commits in doubt that were rolled back, each paired with its retry. */
   readonly #retriedCommits: (readonly [SimWalRecord, SimWalRecord])[] = [];
@@ -101,6 +105,8 @@ export class InvariantChecker {
 
   #checkElection(before: ClusterState, rule: QuorumRule): void {
     this.failovers++;
+    if (this.#world.healed && ++this.#failoversAfterFaults > MAX_FAILOVERS_AFTER_FAULTS)
+      this.#fail('L6', `${this.#failoversAfterFaults} members were elected for promotion after the last fault`);
     this.#automaticFailoverAtMs = before.proposal?.trigger.startsWith('primary-')
       ? this.#world.now
       : Number.NEGATIVE_INFINITY;
@@ -300,6 +306,12 @@ export class InvariantChecker {
       record => containsRecord(agent.postgres.wal, record) && !containsRecord(server.wal, record),
     );
     if (own) this.#fail('S8', `${agent.id} discards the acknowledged write at ${own.endLsn} that ${primary} lacks`);
+  }
+
+  /** L7: a member's data is replaced by a new copy only if it is damaged. */
+  replacesData(agent: SimAgent, from: MemberId): void {
+    if (!agent.postgres.isDamaged) this.#fail('L7', `${agent.id} is copied again although its data is intact`);
+    this.discardsData(agent, from);
   }
 
   /** S13: no member runs initdb while any member has data, whether or not that member has reported. */

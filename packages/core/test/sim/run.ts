@@ -2,7 +2,7 @@
 // the cluster to recover.
 
 import type { DurabilitySettings, MemberSpec } from '../../src/cluster/index.ts';
-import { type Fault, generateFaults, healAllFaults, scheduleFaults } from './faults.ts';
+import { type Fault, generateFaults, generateStartFailure, healAllFaults, scheduleFaults } from './faults.ts';
 import { InvariantViolation } from './invariants.ts';
 import { type Mutation, NO_MUTATION } from './mutations.ts';
 import { SeededRandom } from './random.ts';
@@ -11,6 +11,9 @@ import { SimWorld, type SimWorldOptions } from './world.ts';
 const FAULT_PERIOD_MS = 10_000;
 /** After all faults have ended, the cluster must be healthy within this time. */
 const RECOVERY_TIMEOUT_MS = 60_000;
+/** Actions are slow if the seed is a multiple of this. Such a run costs about twenty times as much as the others. */
+export const SLOW_SEED_INTERVAL = 40;
+const MAX_SLOWDOWN = 100;
 
 export interface SimOutcome {
   readonly seed: number;
@@ -57,6 +60,11 @@ export function generateScenario(seed: number): SimScenario {
   );
   const options = { seed, members, durability, fromScratch: random.chance(0.1), specs: zoned };
   const faults = generateFaults(random, members, FAULT_PERIOD_MS);
+  if (seed % SLOW_SEED_INTERVAL === 0)
+    return {
+      options: { ...options, slowdown: { min: random.pick([1, 1, 10, 50]), max: MAX_SLOWDOWN } },
+      faults: random.chance(0.3) ? [generateStartFailure(random, members), ...faults] : faults,
+    };
   if (!options.fromScratch || random.chance(0.5)) return { options, faults };
   const member = random.pick(Object.keys(zoned).filter(id => specs[id] === undefined));
   return { options: { ...options, restoredOn: { member, lateMs: random.pick([10, 300, 12_000]) } }, faults };
@@ -77,15 +85,18 @@ export function runScenario(
     lines: world.lines,
   });
   try {
+    const isHealthy = (): boolean => world.findHealthProblem() === null;
+    const timeoutMs = RECOVERY_TIMEOUT_MS * (options.slowdown?.max ?? 1);
+    // Otherwise nearly all faults would be over before the slow servers have started.
+    if (options.slowdown && !options.fromScratch) world.runUntil(isHealthy, timeoutMs);
     const startMs = options.fromScratch ? 0 : 1500;
-    scheduleFaults(world, faults, startMs);
+    scheduleFaults(world, faults, world.now + startMs);
     world.run(startMs + (faults.at(-1)?.atMs ?? 0) + 3000);
     healAllFaults(world);
-    const healthy = world.runUntil(() => world.findHealthProblem() === null, RECOVERY_TIMEOUT_MS);
-    if (!healthy)
+    if (!world.runUntil(isHealthy, timeoutMs))
       return outcome({
         code: 'L1',
-        message: `L1: not healthy after ${RECOVERY_TIMEOUT_MS} ms: ${world.findHealthProblem()}`,
+        message: `L1: not healthy after ${timeoutMs} ms: ${world.findHealthProblem()}`,
       });
     const before = world.checks.acknowledgements;
     if (!world.runUntil(() => world.checks.acknowledgements > before, 5000))

@@ -41,6 +41,8 @@ export interface SimWorldOptions {
   readonly specs?: Readonly<Record<MemberId, Partial<MemberSpec>>>;
   readonly mutation?: Mutation;
   readonly trace?: boolean;
+  /** Every action takes a random multiple of its usual time, from this range, also after the faults have ended. */
+  readonly slowdown?: { readonly min: number; readonly max: number };
   readonly registered?: number;
   /**
    * Start as a standby cluster whose leader has more WAL than the others. All of the leader's WAL counts as
@@ -64,6 +66,7 @@ export class SimWorld {
   readonly decide = decideNextActions;
   readonly lines: string[] = [];
   readonly #trace: boolean;
+  readonly #slowdown: SimWorldOptions['slowdown'];
   routersDrained = false;
   /** Probability that a rewind fails because the WAL that it needs is gone. */
   rewindFailureRate = 0.2;
@@ -79,6 +82,7 @@ export class SimWorld {
   constructor(options: SimWorldOptions) {
     this.random = new SeededRandom(options.seed, 1);
     this.mutation = options.mutation ?? NO_MUTATION;
+    this.#slowdown = options.slowdown;
     this.#trace = options.trace ?? false;
     this.config = { ...DEFAULT_FAILOVER_CONFIG, replicaTimeoutMs: 2500, drainTimeoutMs: 600, ...options.config };
     this.checks = new InvariantChecker(this);
@@ -104,6 +108,18 @@ export class SimWorld {
 
   get now(): number {
     return this.events.nowMs;
+  }
+
+  /** Returns the factor by which the next action is slower than usual. Each order of magnitude is equally likely. */
+  drawSlowdown(): number {
+    if (this.#slowdown === undefined) return 1;
+    const { min, max } = this.#slowdown;
+    return min * (max / min) ** this.random.next();
+  }
+
+  /** Returns the duration of an action that usually takes between `minMs` and `maxMs`. */
+  drawDurationMs(minMs: number, maxMs: number): number {
+    return this.random.between(minMs, maxMs) * this.drawSlowdown();
   }
 
   /** Sets up a running cluster, in the state after bootstrap and the first cohort changes. */

@@ -321,7 +321,7 @@ describe('an open transaction whose primary is lost', () => {
     await n2.server.fence();
     await n3.server.stopReceivingWal(5_000);
     await n3.server.setSynchronousNames({ kind: 'none' }, 60_000);
-    const { timeline, switchLsn } = await n3.server.promote(null, 60_000);
+    const { timeline, switchLsn } = await n3.server.promote(null, AbortSignal.timeout(60_000));
     fixture.topology.set(
       topologyWithPrimary(3, n3, [], timeline, [...topology.history, { timeline: timeline - 1, endLsn: switchLsn }]),
     );

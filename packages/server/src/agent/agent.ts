@@ -25,6 +25,7 @@ import {
   getLsnIfClusterIdle,
   getPrimaryReportOverdueAtMs,
   selectPeersToProbe,
+  shouldBeStreaming,
   shouldLetLeaseExpire,
 } from '@understudy/core/failover';
 import {
@@ -41,7 +42,8 @@ import { requireSystemId } from './actions/repair.ts';
 import { AccessRulesSync } from './maintenance/access-sync.ts';
 import { LogAndSlotHousekeeping } from './maintenance/housekeeping.ts';
 import { isOnlyMemberOnHost, ServerMaintenance } from './maintenance/maintenance.ts';
-import { ClusterSettingsSync } from './maintenance/settings-sync.ts';
+import { SettingsRollback } from './maintenance/settings-rollback.ts';
+import { ClusterSettingsSync, type SettingsProposal } from './maintenance/settings-sync.ts';
 import { SimulatedLagSync } from './maintenance/simulated-lag-sync.ts';
 import type { AgentOptions } from './messages.ts';
 import { IdleModeDetector } from './monitoring/idle-mode.ts';
@@ -49,6 +51,7 @@ import { PeerReachabilityProbe } from './monitoring/peer-probe.ts';
 import { ServerMonitor } from './monitoring/server-monitor.ts';
 import { SettingsMonitor } from './monitoring/settings-monitor.ts';
 import { SourceClusterMonitor } from './monitoring/source-monitor.ts';
+import { DataFaultTracker } from './state/data-faults.ts';
 import type { InstalledBinaries } from './state/installed-binaries.ts';
 import { LocalAgentStateTracker } from './state/local-facts.ts';
 import type { PromisedTermFile } from './state/promise-file.ts';
@@ -72,6 +75,8 @@ const POST_PROMOTION_WINDOW_MS = 100;
  * quickly declares the server hung.
  */
 const SUSPENDED_INTERVAL_MS = 50;
+/** Interval between iterations while an action runs. */
+const BUSY_INTERVAL_MS = 80;
 /** The primary's agent keeps the short observation interval for this long after an action or a state change. */
 const RECENT_CHANGE_WINDOW_MS = 1000;
 
@@ -106,11 +111,13 @@ export class Agent {
   readonly #options: AgentOptions;
   readonly #deps: AgentDependencies;
   readonly #localState: LocalAgentStateTracker;
+  readonly #dataFaults: DataFaultTracker;
   readonly #monitor: ServerMonitor;
   readonly #executor: ActionExecutor;
   readonly #housekeeping: LogAndSlotHousekeeping;
   readonly #maintenance: ServerMaintenance;
   readonly #settingsMonitor: SettingsMonitor;
+  readonly #settingsRollback: SettingsRollback;
   readonly #settingsSync: ClusterSettingsSync;
   readonly #accessSync: AccessRulesSync;
   readonly #lagSync: SimulatedLagSync;
@@ -123,6 +130,8 @@ export class Agent {
   readonly #idleMode: IdleModeDetector;
   #lastActionStartedAtMs = Number.NEGATIVE_INFINITY;
   #lastObserveError: Error | null = null;
+  /** True while the log of a failed start is read. The next start depends on what it says. */
+  #isExplainingFailedStart = false;
   #stopping = false;
 
   constructor(options: AgentOptions, deps: AgentDependencies) {
@@ -132,6 +141,7 @@ export class Agent {
     this.#idleMode = new IdleModeDetector(deps.server.spec.paths, monotonicMs, () => this.#wakeup.notify());
     const maintenanceClock = (): number => this.#idleMode.maintenanceClockMs();
     this.#localState = new LocalAgentStateTracker(options.member, monotonicMs());
+    this.#dataFaults = new DataFaultTracker(deps.server, options.failover.replicaTimeoutMs);
     this.#storeClient = new AgentStoreClient(options, {
       store: deps.store,
       localState: this.#localState,
@@ -151,9 +161,11 @@ export class Agent {
       log,
     });
     this.#settingsMonitor = new SettingsMonitor(deps.server, deps.binaries, monotonicMs, maintenanceClock);
+    this.#settingsRollback = new SettingsRollback(deps.server, () => this.#storeClient.state);
     this.#settingsSync = new ClusterSettingsSync({
       member: options.member,
       server: deps.server,
+      overrides: () => this.#settingsRollback.clusterOverrides,
       reload: version => this.#settingsMonitor.reloadServer(version),
       onFileChange: () => this.wake(),
       onError: error =>
@@ -178,6 +190,8 @@ export class Agent {
       repository: options.repository,
       termPromiseFile: deps.termPromiseFile,
       localState: this.#localState,
+      dataFaults: this.#dataFaults,
+      settingsRollback: this.#settingsRollback,
       monitor: this.#monitor,
       promotionMarker: deps.promotionMarker,
       now: monotonicMs,
@@ -214,6 +228,7 @@ export class Agent {
       );
       await this.applySettings(server.spec.settings.operatorSettings);
     }
+    await Promise.all([this.#dataFaults.load(), this.#settingsRollback.load()]);
     const unwatch = this.#storeClient.subscribe();
     while (!this.#stopping) {
       await this.#observeIfDue();
@@ -238,7 +253,11 @@ export class Agent {
         view !== null && getPrimaryReportOverdueAtMs(view) > iterationAtMs
           ? getPrimaryReportOverdueAtMs(view)
           : Number.POSITIVE_INFINITY;
-      return Math.min(this.#monitor.observedAtMs + this.#observeIntervalMs(), overdueAtMs) - monotonicMs();
+      // The end of an action wakes the loop. Until then the last observation may only get older.
+      const dueAtMs = this.#executor.busy
+        ? iterationAtMs + BUSY_INTERVAL_MS
+        : this.#monitor.observedAtMs + this.#observeIntervalMs();
+      return Math.min(dueAtMs, overdueAtMs) - monotonicMs();
     };
     while ((await this.#wakeup.wait(Math.max(1, Math.ceil(remainingMs())))) === 'timeout' && remainingMs() > 0);
   }
@@ -251,8 +270,8 @@ export class Agent {
 
   /** Applies the operator's PostgreSQL settings. A failure is emitted as an event instead of being thrown. */
   async applySettings(postgres: PostgresSettings): Promise<void> {
-    await this.#deps.server
-      .applyOperatorSettings(postgres)
+    await this.#settingsRollback
+      .applyFileSettings(postgres)
       .catch((error: Error) =>
         this.#emit(
           'action-failed',
@@ -279,12 +298,12 @@ export class Agent {
     this.#wakeup.notify();
   }
 
-  /** Ends the loop and shuts the server down cleanly within the timeout. */
-  async stop(timeoutMs: number): Promise<void> {
+  /** Ends the loop and shuts the server down cleanly. The parameters are those of `PostgresServer.stop`. */
+  async stop(timeoutMs: number, onWait?: () => void): Promise<void> {
     this.stopDeciding();
     await this.#executor.abort();
     await this.#maintenance.runBeforeShutdown();
-    await this.#deps.server.stop(timeoutMs);
+    await this.#deps.server.stop(timeoutMs, onWait);
   }
 
   /**
@@ -292,7 +311,8 @@ export class Agent {
    * was one, and wakes the loop. Must be called as soon as the postmaster has exited.
    */
   onPostmasterExit(exit: PostmasterExit): void {
-    const isIntended = this.#stopping || this.#executor.operation?.kind === 'stopping';
+    const isIntended =
+      this.#stopping || this.#deps.server.isShuttingDown || this.#executor.operation?.kind === 'stopping';
     if (this.#monitor.report()?.kind === 'starting' && !isIntended) void this.#recordFailedStart(exit);
     else if (!this.#stopping && !this.#executor.busy) void this.#reportUnexpectedExit(exit);
     this.#monitor.reset();
@@ -306,17 +326,22 @@ export class Agent {
    * failures raise an alarm.
    */
   async #recordFailedStart(exit: PostmasterExit): Promise<void> {
+    this.#isExplainingFailedStart = true;
     const failure = await this.#deps.server.describeStartFailure();
     const cause = (exit.signal ? null : findStartFailureCause(failure.detail ?? '')) ?? describeExitStatus(exit);
     this.#localState.recordFailureMessage(cause);
-    this.#localState.recordRepairOutcome(
-      'failed',
-      monotonicMs(),
-      failure.code === 'start-failed' ? 'unknown' : 'environment',
-    );
+    const view = this.#buildView();
+    const isTrialNext =
+      view !== null &&
+      failure.code !== 'port-in-use' &&
+      this.#settingsRollback.recordFailedStart(cause, view, monotonicMs());
+    if (!isTrialNext) this.#localState.recordRepairOutcome('failed', monotonicMs());
+    this.#dataFaults.recordExit(failure.detail ?? '');
     this.#emit('start-failed', `PostgreSQL on ${this.#options.member} failed to start: ${cause}.`, {
       failed: failure.code,
     });
+    this.#isExplainingFailedStart = false;
+    this.#wakeup.notify();
   }
 
   /** A postmaster that a signal has killed logs nothing, so its exit is reported at once, without reading the log. */
@@ -324,7 +349,10 @@ export class Agent {
     const { member } = this.#options;
     const { rule, standby } = this.#storeClient.state ?? {};
     const role = rule?.primary === member && !standby ? 'primary' : 'replica';
-    const logged = exit.signal ? null : findExitCause(await this.#deps.server.readLogTail().catch(() => ''));
+    const logTail = exit.signal ? '' : await this.#deps.server.readLogTail().catch(() => '');
+    const logged = findExitCause(logTail);
+    // A replica whose replay fails can accept connections first.
+    this.#dataFaults.recordExit(logTail);
     this.#emit(
       'server-exited',
       `PostgreSQL on the ${role} ${member} exited unexpectedly: ${logged ?? describeExitStatus(exit)}.`,
@@ -349,13 +377,14 @@ export class Agent {
    *
    * - A change in the store starts no observation. The loop handles the change at once, using the last completed
    *   observation.
-   * - No observation starts while an action runs. The executor observes the server when the action ends.
+   * - While an action runs, the server is observed only once per heartbeat, to tell a slow action from a hung server.
+   *   The executor observes the server when the action ends.
    */
   async #observeIfDue(): Promise<void> {
     const intervalMs = this.#observeIntervalMs();
     const isStateUnknown = this.#monitor.report() === null;
     const isRecent = this.#isObservationCurrent() && monotonicMs() - this.#monitor.observedAtMs < intervalMs;
-    if (!isStateUnknown && (this.#executor.busy || isRecent)) return;
+    if (!isStateUnknown && (this.#executor.busy ? !this.#isObservationDueDuringAction() : isRecent)) return;
     this.#monitor
       .observe()
       .then(
@@ -365,6 +394,12 @@ export class Agent {
       .finally(() => this.#wakeup.notify());
     if ((await this.#wakeup.wait(Math.min(intervalMs, this.#options.failover.heartbeatMs))) === 'timeout')
       this.#idleMode.exit();
+  }
+
+  #isObservationDueDuringAction(): boolean {
+    const { pid, isShuttingDown } = this.#deps.server;
+    const sinceMs = Math.max(this.#monitor.observedAtMs, this.#lastActionStartedAtMs);
+    return pid !== null && !isShuttingDown && monotonicMs() - sinceMs >= this.#options.failover.heartbeatMs;
   }
 
   /**
@@ -413,7 +448,7 @@ export class Agent {
       this.#storeClient.publishReport(report, now, this.#extraIdleWaitMs());
     if (this.#storeClient.state) void this.#accessSync.sync(this.#storeClient.state, report);
     if (this.#storeClient.state) void this.#lagSync.sync(this.#storeClient.state, report);
-    const settingsProposal = this.#storeClient.state && this.#settingsSync.sync(this.#storeClient.state, report);
+    const settingsProposal = this.#syncSettings(report);
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
       this.#settingsMonitor
         .checkIfDue(() => this.#wakeup.notify())
@@ -433,7 +468,9 @@ export class Agent {
       report,
       view.state.rule?.primary === view.self && this.#localState.confirmedTerm === view.state.rule.term,
     );
-    this.#localState.recordCorruption(this.#maintenance.needsClone);
+    this.#dataFaults
+      .checkIfDue(observation, shouldBeStreaming(view, now), now)
+      .catch((error: Error) => log(`checking the replication: ${error.message}`));
     if (decisions.length === 0 && !view.local.busy) this.#runHousekeeping(view.local.managedSlots ?? []);
     // Alarms are not evaluated while the agent is busy, so the previous alarms stay in effect.
     if (!view.local.busy)
@@ -443,6 +480,16 @@ export class Agent {
     const isFree = !view.local.busy && decisions.every(({ action }) => action.kind === 'alarm');
     if (settingsProposal && isFree && this.#storeClient.msSinceLastConfirmation(now) < view.config.leaseMs / 2)
       void this.#storeClient.submitChange(settingsProposal.nextState, settingsProposal.reason, {});
+  }
+
+  /** Returns the change that the cluster's settings need, after an ALTER SYSTEM or to roll a setting back, or null. */
+  #syncSettings(report: MemberReport): SettingsProposal | null {
+    const { state } = this.#storeClient;
+    const rollback = this.#settingsRollback;
+    if (report.server.kind === 'primary' || report.server.kind === 'replica')
+      rollback.recordRunning().catch((error: Error) => log(`recording the settings: ${error.message}`));
+    this.#maintenance.recordRejectedSetting(rollback.fileProblem);
+    return state && (this.#settingsSync.sync(state, report) ?? rollback.propose(state, report.id));
   }
 
   /**
@@ -463,14 +510,19 @@ export class Agent {
       config,
       state,
       members: Object.fromEntries(members),
-      local: this.#localState.snapshot(
-        this.#deps.termPromiseFile.term,
-        this.#executor.busy ||
-          isSubmittingChange ||
-          this.#settingsSync.delaysStart ||
-          this.#accessSync.delaysStart ||
-          this.#isObservationOutdatedByLoginError,
-      ),
+      local: {
+        ...this.#localState.snapshot(
+          this.#deps.termPromiseFile.term,
+          this.#executor.busy ||
+            isSubmittingChange ||
+            this.#isExplainingFailedStart ||
+            this.#settingsSync.delaysStart ||
+            this.#accessSync.delaysStart ||
+            this.#isObservationOutdatedByLoginError,
+        ),
+        ...this.#dataFaults.snapshot(this.#maintenance.damage),
+        ...(this.#options.hasLocalStore && { leaseRenewalSentAtMs: monotonicMs() }),
+      },
       storeSyncedAtMs: storeConfirmedAtMs,
       wallMs: Date.now(),
     };
@@ -482,7 +534,7 @@ export class Agent {
    * observation. Always false on a member that must be cloned again.
    */
   get #isObservationOutdatedByLoginError(): boolean {
-    return this.#monitor.loginError !== null && !this.#monitor.hasNeverResponded && !this.#maintenance.needsClone;
+    return this.#monitor.loginError !== null && !this.#monitor.hasNeverResponded && this.#maintenance.damage === null;
   }
 
   #executeDecision({ action, reason, inputs }: AgentDecision): void {
@@ -519,6 +571,8 @@ export class Agent {
     if (!server) return null;
     const sourceReport = this.#sourceMonitor.buildReport(server);
     const failure = this.#localState.lastFailureMessage;
+    const isElectedPrimary = this.#storeClient.state?.rule?.primary === this.#options.member;
+    const noProgressMs = isElectedPrimary ? this.#monitor.measureNoProgressMs() : null;
     return {
       id: this.#options.member,
       sequence: this.#storeClient.nextSequence,
@@ -526,10 +580,12 @@ export class Agent {
       systemId: this.#monitor.systemId,
       server,
       operation: this.#executor.operation ?? (this.#isObservationCurrent() ? null : { kind: 'reconfiguring' }),
+      ...(noProgressMs === null ? {} : { noProgressMs }),
       postmasterPid: this.#deps.server.pid,
       serverVersion: this.#monitor.observation?.serverVersion ?? null,
       startedAtMs: this.#monitor.observation?.startedAtMs ?? null,
       ...this.#settingsMonitor.reportFields,
+      ...this.#settingsRollback.reportFields,
       ...this.#accessSync.reportFields,
       openTerm: server.kind === 'primary' ? this.#localState.confirmedTerm : null,
       openLsn: server.kind === 'primary' ? this.#localState.confirmedBarrierLsn : null,

@@ -133,7 +133,7 @@ async function stopAgent(
   send: (message: MessageFromAgent) => void,
 ): Promise<void> {
   try {
-    await (await agent)?.stop(timeoutMs);
+    await (await agent)?.stop(timeoutMs, () => send({ kind: 'stopping' }));
   } finally {
     send({ kind: 'stopped' });
     process.disconnect();

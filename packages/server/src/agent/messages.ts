@@ -22,6 +22,11 @@ export interface AgentOptions {
    * the only way for other members to detect that this machine has failed.
    */
   readonly extraIdleIntervalMs: { readonly primary: number; readonly replica: number };
+  /**
+   * Set if the supervisor holds the store. The agent cannot be partitioned from such a store, and no election proceeds
+   * while the store is slow, so a primary needs no lease.
+   */
+  readonly hasLocalStore?: true;
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
   readonly server: Pick<ServerSettings, 'locale' | 'memoryBytes' | 'logFormat'>;
@@ -47,7 +52,7 @@ export type MessageToAgent =
   /** Stop making decisions and leave PostgreSQL running, because the whole cluster is about to stop. */
   | { readonly kind: 'retire' }
   /**
-   * Stop making decisions, shut PostgreSQL down cleanly, and exit. PostgreSQL is killed if it has not shut down within
+   * Stop making decisions, shut PostgreSQL down cleanly, and exit. PostgreSQL is killed if it makes no progress for
    * `timeoutMs`.
    */
   | { readonly kind: 'stop'; readonly timeoutMs: number };
@@ -58,6 +63,8 @@ export type MessageFromAgent =
   | { readonly kind: 'left' }
   /** Understudy no longer manages the cluster. PostgreSQL keeps running, and the agent has finished. */
   | { readonly kind: 'released' }
+  /** PostgreSQL is still shutting down, and the agent's own timeout has not expired. */
+  | { readonly kind: 'stopping' }
   | { readonly kind: 'stopped' }
   /** The agent failed fatally and needs an operator's attention. */
   | { readonly kind: 'failed'; readonly message: string };

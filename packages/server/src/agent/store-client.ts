@@ -254,6 +254,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     startedAtMs,
     report.restart?.before,
     pendingRestart?.join(),
+    report.rolledBack?.names.join(),
     report.settingsVersion,
     JSON.stringify(report.resultSettings),
     installedVersion,

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { resolveDataDirectory } from '../postgres/config/adoption-record.ts';
 import { memberPaths, stagingDirectoryPath } from '../postgres/formats/layout.ts';
 import { listServerProcesses } from '../postgres/index.ts';
+import { ProgressTimer } from '../postgres/os/progress.ts';
 import { sleep } from '../waiting.ts';
 import { isProcessAlive } from './lock.ts';
 import { clusterPaths } from './paths.ts';
@@ -12,9 +13,8 @@ import { clusterPaths } from './paths.ts';
 const POLL_MS = 20;
 
 /**
- * Requests a fast shutdown of this cluster's orphaned servers and waits up to `timeoutMs` in total. Returns the number
- * of postmasters found. A server that does not stop in time keeps running, and the next `understudy up` attaches to
- * that server.
+ * Requests a fast shutdown of this cluster's orphaned servers and waits for them. Returns the number of postmasters
+ * found. A server that makes no progress for `timeoutMs` keeps running, and the next `understudy up` attaches to it.
  */
 export async function stopOrphanedServers(directory: string, timeoutMs = 30_000): Promise<number> {
   const { members, upgradeStaging } = clusterPaths(directory);
@@ -42,8 +42,12 @@ export async function stopServersInDirectories(
     for (const { pid, parentPid } of processes) if (!pids.has(parentPid)) postmasters.push(pid);
   }
   for (const pid of postmasters) requestFastShutdown(pid);
-  const deadlineAtMs = performance.now() + timeoutMs;
-  while (postmasters.some(isProcessAlive) && performance.now() < deadlineAtMs) await sleep(POLL_MS);
+  await Promise.all(
+    postmasters.map(async pid => {
+      const timer = new ProgressTimer(pid);
+      while (isProcessAlive(pid) && timer.update() < timeoutMs) await sleep(POLL_MS);
+    }),
+  );
   return postmasters.length;
 }
 

@@ -92,6 +92,7 @@ export async function startSupervisor(
         },
       ),
       port,
+      hasLocalStore: true,
       extraIdleIntervalMs: EXTRA_IDLE_INTERVAL_MS,
     }),
     remoteRouters: null,

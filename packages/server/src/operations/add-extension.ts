@@ -137,9 +137,14 @@ class ExtensionAdder {
   async #preload(): Promise<void> {
     const { context, settings, rollingRestart } = this.#deps;
     const { name, database } = this.#request;
-    const [[row] = []] = await withConnection(this.#primary, { timeoutMs: QUERY_TIMEOUT_MS }, connection =>
-      connection.query(`SELECT current_setting('shared_preload_libraries') AS running, (SELECT setting FROM pg_file_settings
-        WHERE lower(name) = 'shared_preload_libraries' ORDER BY seqno DESC LIMIT 1) AS configured`),
+    const [[row] = [], required = []] = await withConnection(
+      this.#primary,
+      { timeoutMs: QUERY_TIMEOUT_MS },
+      connection =>
+        connection.query(`SELECT current_setting('shared_preload_libraries') AS running, (SELECT setting FROM pg_file_settings
+        WHERE lower(name) = 'shared_preload_libraries' ORDER BY seqno DESC LIMIT 1) AS configured;
+        SELECT unnest(requires) AS name FROM pg_available_extension_versions JOIN pg_available_extensions USING (name)
+        WHERE name = ${pg.escapeLiteral(name)} AND version = default_version`),
     );
     const librariesIn = (value: string | null | undefined): readonly string[] =>
       listPreloadedLibraries([{ name: 'shared_preload_libraries', value: value ?? '' }]);
@@ -149,8 +154,13 @@ class ExtensionAdder {
     if (librariesIn(row!['running']).includes(name) && !isPending) return;
     // A cluster that cannot restart without losing its protection must not be left with a pending setting.
     context.check({ kind: 'restart', which: { kind: 'all' } });
+    // A library may refuse to load before that of an extension that it requires, as pg_stat_kcache does.
+    const added = [...required.map(each => each['name']!).filter(needsPreload), name];
     const changes: PostgresSettings = {
-      shared_preload_libraries: withPreloadedLibrary(librariesIn(row!['configured'] ?? row!['running']), name),
+      shared_preload_libraries: added.reduce(
+        (value, library) => withPreloadedLibrary(librariesIn(value), library),
+        row!['configured'] ?? row!['running'] ?? '',
+      ),
       ...(name === 'pg_cron' && { 'cron.database_name': database }),
     };
     await this.#step('add it to shared_preload_libraries and restart the servers one after the other', async () => {

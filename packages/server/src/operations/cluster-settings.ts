@@ -8,6 +8,7 @@ import {
   type SettingChanges,
   UnderstudyError,
   validateClusterSetting,
+  withoutResets,
   withSettingChanges,
 } from '@understudy/core/cluster';
 import pg from 'pg';
@@ -113,10 +114,6 @@ export class ClusterSettingsController implements SettingsController {
       () => null,
     );
   }
-}
-
-function withoutResets(changes: SettingChanges): PostgresSettings {
-  return Object.fromEntries(Object.entries(changes).filter((entry): entry is [string, string] => entry[1] !== null));
 }
 
 /** Returns an error for which a reload ignores all configuration files (ProcessConfigFileInternal in guc.c). */

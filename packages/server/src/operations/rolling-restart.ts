@@ -18,6 +18,10 @@ import type { OperationResult } from '../api/facade.ts';
 import type { OperationContext } from './context.ts';
 import type { PrimaryChanger } from './primary-change.ts';
 
+/** How long a restart that has failed waits for the other members to load the previous settings. */
+const ROLLBACK_WAIT_MS = 10_000;
+const CANNOT_START_ALARMS = new Set(['primary-cannot-start', 'replica-cannot-start', 'repair-failed']);
+
 /**
  * Runs a rolling restart. Each step is computed from the current state by `nextRestartStep`, so an interrupted restart
  * resumes where it stopped, even in another process.
@@ -36,7 +40,10 @@ export class RollingRestart {
     return this.#isRunning;
   }
 
-  /** Runs the restart. Throws `intent-pending`, `restart-refused`, `timed-out`, and the errors of a switchover. */
+  /**
+   * Runs the restart. Throws `intent-pending`, `restart-refused`, `setting-rolled-back`, `timed-out`, and the errors of
+   * a switchover.
+   */
   async run(request: RestartRequest, timeoutMs: number): Promise<OperationResult> {
     if (this.#isRunning) throw new UnderstudyError('intent-pending', { kind: 'restart' });
     this.#isRunning = true;
@@ -70,6 +77,7 @@ export class RollingRestart {
     const restarted: MemberId[] = [];
     for (;;) {
       const step = await this.#waitForNextStep(scope, deadlineAtMs);
+      await this.#stopIfSettingWasRolledBack(restarted);
       const remainingMs = Math.max(1, deadlineAtMs - performance.now());
       switch (step.kind) {
         case 'restart':
@@ -93,6 +101,24 @@ export class RollingRestart {
         default:
           step satisfies never;
       }
+    }
+  }
+
+  /** Throws `setting-rolled-back` if a member could not start with a setting that the next one would get too. */
+  async #stopIfSettingWasRolledBack(restarted: readonly MemberId[]): Promise<void> {
+    const context = this.#context;
+    for (const { id, rolledBack, findings } of context.reports.values()) {
+      if (!rolledBack || !(restarted.includes(id) || findings?.some(({ code }) => code === 'setting-rejected')))
+        continue;
+      const isUndoneEverywhere = (): boolean =>
+        [...context.reports.values()].every(
+          ({ untriedSettings = [], settingsVersion = 0 }) =>
+            settingsVersion >= (context.state.postgres?.version ?? 0) &&
+            !rolledBack.names.some(name => untriedSettings.includes(name)),
+        );
+      await context.waitUntil(isUndoneEverywhere, '', ROLLBACK_WAIT_MS).catch(() => undefined);
+      const details = { member: id, names: rolledBack.names.join(', '), why: rolledBack.cause };
+      throw new UnderstudyError('setting-rolled-back', details);
     }
   }
 
@@ -141,9 +167,19 @@ export class RollingRestart {
     const hasRestarted = (): boolean => context.reports.get(member)?.startedAtMs !== startedAtMs;
     const isFinished = (): boolean =>
       this.#primaryChanger.findIntentOutcome(id) !== undefined || (context.state.intent?.id !== id && hasRestarted());
-    await context.waitUntil(isFinished, `The restart of ${member}`, timeoutMs, () =>
-      this.#primaryChanger.withdrawIntent(id),
+    const cannotStart = (): boolean =>
+      context.reports.get(member)?.alarms.some(code => CANNOT_START_ALARMS.has(code)) === true;
+    await context.waitUntil(
+      () => isFinished() || cannotStart(),
+      `The restart of ${member}`,
+      timeoutMs,
+      () => this.#primaryChanger.withdrawIntent(id),
     );
+    if (cannotStart()) {
+      const why = `PostgreSQL on ${member} does not start again: ${context.reports.get(member)?.failure}. No further server was restarted.`;
+      await this.#primaryChanger.withdrawIntent(id);
+      throw new UnderstudyError('restart-refused', { why });
+    }
     const outcome = this.#primaryChanger.findIntentOutcome(id);
     if (outcome?.kind === 'intent-refused' && context.state.rule?.term === fromTerm)
       throw new UnderstudyError('restart-refused', { why: outcome.message });

@@ -40,7 +40,7 @@ test('an alarm that another one replaces does not end with good news', () => {
 
 test('an alarm about failed starts gives their cause, and lasts through the next attempt', () => {
   const failed = { alarm: 'primary-cannot-start' } as const;
-  expect(messagesOf(failed, { server: { kind: 'starting', sinceMs: 0 } }, failed)).toEqual([
+  expect(messagesOf(failed, { server: { kind: 'starting' } }, failed)).toEqual([
     expect.stringMatching(/^PostgreSQL on the primary n2 fails to start.* Cause: FATAL: no\./),
   ]);
 });

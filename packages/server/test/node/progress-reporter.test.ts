@@ -5,7 +5,7 @@ import { makeReport } from '../store/fixture.ts';
 
 const absent = { kind: 'absent' } as const;
 const stopped = { kind: 'stopped', cleanShutdown: false, timeline: 1, checkpointLsn: 0n, crashed: true } as const;
-const starting = { kind: 'starting', sinceMs: 5 } as const;
+const starting = { kind: 'starting' } as const;
 const failing = { kind: 'failing', forMs: 1, was: 'primary', fault: 'fsync' } as const;
 const cloning = (bytesDone: number, bytesTotal: number | null) => ({ kind: 'cloning', bytesDone, bytesTotal }) as const;
 

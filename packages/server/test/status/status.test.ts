@@ -270,7 +270,7 @@ describe('no primary', () => {
     ['in an election', { state: { proposal } }, 'No primary: a failover is in progress. Writes are not possible.'],
     [
       'when it has stopped',
-      { servers: { n1: { kind: 'starting', sinceMs: 1 } } },
+      { servers: { n1: { kind: 'starting' } } },
       'No primary: PostgreSQL on n1 is starting. Writes are not possible.',
     ],
   ])('%s', (_what, scenario, summary) => {
@@ -288,9 +288,9 @@ describe('no primary', () => {
 
 describe('a member', () => {
   test.each<[ServerReport, Partial<MemberReport>, string, string | null]>([
-    [{ kind: 'starting', sinceMs: 5 }, {}, 'starting', 'starting'],
+    [{ kind: 'starting' }, {}, 'starting', 'starting'],
     [
-      { kind: 'starting', sinceMs: 5, closed: { followsAs: 'n2_t1' } },
+      { kind: 'starting', closed: { followsAs: 'n2_t1' } },
       {},
       'starting',
       'closed until a transaction with more than 64 savepoints ends on the primary',

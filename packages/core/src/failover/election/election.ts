@@ -96,8 +96,7 @@ function prepareVote(view: AgentView, rule: QuorumRule, nowMs: number): readonly
   // 1. The server was shut down cleanly. It counts as a vote while it is stopped, but not while it is starting.
   // 2. The server is the crashed primary, and the replicas can elect a successor without its vote. Crash recovery would
   //    compete with the replicas for CPU, and would keep this agent too busy to conclude the election.
-  const isBeingReplaced =
-    rule.primary === view.self && !isStalledTermRetry(view) && canReplacePrimary(view, rule, nowMs);
+  const isBeingReplaced = rule.primary === view.self && canReplacePrimary(view, rule, nowMs);
   const shouldDelayStart = (server.cleanShutdown && !server.crashed) || isBeingReplaced;
   const waitMs = shouldDelayStart ? view.config.electionTimeoutMs / 2 : 0;
   if (nowMs - view.local.observed.proposalAtMs < waitMs) return [];
@@ -137,8 +136,6 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
 
 /**
  * Returns true if the election should wait for more votes although it already has a winner. It waits for:
- * - The old primary, if the election retries a term that was not established in time. That primary stepped down only to
- *   get a different cohort, and its most recent WAL would be discarded if another member won.
  * - The target of a switchover.
  * - Briefly, any live replica that has not voted, because only voters are put in the new term's initial cohort.
  */
@@ -150,8 +147,6 @@ function shouldWaitForMoreVotes(
 ): boolean {
   const elapsedMs = nowMs - view.local.observed.proposalAtMs;
   const voters = getVoterIds(votes);
-  if (isStalledTermRetry(view) && !voters.has(rule.primary) && isExpectedToVote(view, rule.primary, nowMs))
-    return elapsedMs < view.config.electionTimeoutMs;
   // In a switchover, wait for the requested target. The other voters may already form a quorum, and would elect a
   // different member.
   const requestedPrimary =
@@ -173,14 +168,6 @@ function shouldWaitForMoreVotes(
  */
 function canBePrimaryOrSyncStandby(spec: MemberSpec | undefined): boolean {
   return canBecomePrimary(spec) || canBeSyncStandby(spec);
-}
-
-/**
- * Returns true if this election started because the previous term was not established in time, and not because a
- * primary failed.
- */
-function isStalledTermRetry(view: AgentView): boolean {
-  return view.state.proposal?.trigger === 'election-stalled';
 }
 
 /** Returns true if the member is live and reports a server that is not absent, unresponsive or failing. */
@@ -210,8 +197,7 @@ type ElectionOutcome =
  * Chooses the voter with the most advanced WAL. A voter is electable if its spec allows it to become the primary
  * (`canBecomePrimary`). The winner comes from the first of these sets that forms a quorum and whose most advanced WAL
  * is on an electable member that is live and running:
- * 1. The electable voters except the old primary. This set is skipped if the election retries a term that was not
- *    established in time.
+ * 1. The electable voters except the old primary.
  * 2. All electable voters.
  * 3. All voters.
  *
@@ -226,7 +212,7 @@ function chooseWinner(
 ): ElectionOutcome {
   const electable = votes.filter(vote => canBecomePrimary(view.state.members[vote.id]));
   const electableWithoutPrimary = electable.filter(vote => vote.id !== rule.primary);
-  for (const voteSet of isStalledTermRetry(view) ? [electable, votes] : [electableWithoutPrimary, electable, votes]) {
+  for (const voteSet of [electableWithoutPrimary, electable, votes]) {
     if (!hasElectionQuorum(rule, getVoterIds(voteSet))) continue;
     const furthestWalEnd = findFurthestWalEnd(voteSet)!;
     const mostAdvancedVotes = voteSet.filter(vote => compareWalPositions(vote.walEnd, furthestWalEnd) === 0);
@@ -255,10 +241,15 @@ function chooseWinner(
   return unelectableVote ? { kind: 'unelectable', id: unelectableVote.id } : { kind: 'none' };
 }
 
-/** Chooses among voters with the same WAL position: the operator's target first, then by priority, then by name. */
+/**
+ * Chooses among voters with the same WAL position: the operator's target first, then by priority, then by name. A
+ * member whose promotion has just failed comes last.
+ */
 function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): ElectionVote | null {
   const requestedPrimary = getRequestedPrimary(view.state.intent);
-  const rank = (id: MemberId): number => (id === requestedPrimary ? 1001 : (view.state.members[id]?.priority ?? 0));
+  const failedWinner = view.state.rule?.established === false ? view.state.rule.primary : null;
+  const rank = (id: MemberId): number =>
+    id === requestedPrimary ? 1001 : id === failedWinner ? -1 : (view.state.members[id]?.priority ?? 0);
   return mostAdvancedVotes.toSorted((a, b) => rank(b.id) - rank(a.id) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 

@@ -42,8 +42,14 @@ export function decideSplitBrainSafeguards(view: AgentView, nowMs: number): read
 
 function findFenceReason(view: AgentView, nowMs: number): string | null {
   const rule = view.state.rule;
-  const server = getLocalMemberReport(view)?.server;
+  const { server, operation } = getLocalMemberReport(view) ?? {};
   if (rule === null || server === undefined) return null;
+  // A promotion cannot be cancelled in any other way, and the member cannot vote while it may still take effect.
+  if (operation?.kind === 'promoting')
+    return (
+      findStalePrimaryFenceReason(view, rule) ??
+      (server.kind === 'primary' ? findExpiredLeaseFenceReason(view, rule, nowMs) : null)
+    );
   switch (server.kind) {
     case 'absent':
     case 'stopped':

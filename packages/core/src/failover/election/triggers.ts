@@ -14,25 +14,30 @@ import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
 import {
-  canBeSyncStandby,
   canReplacePrimary,
   createStateChangeDecision,
   getActivePrimary,
   getHighestTerm,
   getLeaseClockDriftMarginMs,
+  getLocalMemberReport,
   getMemberReport,
   hasStaggerDelayElapsed,
   isDiskFailoverDelayed,
   isMemberLive,
   isMemberLost,
-  listPotentialVoters,
   msSinceLastReport,
   msSinceTwoWayStoreContact,
+  withElectionBackoff,
 } from '../model/view-queries.ts';
-import { filterSyncStandbysByZone } from '../replication/zones.ts';
 import { canReplacePrimaryWithDataLoss } from './election.ts';
 import { detectPartitionedPrimary } from './partitioned-primary.ts';
 import { isPrimaryUnreachable } from './unreachable-primary.ts';
+
+/**
+ * A start or a promotion is given up after `electionTimeoutMs` multiplied by this number without visible progress. The
+ * wait is long, because a crash, a hang and a failing disk have quicker checks of their own.
+ */
+const NO_PROGRESS_TIMEOUT_MULTIPLIER = 10;
 
 /**
  * Returns the decision to propose the next term, which starts an election. `noticedMs` is how long the failure has been
@@ -90,12 +95,11 @@ export function decideElectionIfPrimaryFailed(
 }
 
 function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number): PrimaryFailure | null {
-  const { config, local } = view;
   // With `acks` 0, the primary can acknowledge commits until its lease expires. Any report that reached the store may
   // have renewed the lease, so every report counts, even if the primary never received the store's response.
   const primarySilentMs =
     rule.acks === 0 ? msSinceLastReport(view, rule.primary) : msSinceTwoWayStoreContact(view, rule.primary);
-  const leaseWithMarginMs = config.leaseMs + (rule.acks === 0 ? getLeaseClockDriftMarginMs(view) : 0);
+  const leaseWithMarginMs = getSilenceTimeoutMs(view, rule) + (rule.acks === 0 ? getLeaseClockDriftMarginMs(view) : 0);
   if (isPrimaryUnreachable(view, rule, nowMs) && canReplacePrimary(view, rule, nowMs)) {
     const cause = `the primary ${rule.primary} did not respond for ${formatMeasuredDuration(primarySilentMs)}, and no replica could connect to it`;
     // Act at once. Members normally take turns to start an election, but the unreachable primary still counts as live,
@@ -116,16 +120,43 @@ function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number):
   if (getActivePrimary(getMemberReport(view, rule.primary), rule)) return detectPartitionFailure(view, rule, nowMs);
   const server = getMemberReport(view, rule.primary)?.server;
   if (server?.kind === 'failing' && isDiskFailoverDelayed(view, server.forMs, nowMs)) return null;
-  // The primary's agent is live, but its server is not working as the primary. That agent normally starts an election
-  // itself, so the other members step in only after a timeout.
-  const actionableAtMs =
-    Math.max(local.observed.primaryActiveAtMs, local.observed.ruleAtMs, local.startedAtMs) + config.electionTimeoutMs;
-  if (nowMs < actionableAtMs) return null;
+  return detectInactivePrimary(view, rule, nowMs);
+}
+
+/**
+ * Returns how long the primary's agent may send no report. During a promotion no replica streams, so none can veto a
+ * failover. A winner whose port accepts connections therefore gets more time.
+ */
+function getSilenceTimeoutMs(view: AgentView, rule: QuorumRule): number {
+  const { leaseMs, electionTimeoutMs } = view.config;
+  const { lost = [], refused = [] } = getLocalMemberReport(view)?.sight ?? {};
+  if (rule.established || [...lost, ...refused].includes(rule.primary)) return leaseMs;
+  return withElectionBackoff(rule, Math.max(leaseMs, electionTimeoutMs));
+}
+
+/**
+ * Detects a primary whose agent is live, but whose server has not worked as the primary for too long. The agent of a
+ * failed server normally starts an election itself, before this timeout. A server that has not failed is starting or
+ * being promoted, which may take any time as long as it makes progress.
+ */
+function detectInactivePrimary(view: AgentView, rule: QuorumRule, nowMs: number): PrimaryFailure | null {
+  const { config, local } = view;
+  const { server, noProgressMs = Number.POSITIVE_INFINITY } = getMemberReport(view, rule.primary)!;
+  const inactiveMs = nowMs - Math.max(local.observed.primaryActiveAtMs, local.observed.ruleAtMs, local.startedAtMs);
+  const hasFailed =
+    server.kind === 'absent' ||
+    (server.kind === 'stopped' && server.crashed) ||
+    ('forMs' in server && server.forMs >= withElectionBackoff(rule, config.hangTimeoutMs));
+  const noticedMs = Math.min(inactiveMs, noProgressMs);
+  const multiplier = hasFailed && canReplacePrimary(view, rule, nowMs) ? 1 : NO_PROGRESS_TIMEOUT_MULTIPLIER;
+  const timeoutMs = withElectionBackoff(rule, config.electionTimeoutMs * multiplier);
+  if (noticedMs < timeoutMs) return null;
+  const problem = hasFailed ? 'did not work as the primary' : 'made no progress in becoming the primary';
   return {
     trigger: rule.established ? 'primary-unresponsive' : 'election-stalled',
-    noticedMs: nowMs - actionableAtMs + config.electionTimeoutMs,
-    actionableAtMs,
-    cause: `PostgreSQL on ${rule.primary} did not work as the primary for ${formatMeasuredDuration(nowMs - actionableAtMs + config.electionTimeoutMs)}`,
+    noticedMs,
+    actionableAtMs: nowMs - noticedMs + timeoutMs,
+    cause: `PostgreSQL on ${rule.primary} ${problem} for ${formatMeasuredDuration(noticedMs)}`,
   };
 }
 
@@ -168,42 +199,15 @@ function findVetoingReplica(view: AgentView, rule: QuorumRule, nowMs: number): s
 }
 
 /**
- * The timeout for establishing a term doubles with each consecutive failure, up to this multiple of the first timeout.
- */
-const MAX_STALL_BACKOFF_FACTOR = 16;
-
-/**
- * Returns the decision to start a new election if the cohort has not caught up with the new primary in time, so that
- * the next term can have a different cohort. Returns null to keep waiting.
- *
- * If no other replica could join the cohort, the `whenAlone` setting decides. With `block`, no election is started.
- * Otherwise the timeout doubles with each consecutive term, because every new term restarts any clone that is in
- * progress.
+ * Returns the decision to start an election if this member's promotion has stalled. Unlike the other members, this one
+ * does so even if no replica can take over: the election restarts its server, and doubles the timeout.
  */
 export function decideElectionIfPromotionStalled(
   view: AgentView,
   rule: QuorumRule,
   nowMs: number,
-): AgentDecision | null {
-  const waitedMs = nowMs - view.local.observed.ruleAtMs;
-  const minWaitMs = 2 * view.config.electionTimeoutMs;
-  if (rule.established || waitedMs < minWaitMs) return null;
-  // Count only running replicas. A member that is still cloning or starting would not vote in time to join the next
-  // cohort.
-  const eligible = listPotentialVoters(view, rule, nowMs).filter(
-    id => canBeSyncStandby(view.state.members[id]) && getMemberReport(view, id)?.server.kind === 'replica',
-  );
-  const newCandidates = filterSyncStandbysByZone(view.state, rule.primary, eligible).filter(
-    id => !rule.cohort.includes(id),
-  );
-  const hasNoNewCandidates = newCandidates.length === 0;
-  if (hasNoNewCandidates && view.state.durability.whenAlone === 'block') return null;
-  if (hasNoNewCandidates && waitedMs < minWaitMs * Math.min(MAX_STALL_BACKOFF_FACTOR, 2 ** (rule.before.length - 1)))
-    return null;
-  return decideToStartElection(
-    view,
-    'election-stalled',
-    waitedMs,
-    `no synchronous standby caught up with the newly promoted ${rule.primary} within ${formatMeasuredDuration(waitedMs)}`,
-  );
+): readonly AgentDecision[] {
+  const failure =
+    getLocalMemberReport(view)?.operation?.kind === 'promoting' ? detectInactivePrimary(view, rule, nowMs) : null;
+  return failure === null ? [] : [decideToStartElection(view, failure.trigger, failure.noticedMs, failure.cause)];
 }

@@ -71,7 +71,7 @@ export type AgentAction =
   | { readonly kind: 'confirm'; readonly term: number }
   /** Kill the postmaster and all its children with SIGKILL. */
   | { readonly kind: 'fence' }
-  /** Shut the server down cleanly, and kill it if the shutdown takes longer than `timeoutMs`. */
+  /** Shut the server down cleanly, and kill it if the shutdown makes no progress for `timeoutMs`. */
   | { readonly kind: 'shutdown'; readonly timeoutMs: number }
   /**
    * Repair a server whose WAL diverged at `fromLsn`. Save the diverged WAL, then rewind if that is safe, or else clone
@@ -110,6 +110,8 @@ export type AgentAction =
       readonly source: SourceConnectionSpec;
       readonly slot: string;
       readonly forkLsn: Lsn | null;
+      /** The `DataFault` that the copy is meant to remove. */
+      readonly symptom?: string;
     }
   /** Clone member `from`, which is either the current primary or a replica that streams in the current term. */
   | {
@@ -122,6 +124,8 @@ export type AgentAction =
        * of this history is saved.
        */
       readonly primaryTimeline?: Omit<WalPosition, 'lsn'>;
+      /** The `DataFault` that the copy is meant to remove. */
+      readonly symptom?: string;
     }
   /**
    * Create the physical replication slots in `ensure` that do not exist yet, and drop the slots in `drop`. Slots in

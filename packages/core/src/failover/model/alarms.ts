@@ -33,6 +33,8 @@ export type AlarmCode =
   | 'primary-data-missing'
   | 'repair-failed'
   | 'replica-cannot-start'
+  | 'replica-cannot-stream'
+  | 'rebuild-ineffective'
   | 'primary-leaving'
   | 'writes-blocked'
   | 'source-unreachable'
@@ -56,6 +58,7 @@ export type ServerProblemAlarmCode =
   | 'tablespace-shared'
   | 'collation-changed'
   | 'settings-differ'
+  | 'setting-rejected'
   | 'access-differs'
   | 'vacuum-held-back'
   | 'slot-invalidated'
@@ -99,7 +102,7 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     problem: 'The replica {member} has corrupt data.',
     effect:
       'It serves no reads until it has been rebuilt from the primary. Writes continue, and other servers take the reads.',
-    remedy: 'Nothing: the rebuild is automatic. If this happens again, check the disk and memory of that machine.',
+    remedy: 'The first rebuild is automatic. If this happens again, check the disk and memory of that machine.',
     cleared: 'No corrupt data is found on the replica {member} any more.',
   },
   'primary-damaged': {
@@ -134,6 +137,12 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     remedy:
       '`understudy config diff` shows the values. `understudy config set NAME VALUE` gives all servers the same one; a few settings then need `understudy restart`.',
     cleared: 'The settings of {member} no longer differ from those of the primary.',
+  },
+  'setting-rejected': {
+    problem: 'PostgreSQL on {member} does not start with a changed setting of the configuration file.',
+    effect: `It runs with the previous value. ${NOT_AFFECTED} A rolling restart does not continue.`,
+    remedy: 'Correct or remove the setting under `postgres:`, and run `understudy restart`.',
+    cleared: 'No setting of the configuration file is overridden on {member} any more.',
   },
   'access-differs': {
     problem: 'The pg_hba.conf of {member} does not match the access rules of the rest of the cluster.',
@@ -280,7 +289,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     problem: 'Several attempts to start, rewind or rebuild the replica {member} have failed.',
     effect: REPLICA_OUT,
     remedy:
-      'Remove the cause (`understudy logs {member}`); the attempts continue automatically. If that is impossible, remove the replica and add a new one.',
+      'Remove the cause (`understudy logs {member}`); the attempts continue automatically. If you find the data at fault, run `understudy replica rebuild {member}`.',
     cleared: 'PostgreSQL on {member} is running again, and needs no further repair.',
   },
   'replica-cannot-start': {
@@ -289,6 +298,20 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     remedy:
       'Bring back the primary, or remove the cause (`understudy logs {member}`). The start is retried automatically.',
     cleared: 'PostgreSQL on {member}, which had failed to start, is running again.',
+  },
+  'replica-cannot-stream': {
+    problem: 'The replica {member} is running, but its attempts to stream WAL fail.',
+    effect:
+      'Its replication lag grows, so other servers take its reads. Writes continue if the other servers are healthy.',
+    remedy: 'Remove the cause (`understudy logs {member}`). The replica keeps its data, and reconnects automatically.',
+    cleared: 'The replica {member} no longer reports errors in streaming WAL.',
+  },
+  'rebuild-ineffective': {
+    problem: 'The replica {member} was copied again because of a fault in its data, and the fault has returned.',
+    effect: `${REPLICA_OUT} Its data is kept, and is not copied again automatically.`,
+    remedy:
+      'Check the disk and memory of that machine, and the same data on the primary. If WAL was removed during the copy, wait for a time with fewer writes. Then run `understudy replica rebuild {member}`.',
+    cleared: '{member} no longer shows the fault in its data.',
   },
   'primary-leaving': {
     problem: '{member} cannot be removed from the cluster as requested, because it is the primary.',

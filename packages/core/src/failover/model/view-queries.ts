@@ -261,6 +261,15 @@ export function hasRepairBackoffElapsed(view: AgentView, nowMs: number): boolean
 }
 
 /**
+ * Returns the timeout doubled for each consecutive primary that was replaced before it accepted writes. However slow
+ * the machines are, some primary therefore gets enough time. As in Chandra and Toueg's eventually perfect failure
+ * detector, this needs a timeout without an upper bound.
+ */
+export function withElectionBackoff(rule: QuorumRule, timeoutMs: number): number {
+  return timeoutMs * 2 ** Math.max(0, rule.before.length - 1);
+}
+
+/**
  * Returns true if the current term began with an automatic failover less than `flapBlockMs` ago. During this cooldown,
  * callers do not replace a primary that still responds, which prevents flapping.
  */

@@ -26,11 +26,13 @@ export interface ObservedMember {
   readonly lastTwoWayContactAtMs?: number;
 }
 
-/**
- * Why the last repair attempt failed. `environment` means a cause that a new clone would not fix, such as a port in use
- * or a full disk.
- */
-export type RepairFailureCause = 'environment' | 'unknown';
+/** Evidence that a replica cannot work with its data: the data is corrupt, or the WAL that follows it is gone. */
+export interface DataFault {
+  /** The evidence, usually in PostgreSQL's words. */
+  readonly symptom: string;
+  /** True if a new copy of the data has already failed to remove the fault. */
+  readonly isRepeated: boolean;
+}
 
 /** The state that only the member's own agent has. */
 export interface LocalAgentState {
@@ -45,13 +47,12 @@ export interface LocalAgentState {
    */
   readonly busy: boolean;
   /**
-   * The state of the current repair (a start, rewind or clone): the number of failed attempts, the monotonic time at
-   * which the last attempt ended, and why that attempt failed. Reset on success.
+   * The state of the current repair (a start, rewind or clone): the number of failed attempts, and the monotonic time
+   * at which the last attempt ended. Reset on success.
    */
   readonly repair: {
     readonly attempts: number;
     readonly lastAttemptAtMs: number;
-    readonly failureCause: RepairFailureCause;
   };
   /**
    * Monotonic time at which this agent started. The silence of other members is counted from this time at the earliest.
@@ -124,8 +125,10 @@ export interface LocalAgentState {
   readonly installedHandoverLsn?: string | undefined;
   /** When each member last reported a full disk. Members that never did are absent. */
   readonly diskFullAtMs?: Readonly<Record<MemberId, number>>;
-  /** True if the local data is corrupt and must be cloned again. */
-  readonly isDamaged?: boolean;
+  /** Null or absent unless there is evidence against the local data. */
+  readonly dataFault?: DataFault | null;
+  /** The walreceiver's error, once its attempts to stream have failed for `replicaTimeoutMs`. */
+  readonly streamingError?: string | null;
   /**
    * True if the server has already been reconfigured to run without Understudy, after an operator released the cluster
    * from management.

@@ -23,6 +23,7 @@ import {
   isDiskFull,
   isInFailoverCooldown,
   predatesRestore,
+  withElectionBackoff,
 } from '../model/view-queries.ts';
 import { startSwitchoverElection } from '../operations/operator-requests.ts';
 import { planSlotTakeover } from '../replication/logical-slots.ts';
@@ -49,23 +50,11 @@ export function decideForElectedPrimary(
       return promoteReplica(view, rule, server, nowMs);
     case 'stopped':
       return handleStoppedPrimary(view, rule, server, nowMs);
-    case 'starting': {
-      if (server.closed)
-        return [
-          createDecision({ kind: 'fence' }, 'It is to be promoted, but accepts no connections, so it is restarted.'),
-        ];
-      const shouldStepDown = server.sinceMs >= view.config.electionTimeoutMs && canReplacePrimary(view, rule, nowMs);
-      return shouldStepDown
-        ? [
-            decideToStartElection(
-              view,
-              'primary-exited',
-              server.sinceMs,
-              `PostgreSQL on the primary ${view.self} was still starting after ${formatMeasuredDuration(server.sinceMs)}`,
-            ),
-          ]
+    case 'starting':
+      // If the start makes no progress, the replicas start an election.
+      return server.closed
+        ? [createDecision({ kind: 'fence' }, 'It is to be promoted, but accepts no connections, so it is restarted.')]
         : [];
-    }
     case 'absent':
       return decideElectionOrAlarm(
         view,
@@ -131,13 +120,9 @@ function handleStoppedPrimary(
   server: Extract<ServerReport, { kind: 'stopped' }>,
   nowMs: number,
 ): readonly AgentDecision[] {
-  if (server.timeline !== rule.timeline)
-    return hasRepairBackoffElapsed(view, nowMs)
-      ? [createDecision({ kind: 'start-isolated' }, 'Start as a standby, to be promoted.')]
-      : [];
-  const switchoverDecision = server.crashed
-    ? null
-    : startSwitchoverElection(withSlotHandover(view, server), rule, nowMs);
+  const isPromoted = server.timeline === rule.timeline;
+  const switchoverDecision =
+    isPromoted && !server.crashed ? startSwitchoverElection(withSlotHandover(view, server), rule, nowMs) : null;
   if (switchoverDecision !== null) return [switchoverDecision];
   const { attempts } = view.local.repair;
   if ((server.crashed || attempts >= 2) && canReplacePrimary(view, rule, nowMs))
@@ -158,12 +143,10 @@ function handleStoppedPrimary(
     : attempts >= view.config.repairAttempts
       ? [createAlarmDecision('primary-cannot-start', { attempts })]
       : [];
-  if (
-    !isPrimaryLeaseValid(view, rule, nowMs) ||
-    !hasRepairBackoffElapsed(view, nowMs) ||
-    view.local.promisedTerm !== rule.term
-  )
-    return alarms;
+  if (!hasRepairBackoffElapsed(view, nowMs)) return alarms;
+  if (!isPromoted)
+    return [createDecision({ kind: 'start-isolated' }, 'Start as a standby, to be promoted.'), ...alarms];
+  if (!isPrimaryLeaseValid(view, rule, nowMs) || view.local.promisedTerm !== rule.term) return alarms;
   const announcement = server.crashed ? announceCrashRestart(view, server) : null;
   if (announcement !== null) return [announcement, ...alarms];
   const standbyNames = formatSynchronousStandbyNames(rule, rule.term);
@@ -211,7 +194,7 @@ function handleHungPrimary(
   unresponsiveForMs: number,
   nowMs: number,
 ): readonly AgentDecision[] {
-  if (unresponsiveForMs < view.config.hangTimeoutMs) return [];
+  if (unresponsiveForMs < withElectionBackoff(rule, view.config.hangTimeoutMs)) return [];
   const cause = `PostgreSQL on the primary ${view.self} hung for ${formatMeasuredDuration(unresponsiveForMs)}`;
   if (canReplacePrimary(view, rule, nowMs))
     return [decideToStartElection(view, 'primary-unresponsive', unresponsiveForMs, cause)];

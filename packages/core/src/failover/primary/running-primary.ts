@@ -4,7 +4,6 @@
 // cluster state.
 
 import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
-import { decideElectionIfPromotionStalled } from '../election/triggers.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
@@ -16,7 +15,6 @@ import {
 } from '../model/view-queries.ts';
 import { handleOperatorRequest } from '../operations/operator-requests.ts';
 import { countMembersFlushedTo, decideSyncStandbyChanges, decideToSetSynchronousNames } from '../replication/cohort.ts';
-import { isSameSyncQuorum } from '../replication/cohort-plan.ts';
 import { parseSyncQuorum } from '../replication/synchronous-names.ts';
 
 /**
@@ -60,14 +58,12 @@ function confirmEarlierCommits(
     ];
   const flushedCount = countMembersFlushedTo(server, rule, rule.cohort, barrier.barrierLsn);
   const inputs = { barrierLsn: barrier.barrierLsn.toString(), holders: flushedCount, acks: rule.acks };
-  const appliedQuorum = parseSyncQuorum(server.synchronousNames, rule.term);
-  if (!rule.established && (appliedQuorum === null || !isSameSyncQuorum(appliedQuorum, rule)))
+  if (!rule.established && parseSyncQuorum(server.synchronousNames, rule.term) === null)
     return [decideToSetSynchronousNames(rule, rule, 'synchronous_standby_names is out of date.')];
-  if (flushedCount < rule.acks || server.flushLsn < barrier.barrierLsn) {
-    const electionDecision = decideElectionIfPromotionStalled(view, rule, nowMs);
-    if (electionDecision !== null) return [electionDecision];
-    return barrier.confirmed ? null : rule.established ? decideSyncStandbyChanges(view, rule, server, nowMs) : [];
-  }
+  // A standby that does not catch up is replaced in the cohort, as at any other time. The rules in `rule.before`
+  // protect the earlier commits meanwhile.
+  if (flushedCount < rule.acks || server.flushLsn < barrier.barrierLsn)
+    return barrier.confirmed ? null : decideSyncStandbyChanges(view, rule, server, nowMs);
   if (!rule.established) {
     const reason = `${rule.primary} accepts writes: enough synchronous standbys have flushed the start of its timeline.`;
     return [

@@ -74,14 +74,8 @@ export function computeDesiredSyncQuorum(
     const replica = getMemberReport(view, id)?.server;
     return replica?.kind === 'failing' ? replica.forMs : 0;
   };
-  const shouldStayInCohort = (id: MemberId): boolean => {
-    const streamedAtMs = Math.max(
-      view.local.lastStreamedAtMs[id] ?? 0,
-      view.local.startedAtMs,
-      view.local.observed.ruleAtMs,
-    );
-    return Math.max(nowMs - streamedAtMs, getDiskFailingMs(id)) <= view.config.replicaTimeoutMs;
-  };
+  const shouldStayInCohort = (id: MemberId): boolean =>
+    !hasStoppedStreaming(view, id, nowMs) && getDiskFailingMs(id) <= view.config.replicaTimeoutMs;
   const shouldJoinCohort = (id: MemberId): boolean => {
     const flushLsn = streaming.get(id)?.flushLsn ?? null;
     return (
@@ -118,6 +112,13 @@ export function computeDesiredSyncQuorum(
   return { cohort, acks: Math.min(durability.acks, cohort.length) };
 }
 
+/** The time that the primary took to start or to be promoted does not count, because no replica could stream then. */
+function hasStoppedStreaming({ local, config }: AgentView, id: MemberId, nowMs: number): boolean {
+  const { ruleAtMs, primaryActiveSinceMs = 0 } = local.observed;
+  const sinceMs = Math.max(local.lastStreamedAtMs[id] ?? 0, local.startedAtMs, ruleAtMs, primaryActiveSinceMs);
+  return nowMs - sinceMs > config.replicaTimeoutMs;
+}
+
 /** Returns the next step towards the desired cohort, plus an alarm if writes are blocked. */
 export function decideSyncStandbyChanges(
   view: AgentView,
@@ -130,9 +131,7 @@ export function decideSyncStandbyChanges(
   const inputs = { store: formatSyncQuorum(rule), postgres: server.synchronousNames, target: formatSyncQuorum(target) };
   if (appliedQuorum === null)
     return [decideToSetSynchronousNames(rule, rule, 'synchronous_standby_names is out of date.', inputs)];
-  const areWritesBlocked =
-    rule.acks > 0 &&
-    rule.cohort.every(id => nowMs - (view.local.lastStreamedAtMs[id] ?? 0) > view.config.replicaTimeoutMs);
+  const areWritesBlocked = rule.acks > 0 && rule.cohort.every(id => hasStoppedStreaming(view, id, nowMs));
   const alarms =
     areWritesBlocked && isSameSyncQuorum(target, rule)
       ? [createAlarmDecision('writes-blocked', { cohort: rule.cohort.join(',') })]

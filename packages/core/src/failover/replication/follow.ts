@@ -7,7 +7,6 @@
 // the term.
 
 import { formatBytes } from '../../cluster/bytes.ts';
-import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import type {
   MemberId,
   PrimaryServerReport,
@@ -44,12 +43,6 @@ import { memberSlotName } from './slots.ts';
 import { chooseCloneUpstream, chooseStreamingUpstream, type UpstreamChoice } from './upstream.ts';
 
 /**
- * A replica is cloned again if a healthy primary sends it no WAL for `replicaTimeoutMs` multiplied by this number. The
- * primary is then assumed to have removed the WAL that the replica needs.
- */
-export const WAL_WAIT_TIMEOUT_MULTIPLIER = 6;
-
-/**
  * How many times a cascading replica tries to take its initial clone from its configured upstream before it clones the
  * primary instead.
  */
@@ -57,7 +50,7 @@ const MAX_UPSTREAM_CLONE_ATTEMPTS = 2;
 
 /** Returns the next steps that make this member a replica of the current term's primary. */
 export function followPrimary(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
-  const steps = chooseFollowSteps(view, rule, nowMs);
+  const steps = [...chooseFollowSteps(view, rule, nowMs), ...decideReplicaAlarms(view)];
   if (!isDiskFull(getLocalMemberReport(view))) return steps;
   // On a full disk, skip any clone or rewind: it would fail, whereas the existing data can still serve reads. An
   // initial clone is still allowed, because the disk may be filled by files from an earlier attempt, which the next
@@ -77,7 +70,9 @@ function chooseFollowSteps(view: AgentView, rule: QuorumRule, nowMs: number): re
   // Starts and repairs would fail for a reason that says nothing about the data.
   if (getLocalMemberReport(view)?.diskFailure !== undefined && server.kind !== 'absent')
     return [createAlarmDecision('replica-failing')];
-  if (view.local.isDamaged && server.kind !== 'absent') return recloneCorruptReplica(view, rule, primary, nowMs);
+  const symptom = findSymptomToRebuildFor(view, nowMs);
+  if (symptom !== null && primary !== null)
+    return [decideToRebuild(view, rule.primary, symptom), ...decideRepairAlarm(view)];
   switch (server.kind) {
     case 'absent':
       return primary === null || !hasRepairBackoffElapsed(view, nowMs)
@@ -113,21 +108,48 @@ function isAnotherMemberRebuilding(view: AgentView, nowMs: number): boolean {
   );
 }
 
-function recloneCorruptReplica(
-  view: AgentView,
-  rule: QuorumRule,
-  primary: PrimaryServerReport | null,
-  nowMs: number,
-): readonly AgentDecision[] {
-  if (primary === null || isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
-    return decideRepairAlarm(view);
-  return [decideToCloneFromMember(view, rule.primary, 'Its own data is corrupt.'), ...decideRepairAlarm(view)];
+/**
+ * Returns the symptom for which this member's data should be replaced now, or null. A failure that shows nothing about
+ * the data is never a reason, and neither is a fault that a copy has failed to remove (guarantee G15).
+ */
+export function findSymptomToRebuildFor(view: AgentView, nowMs: number): string | null {
+  const { dataFault } = view.local;
+  const report = getLocalMemberReport(view);
+  if (!dataFault || dataFault.isRepeated || report?.server.kind === 'absent' || isDiskFull(report)) return null;
+  return isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs) ? null : dataFault.symptom;
+}
+
+/** Returns true if the local server has an upstream in the current term, and the term's primary is running. */
+export function shouldBeStreaming(view: AgentView, nowMs: number): boolean {
+  const { rule, standby } = view.state;
+  const server = getLocalMemberReport(view)?.server;
+  const followsAs =
+    server?.kind === 'replica' ? server.followsAs : server?.kind === 'starting' ? server.closed?.followsAs : null;
+  if (rule === null || parseAnyApplicationName(followsAs ?? '')?.term !== rule.term) return false;
+  if (standby && rule.primary === view.self) return (view.local.sourceCluster?.servers.length ?? 0) > 0;
+  const primaryKind = getMemberReport(view, rule.primary)?.server.kind;
+  return isMemberLive(view, rule.primary, nowMs) && primaryKind === (standby ? 'replica' : 'primary');
+}
+
+/** Returns the decision to replace this member's data with a copy of the member `from`. */
+export function decideToRebuild(view: AgentView, from: MemberId, symptom: string): AgentDecision {
+  return decideToCloneFromMember(view, from, describeRebuildReason(symptom), { symptom });
+}
+
+export function describeRebuildReason(symptom: string): string {
+  return `It cannot continue with its own data: ${symptom}.`;
+}
+
+/** Returns the alarm for a replica whose problem a new copy of the data would not solve, if there is one. */
+export function decideReplicaAlarms({ local: { dataFault, streamingError } }: AgentView): readonly AgentDecision[] {
+  if (dataFault)
+    return dataFault.isRepeated ? [createAlarmDecision('rebuild-ineffective', { why: dataFault.symptom })] : [];
+  return streamingError ? [createAlarmDecision('replica-cannot-stream', { why: streamingError })] : [];
 }
 
 /**
  * Returns the decision to start a stopped server without an upstream. Only a running server can report where its WAL
- * ends, and that position determines whether a rewind is needed. After repeated failures to start for an unknown cause,
- * the decision is to clone the primary instead.
+ * ends, and that position determines whether a rewind is needed.
  */
 function decideToStartReplica(
   view: AgentView,
@@ -135,7 +157,7 @@ function decideToStartReplica(
   primary: PrimaryServerReport | null,
   nowMs: number,
 ): readonly AgentDecision[] {
-  const { attempts, failureCause } = view.local.repair;
+  const { attempts } = view.local.repair;
   const alarms =
     primary === null && attempts >= view.config.repairAttempts
       ? [createAlarmDecision('replica-cannot-start', { attempts })]
@@ -146,11 +168,6 @@ function decideToStartReplica(
   const isTermBeingEstablished =
     !rule.established && nowMs - view.local.observed.ruleAtMs < view.config.electionTimeoutMs / 2;
   if (isTermBeingEstablished && !rule.cohort.includes(view.self)) return [];
-  if (attempts >= 3 && primary !== null && failureCause === 'unknown' && !isAnotherMemberRebuilding(view, nowMs))
-    return [
-      decideToCloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
-      ...decideRepairAlarm(view),
-    ];
   return [
     createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
     ...alarms,
@@ -207,7 +224,7 @@ function chooseStepsForRunningReplica(
   if (walEnd === null) return [];
   if (!isWalAncestor(walEnd, primaryEnd)) return rewindOrReclone(view, rule, walEnd, primaryEnd, nowMs);
   return hasUpstream
-    ? recloneIfNoWalArrives(view, rule, nowMs)
+    ? decideRepairAlarm(view)
     : streamFromChosenUpstream(view, rule, upstream, walEnd, 'this server has not diverged from it');
 }
 
@@ -366,38 +383,6 @@ function decideToCorrectLostBytes(view: AgentView, walEnd: WalPosition, fromLsn:
 }
 
 /**
- * Returns the monotonic time since which a replica has been waiting for WAL. Time before the replica got its current
- * upstream, or before the primary became active, does not count. Otherwise a long outage of the upstream or the primary
- * would trigger a clone before the replica had a chance to connect.
- */
-export function getWalWaitStartMs({ local, self }: AgentView): number {
-  const { observed, startedAtMs, lastStreamedAtMs, cascade } = local;
-  return Math.max(
-    lastStreamedAtMs[self] ?? 0,
-    observed.ruleAtMs,
-    observed.primaryActiveSinceMs ?? 0,
-    startedAtMs,
-    cascade.followingSinceMs,
-  );
-}
-
-/** Clones the replica again if it has received nothing from a healthy primary for a long time. */
-function recloneIfNoWalArrives(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
-  const sinceMs = getWalWaitStartMs(view);
-  const isWithinTimeout = nowMs - sinceMs < WAL_WAIT_TIMEOUT_MULTIPLIER * view.config.replicaTimeoutMs;
-  if (isWithinTimeout || isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
-    return decideRepairAlarm(view);
-  return [
-    decideToCloneFromMember(
-      view,
-      rule.primary,
-      `It received no WAL for ${formatMeasuredDuration(nowMs - sinceMs)}, so the primary has probably removed the WAL that it needs.`,
-    ),
-    ...decideRepairAlarm(view),
-  ];
-}
-
-/**
  * Returns the decision to take the first clone for a member that has no data. A cascading replica clones its upstream,
  * which spares the primary and the primary's network link. After repeated failures the replica clones the primary
  * instead.
@@ -411,7 +396,12 @@ function decideInitialClone(view: AgentView, rule: QuorumRule, nowMs: number): A
 /**
  * Returns the decision to copy the data of member `from` to this member. `reason` says why it needs a copy.
  */
-export function decideToCloneFromMember(view: AgentView, from: MemberId, reason: string): AgentDecision {
+export function decideToCloneFromMember(
+  view: AgentView,
+  from: MemberId,
+  reason: string,
+  fault: { readonly symptom?: string } = {},
+): AgentDecision {
   const spec = view.state.members[from];
   const { attempts } = view.local.repair;
   const primary = view.state.rule === null ? undefined : getMemberReport(view, view.state.rule.primary)?.server;
@@ -420,7 +410,7 @@ export function decideToCloneFromMember(view: AgentView, from: MemberId, reason:
       ? { primaryTimeline: { timeline: primary.timeline, history: primary.history } }
       : {};
   return createDecision(
-    { kind: 'clone', from, host: spec?.host ?? '', port: spec?.port ?? 0, ...timelineFields },
+    { kind: 'clone', from, host: spec?.host ?? '', port: spec?.port ?? 0, ...timelineFields, ...fault },
     reason,
     {
       attempts,

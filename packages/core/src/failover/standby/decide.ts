@@ -25,6 +25,7 @@ import {
 } from '../model/view-queries.ts';
 import { rejectOperatorRequest } from '../operations/operator-requests.ts';
 import { removeDepartedMember } from '../primary/running-primary.ts';
+import { decideReplicaAlarms } from '../replication/follow.ts';
 import { removeOrphanedSlotCopies } from '../replication/logical-slots.ts';
 import { reconcileSlots } from '../replication/slots.ts';
 import { followStandbyLeader } from './follower.ts';
@@ -52,7 +53,11 @@ export function decideStandbyClusterActions(
   if (!isLeader && view.state.members[view.self]?.lifecycle === 'leaving')
     return [createDecision({ kind: 'leave' }, 'It was asked to leave, and does not lead.')];
   const diskAlarms = isDiskFull(getLocalMemberReport(view)) ? [createAlarmDecision('replica-disk-full')] : [];
-  return [...diskAlarms, ...(isLeader ? decideAsLeader(view, rule, nowMs) : decideAsFollower(view, rule, nowMs))];
+  return [
+    ...diskAlarms,
+    ...(isLeader ? decideAsLeader(view, rule, nowMs) : decideAsFollower(view, rule, nowMs)),
+    ...decideReplicaAlarms(view),
+  ];
 }
 
 function decideStandbySafetyActions(view: AgentView, rule: QuorumRule): readonly AgentDecision[] {

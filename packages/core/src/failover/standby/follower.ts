@@ -5,7 +5,6 @@
 // leader. In a replica's report, `followsAs` is the application_name that the replica streams under, or null if it has
 // no upstream.
 
-import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import {
   formatCascadingApplicationName,
   formatLsn,
@@ -28,9 +27,9 @@ import {
 import {
   decideRepairAlarm,
   decideToCloneFromMember,
+  decideToRebuild,
   decideToStreamFromMember,
-  getWalWaitStartMs,
-  WAL_WAIT_TIMEOUT_MULTIPLIER,
+  findSymptomToRebuildFor,
 } from '../replication/follow.ts';
 import { getReplicaWalPosition } from './succession.ts';
 
@@ -40,13 +39,16 @@ export function followStandbyLeader(view: AgentView, rule: QuorumRule, nowMs: nu
   const leaderPosition = isMemberLive(view, rule.primary, nowMs)
     ? getReplicaWalPosition(getMemberReport(view, rule.primary))
     : null;
+  const symptom = findSymptomToRebuildFor(view, nowMs);
+  if (symptom !== null && leaderPosition !== null)
+    return [decideToRebuild(view, rule.primary, symptom), ...decideRepairAlarm(view)];
   switch (server?.kind) {
     case 'absent':
       return leaderPosition !== null && hasRepairBackoffElapsed(view, nowMs)
         ? [decideToCloneFromMember(view, rule.primary, 'It has no data yet.'), ...decideRepairAlarm(view)]
         : decideRepairAlarm(view);
     case 'stopped':
-      return startFollower(view, rule, leaderPosition, nowMs);
+      return startStandbyMember(view, nowMs);
     case 'replica':
       return streamFromLeader(view, rule, server, leaderPosition, nowMs);
     case 'failing':
@@ -61,19 +63,10 @@ export function followStandbyLeader(view: AgentView, rule: QuorumRule, nowMs: nu
   }
 }
 
-function startFollower(
-  view: AgentView,
-  rule: QuorumRule,
-  leaderPosition: WalPosition | null,
-  nowMs: number,
-): readonly AgentDecision[] {
-  const { attempts, failureCause } = view.local.repair;
+/** Returns the decision to start a stopped server without an upstream, once the backoff has elapsed. */
+export function startStandbyMember(view: AgentView, nowMs: number): readonly AgentDecision[] {
+  const { attempts } = view.local.repair;
   if (!hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
-  if (attempts >= 3 && leaderPosition !== null && failureCause === 'unknown')
-    return [
-      decideToCloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
-      ...decideRepairAlarm(view),
-    ];
   return [
     createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
     ...decideRepairAlarm(view),
@@ -106,9 +99,7 @@ function streamFromLeader(
       : decideToStreamFromMember(view, rule, leader, null, reason);
   const forkLsn = findForkPoint(walEnd, leaderPosition);
   if (forkLsn !== null) return rewindOrReclone(view, rule, walEnd, forkLsn, nowMs);
-  return hasUpstream
-    ? recloneIfNoWalArrives(view, rule, walEnd, leaderPosition, nowMs)
-    : decideToStreamFromMember(view, rule, leader, walEnd, reason);
+  return hasUpstream ? decideRepairAlarm(view) : decideToStreamFromMember(view, rule, leader, walEnd, reason);
 }
 
 /**
@@ -137,27 +128,4 @@ function rewindOrReclone(
     createDecision(action, reason, { fromLsn: formatLsn(fromLsn), walEnd: formatLsn(walEnd.lsn) }),
     ...decideRepairAlarm(view),
   ];
-}
-
-/**
- * Clones the replica again if the leader is ahead but sends nothing for a long time. That happens when the leader was
- * itself cloned again and lacks the WAL that the replica needs.
- */
-function recloneIfNoWalArrives(
-  view: AgentView,
-  rule: QuorumRule,
-  walEnd: WalPosition,
-  leaderPosition: WalPosition,
-  nowMs: number,
-): readonly AgentDecision[] {
-  const sinceMs = getWalWaitStartMs(view);
-  const isBehind = leaderPosition.timeline > walEnd.timeline || leaderPosition.lsn > walEnd.lsn;
-  if (
-    !isBehind ||
-    nowMs - sinceMs < WAL_WAIT_TIMEOUT_MULTIPLIER * view.config.replicaTimeoutMs ||
-    !hasRepairBackoffElapsed(view, nowMs)
-  )
-    return decideRepairAlarm(view);
-  const reasonDetail = `It received no WAL for ${formatMeasuredDuration(nowMs - sinceMs)}, so ${rule.primary} has probably removed the WAL that it needs.`;
-  return [decideToCloneFromMember(view, rule.primary, reasonDetail), ...decideRepairAlarm(view)];
 }

@@ -24,7 +24,11 @@ import {
 } from '../model/standby-source.ts';
 import type { AgentView } from '../model/view.ts';
 import { createDecision, getWalEndIfNoUpstream, hasRepairBackoffElapsed } from '../model/view-queries.ts';
-import { decideRepairAlarm, getWalWaitStartMs, WAL_WAIT_TIMEOUT_MULTIPLIER } from '../replication/follow.ts';
+import { decideRepairAlarm, describeRebuildReason, findSymptomToRebuildFor } from '../replication/follow.ts';
+import { startStandbyMember } from './follower.ts';
+
+/** The source counts as silent if it sends no WAL for `replicaTimeoutMs` multiplied by this number. */
+const WAL_WAIT_TIMEOUT_MULTIPLIER = 6;
 
 /** Returns the least disruptive steps that make the standby leader stream from the source. */
 export function decideToStreamFromSource(
@@ -33,11 +37,18 @@ export function decideToStreamFromSource(
   server: ServerReport,
   nowMs: number,
 ): readonly AgentDecision[] {
+  const symptom = findSymptomToRebuildFor(view, nowMs);
+  const source = chooseSourceServer(view.local.sourceCluster?.servers ?? [], null);
+  if (symptom !== null && source !== null)
+    return [
+      createSourceCloneDecision(view, source, null, describeRebuildReason(symptom), { symptom }),
+      ...decideRepairAlarm(view),
+    ];
   switch (server.kind) {
     case 'absent':
       return cloneSourceOrAlarm(view, null, 'It has no data yet.', nowMs);
     case 'stopped':
-      return startLeader(view, nowMs);
+      return startStandbyMember(view, nowMs);
     case 'replica':
       return keepLeaderStreaming(view, rule, server, nowMs);
     case 'failing':
@@ -49,17 +60,6 @@ export function decideToStreamFromSource(
     default:
       return server satisfies never;
   }
-}
-
-function startLeader(view: AgentView, nowMs: number): readonly AgentDecision[] {
-  const { attempts, failureCause } = view.local.repair;
-  if (!hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
-  if (attempts >= 3 && failureCause === 'unknown')
-    return cloneSourceOrAlarm(view, null, `It failed to start ${attempts} times.`, nowMs);
-  return [
-    createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
-    ...decideRepairAlarm(view),
-  ];
 }
 
 function keepLeaderStreaming(
@@ -119,8 +119,8 @@ function keepLeaderStreaming(
 }
 
 /**
- * Handles a source server that is reachable and ahead, but sends no WAL. The leader is cloned again only if its slot on
- * that server shows that the needed WAL has been removed. Otherwise a clone would not help, and an alarm is raised.
+ * Raises an alarm if a source server is reachable and ahead, but sends no WAL. If the source has removed that WAL, the
+ * walreceiver's error leads to a new clone before then.
  */
 function handleSilentSource(
   view: AgentView,
@@ -128,7 +128,8 @@ function handleSilentSource(
   source: ObservedSourceServer,
   nowMs: number,
 ): readonly AgentDecision[] {
-  const sinceMs = getWalWaitStartMs(view);
+  const { observed, startedAtMs, lastStreamedAtMs, cascade } = view.local;
+  const sinceMs = Math.max(lastStreamedAtMs[view.self] ?? 0, observed.ruleAtMs, startedAtMs, cascade.followingSinceMs);
   const walEnd = server.walEnd;
   if (
     walEnd === null ||
@@ -136,9 +137,7 @@ function handleSilentSource(
     nowMs - sinceMs < WAL_WAIT_TIMEOUT_MULTIPLIER * view.config.replicaTimeoutMs
   )
     return decideRepairAlarm(view);
-  if (source.slotLsn === null || source.slotLsn <= walEnd.lsn)
-    return [createAlarmDecision('source-silent', { source: formatSourceAddress(source) })];
-  return cloneSourceOrAlarm(view, null, `The source no longer has the WAL after ${formatLsn(walEnd.lsn)}.`, nowMs);
+  return [createAlarmDecision('source-silent', { source: formatSourceAddress(source) })];
 }
 
 /**
@@ -165,6 +164,7 @@ export function createSourceCloneDecision(
   source: ObservedSourceServer,
   forkLsn: bigint | null,
   reasonDetail: string,
+  fault: { readonly symptom?: string } = {},
 ): AgentDecision {
   const action = {
     kind: 'copy-source',
@@ -173,6 +173,7 @@ export function createSourceCloneDecision(
     source: view.state.standby!.source,
     slot: standbyClusterSlotName(view.state.name),
     forkLsn,
+    ...fault,
   } as const;
   return createDecision(action, reasonDetail, {
     from: formatSourceAddress(source),

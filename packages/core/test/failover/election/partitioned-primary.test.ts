@@ -60,7 +60,7 @@ describe('a primary that is partitioned from its replicas', () => {
         ),
       }),
     ).toEqual([]);
-    expect(triggers({ reports: cluster(cutOff('n2'), report('n3', { kind: 'starting', sinceMs: 100 })) })).toEqual([]);
+    expect(triggers({ reports: cluster(cutOff('n2'), report('n3', { kind: 'starting' })) })).toEqual([]);
     expect(triggers({ reports: cluster(cutOff('n2'), report('n3', replica({ followsAs: 'n3_t7' }))) })).toEqual([]);
   });
 

@@ -95,7 +95,7 @@ describe('a cascading replica', () => {
     expect(
       cloneActions({ state: { members: { ...members, n2: memberSpec('n2', { applyDelayMs: 1000 }) } } }),
     ).toMatchObject(fromPrimary);
-    const failed = { attempts: 2, lastAttemptAtMs: NOW_MS - 60_000, failureCause: 'unknown' } as const;
+    const failed = { attempts: 2, lastAttemptAtMs: NOW_MS - 60_000 } as const;
     expect(cloneActions({ local: { repair: failed } })).toMatchObject(fromPrimary);
   });
 

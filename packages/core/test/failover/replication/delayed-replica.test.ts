@@ -61,7 +61,6 @@ describe('a delayed replica', () => {
       }).map(({ kind }) => kind);
     expect(starved(behind)).toEqual([]);
     expect(starved({ replayLsn: 500n })).toEqual([]);
-    expect(starved({})).toEqual(['clone']);
   });
 
   it('does not hold up an election', () => {

@@ -62,7 +62,7 @@ export class SimActionExecutor {
     const { postgres } = agent;
     if (this.#starting && postgres.process === 'up') {
       this.#starting = false;
-      agent.repair = { attempts: 0, lastAttemptAtMs: agent.monotonicMs, failureCause: 'unknown' };
+      agent.repair = { attempts: 0, lastAttemptAtMs: agent.monotonicMs };
     } else if (this.#starting && postgres.process === 'down') {
       this.#starting = false;
       this.#recordRepairFailure();
@@ -118,20 +118,22 @@ export class SimActionExecutor {
     switch (action.kind) {
       case 'initdb':
         world.checks.runsInitdb(agent);
-        return this.#runOperation({ kind: 'initdb' }, 300, () => postgres.initialise(`sys-${agent.id}`));
+        return this.#runOperation({ kind: 'initdb' }, 300 * world.drawSlowdown(), () =>
+          postgres.initialise(`sys-${agent.id}`),
+        );
       case 'start-isolated':
         this.#starting = true;
         agent.xidTracker.onStart('replica');
-        return postgres.start('replica', world.random.between(30, 400));
+        return postgres.start('replica', world.drawDurationMs(30, 400));
       case 'start-primary':
         this.#chooseNames(action.term, action.synchronousNames);
         this.#starting = true;
         agent.xidTracker.onStart('primary');
-        return postgres.start('primary', world.random.between(30, postgres.crashed ? 2000 : 200));
+        return postgres.start('primary', world.drawDurationMs(30, postgres.crashed ? 2000 : 200));
       case 'isolate':
-        return this.#runOperation({ kind: 'reconfiguring' }, world.random.between(5, 40), () => this.#isolate());
+        return this.#runOperation({ kind: 'reconfiguring' }, world.drawDurationMs(5, 40), () => this.#isolate());
       case 'follow':
-        return this.#runOperation({ kind: 'reconfiguring' }, world.random.between(5, 30), () => {
+        return this.#runOperation({ kind: 'reconfiguring' }, world.drawDurationMs(5, 30), () => {
           if (postgres.process !== 'up' || postgres.role !== 'replica') return;
           postgres.upstream = action.from;
           postgres.followsAs = action.applicationName;
@@ -159,13 +161,7 @@ export class SimActionExecutor {
         world.checks.confirmed(agent);
         return agent.scheduleStep();
       case 'shutdown':
-        postgres.shutdown(action.timeoutMs);
-        return this.#runUntil(
-          { kind: 'stopping' },
-          () => postgres.process === 'down',
-          action.timeoutMs + 500,
-          () => postgres.kill(true),
-        );
+        return this.#shutdown(action.timeoutMs);
       case 'rejoin':
         return this.#rejoin(action.primary);
       case 'clone':
@@ -223,7 +219,8 @@ export class SimActionExecutor {
     agent.world.events.after(durationMs, finish);
   }
 
-  #runUntil(operation: MemberOperation, done: () => boolean, timeoutMs: number, onTimeout: () => void): void {
+  /** Runs an operation until it is `done`. Kills the server after `timeoutMs`. */
+  #runUntil(operation: MemberOperation, done: () => boolean, timeoutMs = Number.POSITIVE_INFINITY): void {
     const agent = this.#agent;
     agent.operation = operation;
     const token = ++this.#token;
@@ -234,7 +231,7 @@ export class SimActionExecutor {
         agent.world.events.after(15, poll);
         return;
       }
-      if (!done()) onTimeout();
+      if (!done()) agent.postgres.kill(true);
       else if (operation.kind === 'promoting' && agent.postgres.isPrimary)
         agent.xidTracker.onPromoted(agent.world.mutation);
       agent.operation = null;
@@ -242,6 +239,14 @@ export class SimActionExecutor {
       agent.scheduleStep();
     };
     poll();
+  }
+
+  /** As in the real agent, the timeout does not run while the server writes its shutdown checkpoint. */
+  #shutdown(timeoutMs: number): void {
+    const { postgres, world } = this.#agent;
+    const checkpointMs = 100 * (world.drawSlowdown() - 1);
+    postgres.shutdown(timeoutMs, checkpointMs);
+    this.#runUntil({ kind: 'stopping' }, () => postgres.process === 'down', checkpointMs + timeoutMs + 500);
   }
 
   #isolate(): void {
@@ -264,15 +269,10 @@ export class SimActionExecutor {
       world.events.after(800, () => postgres.setNames(names));
     }
     world.events.after(
-      world.random.between(20, 200),
+      postgres.recoverFor(world.drawDurationMs(20, 200)) + postgres.promotionDelayMs,
       () => postgres.generation === generation && postgres.promote(timeline),
     );
-    this.#runUntil(
-      { kind: 'promoting' },
-      () => postgres.isPrimary || postgres.process === 'down',
-      5000,
-      () => postgres.kill(true),
-    );
+    this.#runUntil({ kind: 'promoting' }, () => postgres.isPrimary || postgres.process === 'down');
   }
 
   #compareAndSwap(next: ClusterState, reason: string): boolean {
@@ -319,7 +319,7 @@ export class SimActionExecutor {
     this.#promising = term;
     agent.world.trace(agent.id, `promise ${term}`);
     const { generation } = agent;
-    const { random, events, mutation } = agent.world;
+    const { events, mutation } = agent.world;
     const synced = (): void => {
       if (agent.generation !== generation) return;
       if (agent.frozen || agent.postgres.disk === 'frozen') {
@@ -330,7 +330,8 @@ export class SimActionExecutor {
       agent.promised = Math.max(agent.promised, term);
       agent.scheduleStep();
     };
-    if (mutation.syncsPromise) events.after(agent.postgres.disk === 'slow' ? 150 : random.between(0.5, 8), synced);
+    if (mutation.syncsPromise)
+      events.after(agent.postgres.disk === 'slow' ? 150 : agent.world.drawDurationMs(0.5, 8), synced);
     else {
       agent.promised = term;
       events.after(10_000, synced);
@@ -341,7 +342,7 @@ export class SimActionExecutor {
 
   #recordRepairFailure(): void {
     const agent = this.#agent;
-    agent.repair = { attempts: agent.repair.attempts + 1, lastAttemptAtMs: agent.monotonicMs, failureCause: 'unknown' };
+    agent.repair = { attempts: agent.repair.attempts + 1, lastAttemptAtMs: agent.monotonicMs };
   }
 
   #source(primary: MemberId): SimAgent['postgres'] | null {
@@ -364,10 +365,10 @@ export class SimActionExecutor {
     world.checks.discardsData(agent, primary);
     postgres.kill(false);
     postgres.data = 'partial';
-    this.#runOperation({ kind: 'rewinding' }, world.random.between(200, 1200), () => {
+    this.#runOperation({ kind: 'rewinding' }, world.drawDurationMs(200, 1200), () => {
       const walMissing = world.random.chance(world.rewindFailureRate);
       if (walMissing || !this.#copy(this.#source(primary))) this.#recordRepairFailure();
-      else agent.repair = { attempts: 0, lastAttemptAtMs: agent.monotonicMs, failureCause: 'unknown' };
+      else agent.repair = { attempts: 0, lastAttemptAtMs: agent.monotonicMs };
     });
   }
 
@@ -376,11 +377,11 @@ export class SimActionExecutor {
     const { postgres, world } = agent;
     if (this.#copySource(from) === null) return this.#recordRepairFailure();
     if (postgres.data === 'none') postgres.data = 'partial';
-    else if (postgres.data === 'whole') world.checks.discardsData(agent, from);
-    this.#runOperation({ kind: 'cloning', bytesDone: 0, bytesTotal: null }, world.random.between(300, 2500), () => {
+    else if (postgres.data === 'whole') world.checks.replacesData(agent, from);
+    this.#runOperation({ kind: 'cloning', bytesDone: 0, bytesTotal: null }, world.drawDurationMs(300, 2500), () => {
       if (postgres.data === 'whole') postgres.kill(false);
       if (!this.#copy(this.#copySource(from))) this.#recordRepairFailure();
-      else agent.repair = { attempts: 0, lastAttemptAtMs: agent.monotonicMs, failureCause: 'unknown' };
+      else agent.repair = { attempts: 0, lastAttemptAtMs: agent.monotonicMs };
     });
     if (postgres.data === 'partial' && !world.mutation.hidesHalfClones)
       world.mutation.halfClone(postgres, world.servers.get(from)!);
@@ -390,6 +391,7 @@ export class SimActionExecutor {
     if (source === null) return false;
     const { postgres } = this.#agent;
     postgres.data = 'whole';
+    postgres.isDamaged = false;
     postgres.systemId = source.systemId;
     postgres.wal = source.wal.slice(0, source.flushed);
     postgres.flushed = postgres.wal.length;

@@ -45,17 +45,12 @@ export class SimAgent {
   openGeneration = -1;
   namesInForceSince: LocalAgentState['appliedSynchronousNames'] = null;
   operation: MemberOperation | null = null;
-  repair: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
+  repair: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0 };
   startedAtMs = 0;
   leaseSentAtMs = 0;
   storeSyncedAtMs = 0;
   storeReconnectedAtMs = 0;
-  seen: { proposalAtMs: number; ruleAtMs: number; intentAtMs: number; primaryActiveAtMs: number } = {
-    proposalAtMs: 0,
-    ruleAtMs: 0,
-    intentAtMs: 0,
-    primaryActiveAtMs: 0,
-  };
+  seen = { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, primaryActiveAtMs: 0, primaryActiveSinceMs: 0 };
   streamedAtMs: Record<MemberId, number> = {};
   cascade = { upstreamStreamedAtMs: 0, followingSinceMs: 0 };
   #followsAs: string | null = null;
@@ -112,7 +107,7 @@ export class SimAgent {
     this.openGeneration = -1;
     this.namesInForceSince = null;
     this.operation = null;
-    this.repair = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
+    this.repair = { attempts: 0, lastAttemptAtMs: 0 };
     this.startedAtMs = this.monotonicMs;
     this.leaseSentAtMs = this.monotonicMs - 1e9;
     this.storeSyncedAtMs = this.startedAtMs;
@@ -167,7 +162,8 @@ export class SimAgent {
     this.revision = revision;
     this.state = state;
     const at = this.monotonicMs;
-    if (before === null) this.seen = { proposalAtMs: at, ruleAtMs: at, intentAtMs: at, primaryActiveAtMs: at };
+    if (before === null)
+      this.seen = { proposalAtMs: at, ruleAtMs: at, intentAtMs: at, primaryActiveAtMs: at, primaryActiveSinceMs: at };
     else {
       if (before.proposal?.term !== state.proposal?.term) this.seen.proposalAtMs = at;
       if (before.rule?.term !== state.rule?.term) this.seen.ruleAtMs = at;
@@ -255,7 +251,9 @@ export class SimAgent {
     if (postgres.followsAs !== this.#followsAs) this.cascade.followingSinceMs = this.monotonicMs;
     this.#followsAs = postgres.followsAs;
     if (!rule) return;
+    if (!postgres.isPrimary) this.seen.primaryActiveSinceMs = this.monotonicMs;
     if (postgres.isPrimary) {
+      this.seen.primaryActiveAtMs = this.monotonicMs;
       for (const [id, connection] of postgres.connections)
         if (
           this.world.now - connection.repliedAtMs < 800 &&
@@ -282,6 +280,7 @@ export class SimAgent {
         serverVersion: null,
         openTerm: this.open?.confirmed ? this.open.term : null,
         alarms: this.alarms,
+        noProgressMs: this.postgres.noProgressMs,
         sight: this.peerProbe.sight,
         unansweredMs: this.monotonicMs - this.storeSyncedAtMs,
         ...(this.state?.paused ? { isPaused: true } : {}),
@@ -310,6 +309,7 @@ export class SimAgent {
       routersDrained: this.world.routersDrained,
       managedSlots: this.slots,
       slots: [],
+      dataFault: this.postgres.isDamaged && this.repair.attempts > 0 ? { symptom: 'damaged', isRepeated: false } : null,
       isReconfiguredAsUnmanaged: false,
     };
     return {

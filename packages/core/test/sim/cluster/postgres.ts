@@ -70,6 +70,14 @@ export class SimPostgres {
   lastMessageAtMs = 0;
   /** Until this time, a restarted replica replays local WAL and its end of WAL is uncertain. */
   replayedAtMs = 0;
+  /** Until this time, the agent can see that recovery makes progress. */
+  #progressesUntilMs = 0;
+  /** The time that each promotion spends without visible progress. */
+  promotionDelayMs = 0;
+  /** Every start fails, for a cause that a new copy of the data would not remove. */
+  isMisconfigured = false;
+  /** Every start fails, and the log shows that the data is at fault. */
+  isDamaged = false;
   waiting: WaitingCommit[] = [];
   hasSlotsFor = new Set<string>();
 
@@ -112,7 +120,18 @@ export class SimPostgres {
     this.wal.length = this.flushed;
     this.#timelineOfWal();
     this.xidAtStart = nextXid(this.wal);
-    this.#world.events.after(recoveryMs, () => this.#started(generation));
+    this.#world.events.after(this.recoverFor(recoveryMs), () => this.#started(generation));
+  }
+
+  /** Queues work for the startup process, and returns the time until all its work is done. */
+  recoverFor(durationMs: number): number {
+    this.#progressesUntilMs = Math.max(this.#progressesUntilMs, this.#world.now) + durationMs;
+    return this.#progressesUntilMs - this.#world.now;
+  }
+
+  /** See `MemberReport.noProgressMs`. */
+  get noProgressMs(): number {
+    return Math.max(0, this.#world.now - this.#progressesUntilMs);
   }
 
   #started(generation: number): void {
@@ -121,7 +140,7 @@ export class SimPostgres {
       this.#world.events.after(200, () => this.#started(generation));
       return;
     }
-    if (this.disk === 'full') {
+    if (this.disk === 'full' || this.isMisconfigured || this.isDamaged) {
       this.kill(true);
       return;
     }
@@ -135,7 +154,7 @@ export class SimPostgres {
       appendRecord(this.wal, this.timeline, 'start');
       this.flush();
       this.#world.checks.primaryRuns(this);
-    } else this.replayedAtMs = this.#world.now + this.#world.random.between(5, 200);
+    } else this.replayedAtMs = this.#world.now + this.recoverFor(this.#world.drawDurationMs(5, 200));
     this.#world.scheduleStep(this.id);
   }
 
@@ -159,6 +178,7 @@ export class SimPostgres {
   #down(): void {
     this.generation++;
     this.process = 'down';
+    this.#progressesUntilMs = Math.min(this.#progressesUntilMs, this.#world.now);
     this.frozen = false;
     this.shuttingDown = false;
     this.waiting = [];
@@ -171,15 +191,22 @@ export class SimPostgres {
   }
 
   /** A clean shutdown. The server exits only after sending its last record to the connected replicas. */
-  shutdown(timeoutMs: number): void {
+  shutdown(timeoutMs: number, checkpointMs = 0): void {
     if (this.process !== 'up' || this.shuttingDown) return;
+    this.shuttingDown = true;
+    const { generation } = this;
+    if (checkpointMs === 0) this.#finishShutdown(timeoutMs);
+    else
+      this.#world.events.after(checkpointMs, () => this.generation === generation && this.#finishShutdown(timeoutMs));
+  }
+
+  #finishShutdown(timeoutMs: number): void {
     if (this.role === 'replica') {
       this.#down();
       this.crashed = false;
       this.#world.scheduleStep(this.id);
       return;
     }
-    this.shuttingDown = true;
     appendRecord(this.wal, this.timeline, 'shutdown');
     this.flush();
     this.#awaitShipped(this.generation, this.#world.now + timeoutMs);
@@ -238,7 +265,7 @@ export class SimPostgres {
 
   #scheduleReload(connection: ReplicationStream | null): void {
     const { generation } = this;
-    this.#world.events.after(this.#world.random.between(1, 150), () => {
+    this.#world.events.after(this.#world.drawDurationMs(1, 150), () => {
       if (this.generation !== generation) return;
       if (this.frozen) {
         this.#scheduleReload(connection);
@@ -347,7 +374,7 @@ export class SimPostgres {
         checkpointLsn: this.cleanShutdown ? walEndLsn(this.wal) - 120n : FIRST_LSN,
         crashed: this.crashed,
       };
-    if (this.process === 'starting') return { kind: 'starting', sinceMs: now - this.startedAtMs };
+    if (this.process === 'starting') return { kind: 'starting' };
     if (this.frozen) return { kind: 'unresponsive', forMs: now - this.frozenSinceMs, was: this.role };
     if (this.disk === 'frozen')
       return { kind: 'failing', forMs: now - this.diskSinceMs, was: this.role, fault: 'fsync' };

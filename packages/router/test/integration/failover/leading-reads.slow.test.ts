@@ -58,7 +58,7 @@ test('G10: a transaction can read but not write after it has read a row that the
   expect((await c.query('table t')).rows).toEqual([{ i: 1 }]);
   await fixture.primary.server.fence();
   await n2.server.setSynchronousNames({ kind: 'none' }, 60_000);
-  await n2.server.promote(null, 60_000);
+  await n2.server.promote(null, AbortSignal.timeout(60_000));
   const promoted = await n2.server.observe(20_000);
   const history = promoted.kind === 'primary' ? promoted.history : [];
   const primary = { kind: 'open', server: toRoutableServer(n2, 2) } as const;

@@ -2,7 +2,9 @@
 
 import type { ClusterState, EventKind, MemberId, Settings, UnsavedEvent } from '@understudy/core/cluster';
 import type { PostgresServer } from '../../postgres/index.ts';
+import type { SettingsRollback } from '../maintenance/settings-rollback.ts';
 import type { ServerMonitor } from '../monitoring/server-monitor.ts';
+import type { DataFaultTracker } from '../state/data-faults.ts';
 import type { InstalledBinaries } from '../state/installed-binaries.ts';
 import type { LocalAgentStateTracker } from '../state/local-facts.ts';
 import type { PromisedTermFile } from '../state/promise-file.ts';
@@ -21,6 +23,8 @@ export interface ActionContext {
    */
   readonly termPromiseFile: PromisedTermFile;
   readonly localState: LocalAgentStateTracker;
+  readonly dataFaults: DataFaultTracker;
+  readonly settingsRollback: SettingsRollback;
   readonly monitor: ServerMonitor;
   readonly promotionMarker: PromotionMarker;
   readonly now: () => number;

@@ -33,7 +33,9 @@ import { parseSynchronousStandbyNames } from './synchronous-names.ts';
 const SETTINGS_TIMEOUT_MS = 3000;
 /** Timeout for handing the server back to the operator (`understudy release`). */
 const RELEASE_TIMEOUT_MS = 30_000;
-const PROMOTE_TIMEOUT_MS = 10_000;
+/** A server is killed if it makes no progress for this long while its walreceiver is being stopped. */
+const ISOLATE_TIMEOUT_MS = 10_000;
+const ADVANCE_SEQUENCES_TIMEOUT_MS = 300_000;
 /**
  * How long a promotion waits for the sequences to be advanced. After that the work continues in the background, and
  * routers replay no transaction that has written.
@@ -44,6 +46,8 @@ const CHECKPOINT_TIMEOUT_MS = 300_000;
 /** A failed action is retried with exponential backoff between these bounds. */
 const MIN_BACKOFF_MS = 100;
 const MAX_BACKOFF_MS = 5000;
+/** The timeouts of an action double with each consecutive failure, up to this factor. */
+const MAX_TIMEOUT_FACTOR = 16;
 
 type LocalAction = Exclude<AgentAction, { kind: 'change-store' | 'alarm' }>;
 /** An action that changes the server and therefore takes time. */
@@ -55,6 +59,8 @@ export class ActionExecutor {
   #operation: MemberOperation | null = null;
   #abortController: AbortController | null = null;
   readonly #failures = new Map<AgentAction['kind'], { readonly count: number; readonly retryAtMs: number }>();
+  /** Multiplies the timeouts of the running action. */
+  #timeoutFactor = 1;
   #runningAction: Promise<void> | null = null;
   #runningFence: Promise<void> | null = null;
   #lastActionEndedAtMs = Number.NEGATIVE_INFINITY;
@@ -141,6 +147,7 @@ export class ActionExecutor {
     const { now, log } = this.#context;
     const startMs = now();
     this.#operation = toReportedOperation(action);
+    this.#timeoutFactor = Math.min(MAX_TIMEOUT_FACTOR, 2 ** (this.#failures.get(action.kind)?.count ?? 0));
     this.#abortController = new AbortController();
     try {
       const { signal } = this.#abortController;
@@ -201,12 +208,16 @@ export class ActionExecutor {
       retryAtMs: now() + Math.min(MAX_BACKOFF_MS, MIN_BACKOFF_MS * 2 ** Math.min(count - 1, 10)),
     });
     if (isRepairAction(action)) localState.recordRepairOutcome('failed', now());
-    if (isRepairAction(action) || action.kind === 'start-primary' || action.kind === 'initdb')
+    if (isRepairAction(action) || action.kind === 'initdb')
       localState.recordFailureMessage(formatErrorWithDetail(error as Error));
     const message = describeFailedAction(action.kind, member, error as Error);
     emit(action.kind === 'clone' || action.kind === 'copy-source' ? 'clone-failed' : 'action-failed', message, {
       failed: action.kind,
     });
+  }
+
+  get #callTimeoutMs(): number {
+    return SETTINGS_TIMEOUT_MS * this.#timeoutFactor;
   }
 
   async #apply(
@@ -227,18 +238,18 @@ export class ActionExecutor {
         await this.#startPrimary(action);
         return;
       case 'isolate':
-        await this.#stopReceivingWal();
+        await this.#stopReceivingWal(signal);
         return;
       case 'follow':
         await this.#streamFromMember(action);
         emit('following', reason, inputs);
         return;
       case 'promote':
-        await this.#promote(action);
+        await this.#promote(action, signal);
         emit('primary-promoted', reason, { ...inputs, term: action.term, timeline: action.timeline });
         return;
       case 'set-synchronous-names':
-        await server.setSynchronousNames(parseSynchronousStandbyNames(action.synchronousNames), SETTINGS_TIMEOUT_MS);
+        await server.setSynchronousNames(parseSynchronousStandbyNames(action.synchronousNames), this.#callTimeoutMs);
         return;
       case 'fence': {
         const killed = await server.fence();
@@ -259,18 +270,26 @@ export class ActionExecutor {
         emit('source-changed', reason, inputs);
         return;
       case 'copy-source':
-        await resyncFromSourceCluster(this.#context, { ...action, reason }, signal, operation =>
-          this.#reportProgress(operation),
+        await resyncFromSourceCluster(
+          this.#context,
+          { ...action, reason, timeoutFactor: this.#timeoutFactor },
+          signal,
+          operation => this.#reportProgress(operation),
         );
         localState.recordRepairOutcome('done', this.#context.now());
         return;
       case 'rejoin':
-        await rewindOrClone(this.#context, { ...action, reason }, signal, operation => this.#reportProgress(operation));
+        await rewindOrClone(
+          this.#context,
+          { ...action, reason, timeoutFactor: this.#timeoutFactor },
+          signal,
+          operation => this.#reportProgress(operation),
+        );
         localState.recordRepairOutcome('done', this.#context.now());
         return;
       case 'slots':
-        for (const name of action.ensure) await server.ensureSlot(name, SETTINGS_TIMEOUT_MS);
-        for (const name of action.drop) await server.dropSlot(name, SETTINGS_TIMEOUT_MS);
+        for (const name of action.ensure) await server.ensureSlot(name, this.#callTimeoutMs);
+        for (const name of action.drop) await server.dropSlot(name, this.#callTimeoutMs);
         return;
       case 'replace-logical-slots':
         emit('decision', reason, inputs);
@@ -301,6 +320,7 @@ export class ActionExecutor {
   async #start(startRole: ServerStartRole): Promise<void> {
     const { server, monitor, localState } = this.#context;
     await this.#useInstalledBinaries();
+    await this.#context.settingsRollback.prepareStart();
     await server.start(startRole);
     monitor.reset();
     localState.resetPostmasterState();
@@ -326,14 +346,16 @@ export class ActionExecutor {
    * Stops the server from receiving WAL. A member may vote in an election only after it has stopped receiving WAL. If
    * the agent cannot confirm that the walreceiver has exited, it therefore kills the whole server.
    */
-  async #stopReceivingWal(): Promise<void> {
+  async #stopReceivingWal(signal: AbortSignal): Promise<void> {
     const { server, emit, log } = this.#context;
     try {
-      await server.stopReceivingWal(SETTINGS_TIMEOUT_MS);
+      await server.stopReceivingWal(ISOLATE_TIMEOUT_MS, signal);
       // Resume replay in case it was paused. A replica finds the end of its WAL only by replaying all of it, and cannot
       // be elected until then.
       await server.resumeReplay(SETTINGS_TIMEOUT_MS).catch((error: Error) => log(`replay is paused: ${error.message}`));
     } catch (error) {
+      // The server has exited, or the caller of `abort` is about to stop it.
+      if (signal.aborted || server.pid === null) return;
       const killed = await server.fence();
       emit(
         'server-fenced',
@@ -385,23 +407,20 @@ export class ActionExecutor {
    * during the promotion, and each PostgreSQL process loads it at its own pace. A process cannot acknowledge a commit
    * until it has loaded the real value.
    *
-   * If the promotion fails or times out, the server is killed, because the promotion could still take effect at any
-   * later time.
+   * If the promotion fails or is aborted, the server is killed, because the promotion could still take effect at any
+   * later time. There is no timeout here: `decideNextActions` aborts a promotion that makes no progress.
    */
-  async #promote({
-    term,
-    timeline,
-    synchronousNames,
-    advanceSlots,
-    dropIfLeftOver,
-  }: Extract<AgentAction, { kind: 'promote' }>): Promise<void> {
+  async #promote(
+    { term, timeline, synchronousNames, advanceSlots, dropIfLeftOver }: Extract<AgentAction, { kind: 'promote' }>,
+    signal: AbortSignal,
+  ): Promise<void> {
     const { server, promotionMarker, localState } = this.#context;
     const { synchronousNames: currentNames } = await server.readReplicationSettings();
-    if (currentNames.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
+    if (currentNames.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, this.#callTimeoutMs);
     if (dropIfLeftOver) await dropSlotsBeforePromotion(this.#context, dropIfLeftOver);
     await promotionMarker.write(term);
-    const promoted = server.promote(timeline, PROMOTE_TIMEOUT_MS);
-    const advanced = server.advanceSequences(promoted, PROMOTE_TIMEOUT_MS).catch((error: Error) => {
+    const promoted = server.promote(timeline, signal);
+    const advanced = server.advanceSequences(promoted, ADVANCE_SEQUENCES_TIMEOUT_MS).catch((error: Error) => {
       this.#context.log(`sequences could not skip numbers after the promotion: ${error.message}`);
       return null;
     });
@@ -491,14 +510,14 @@ export class ActionExecutor {
     slot,
   }: Extract<AgentAction, { kind: 'follow-source' }>): Promise<void> {
     const endpoint = sourceServerEndpoint(this.#context.server.spec, source, { host, port });
-    await withConnection(endpoint, { timeoutMs: SETTINGS_TIMEOUT_MS }, connection => ensureSlot(connection, slot));
+    await withConnection(endpoint, { timeoutMs: this.#callTimeoutMs }, connection => ensureSlot(connection, slot));
     await this.#streamFrom({ host, port, applicationName, slotName: slot, source });
   }
 
   async #streamFrom(upstream: Upstream): Promise<void> {
     const { server } = this.#context;
     if (server.pid === null) await this.#start({ role: 'replica', upstream });
-    else await server.streamFrom(upstream, SETTINGS_TIMEOUT_MS);
+    else await server.streamFrom(upstream, this.#callTimeoutMs);
   }
 }
 
@@ -533,6 +552,7 @@ const REPAIR_ACTIONS: ReadonlySet<AgentAction['kind']> = new Set([
   'rejoin',
   'follow',
   'start-isolated',
+  'start-primary',
 ]);
 
 function isRepairAction(action: AgentAction): boolean {

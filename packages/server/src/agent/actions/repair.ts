@@ -28,15 +28,18 @@ import {
   saveDivergedWalFiles,
   saveWalLocation,
 } from '../../postgres/index.ts';
-import { formatErrorWithDetail } from '../../postgres/os/errors.ts';
+import { errnoOf, formatErrorWithDetail } from '../../postgres/os/errors.ts';
 import type { ActionContext } from './context.ts';
 
 /** Maximum amount of diverged WAL that the agent handles automatically. Above this limit an operator must intervene. */
 const MAX_DIVERGED_WAL_BYTES = 4 * 1024 ** 3;
 const STOP_TIMEOUT_MS = 10_000;
-const UPSTREAM_UNAVAILABLE_ERRORS: ReadonlySet<PostgresError['code']> = new Set([
-  'connection-refused',
-  'server-not-accepting',
+/** The errors that show that a rewind cannot work with this data. After any other error the rewind is tried again. */
+const NOT_REWINDABLE_ERRORS: ReadonlySet<string | null> = new Set([
+  'rewind-impossible',
+  'rewind-failed',
+  'data-directory-corrupt',
+  'ENOENT',
 ]);
 
 type ProgressCallback = (operation: MemberOperation) => void;
@@ -44,7 +47,9 @@ type ProgressCallback = (operation: MemberOperation) => void;
 type Reason = { readonly reason: string };
 type CloneAction = Extract<AgentAction, { kind: 'clone' }> & Reason;
 type CloneUpstream = Pick<CloneAction, 'from' | 'host' | 'port'> & Reason;
-type RejoinAction = Extract<AgentAction, { kind: 'rejoin' }> & Reason;
+/** Multiplies the timeouts of a rewind. */
+type TimeoutFactor = { readonly timeoutFactor: number };
+type RejoinAction = Extract<AgentAction, { kind: 'rejoin' }> & Reason & TimeoutFactor;
 
 /**
  * Replaces the member's data with a clone of the member `action.from`, or with a restored backup if the repository has
@@ -65,7 +70,7 @@ export async function replaceDataWithClone(
       : await findDivergedWalRange(server.spec.paths.dataDirectory, action.primaryTimeline).catch(() => null);
   if (divergedRange !== null)
     await saveDivergedWal(context, { fromLsn: divergedRange.fromLsn, primary: action.from }, divergedRange.endLsn);
-  await moveDataDirectoryAside(context);
+  await moveDataDirectoryAside(context, action.symptom);
   await runClone(context, action, signal, onProgress);
 }
 
@@ -77,7 +82,16 @@ export async function replaceDataWithClone(
  */
 export async function resyncFromSourceCluster(
   context: ActionContext,
-  { host, port, source, slot, forkLsn, reason }: Extract<AgentAction, { kind: 'copy-source' }> & Reason,
+  {
+    host,
+    port,
+    source,
+    slot,
+    forkLsn,
+    reason,
+    symptom,
+    timeoutFactor,
+  }: Extract<AgentAction, { kind: 'copy-source' }> & Reason & TimeoutFactor,
   signal: AbortSignal,
   onProgress: ProgressCallback,
 ): Promise<void> {
@@ -94,14 +108,17 @@ export async function resyncFromSourceCluster(
     // same credentials as this cluster's members.
     const hasSameCredentials =
       source.user === null && source.tls === null && server.spec.credentials.source === undefined;
-    if (hasSameCredentials && (await tryRewind(context, upstream, slot, signal))) return;
+    if (hasSameCredentials && (await tryRewind(context, upstream, { slotName: slot, timeoutFactor, signal }))) return;
   }
-  await moveDataDirectoryAside(context);
+  await moveDataDirectoryAside(context, symptom);
   await runClone(context, upstream, signal, onProgress, { upstream: source, slot });
 }
 
-/** Moves the data directory out of the way, so that the finished clone can be renamed to the original path. */
-async function moveDataDirectoryAside(context: ActionContext): Promise<void> {
+/**
+ * Moves the data directory out of the way, so that the finished clone can be renamed to the original path. `symptom` is
+ * the fault that the clone is meant to remove, if there is one.
+ */
+async function moveDataDirectoryAside(context: ActionContext, symptom?: string): Promise<void> {
   const { server } = context;
   const { paths } = server.spec;
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
@@ -111,10 +128,12 @@ async function moveDataDirectoryAside(context: ActionContext): Promise<void> {
       'decision',
       `pg_wal of ${context.member} was a link to ${missingLocation}, which no longer exists. The new copy has its WAL in its data directory.`,
     );
-  if (!(await exists(paths.dataDirectory))) return;
-  await removeReplacedData(context);
-  await moveTablespacesAside(paths, context.isOnlyMemberOnHost());
-  await rename(paths.dataDirectory, replacedDirectory(context));
+  if (await exists(paths.dataDirectory)) {
+    await removeReplacedData(context);
+    await moveTablespacesAside(paths, context.isOnlyMemberOnHost());
+    await rename(paths.dataDirectory, replacedDirectory(context));
+  }
+  await context.dataFaults.recordDiscardedData(symptom);
 }
 
 async function removeReplacedData(context: ActionContext): Promise<void> {
@@ -204,7 +223,8 @@ export async function rewindOrClone(
   const upstream: CloneUpstream = { from: action.primary, host: action.host, port: action.port, reason: action.reason };
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
   await saveDivergedWal(context, action, action.walEndLsn);
-  if (await tryRewind(context, upstream, memberSlotName(context.member), signal)) return;
+  const options = { slotName: memberSlotName(context.member), timeoutFactor: action.timeoutFactor, signal };
+  if (await tryRewind(context, upstream, options)) return;
   // The data directory may already have been moved aside by an interrupted rewind. This call then does nothing.
   await moveDataDirectoryAside(context);
   await runClone(context, upstream, signal, onProgress);
@@ -239,8 +259,7 @@ async function saveDivergedWal(
 async function tryRewind(
   context: ActionContext,
   upstream: CloneUpstream,
-  slot: string,
-  signal: AbortSignal,
+  options: TimeoutFactor & { readonly slotName: string; readonly signal: AbortSignal },
 ): Promise<boolean> {
   const { server, member, emit } = context;
   // Do not rewind a member with tablespaces if it shares its machine. Replaying CREATE TABLESPACE could point the
@@ -248,7 +267,7 @@ async function tryRewind(
   if (!context.isOnlyMemberOnHost() && (await listLinkedTablespaces(server.spec.paths.dataDirectory)).length > 0)
     return false;
   try {
-    const bytes = await rewindServer(server.spec, { source: upstream, slotName: slot, signal });
+    const bytes = await rewindServer(server.spec, { source: upstream, ...options });
     emit(
       'rewind-finished',
       `${member} was rewound, as by pg_rewind, to where its timeline diverged from that of ${upstream.from}. It rejoins as a replica.`,
@@ -256,9 +275,7 @@ async function tryRewind(
     );
     return true;
   } catch (error) {
-    // If the action was aborted or the upstream server is unavailable, a clone would fail as well. Rethrow, so that the
-    // existing data is kept for the next attempt.
-    if (signal.aborted || (error instanceof PostgresError && UPSTREAM_UNAVAILABLE_ERRORS.has(error.code))) throw error;
+    if (options.signal.aborted || !NOT_REWINDABLE_ERRORS.has(errnoOf(error))) throw error;
     emit('decision', `${member} cannot be rewound, and is copied again: ${(error as Error).message}.`);
     return false;
   }

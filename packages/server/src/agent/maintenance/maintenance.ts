@@ -63,7 +63,7 @@ export class ServerMaintenance {
   readonly #slotMaintenance: SlotMaintenance;
   readonly #subscriptionGuard: SubscriptionGuard;
   readonly #vacuumHorizonCheck: VacuumHorizonCheck;
-  #needsClone = false;
+  #damage: string | null = null;
   /** The directory of another member's tablespace to which this server may have written, or null. */
   #sharedTablespaceLocation: string | null = null;
   #lockedOutSinceMs: number | null = null;
@@ -100,9 +100,9 @@ export class ServerMaintenance {
     });
   }
 
-  /** True if only a new clone can repair this member. */
-  get needsClone(): boolean {
-    return this.#needsClone;
+  /** The evidence that only a new clone can repair this member, or null. */
+  get damage(): string | null {
+    return this.#damage;
   }
 
   /** The fields for the member's report. */
@@ -112,7 +112,7 @@ export class ServerMaintenance {
     return {
       ...(findings.length === 0 ? {} : { findings }),
       ...(oldestWalLsn === null ? {} : { oldestWalLsn }),
-      ...(this.#needsClone ? { isDamaged: true as const } : {}),
+      ...(this.#damage !== null ? { isDamaged: true as const } : {}),
     };
   }
 
@@ -132,6 +132,11 @@ export class ServerMaintenance {
   /** Records why the local pg_hba.conf does not hold for the cluster, or null if it does. */
   recordAccessProblem(description: string | null): void {
     this.#problems.update('access-differs', description);
+  }
+
+  /** Records why a setting of the configuration file is overridden, or null if none is. */
+  recordRejectedSetting(description: string | null): void {
+    this.#problems.update('setting-rejected', description);
   }
 
   /**
@@ -223,7 +228,7 @@ export class ServerMaintenance {
     this.#isBeingRebuilt = operation?.kind === 'cloning' || operation?.kind === 'rewinding';
     if (this.#isBeingRebuilt) {
       this.#sharedTablespaceLocation = null;
-      this.#needsClone = false;
+      this.#damage = null;
       this.#lockedOutSinceMs = null;
       this.#tablespaceWatcher.setEnabled(false);
       return;
@@ -236,14 +241,13 @@ export class ServerMaintenance {
     void this.#corruptionCheck.runIfDue(isElectedPrimary ? 'primary' : 'replica').then(
       problem => {
         // A result from before a clone or rewind began does not apply to the new data.
-        if (problem !== undefined && !this.#isBeingRebuilt)
-          this.#updateDamageProblemsAndNeedsClone(problem, isElectedPrimary);
+        if (problem !== undefined && !this.#isBeingRebuilt) this.#recordDamage(problem, isElectedPrimary);
       },
       (error: Error) => this.#deps.log(`looking for damage: ${error.message}`),
     );
   }
 
-  #updateDamageProblemsAndNeedsClone(problem: string | null, isElectedPrimary: boolean): void {
+  #recordDamage(problem: string | null, isElectedPrimary: boolean): void {
     const { member } = this.#deps;
     const shared = this.#sharedTablespaceLocation;
     if (isElectedPrimary) {
@@ -263,7 +267,11 @@ export class ServerMaintenance {
     }
     const isLockedOut =
       this.#lockedOutSinceMs !== null && this.#deps.now() - this.#lockedOutSinceMs > LOCKED_OUT_TIMEOUT_MS;
-    this.#needsClone = !isElectedPrimary && (problem !== null || shared !== null || isLockedOut);
+    const damage =
+      problem ??
+      (shared && `it has used the tablespace directory ${shared} of another server`) ??
+      (isLockedOut ? 'it has rejected the login of Understudy ever since its start' : null);
+    this.#damage = isElectedPrimary ? null : damage;
   }
 }
 

@@ -11,6 +11,7 @@ import {
   listChangedSettings,
   type MemberId,
   type MemberReport,
+  type SettingChanges,
   withSettingChanges,
 } from '@understudy/core/cluster';
 import { parseAutoConf, withAutoConfChanges } from '../../postgres/config/auto-conf.ts';
@@ -25,6 +26,8 @@ const RETRY_MS = 5000;
 interface SettingsSyncDeps {
   readonly member: MemberId;
   readonly server: PostgresServer;
+  /** Returns the values that this member uses in place of the cluster's. */
+  readonly overrides: () => SettingChanges;
   /** Reloads the server, whose files now have this version of the cluster's settings. */
   readonly reload: (settingsVersion: number) => void;
   readonly onFileChange: () => void;
@@ -46,10 +49,10 @@ export class ClusterSettingsSync {
   #baseline: string | null | undefined;
   #appliedVersion = 0;
   #isChecking = false;
-  /** The version of the settings in the latest state. */
-  #wantedVersion = 0;
+  /** Identifies the settings of the latest state, together with the overrides. */
+  #wantedVersion = '';
   /** The version that the file was last compared with, or null if the data directory has been replaced since. */
-  #checkedVersion: number | null = null;
+  #checkedVersion: string | null = null;
   /** The result of the last comparison, with the state that it is based on. */
   #proposal: (SettingsProposal & { readonly state: ClusterState }) | null = null;
   #isWriting = false;
@@ -83,7 +86,7 @@ export class ClusterSettingsSync {
     // A reload signal would end a postmaster that has not installed its signal handlers yet.
     if (operation?.kind === 'starting' || state.released !== undefined) return null;
     this.#watchFile();
-    this.#wantedVersion = state.postgres?.version ?? 0;
+    this.#wantedVersion = JSON.stringify([state.postgres?.version, this.#deps.overrides()]);
     if (server.kind === 'absent' || ['initdb', 'cloning', 'rewinding'].includes(operation?.kind ?? '')) {
       this.#checkedVersion = null;
       this.#proposal = null;
@@ -93,6 +96,7 @@ export class ClusterSettingsSync {
   }
 
   async #check(state: ClusterState): Promise<void> {
+    const version = this.#wantedVersion;
     this.#isChecking = true;
     const proposal = await this.#syncFile(state).catch((error: Error) => {
       this.#reportError(error);
@@ -102,7 +106,7 @@ export class ClusterSettingsSync {
     const isNewProposal = proposal !== null && this.#proposal?.state !== state;
     if (isNewProposal || this.#isWriting || this.#checkedVersion !== this.#wantedVersion) this.#deps.onFileChange();
     this.#proposal = proposal && { ...proposal, state };
-    this.#checkedVersion = state.postgres?.version ?? 0;
+    this.#checkedVersion = version;
     this.#isChecking = false;
     this.#isWriting = false;
   }
@@ -122,7 +126,7 @@ export class ClusterSettingsSync {
         return { nextState, reason: `ALTER SYSTEM changed ${names.join(', ')} for all members.` };
     }
     const { version = 0, values = {} } = state.postgres ?? {};
-    const wanted = withAutoConfChanges(text, values);
+    const wanted = withAutoConfChanges(text, { ...values, ...this.#deps.overrides() });
     if (!isPrimary) await this.#forgetBaseline();
     if (wanted === text && version === this.#appliedVersion && (!isPrimary || text === this.#baseline)) return null;
     if (performance.now() < this.#retryAtMs) return null;

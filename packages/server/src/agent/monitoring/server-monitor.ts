@@ -12,6 +12,7 @@ import {
   readServerProcessStats,
   type ServerObservation,
 } from '../../postgres/index.ts';
+import { ProgressTimer } from '../../postgres/os/progress.ts';
 import { DiskMonitor } from './disk-monitor.ts';
 import { HangTimer } from './hang-timer.ts';
 import { WalReceiverMessageAgeTracker } from './receiver-message-clock.ts';
@@ -82,6 +83,7 @@ export class ServerMonitor {
   #respondsToPing = false;
   #loginError: string | null = null;
   #isSuspended = false;
+  #progressTimer: ProgressTimer | null = null;
   readonly #hangTimer: HangTimer;
   readonly #messageAgeTracker = new WalReceiverMessageAgeTracker();
   #runningObservation: Promise<void> | null = null;
@@ -162,6 +164,8 @@ export class ServerMonitor {
     if (pid === null) return;
     const now = this.#now();
     this.#isSuspended = isProcessSuspended(pid);
+    // A server that shuts down answers no queries. The shutdown has its own timeout.
+    if (this.#server.isShuttingDown) return this.#hangTimer.restart(now);
     // Process statistics are read only for an unresponsive server, because that takes several file reads per process.
     const isUnresponsive = this.#isSuspended || this.#hangTimer.weightedHangMs > this.#config.heartbeatMs;
     if (isUnresponsive && now - this.#pingSentAtMs >= UNRESPONSIVE_PING_INTERVAL_MS) {
@@ -181,6 +185,14 @@ export class ServerMonitor {
     this.#hangTimer.recordSample(now, isUnresponsive ? readServerProcessStats(pid) : null, this.#respondsToPing);
   }
 
+  /** Returns `MemberReport.noProgressMs`, or null if the server is stopped or runs as the primary. */
+  measureNoProgressMs(): number | null {
+    const { pid } = this.#server;
+    if (pid === null || this.#report?.kind === 'primary') return null;
+    this.#progressTimer ??= new ProgressTimer(pid);
+    return this.#progressTimer.update();
+  }
+
   async #ping(timeoutMs: number): Promise<boolean> {
     const { pid } = this.#server;
     const startMs = this.#now();
@@ -192,7 +204,6 @@ export class ServerMonitor {
   /** Returns the server's current state, or null if nothing is known since the postmaster last started or exited. */
   report(): ServerReport | null {
     const hangMs = Math.round(this.#hangTimer.weightedHangMs);
-    if (this.#report?.kind === 'starting') return { ...this.#report, sinceMs: hangMs };
     if (this.#report?.kind !== 'primary' && this.#report?.kind !== 'replica') return this.#report;
     const lastRole = this.#report.kind;
     const { failure } = this.disk;
@@ -213,6 +224,7 @@ export class ServerMonitor {
    */
   reset(): void {
     this.#observation = null;
+    this.#progressTimer = null;
     this.#respondedAtMs = null;
     this.#rejectingConnectionsSinceMs = null;
     this.#failedObservations = 0;
@@ -221,7 +233,7 @@ export class ServerMonitor {
     this.#respondsToPing = false;
     this.#isSuspended = false;
     this.#hangTimer.restart(this.#now());
-    this.#report = this.#server.pid === null ? null : { kind: 'starting', sinceMs: 0 };
+    this.#report = this.#server.pid === null ? null : { kind: 'starting' };
   }
 
   /** Observes the server, or joins the periodic observation that is in progress. */
@@ -285,6 +297,12 @@ export class ServerMonitor {
       )
         this.disk.recordWalFlush();
       this.#observation = this.#withMessageAge(observed, this.#respondedAtMs);
+      if (
+        observed.kind === 'replica' &&
+        this.#report?.kind === 'replica' &&
+        observed.replayLsn !== this.#report.replayLsn
+      )
+        this.#progressTimer?.reset();
       this.#report = toServerReport(this.#observation);
       this.#systemId = observed.systemId;
       this.#failedObservations = 0;
@@ -344,7 +362,7 @@ export class ServerMonitor {
   #recordStarting(pid: number): void {
     if (this.#server.pid !== pid) return;
     const replaying = findWalFileBeingReplayed(pid);
-    this.#report = { kind: 'starting', sinceMs: 0, ...(replaying === null ? {} : { replaying }) };
+    this.#report = { kind: 'starting', ...(replaying === null ? {} : { replaying }) };
   }
 
   #observeTimeoutMs(): number {

@@ -25,12 +25,11 @@ import {
   type LocalAgentState,
   MANAGED_SLOT_PREFIX,
   type ObservedSourceCluster,
-  type RepairFailureCause,
 } from '@understudy/core/failover';
 import type { ServerObservation } from '../../postgres/index.ts';
 
 /** The repair state with no recorded failures. A member returns to this state once it streams or is the primary. */
-const NO_REPAIR_FAILURES: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
+const NO_REPAIR_FAILURES: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0 };
 
 /**
  * If no report shows the primary as active for this long, its uptime (`primaryActiveSinceMs`) starts again at the next
@@ -71,7 +70,6 @@ export class LocalAgentStateTracker {
   #synchronizedStandbySlots: readonly string[] | undefined;
   #installedHandoverLsn: string | undefined;
   #isServerUnmanaged = false;
-  #isDamaged = false;
   #repairFailures = NO_REPAIR_FAILURES;
   #lastFailureMessage: string | null = null;
   #sourceCluster: ObservedSourceCluster | null = null;
@@ -259,11 +257,9 @@ export class LocalAgentStateTracker {
     this.#drainedIntentId = intentId;
   }
 
-  recordRepairOutcome(outcome: 'done' | 'failed', nowMs: number, failureCause: RepairFailureCause = 'unknown'): void {
+  recordRepairOutcome(outcome: 'done' | 'failed', nowMs: number): void {
     this.#repairFailures =
-      outcome === 'done'
-        ? NO_REPAIR_FAILURES
-        : { attempts: this.#repairFailures.attempts + 1, lastAttemptAtMs: nowMs, failureCause };
+      outcome === 'done' ? NO_REPAIR_FAILURES : { attempts: this.#repairFailures.attempts + 1, lastAttemptAtMs: nowMs };
   }
 
   /** Records why an attempt to start, rewind or copy the server failed. */
@@ -282,10 +278,6 @@ export class LocalAgentStateTracker {
    */
   resetRepairBackoff(): void {
     this.#repairFailures = NO_REPAIR_FAILURES;
-  }
-
-  recordCorruption(isDamaged: boolean): void {
-    this.#isDamaged = isDamaged;
   }
 
   /** Records that `understudy release` has reconfigured the local server to run without Understudy. */
@@ -344,7 +336,6 @@ export class LocalAgentStateTracker {
       synchronizedStandbySlots: this.#synchronizedStandbySlots,
       installedHandoverLsn: this.#installedHandoverLsn,
       isReconfiguredAsUnmanaged: this.#isServerUnmanaged,
-      isDamaged: this.#isDamaged,
       diskFullAtMs: { ...this.#diskFullAtMs },
       sourceCluster: this.#sourceCluster,
     };

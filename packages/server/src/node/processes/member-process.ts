@@ -115,6 +115,9 @@ export class MemberProcess {
         case 'event':
           onEvent(received.event);
           return;
+        case 'stopping':
+          this.#child.extendStopTimeout();
+          return;
         case 'released':
           onReleased();
           return;

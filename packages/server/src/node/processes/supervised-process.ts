@@ -38,6 +38,7 @@ export class SupervisedProcess {
   #process: ChildProcess | null = null;
   #backoffMs = MIN_BACKOFF_MS;
   #restartTimer: NodeJS.Timeout | null = null;
+  #killTimer: NodeJS.Timeout | null = null;
   #shouldRestart = true;
 
   constructor(options: SupervisedProcessOptions) {
@@ -66,8 +67,14 @@ export class SupervisedProcess {
     if (!child) return;
     const exited = new Promise<void>(resolve => child.once('exit', () => resolve()));
     const killTimer = setTimeout(() => child.kill('SIGKILL'), timeoutMs);
+    this.#killTimer = killTimer;
     await exited;
     clearTimeout(killTimer);
+  }
+
+  /** Starts the timeout of `stop` again, for a child that reports progress. */
+  extendStopTimeout(): void {
+    this.#killTimer?.refresh();
   }
 
   #start(): void {

@@ -2,7 +2,13 @@
 // every time.
 
 import { monotonicMs } from '../os/wait.ts';
-import { type Connection, type Endpoint, openConnection, type ReusableConnection } from './connection.ts';
+import {
+  type Connection,
+  type ConnectionOptions,
+  type Endpoint,
+  openConnection,
+  type ReusableConnection,
+} from './connection.ts';
 
 /**
  * How a caller obtains its connection:
@@ -12,6 +18,9 @@ import { type Connection, type Endpoint, openConnection, type ReusableConnection
  * - `cached` reuses an idle connection, so a query costs only one round trip.
  */
 export type ConnectionCacheMode = 'fresh' | 'cached';
+
+/** A timeout in milliseconds, or a signal for work whose caller judges it by its progress. */
+export type TimeLimit = number | AbortSignal;
 
 /**
  * Two idle connections are kept because two periodic queries occasionally run at the same time. A third concurrent
@@ -40,17 +49,19 @@ export class ConnectionCache {
   async use<T>(
     endpoint: Endpoint,
     cacheMode: ConnectionCacheMode,
-    timeoutMs: number,
+    limit: TimeLimit,
     use: (connection: Connection) => Promise<T>,
   ): Promise<T> {
-    const deadlineAtMs = monotonicMs() + timeoutMs;
+    const startMs = monotonicMs();
+    const remaining = (): ConnectionOptions =>
+      typeof limit === 'number'
+        ? { timeoutMs: Math.max(1, Math.round(limit - (monotonicMs() - startMs))) }
+        : { timeoutMs: null, signal: limit };
     const cached = cacheMode === 'cached' ? (this.#takeIdle() ?? (await this.#waitForBusyConnection())) : null;
-    const connection = cached ?? (await openConnection(endpoint, { timeoutMs }));
+    const connection = cached ?? (await openConnection(endpoint, remaining()));
     this.#inUseCount += 1;
     try {
-      const result = await connection.runWithTimeout({ timeoutMs: Math.max(1, deadlineAtMs - monotonicMs()) }, () =>
-        use(connection),
-      );
+      const result = await connection.runWithTimeout(remaining(), () => use(connection));
       this.#returnToCache(connection);
       return result;
     } catch (error) {

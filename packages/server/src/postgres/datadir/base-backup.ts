@@ -45,10 +45,14 @@ const BATCH_BYTES = 1024 * 1024;
 /** A manifest is uploaded in messages of this size. */
 const UPLOAD_CHUNK_BYTES = 64 * 1024;
 
-/**
- * A server that sends nothing for this long is considered dead. The initial checkpoint can take a while on a slow disk.
- */
+/** A server that sends nothing for this long is considered dead. */
 const STALL_TIMEOUT_MS = 60_000;
+/**
+ * The timeout while silence is expected: during the initial checkpoint, and while the sink is full. TCP keepalives
+ * detect a lost machine meanwhile.
+ */
+const EXPECTED_SILENCE_TIMEOUT_MS = 15 * 60_000;
+const KEEPALIVE_DELAY_MS = 30_000;
 
 /**
  * Runs BASE_BACKUP on a walsender connection and streams the backup into the sink. The socket is paused while the sink
@@ -79,18 +83,18 @@ export async function streamBaseBackup(
         fail(error);
       }
     };
-    sink.onDrain(() => stream.resume());
-    stream.setTimeout(STALL_TIMEOUT_MS, () =>
-      fail(
-        new PostgresError(
-          'clone-failed',
-          `the server that is being copied sent nothing for ${STALL_TIMEOUT_MS / 1000} s`,
-        ),
-      ),
-    );
+    sink.onDrain(() => stream.isPaused() && stream.resume().setTimeout(STALL_TIMEOUT_MS));
+    connection.socket.setKeepAlive(true, KEEPALIVE_DELAY_MS);
+    stream.setTimeout(EXPECTED_SILENCE_TIMEOUT_MS, () => {
+      const problem = stream.isPaused()
+        ? 'the copy could not be written'
+        : 'the server that is being copied sent nothing';
+      fail(new PostgresError('clone-failed', `${problem} for ${stream.timeout! / 1000} s`));
+    });
+    client.connection.once('copyOutResponse', () => stream.setTimeout(STALL_TIMEOUT_MS));
     client.connection.on('copyOutResponse', () => failOnThrow(() => void batcher.push(reader.beginCopy())));
     const onCopyData = (data: Buffer): void => {
-      if (!batcher.push(reader.read(data))) stream.pause();
+      if (!batcher.push(reader.read(data))) stream.pause().setTimeout(EXPECTED_SILENCE_TIMEOUT_MS);
     };
     stopIntercepting = interceptCopyData(stream, onCopyData, fail);
     const query = new pg.Query<Record<string, string | null>>(
@@ -110,7 +114,8 @@ export async function streamBaseBackup(
     client.query(query);
   }).finally(() => {
     stopIntercepting();
-    stream.setTimeout(0);
+    sink.onDrain(() => undefined);
+    stream.resume().setTimeout(0);
   });
 }
 

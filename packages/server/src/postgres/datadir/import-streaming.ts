@@ -20,6 +20,7 @@ import { type Postmaster, spawnPostmaster } from '../instance/postmaster.ts';
 import { isShutdownCheckpointLastRecord } from '../instance/standby-source.ts';
 import { PostgresError } from '../os/errors.ts';
 import { writeFileAtomically } from '../os/files.ts';
+import { waitWhileProgressing } from '../os/progress.ts';
 import { monotonicMs, pollUntil } from '../os/wait.ts';
 
 /**
@@ -305,7 +306,7 @@ async function readStreamStatus(connection: Connection, applicationName: string)
   };
 }
 
-/** Requests a fast shutdown and waits for it. Falls back to an immediate shutdown if it takes too long. */
+/** Requests a fast shutdown and waits for it. Falls back to an immediate shutdown if it stops making progress. */
 export async function shutDownPostmaster(postmaster: Postmaster): Promise<void> {
   const sendSignal = (signal: NodeJS.Signals): void => {
     try {
@@ -315,7 +316,6 @@ export async function shutDownPostmaster(postmaster: Postmaster): Promise<void> 
     }
   };
   sendSignal('SIGINT');
-  const timer = setTimeout(() => sendSignal('SIGQUIT'), SHUTDOWN_TIMEOUT_MS);
+  if (!(await waitWhileProgressing(postmaster.pid, postmaster.exited, SHUTDOWN_TIMEOUT_MS))) sendSignal('SIGQUIT');
   await postmaster.exited;
-  clearTimeout(timer);
 }

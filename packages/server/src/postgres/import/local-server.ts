@@ -3,6 +3,7 @@
 import type { Endpoint } from '../client/connection.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { shutDownPostmaster } from '../datadir/import-streaming.ts';
+import { readControlFile } from '../formats/control-file.ts';
 import { readLogTail } from '../instance/log-file.ts';
 import { spawnPostmaster } from '../instance/postmaster.ts';
 import { PostgresError } from '../os/errors.ts';
@@ -45,14 +46,19 @@ export async function withLocalServer<T>(
   const workSignal = AbortSignal.any([signal, exit.signal]);
   const errorWithLog = async (code: 'start-failed' | 'clone-failed', message: string): Promise<PostgresError> =>
     new PostgresError(code, message, { detail: await readLogTail(paths.logFile, 0) });
+  let result: T;
   try {
     const pollOptions = { intervalMs: 100, timeoutMs: START_TIMEOUT_MS, signal: workSignal };
     if ((await pollUntil(() => runStatements(target, []).catch(() => null), pollOptions)) === null)
       throw await errorWithLog('start-failed', 'PostgreSQL did not start for the copy');
-    return await use(target, workSignal);
+    result = await use(target, workSignal);
   } catch (error) {
     throw exit.signal.aborted ? await errorWithLog('clone-failed', 'the PostgreSQL of the copy has ended') : error;
   } finally {
     await shutDownPostmaster(postmaster);
   }
+  // Crash recovery would empty the unlogged tables that have just been copied.
+  if ((await readControlFile(paths.dataDirectory)).state !== 'shut-down')
+    throw await errorWithLog('clone-failed', 'the PostgreSQL of the copy did not shut down cleanly');
+  return result;
 }

@@ -1,7 +1,7 @@
-// Finds in PostgreSQL's log why a postmaster has exited. The results leave out times and process IDs, so that a failure
-// that repeats has the same text each time.
+// Finds in PostgreSQL's log why a postmaster has exited, or a replica does not stream. The results leave out times and
+// process IDs, so that a failure that repeats has the same text each time.
 
-const LOG_ENTRY = /\b(LOG|WARNING|ERROR|FATAL|PANIC|DETAIL|HINT):\s+(.*)/;
+const LOG_ENTRY = /\b(LOG|WARNING|ERROR|FATAL|PANIC|DETAIL|HINT|CONTEXT|STATEMENT):\s+(.*)/;
 /** Errors that a server sends to a client that connects at the wrong time. They are never why it exits. */
 const CLIENT_ERROR = /^(the database system is|terminating connection|terminating \w+ process)/;
 /** PostgreSQL logs some causes at level LOG, before a FATAL that only says that it gives up. */
@@ -17,8 +17,10 @@ interface LogEntry {
 
 function parseEntries(log: string): readonly LogEntry[] {
   return log.split('\n').flatMap(line => {
+    // A tab continues the previous entry, whose text may come from a client.
+    if (line.startsWith('\t')) return [];
     const [, level, text] = LOG_ENTRY.exec(line) ?? [];
-    return level && text ? [{ level, text: text.replace(/ \(PID \d+\)/, '') }] : [];
+    return level && text ? [{ level, text: text.replace(/^[0-9A-Z]{5}: | \(PID \d+\)/g, '') }] : [];
   });
 }
 
@@ -51,4 +53,55 @@ export function findExitCause(log: string): string | null {
     ({ level, text }) => level === 'PANIC' || (level === 'LOG' && EXIT_CAUSE.test(text)),
   );
   return formatEntries(causes.slice(-MAX_ENTRIES)).slice(0, MAX_LENGTH) || null;
+}
+
+/**
+ * The errors with which PostgreSQL rejects the contents of a data directory, from xlogrecovery.c, xlog.c, xlogutils.c,
+ * bufmgr.c, slru.c, slot.c, twophase.c, origin.c, relmapper.c and the redo functions. An error that is not listed here
+ * never leads to a new copy.
+ */
+const DATA_FAULTS: readonly RegExp[] = [
+  /^could not (locate (a valid|required) checkpoint record|find redo location)/,
+  /^invalid (checkpoint record|redo (record )?in|next transaction ID|data in (history )?file)/,
+  /^(control file contains invalid|incorrect checksum in control file|syntax error in history file)/,
+  /^(requested timeline \d+ (is not a child|does not contain)|unexpected (previous )?timeline ID)/,
+  /^(WAL contains references to invalid pages|WAL ends before|invalid page in block)/,
+  /^(invalid (lp|max offset number)|failed to add (tuple|new item)|corrupted (page pointers|line pointer))/,
+  /^could not access status of transaction .*(No such file or directory|read too few bytes)/,
+  /^(checksum mismatch for replication slot|replication slot file .* has (wrong magic|corrupted))/,
+  /^replication (slot )?checkpoint has wrong/,
+  /^(corrupted two-phase state|calculated CRC checksum does not match|relation mapping file .* contains)/,
+  /^could not read (file|blocks? .* in file) .*: read (only )?\d+ of \d+/,
+  // pg_wal and the tablespaces are left out, because they may be on a volume that is not mounted yet.
+  /^could not open (file|directory) "(base|global|pg_(?!wal|tblspc)\w+)(\/[^"]*)?": No such file or directory/,
+];
+
+/** After one of these, intact data can look damaged, because PostgreSQL was unable to read it. */
+const SYSTEM_ERROR =
+  /: (Permission denied|Too many open files|Cannot allocate memory|Input\/output error)|^out of memory/;
+
+/** Returns PostgreSQL's words if it exited because its data is damaged, and null for any other or an unknown cause. */
+export function findDataFault(log: string): string | null {
+  const entries = parseEntries(log);
+  if (entries.some(({ text }) => SYSTEM_ERROR.test(text))) return null;
+  const faults = entries.filter(({ level, text }, i) => {
+    const detail = entries[i + 1]?.level === 'DETAIL' ? entries[i + 1]!.text : '';
+    return /FATAL|PANIC/.test(level) && DATA_FAULTS.some(pattern => pattern.test(`${text} ${detail}`));
+  });
+  return formatEntries(faults.slice(-1)).slice(0, MAX_LENGTH) || null;
+}
+
+/** The errors of walreceiver.c and libpqwalreceiver.c. */
+const STREAMING_ERROR =
+  /WAL stream|primary server|of the primary|between the primary and standby|walreceiver due to timeout/;
+
+/** Returns the last error of a walreceiver in this part of a log, or null. */
+export function findStreamingError(log: string): string | null {
+  const errors = parseEntries(log).filter(({ level, text }) => level === 'FATAL' && STREAMING_ERROR.test(text));
+  return formatEntries(errors.slice(-1)).slice(0, MAX_LENGTH) || null;
+}
+
+/** Returns true if a result of `findStreamingError` says that the upstream no longer has the WAL (walsender.c). */
+export function isWalRemovedError(error: string): boolean {
+  return /^FATAL: could not [\w ]+: ERROR: +requested WAL segment \S+ has already been removed/.test(error);
 }

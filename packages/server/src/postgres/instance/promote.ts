@@ -9,9 +9,13 @@ import type { ServerSpec } from '../config/spec.ts';
 import { readTimelineHistory, reservePromotionTimeline } from '../formats/timeline-files.ts';
 import { PostgresError } from '../os/errors.ts';
 import { pollUntil } from '../os/wait.ts';
-import type { RunningServer } from './running-server.ts';
+import { queryDuringRecovery, type RunningServer } from './running-server.ts';
 
 const POLL_MS = 3;
+/** After a second the polls slow down, so as not to compete with a long replay. */
+const SLOW_POLL_MS = 50;
+const PROMOTED_SEGMENT_SQL =
+  'SELECT pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) AS segment WHERE NOT pg_catalog.pg_is_in_recovery()';
 
 /** The result of a promotion. */
 export interface PromotionResult {
@@ -45,44 +49,39 @@ const XID_BOUNDARY_WAIT_MS = 250;
 /**
  * Promotes a running replica that has stopped receiving WAL, and resolves when the server accepts writes. `timeline` is
  * the number that the new timeline must have, or null to let PostgreSQL choose. Set synchronous_standby_names
- * beforehand, so that it already applies to the first commit. Throws `promote-timeout`, `timeline-unavailable` and
- * connection errors.
+ * beforehand, so that it already applies to the first commit. The server first replays all its WAL, so there is no
+ * timeout. Throws `timeline-unavailable`, `not-running`, connection errors and the signal's reason.
  */
 export async function promoteServer(
   spec: ServerSpec,
   running: RunningServer,
   timeline: number | null,
-  timeoutMs: number,
+  signal: AbortSignal,
 ): Promise<PromotionResult> {
   const { dataDirectory } = spec.paths;
-  return await running.withConnection(timeoutMs, async connection => {
+  const xidBoundary = await running.withConnection(signal, async connection => {
     const [system] = await connection.query('IDENTIFY_SYSTEM');
     const currentTimeline = Number(system?.[0]?.['timeline']);
     if (timeline !== null) await reservePromotionTimeline(spec.account, dataDirectory, currentTimeline, timeline);
-    const xidBoundary = await readXidBoundary(connection);
+    const boundary = await readXidBoundary(connection);
     await connection.query('SELECT pg_catalog.pg_promote(wait => false)');
-    return { ...(await waitForPromotion(connection, dataDirectory, timeline, timeoutMs)), xidBoundary };
+    return boundary;
   });
+  return { ...(await waitForPromotion(running, dataDirectory, timeline, signal)), xidBoundary };
 }
 
 /** Waits for a requested promotion to finish. Throws the same errors as promoteServer. */
 export async function waitForPromotion(
-  connection: Connection,
+  running: RunningServer,
   dataDirectory: string,
   timeline: number | null,
-  timeoutMs: number,
+  signal: AbortSignal,
 ): Promise<Omit<PromotionResult, 'xidBoundary'>> {
-  const segment = await pollUntil(
-    async () => {
-      const [rows] = await connection.query(
-        'SELECT pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) AS segment WHERE NOT pg_catalog.pg_is_in_recovery()',
-      );
-      return rows?.[0]?.['segment'] ?? null;
-    },
-    { intervalMs: POLL_MS, timeoutMs },
-  );
-  if (segment === null)
-    throw new PostgresError('promote-timeout', `the promotion did not finish within ${timeoutMs} ms`);
+  const readSegment = async (): Promise<string | null> =>
+    (await queryDuringRecovery(running, PROMOTED_SEGMENT_SQL, signal))[0]?.[0]?.['segment'] ?? null;
+  const segment =
+    (await pollUntil(readSegment, { intervalMs: POLL_MS, timeoutMs: 1000 })) ??
+    (await pollUntil(readSegment, { intervalMs: SLOW_POLL_MS, timeoutMs: Number.POSITIVE_INFINITY }))!;
   const newTimeline = Number.parseInt(segment.slice(0, 8), 16);
   if (timeline !== null && newTimeline !== timeline) {
     throw new PostgresError('timeline-unavailable', `the promotion took timeline ${newTimeline}, not ${timeline}`);

@@ -23,7 +23,7 @@ import {
 } from '../config/synchronous-names.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { monotonicMs, pollUntil } from '../os/wait.ts';
-import type { RunningServer } from './running-server.ts';
+import { queryDuringRecovery, type RunningServer } from './running-server.ts';
 import { waitUntilSyncRepEnforced } from './sync-commit-check.ts';
 
 const POLL_MS = 5;
@@ -113,14 +113,8 @@ export async function setUpstreamNoWait(
   running.reload();
 }
 
-/**
- * Reads primary_conninfo and counts the walreceivers. `left_alone` is the PID of a walreceiver that the startup process
- * will not stop, because the startup process is waiting for recovery_min_apply_delay.
- */
-const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo') AS conninfo,
-  (SELECT count(*) FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'walreceiver') AS receivers,
-  (SELECT max(r.pid) FROM ${STAT_ACTIVITY_SQL} r, ${STAT_ACTIVITY_SQL} s
-    WHERE r.backend_type = 'walreceiver' AND s.backend_type = 'startup' AND s.wait_event = 'RecoveryApplyDelay') AS left_alone`;
+const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo') AS conninfo;
+  SELECT pid FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'walreceiver'`;
 
 /**
  * Guarantees that a running server receives no more WAL.
@@ -129,32 +123,28 @@ const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo')
  * existing walreceiver has exited. It checks pg_stat_activity, which unlike pg_stat_wal_receiver also shows a
  * walreceiver that is still connecting.
  *
- * Normally the startup process stops the walreceiver. A startup process that is waiting for recovery_min_apply_delay
- * does not, so in that case this function terminates the walreceiver, as ShutdownWalRcv would.
+ * The startup process would stop the walreceiver only when it next needs WAL, which a backlog or an apply delay can put
+ * off for long. This function therefore terminates the walreceiver, as ShutdownWalRcv would.
  *
- * @throws `isolate-timeout`, in which case nothing is guaranteed and the caller must fence the server.
+ * @throws The signal's reason, or `not-running`. Nothing is guaranteed then, and the caller must fence the server.
  */
-export async function stopReceivingWal(spec: ServerSpec, running: RunningServer, timeoutMs: number): Promise<void> {
+export async function stopReceivingWal(spec: ServerSpec, running: RunningServer, signal: AbortSignal): Promise<void> {
   await updateRunningReplicationSettings(spec, { synchronousNames: { kind: 'blocked' }, upstream: null });
   running.reload();
-  await pollServerUntil(
-    running,
-    timeoutMs,
-    WAL_RECEIVERS_SQL,
-    ([rows]) => {
-      const row = rows?.[0];
-      if (row?.['conninfo'] !== '') return false;
-      if (row['left_alone'] != null) terminate(Number(row['left_alone']));
-      return row['receivers'] === '0';
-    },
-    'isolate the server',
-    'isolate-timeout',
-  );
+  const isIsolated = async (): Promise<true | null> => {
+    const [settings, receivers = []] = await queryDuringRecovery(running, WAL_RECEIVERS_SQL, signal);
+    if (settings?.[0]?.['conninfo'] !== '') return null;
+    for (const { pid } of receivers) terminate(Number(pid));
+    return receivers.length === 0 ? true : null;
+  };
+  await pollUntil(isIsolated, { intervalMs: POLL_MS, timeoutMs: Number.POSITIVE_INFINITY, signal });
 }
 
 function terminate(pid: number): void {
   try {
     process.kill(pid, 'SIGTERM');
+    // A suspended process would not handle the first signal.
+    process.kill(pid, 'SIGCONT');
   } catch (error) {
     if (errnoOf(error) !== 'ESRCH') throw error;
   }
@@ -261,7 +251,6 @@ async function pollServerUntil(
   sql: string,
   isDone: (rows: readonly (readonly QueryRow[])[]) => boolean,
   actionDescription: string,
-  code: 'settings-not-in-force' | 'isolate-timeout' = 'settings-not-in-force',
 ): Promise<void> {
   const deadlineAtMs = monotonicMs() + timeoutMs;
   let lastError: unknown;
@@ -281,7 +270,7 @@ async function pollServerUntil(
   );
   if (done === null)
     throw new PostgresError(
-      code,
+      'settings-not-in-force',
       `could not ${actionDescription} within ${timeoutMs} ms`,
       lastError === undefined ? {} : { cause: lastError },
     );

@@ -1,5 +1,6 @@
 // Advances the sequences of a newly promoted primary past the values that the old primary may have handed out last.
 
+import { setMaxListeners } from 'node:events';
 import { type Endpoint, withConnection } from '../client/connection.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
 import { XID_BOUNDARY_SQL } from './promote.ts';
@@ -46,22 +47,29 @@ export interface SequenceAdvance {
  * interrupted transactions with the values obtained from the old primary, so the same value would be used twice.
  *
  * The connections are opened without waiting for `promotion`, so that the sequences can be advanced as soon as it
- * resolves. Throws connection errors.
+ * resolves. `timeoutMs` counts from then, because a promotion may take any time. Throws connection errors.
  */
 export async function advanceSequences(
   endpoint: Endpoint,
   promotion: Promise<unknown>,
   timeoutMs: number,
 ): Promise<SequenceAdvance | null> {
+  const timeout = new AbortController();
+  promotion.then(
+    () => setTimeout(() => timeout.abort(new Error(`the work took more than ${timeoutMs} ms`)), timeoutMs).unref(),
+    (error: unknown) => timeout.abort(error),
+  );
+  const options = { timeoutMs: null, signal: timeout.signal };
+  setMaxListeners(MAX_DATABASES + 1, timeout.signal);
   let xidCount = 0;
   const advance = async (database: string | null): Promise<void> => {
     if (database === null) return;
-    await withConnection({ ...endpoint, database }, { timeoutMs }, async connection => {
+    await withConnection({ ...endpoint, database }, options, async connection => {
       await promotion;
       if ((await connection.query(ADVANCE_SQL)).at(-1)?.[0]?.['xid']) xidCount += 1;
     });
   };
-  return await withConnection(endpoint, { timeoutMs }, async connection => {
+  return await withConnection(endpoint, options, async connection => {
     const [databases = []] = await connection.query(DATABASES_SQL);
     await Promise.all([promotion, ...databases.map(({ name = null }) => advance(name))]);
     const nextXid = (await connection.query(XID_BOUNDARY_SQL))[0]?.[0]?.['xid'];

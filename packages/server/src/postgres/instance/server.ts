@@ -9,7 +9,7 @@ import type {
   ServerReport,
 } from '@understudy/core/cluster';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
-import { ConnectionCache, type ConnectionCacheMode } from '../client/connection-cache.ts';
+import { ConnectionCache, type ConnectionCacheMode, type TimeLimit } from '../client/connection-cache.ts';
 import { type Credentials, superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { pingServer } from '../client/ping.ts';
 import { socketDirectory } from '../client/unix-socket.ts';
@@ -29,7 +29,8 @@ import type { PostgresProvider } from '../install/provider.ts';
 import { DiskProbe } from '../os/disk.ts';
 import { PostgresError } from '../os/errors.ts';
 import { openPostmasterPipe, type PostmasterPipe } from '../os/postmaster-pipe.ts';
-import { monotonicMs, pollUntil, raceTimeout } from '../os/wait.ts';
+import { waitWhileProgressing } from '../os/progress.ts';
+import { monotonicMs, pollUntil } from '../os/wait.ts';
 import { describeCollationMismatches } from './collations.ts';
 import { fenceServer } from './fence.ts';
 import {
@@ -114,6 +115,7 @@ export class PostgresServer {
   #unqueryableReplica: UnqueryableReplicaTracker;
   /** True if the postmaster of a replica responds to pings, but logins hang. See probeLogin. */
   #isLoginBlocked = false;
+  #isShuttingDown = false;
 
   /** `onExit` is called as soon as a postmaster exits, including after `stop` or `fence`. */
   constructor(spec: ServerSpec, onExit: (exit: PostmasterExit) => void = () => undefined) {
@@ -287,6 +289,11 @@ export class PostgresServer {
       !didRespond && (await this.#unqueryableReplica.isConsistent()) && (await this.ping(timeoutMs));
   }
 
+  /** True if `stop` has asked the last postmaster to shut down. */
+  get isShuttingDown(): boolean {
+    return this.#isShuttingDown;
+  }
+
   get isLoginBlocked(): boolean {
     return this.#isLoginBlocked;
   }
@@ -310,16 +317,16 @@ export class PostgresServer {
 
   /**
    * Requests a fast shutdown (SIGINT), which ends all sessions and lets a primary send its remaining WAL to the
-   * replicas. Fences the server after `timeoutMs`.
+   * replicas. Fences the server once it has made no progress for `timeoutMs`. Calls `onWait` several times a second.
    */
-  async stop(timeoutMs: number): Promise<StopResult> {
+  async stop(timeoutMs: number, onWait?: () => void): Promise<StopResult> {
     const postmaster = this.#postmaster;
     if (!postmaster) return { clean: true };
     // If this fails, the consumers can only delay the shutdown until the timeout.
     await this.#withConnection(DISCONNECT_TIMEOUT_MS, disconnectLogicalConsumers).catch(() => undefined);
     trySignal(postmaster.pid, 'SIGINT');
-    const exit = await raceTimeout(postmaster.exited, timeoutMs);
-    if (exit) return { clean: true };
+    this.#isShuttingDown = true;
+    if (await waitWhileProgressing(postmaster.pid, postmaster.exited, timeoutMs, onWait)) return { clean: true };
     await this.fence();
     return { clean: false };
   }
@@ -413,19 +420,18 @@ export class PostgresServer {
   /**
    * Promotes a replica that has stopped receiving WAL, and resolves when the server accepts writes. `timeline` is the
    * number of the new timeline, or null to let PostgreSQL choose. This also works for a replica that accepts no
-   * connections yet.
+   * connections yet. There is no timeout. Aborting `signal` ends the wait, but not the promotion.
    */
-  async promote(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
-    if (await this.isUnqueryableReplica()) return await this.#promoteUnqueryable(timeline, timeoutMs);
-    return await promoteServer(this.spec, this.#asRunningServer(), timeline, timeoutMs);
+  async promote(timeline: number | null, signal: AbortSignal): Promise<PromotionResult> {
+    if (await this.isUnqueryableReplica()) return await this.#promoteUnqueryable(timeline, signal);
+    return await promoteServer(this.spec, this.#asRunningServer(), timeline, signal);
   }
 
   /**
    * Promotes a replica that accepts no connections, through the `promote` file. The result's `xidBoundary` is null,
    * because the replica cannot be queried before the promotion.
    */
-  async #promoteUnqueryable(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
-    const deadlineAtMs = monotonicMs() + timeoutMs;
+  async #promoteUnqueryable(timeline: number | null, signal: AbortSignal): Promise<PromotionResult> {
     const { account, paths } = this.spec;
     const report = await this.observeUnqueryableReplica();
     if (report.kind !== 'replica')
@@ -434,12 +440,9 @@ export class PostgresServer {
       currentTimeline: report.timeline,
       targetTimeline: timeline,
     });
-    await this.waitUntilReady(timeoutMs);
+    await this.waitUntilReady(Number.POSITIVE_INFINITY, signal);
     this.#isLoginBlocked = false;
-    const remainingMs = Math.max(1, deadlineAtMs - monotonicMs());
-    const promotionResult = await this.#withConnection(remainingMs, connection =>
-      waitForPromotion(connection, paths.dataDirectory, timeline, remainingMs),
-    );
+    const promotionResult = await waitForPromotion(this.#asRunningServer(), paths.dataDirectory, timeline, signal);
     return { ...promotionResult, xidBoundary: null };
   }
 
@@ -460,9 +463,19 @@ export class PostgresServer {
     await setUpstream(this.spec, this.#asRunningServer(), upstream, timeoutMs);
   }
 
-  /** Stops the server from receiving WAL, and resolves when that is certain. Throws `isolate-timeout`. */
-  async stopReceivingWal(timeoutMs: number): Promise<void> {
-    await stopReceivingWal(this.spec, this.#asRunningServer(), timeoutMs);
+  /**
+   * Stops the server from receiving WAL, and resolves when that is certain. Throws `isolate-timeout` once the server
+   * has made no progress for `timeoutMs`, `not-running`, and the signal's reason.
+   */
+  async stopReceivingWal(timeoutMs: number, signal?: AbortSignal): Promise<void> {
+    const stalled = new AbortController();
+    const limit = signal ? AbortSignal.any([signal, stalled.signal]) : stalled.signal;
+    const isolation = stopReceivingWal(this.spec, this.#asRunningServer(), limit);
+    if (await waitWhileProgressing(this.#requirePostmaster().pid, isolation, timeoutMs)) return;
+    stalled.abort();
+    // A write that waits for the disk must not overtake the caller's next one.
+    await isolation.catch(() => undefined);
+    throw new PostgresError('isolate-timeout', `the server made no progress for ${timeoutMs} ms`);
   }
 
   /**
@@ -640,6 +653,7 @@ export class PostgresServer {
 
   #attach(postmaster: Postmaster, isIsolated: boolean): void {
     this.#postmaster = postmaster;
+    this.#isShuttingDown = false;
     const unqueryableReplica = new UnqueryableReplicaTracker(this.spec.paths, this.#logOffset, isIsolated);
     this.#unqueryableReplica = unqueryableReplica;
     this.#isLoginBlocked = false;
@@ -668,16 +682,22 @@ export class PostgresServer {
 
   #asRunningServer(): RunningServer {
     this.#requirePostmaster();
-    return { withConnection: (timeoutMs, use) => this.#withConnection(timeoutMs, use), reload: () => this.reload() };
+    return {
+      withConnection: async (limit, use) => {
+        this.#requirePostmaster();
+        return await this.#withConnection(limit, use);
+      },
+      reload: () => this.reload(),
+    };
   }
 
-  async #withConnection<T>(timeoutMs: number, use: (connection: Connection) => Promise<T>): Promise<T> {
-    return await this.#connections.use(this.endpoint, 'cached', timeoutMs, use);
+  async #withConnection<T>(limit: TimeLimit, use: (connection: Connection) => Promise<T>): Promise<T> {
+    return await this.#connections.use(this.endpoint, 'cached', limit, use);
   }
 
   /** Returns an error that explains, from the log, why the postmaster exited during startup. */
   async describeStartFailure(): Promise<PostgresError> {
-    return classifyStartFailure(this.spec.settings.port, await this.readLogTail());
+    return classifyStartFailure(this.spec.settings.port, await this.readLogTail().catch(() => ''));
   }
 }
 

@@ -65,7 +65,7 @@ export class UnqueryableReplicaTracker {
     }
     // The standby has an upstream, so its WAL may grow at any moment.
     const { upstream } = await loadReplicationSettings(dataDirectory);
-    return { kind: 'starting', sinceMs: 0, closed: { followsAs: upstream?.applicationName ?? null } };
+    return { kind: 'starting', closed: { followsAs: upstream?.applicationName ?? null } };
   }
 }
 

@@ -36,7 +36,6 @@ export type PostgresErrorCode =
   | 'connection-refused'
   | 'authentication-failed'
   | 'query-failed'
-  | 'promote-timeout'
   | 'timeline-unavailable'
   | 'isolate-timeout'
   | 'settings-not-in-force'

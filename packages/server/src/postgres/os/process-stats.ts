@@ -43,12 +43,51 @@ export function readServerProcessStats(postmasterPid: number): ServerProcessStat
  * no file is being replayed, or if /proc is unavailable.
  */
 export function findWalFileBeingReplayed(postmasterPid: number): string | null {
-  const children = tryRead(`/proc/${postmasterPid}/task/${postmasterPid}/children`) ?? '';
-  for (const pid of children.split(' ').filter(Boolean).slice(0, MAX_CHILDREN)) {
+  for (const pid of listChildren(postmasterPid)) {
     const file = parseWalFileFromProcessTitle(tryRead(`/proc/${pid}/cmdline`) ?? '');
     if (file !== null) return file;
   }
   return null;
+}
+
+/** The scheduler's counters for a process that does the work of a start, a promotion or a shutdown. */
+export interface RecoveryProcessStats {
+  /** The total time on a CPU or waiting for one. */
+  readonly runnableMs: number;
+  /** How often the process has been given a CPU. */
+  readonly timeslices: number;
+  readonly waitsForDisk: boolean;
+  /** The WAL file that it replays, or null. */
+  readonly walFile: string | null;
+  /** True if it has a child process. */
+  readonly runsCommand: boolean;
+}
+
+/**
+ * Returns the counters of the startup process and the checkpointer by PID, or those of the postmaster until it has
+ * children. Other processes are left out, because they can be busy while the work stalls.
+ */
+export function readRecoveryProcessStats(postmasterPid: number): ReadonlyMap<number, RecoveryProcessStats> {
+  const children = listChildren(postmasterPid);
+  const stats = new Map<number, RecoveryProcessStats>();
+  for (const pid of children.length === 0 ? [postmasterPid] : children) {
+    const title = tryRead(`/proc/${pid}/cmdline`) ?? '';
+    if (pid !== postmasterPid && !/: (startup|checkpointer)\b/.test(title)) continue;
+    const [runNs = 0, waitNs = 0, timeslices = 0] = (tryRead(`/proc/${pid}/schedstat`) ?? '').split(' ').map(Number);
+    stats.set(pid, {
+      runnableMs: (runNs + waitNs) / 1e6,
+      timeslices,
+      waitsForDisk: parseProcessState(tryRead(`/proc/${pid}/stat`) ?? '') === 'D',
+      walFile: parseWalFileFromProcessTitle(title),
+      runsCommand: listChildren(pid).length > 0,
+    });
+  }
+  return stats;
+}
+
+function listChildren(pid: number): readonly number[] {
+  const children = tryRead(`/proc/${pid}/task/${pid}/children`) ?? '';
+  return children.split(' ').filter(Boolean).slice(0, MAX_CHILDREN).map(Number);
 }
 
 /**

@@ -48,6 +48,8 @@ interface RewindOptions {
   readonly source: SourceServerAddress;
   /** The physical slot to create on the primary if it is missing, so that WAL after the rewind is retained. */
   readonly slotName: string;
+  /** Multiplies the timeouts, so that a retry can give a slow source more time. Defaults to 1. */
+  readonly timeoutFactor?: number;
   readonly signal?: AbortSignal;
 }
 
@@ -77,7 +79,7 @@ interface PreparedRewind {
  */
 export async function rewindServer(
   spec: ServerSpec,
-  { source: address, slotName, signal }: RewindOptions,
+  { source: address, slotName, timeoutFactor = 1, signal }: RewindOptions,
 ): Promise<number> {
   const { dataDirectory } = spec.paths;
   if (await findPostmaster(dataDirectory))
@@ -85,7 +87,7 @@ export async function rewindServer(
   // Children of a dead postmaster may still be writing.
   await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
   const connectionOptions = (timeoutMs: number) => ({
-    timeoutMs,
+    timeoutMs: timeoutMs * timeoutFactor,
     applicationName: 'understudy_rewind',
     ...(signal ? { signal } : {}),
   });

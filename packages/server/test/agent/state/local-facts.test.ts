@@ -231,12 +231,12 @@ test('routers count as drained only for the current intent', () => {
 });
 
 test('failed repairs are counted until one succeeds, or the member streams or is the primary', () => {
-  const none = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
+  const none = { attempts: 0, lastAttemptAtMs: 0 };
   const twice = (): LocalAgentStateTracker => {
     const facts = makeTracker('n2');
     facts.recordRepairOutcome('failed', 300);
-    facts.recordRepairOutcome('failed', 400, 'environment');
-    expect(local(facts).repair).toEqual({ attempts: 2, lastAttemptAtMs: 400, failureCause: 'environment' });
+    facts.recordRepairOutcome('failed', 400);
+    expect(local(facts).repair).toEqual({ attempts: 2, lastAttemptAtMs: 400 });
     return facts;
   };
   const repaired = twice();

@@ -219,7 +219,7 @@ describe('a cluster archive in an S3 bucket', () => {
     await n1.server.fence();
     await n2.server.stopReceivingWal(5000);
     await n2.server.setSynchronousNames({ kind: 'none' }, 5000);
-    await n2.server.promote(4, 60_000);
+    await n2.server.promote(4, AbortSignal.timeout(60_000));
     writer.primary = n2;
     await writer.waitForMoreRows(50);
     archiver.updateTopology({ primary: serverOf(n2), replicas: [] });
@@ -251,7 +251,7 @@ describe('a cluster archive in an S3 bucket', () => {
     targetTimes.push(Date.now());
     await n2.server.fence();
     await n1.server.setSynchronousNames({ kind: 'none' }, 5000);
-    await n1.server.promote(5, 60_000);
+    await n1.server.promote(5, AbortSignal.timeout(60_000));
     writer.primary = n1;
     archiver.updateTopology({ primary: serverOf(n1), replicas: [] });
     await writer.waitForMoreRows(50);

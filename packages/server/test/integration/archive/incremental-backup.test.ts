@@ -157,7 +157,7 @@ test('incremental backups are taken from a replica, and from the same server aft
   await source.server.fence();
   await replica.server.stopReceivingWal(60_000);
   // The store assigns timeline IDs, and may skip numbers.
-  await replica.server.promote(4, 60_000);
+  await replica.server.promote(4, AbortSignal.timeout(60_000));
   await replica.server.setSynchronousNames({ kind: 'none' }, 60_000);
   source = replica;
   await run("UPDATE changed SET t = 'third' WHERE n % 300 = 0");

@@ -315,7 +315,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await cloneFrom(n1, n4);
     await n4.server.start({ role: 'replica', upstream: null });
     await n4.server.waitUntilReady(20_000);
-    expect((await n4.server.promote(7, 60_000)).timeline).toBe(7);
+    expect((await n4.server.promote(7, AbortSignal.timeout(60_000))).timeline).toBe(7);
     await n4.server.fence();
     expect(await n4.server.observeStoppedServer()).toMatchObject({ kind: 'stopped', timeline: 7, crashed: true });
   });
@@ -333,7 +333,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await n1.server.fence();
     await n2.server.stopReceivingWal(5000);
     await n2.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n3_t5'] }, 5000);
-    const promotion = await n2.server.promote(5, 60_000);
+    const promotion = await n2.server.promote(5, AbortSignal.timeout(60_000));
     expect(promotion.timeline).toBe(5);
     const primary = await n2.server.observe(20_000);
     expect(primary).toMatchObject({

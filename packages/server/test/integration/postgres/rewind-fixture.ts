@@ -53,7 +53,7 @@ export async function waitForReplay(primary: TestMember, replica: TestMember): P
 export async function takeOver(primary: TestMember, replica: TestMember, timeline: number): Promise<void> {
   await waitForReplay(primary, replica);
   await replica.server.stopReceivingWal(TIMEOUT_MS);
-  await replica.server.promote(timeline, TIMEOUT_MS);
+  await replica.server.promote(timeline, AbortSignal.timeout(TIMEOUT_MS));
   await replica.server.setSynchronousNames({ kind: 'none' }, TIMEOUT_MS);
 }
 

@@ -70,7 +70,7 @@ test('a replica that never accepted connections reports the end of its WAL, and 
   });
   expect(isolated.walEnd?.lsn).toBeGreaterThanOrEqual(BigInt(String(committed)));
 
-  const { timeline, switchLsn, xidBoundary } = await n2.server.promote(5, 60_000);
+  const { timeline, switchLsn, xidBoundary } = await n2.server.promote(5, AbortSignal.timeout(60_000));
   expect([timeline, switchLsn, xidBoundary]).toEqual([5, isolated.walEnd?.lsn, null]);
   expect(await sql(n2, 'SELECT i FROM t')).toEqual([{ i: 1 }]);
   expect(await n2.server.isUnqueryableReplica()).toBe(false);
@@ -97,7 +97,7 @@ test('the WAL files of an isolated replica give the same end position as the ser
   // A clean shutdown sends all WAL first, so n2 can follow n3 later without a rewind.
   await n2.server.stop(20_000);
   await n3.server.stopReceivingWal(20_000);
-  await n3.server.promote(7, 60_000);
+  await n3.server.promote(7, AbortSignal.timeout(60_000));
   await n3.server.setSynchronousNames({ kind: 'none' }, 20_000);
   await follow(n2, n3);
   await sql(n3, 'INSERT INTO t VALUES (2)');
