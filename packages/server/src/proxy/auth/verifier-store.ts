@@ -12,6 +12,7 @@ import {
 } from '@understudy/router';
 import { isMd5Hash, parseScramVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
 import { ROUTER_ROLE } from '../../postgres/client/credentials.ts';
+import { sleep } from '../../waiting.ts';
 import type { ProxyOptions } from '../options.ts';
 import { deriveVerifierWithServerSalt } from './derive-verifier.ts';
 import type { LoginLookup } from './login-lookup.ts';
@@ -71,6 +72,7 @@ interface DerivedVerifier {
 }
 
 const MAX_MD5_WARNINGS = 20;
+const SERVER_POLL_MS = 50;
 
 /** The secret that a client is authenticated against, with the role's connection limit and login properties. */
 export interface RoleLookupResult {
@@ -100,6 +102,7 @@ export class ScramVerifierStore {
   #connection: BackendConnection | null = null;
   readonly #pendingConnects = new Set<AbortController>();
   #term = 0;
+  #hasEnded = false;
 
   constructor(
     options: ProxyOptions,
@@ -116,11 +119,13 @@ export class ScramVerifierStore {
   /**
    * Returns the secret to authenticate `user` against, or a mock secret if there is no such role. A secret that is
    * stored on the servers is fetched on every login, so that new roles and passwords work immediately. If no server is
-   * reachable, returns a recently cached secret, or rejects if there is none.
+   * reachable, returns a recently cached secret. Without one, it waits for a failover to end, or rejects.
    */
   async lookup(user: string, database: string): Promise<RoleLookupResult> {
-    const role = await this.#lookupCoalesced(user, database).catch((error: unknown) =>
-      this.#getCachedOrThrow(user, database, error as Error),
+    const role = await this.#retryWhileNoServer(() =>
+      this.#lookupCoalesced(user, database).catch((error: unknown) =>
+        this.#getCachedOrThrow(user, database, error as Error),
+      ),
     );
     const { verifier = null, md5Hash = null, connectionLimit = -1, login = UNKNOWN_LOGIN_PROFILE } = role ?? {};
     const secret: ScramSecret = verifier
@@ -155,10 +160,11 @@ export class ScramVerifierStore {
    * not count. Rejects if no server is reachable.
    */
   async lookupGroups(role: string): Promise<readonly string[]> {
-    const rows = await this.#query(`WITH RECURSIVE g(oid) AS (
+    const sql = `WITH RECURSIVE g(oid) AS (
         SELECT oid FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(role)}
         UNION SELECT m.roleid FROM pg_catalog.pg_auth_members AS m, g WHERE m.member OPERATOR(pg_catalog.=) g.oid)
-      SELECT pg_catalog.pg_get_userbyid(oid) FROM g`);
+      SELECT pg_catalog.pg_get_userbyid(oid) FROM g`;
+    const rows = await this.#retryWhileNoServer(() => this.#query(sql));
     return rows.map(([name]) => name ?? '');
   }
 
@@ -202,9 +208,27 @@ export class ScramVerifierStore {
   }
 
   end(): void {
+    this.#hasEnded = true;
     this.#lookup.end();
     this.#connection?.end();
     this.#connection = null;
+  }
+
+  /**
+   * Between an election and the opening of the new primary, the router may use no server. A login then waits like a
+   * statement, for up to `holdTimeoutMs`.
+   */
+  async #retryWhileNoServer<T>(attempt: () => Promise<T>): Promise<T> {
+    const deadlineMs = performance.now() + this.#options.holdTimeoutMs;
+    for (;;) {
+      try {
+        return await attempt();
+      } catch (error) {
+        if (this.#servers().length > 0 || performance.now() > deadlineMs) throw error;
+        await sleep(SERVER_POLL_MS);
+        if (this.#hasEnded) throw error;
+      }
+    }
   }
 
   #getCachedOrThrow(user: string, database: string, failure: Error): RoleRecord | null {
