@@ -254,6 +254,8 @@ export interface MemberReport {
    * in its start or promotion.
    */
   readonly noProgressMs?: number;
+  /** Set while the agent often has to wait for a CPU. */
+  readonly isOverloaded?: true;
   readonly postmasterPid: number | null;
   /** server_version_num of the running server, or null if it is unknown. */
   readonly serverVersion: number | null;

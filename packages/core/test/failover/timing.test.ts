@@ -76,6 +76,22 @@ describe('a crashed primary', () => {
   });
 });
 
+describe('a silent primary on an overloaded machine', () => {
+  it.each([
+    [5000, 'reached', []],
+    [6500, 'reached', ['change-store']],
+    [1500, 'refused', ['change-store']],
+  ])('after %i ms, with its port %s', (silentMs, outcome, expected) => {
+    const sight = { silentMs, reached: [], lost: [], [outcome]: ['n1'] };
+    const reports = [
+      report('n1', primary(), { isOverloaded: true }),
+      report('n2', replica({ followsAs: 'n2_t7' }), { sight }),
+      report('n3', replica({ followsAs: 'n3_t7' })),
+    ];
+    expect(kinds({ self: 'n2', reports, silentMs: { n1: silentMs } })).toEqual(expected);
+  });
+});
+
 describe('a term that cannot be established', () => {
   const before = (terms: number) => Array.from({ length: terms }, (_, i) => ({ ...DEFAULT_RULE, term: 7 + i }));
   const rule = (terms: number) => ({

@@ -35,6 +35,7 @@ import {
   type PostgresServer,
   type PostmasterExit,
 } from '../postgres/index.ts';
+import { readCpuWaitMs } from '../postgres/os/process-stats.ts';
 import { WakeSignal } from '../waiting.ts';
 import { ActionExecutor } from './actions/executor.ts';
 import { describeFailedAction } from './actions/failure-message.ts';
@@ -47,6 +48,7 @@ import { ClusterSettingsSync, type SettingsProposal } from './maintenance/settin
 import { SimulatedLagSync } from './maintenance/simulated-lag-sync.ts';
 import type { AgentOptions } from './messages.ts';
 import { IdleModeDetector } from './monitoring/idle-mode.ts';
+import { OverloadDetector } from './monitoring/overload.ts';
 import { PeerReachabilityProbe } from './monitoring/peer-probe.ts';
 import { ServerMonitor } from './monitoring/server-monitor.ts';
 import { SettingsMonitor } from './monitoring/settings-monitor.ts';
@@ -127,6 +129,7 @@ export class Agent {
   readonly #transitionEvents: TransitionEventEmitter;
   /** Signalled when something has changed, so that the loop decides now instead of at the next tick. */
   readonly #wakeup = new WakeSignal();
+  readonly #overload = new OverloadDetector(() => readCpuWaitMs('self'));
   readonly #idleMode: IdleModeDetector;
   #lastActionStartedAtMs = Number.NEGATIVE_INFINITY;
   #lastObserveError: Error | null = null;
@@ -581,6 +584,7 @@ export class Agent {
       server,
       operation: this.#executor.operation ?? (this.#isObservationCurrent() ? null : { kind: 'reconfiguring' }),
       ...(noProgressMs === null ? {} : { noProgressMs }),
+      ...(this.#overload.update(monotonicMs()) && { isOverloaded: true }),
       postmasterPid: this.#deps.server.pid,
       serverVersion: this.#monitor.observation?.serverVersion ?? null,
       startedAtMs: this.#monitor.observation?.startedAtMs ?? null,

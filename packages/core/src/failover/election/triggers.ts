@@ -124,14 +124,15 @@ function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number):
 }
 
 /**
- * Returns how long the primary's agent may send no report. During a promotion no replica streams, so none can veto a
- * failover. A winner whose port accepts connections therefore gets more time.
+ * Returns how long the primary's agent may send no report. A primary whose port accepts connections gets more time when
+ * the replicas' veto is unreliable: during a promotion none streams, and on an overloaded machine keepalives are late.
  */
 function getSilenceTimeoutMs(view: AgentView, rule: QuorumRule): number {
   const { leaseMs, electionTimeoutMs } = view.config;
   const { lost = [], refused = [] } = getLocalMemberReport(view)?.sight ?? {};
-  if (rule.established || [...lost, ...refused].includes(rule.primary)) return leaseMs;
-  return withElectionBackoff(rule, Math.max(leaseMs, electionTimeoutMs));
+  const isOverloaded = [view.self, rule.primary].some(id => getMemberReport(view, id)?.isOverloaded);
+  if ((rule.established && !isOverloaded) || [...lost, ...refused].includes(rule.primary)) return leaseMs;
+  return withElectionBackoff(rule, Math.max(leaseMs, electionTimeoutMs * (isOverloaded ? 2 : 1)));
 }
 
 /**

@@ -48,9 +48,11 @@ export function weightedHangMs(
   if (respondsToPing && !(statsAtStart?.waitsForDisk && statsAtEnd?.waitsForDisk))
     return cappedSpanMs * LOCK_WAIT_WEIGHT;
   if (statsAtStart === null || statsAtEnd === null || statsAtEnd.stopped) return cappedSpanMs;
-  return cpuWaitMsBetweenSamples(statsAtStart, statsAtEnd) >= spanMs * CPU_STARVED_THRESHOLD
-    ? cappedSpanMs * CPU_STARVED_WEIGHT
-    : cappedSpanMs;
+  return isStarved(statsAtStart, statsAtEnd, spanMs) ? cappedSpanMs * CPU_STARVED_WEIGHT : cappedSpanMs;
+}
+
+function isStarved(statsAtStart: ServerProcessStats, statsAtEnd: ServerProcessStats, spanMs: number): boolean {
+  return cpuWaitMsBetweenSamples(statsAtStart, statsAtEnd) >= spanMs * CPU_STARVED_THRESHOLD;
 }
 
 /**
@@ -61,6 +63,8 @@ export function weightedHangMs(
 export class HangTimer {
   readonly #maxSpanMs: number;
   #weightedHangMs = 0;
+  /** The part of `#weightedHangMs` that passed before process statistics could show its cause. */
+  #unexplainedMs = 0;
   #lastSample: { readonly atMs: number; readonly processStats: ServerProcessStats | null } | null = null;
 
   /** @param maxSpanMs The longest normal time between two iterations of the agent's loop. */
@@ -75,18 +79,22 @@ export class HangTimer {
   /** Resets the timer after the server has responded or has been restarted. */
   restart(nowMs: number): void {
     this.#weightedHangMs = 0;
+    this.#unexplainedMs = 0;
     this.#lastSample = { atMs: nowMs, processStats: null };
   }
 
   recordSample(nowMs: number, processStats: ServerProcessStats | null, respondsToPing: boolean): void {
-    if (this.#lastSample !== null)
-      this.#weightedHangMs += weightedHangMs(
-        nowMs - this.#lastSample.atMs,
-        this.#maxSpanMs,
-        this.#lastSample.processStats,
-        processStats,
-        respondsToPing,
-      );
+    const last = this.#lastSample;
     this.#lastSample = { atMs: nowMs, processStats };
+    if (last === null) return;
+    const spanMs = nowMs - last.atMs;
+    const addedMs = weightedHangMs(spanMs, this.#maxSpanMs, last.processStats, processStats, respondsToPing);
+    this.#weightedHangMs += addedMs;
+    if (last.processStats === null || processStats === null) this.#unexplainedMs += addedMs;
+    else if (!processStats.stopped && isStarved(last.processStats, processStats, Math.max(spanMs, this.#maxSpanMs))) {
+      // A starved agent takes its first samples late. Those spans alone could use up most of the timeout.
+      this.#weightedHangMs -= Math.max(0, this.#unexplainedMs - this.#maxSpanMs / 2) * (1 - CPU_STARVED_WEIGHT);
+      this.#unexplainedMs = 0;
+    }
   }
 }

@@ -366,10 +366,10 @@ export class ServerMonitor {
   }
 
   #observeTimeoutMs(): number {
-    return (
-      Math.min(OBSERVE_TIMEOUT_MS, this.#config.hangTimeoutMs) *
-      Math.min(2 ** this.#failedObservations, MAX_OBSERVE_TIMEOUT_MS / OBSERVE_TIMEOUT_MS)
-    );
+    const timeoutMs = Math.min(OBSERVE_TIMEOUT_MS, this.#config.hangTimeoutMs) * 2 ** this.#failedObservations;
+    // A timeout closes the connection, and a new one costs a slow machine far more than the observation.
+    const allowanceMs = this.#failedObservations === 0 ? 8 * this.#observeDurationMs : 2 * this.#observeDurationMs;
+    return Math.min(MAX_OBSERVE_TIMEOUT_MS, Math.max(timeoutMs, allowanceMs));
   }
 
   async #observeNotRunning(): Promise<void> {
