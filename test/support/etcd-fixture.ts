@@ -1,7 +1,7 @@
 // Runs a real etcd cluster for tests, using the `etcd` binary on the PATH.
 
 import { type ChildProcess, spawn } from 'node:child_process';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { cpSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { freePort } from './free-port.ts';
@@ -55,6 +55,19 @@ export class EtcdCluster {
     node.kill(signal);
     await ended;
     if (ended) this.#nodes[i] = null;
+  }
+
+  /** Copies the data of all nodes, which must be stopped. Returns a function that puts the copy back in the same state. */
+  snapshot(): () => void {
+    const copy = mkdtempSync(join(this.#directory, 'snapshot-'));
+    const copyNodes = (from: string, to: string): void => {
+      for (const i of this.#nodes.keys()) {
+        rmSync(join(to, `e${i}`), { recursive: true, force: true });
+        cpSync(join(from, `e${i}`), join(to, `e${i}`), { recursive: true });
+      }
+    };
+    copyNodes(this.#directory, copy);
+    return () => copyNodes(copy, this.#directory);
   }
 
   /** Sends a request to the JSON gateway of one node. */

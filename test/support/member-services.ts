@@ -69,10 +69,18 @@ export class MemberService {
     this.#ended = waitForExit(this.#service, '', 600_000);
   }
 
-  async stop(): Promise<void> {
-    this.#service?.kill('SIGTERM');
+  async stop(signal: NodeJS.Signals = 'SIGTERM'): Promise<void> {
+    this.#service?.kill(signal);
     await this.#ended;
     this.#service = null;
+  }
+
+  /** Returns the HTTP status of a health check such as `primary`, or null if the API does not respond. */
+  check(path: string): Promise<number | null> {
+    return fetch(`http://127.0.0.1:${this.#httpPort}/${path}`, { method: 'HEAD' }).then(
+      ({ status }) => status,
+      () => null,
+    );
   }
 
   /** Runs a command against this member's HTTP API. */

@@ -11,6 +11,7 @@ import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { hasLoopDisks, LoopDisk } from '../../support/loop-disk.ts';
 import { expectSuccess } from '../../support/program.ts';
+import { until } from '../../support/wait.ts';
 
 describe.runIf(hasLoopDisks())('stalled disks', () => {
   let cluster: TestCluster;
@@ -117,6 +118,10 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
   });
 
   it('nothing is killed or replaced when all disks stall together', async () => {
+    // An agent that is still changing the synchronous standbys would decide nothing.
+    const standbys = `select from pg_stat_replication where sync_state = 'quorum'`;
+    await until('two standbys', async () => (await pool.query(standbys)).rowCount === 2 || null);
+    await cluster.waitForStatus('idle agents', ({ members }) => members.every(({ detail }) => detail === null));
     for (const disk of Object.values(disks)) disk.freeze();
     const written = write();
     await cluster.waitForStatus(

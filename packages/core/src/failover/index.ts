@@ -27,7 +27,7 @@ export {
 } from './model/alarms.ts';
 export * from './model/observed-member.ts';
 export type * from './model/view.ts';
-export { getActivePrimary, isDelayingReplay, isElectionInProgress } from './model/view-queries.ts';
+export { getActivePrimary, getHighestTerm, isDelayingReplay, isElectionInProgress } from './model/view-queries.ts';
 export * from './operations/major-upgrade.ts';
 export * from './operations/move.ts';
 export { findReleaseCommandBlocker } from './operations/release.ts';

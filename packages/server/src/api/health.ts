@@ -69,9 +69,14 @@ function passesCheck(
 ): boolean {
   if (member.state !== 'running') return false;
   const isWritable = isWritablePrimary(status, member);
+  // A replica that has lost both etcd and its stream may be behind by any amount.
+  const isCutOff = member.lagBytes === null && status.members.some(({ state }) => state === 'unknown');
   // A delayed replica is behind on purpose, so it does not qualify as a replica to read from.
   const isReadableReplica =
-    member.role === 'replica' && member.applyDelayMs === undefined && isWithinLagLimit(member, maxLagBytes);
+    member.role === 'replica' &&
+    !isCutOff &&
+    member.applyDelayMs === undefined &&
+    isWithinLagLimit(member, maxLagBytes);
   switch (kind) {
     case 'primary':
       return isWritable;

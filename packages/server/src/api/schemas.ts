@@ -72,7 +72,7 @@ const reads = z.strictObject({
 const member = z.strictObject({
   id: memberIdSchema,
   role: z.enum(['primary', 'replica', 'none']),
-  state: z.enum(['running', 'starting', 'cloning', 'rewinding', 'stopped', 'unreachable', 'failed']),
+  state: z.enum(['running', 'starting', 'cloning', 'rewinding', 'stopped', 'unreachable', 'failed', 'unknown']),
   host: z.string(),
   port,
   zone: z.string().optional(),

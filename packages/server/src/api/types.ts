@@ -148,7 +148,7 @@ export interface StandbyStatus {
 export interface MemberStatus {
   readonly id: MemberId;
   readonly role: 'primary' | 'replica' | 'none';
-  readonly state: 'running' | 'starting' | 'cloning' | 'rewinding' | 'stopped' | 'unreachable' | 'failed';
+  readonly state: 'running' | 'starting' | 'cloning' | 'rewinding' | 'stopped' | 'unreachable' | 'failed' | 'unknown';
   readonly host: string;
   readonly port: number;
   /** The zone from the member's configuration file, if it names one. */

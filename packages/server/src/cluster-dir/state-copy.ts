@@ -1,10 +1,17 @@
 // Keeps a copy of the cluster state on each member's disk. If etcd loses its data, `understudy machine recover`
-// restores the state from that copy.
+// restores the state from that copy. A proxy keeps a copy too, so that it can start while etcd is down.
 
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import type { ClusterState, MemberId } from '@understudy/core/cluster';
+import {
+  type ClusterState,
+  type MemberId,
+  type MemberReport,
+  parseJsonWithLsns,
+  stringifyWithLsns,
+} from '@understudy/core/cluster';
 import type { PersistedMemberState } from '@understudy/core/failover';
+import { buildTopology } from '@understudy/core/routing';
 import { parseClusterState } from '@understudy/core/schemas';
 import { PromisedTermFile } from '../agent/state/promise-file.ts';
 import type { Logger } from '../log/log.ts';
@@ -45,6 +52,50 @@ export function readPersistedMemberState(paths: ClusterPaths, id: MemberId): Per
 export function readStateCopy(paths: ClusterPaths): ClusterState | null {
   try {
     return parseClusterState(JSON.parse(readFileSync(stateCopyPath(paths), 'utf8')));
+  } catch {
+    return null;
+  }
+}
+
+const routerViewPath = ({ root }: ClusterPaths): string => join(root, 'view-copy.json');
+
+/** What a proxy last received from the store under `prefix`. */
+interface RouterView {
+  readonly prefix: string;
+  readonly state: ClusterState;
+  readonly reports: readonly MemberReport[];
+}
+
+/** Writes the proxy's view to disk whenever the state or the topology changes. Returns a function that stops that. */
+export function mirrorRouterViewToDisk(paths: ClusterPaths, prefix: string, store: EtcdStore, log: Logger): () => void {
+  const writer = new CoalescingWriter<RouterView>(view =>
+    writeFileAtomically(null, routerViewPath(paths), stringifyWithLsns(view)),
+  );
+  const reports = new Map<MemberId, MemberReport>();
+  let savedKey = '';
+  const saveIfChanged = (): void => {
+    const { revision, state } = store.current;
+    const key = stringifyWithLsns([revision, buildTopology(state, reports, null)]);
+    if (key === savedKey) return;
+    savedKey = key;
+    writer
+      .put({ prefix, state, reports: [...reports.values()] })
+      .catch((error: Error) => log.warn(`The copy of the cluster's state is not up to date: ${error.message}`));
+  };
+  return store.watch({
+    onState: saveIfChanged,
+    onReport: report => {
+      reports.set(report.id, report);
+      saveIfChanged();
+    },
+  });
+}
+
+/** Returns the proxy's saved view, or null if it is missing, unreadable or of another cluster. */
+export function readRouterView(paths: ClusterPaths, prefix: string): RouterView | null {
+  try {
+    const view = parseJsonWithLsns(readFileSync(routerViewPath(paths), 'utf8')) as RouterView;
+    return view.prefix === prefix ? { prefix, state: parseClusterState(view.state), reports: [...view.reports] } : null;
   } catch {
     return null;
   }

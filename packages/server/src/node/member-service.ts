@@ -16,6 +16,7 @@ import { initialStandbyClusterState } from '../provision/standby-source.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { EventLog } from '../status/event-log.ts';
+import { LocalRoleCheck, localEndpoint } from '../status/local-role-check.ts';
 import { fetchEtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { readTraceSettings } from '../telemetry/settings.ts';
@@ -27,6 +28,8 @@ import { Supervisor } from './supervisor.ts';
 
 /** How long the switchover at shutdown may take before the primary is stopped anyway. */
 const SWITCHOVER_TIMEOUT_MS = 15_000;
+/** After this long without etcd, a primary begins to prove its role by commits. */
+const ROLE_CHECK_AFTER_MS = 500;
 
 export interface ServiceContext {
   readonly version: string;
@@ -62,6 +65,7 @@ export async function superviseMember(
   events.subscribe(event => log.event(event));
   await join(config, context, resources, events);
   if (stopSignal.aborted) return;
+  const roleCheck = new LocalRoleCheck();
   const routers = new RouterRegistry();
   const supervisor: Supervisor = new Supervisor({
     ...resources,
@@ -81,7 +85,11 @@ export async function superviseMember(
       etcd: () => fetchEtcdNodeStatus(config.etcd.endpoints, etcdOptionsWithCurrentCertificates(config).tls),
     },
     apiTls: config.httpTls === 'machine' && machineTls ? { files: machineTls, warn } : null,
-    storeContact: () => ({ member: name, sinceContactMs: performance.now() - store.lastReceivedAtMs }),
+    storeContact: () => ({
+      member: name,
+      ...store.contact,
+      sinceLeadershipProofMs: roleCheck.msSinceProven('primary'),
+    }),
     beforeStop: async () => {
       if (supervisor.isReleased)
         return info('The cluster was released: PostgreSQL keeps running, and this service exits.');
@@ -123,6 +131,16 @@ export async function superviseMember(
   ];
   const ended = new AbortController();
   const onEvent = (event: UnsavedEvent): void => void events.append(event);
+  void roleCheck.run(() => {
+    const { rule, members } = store.current.state;
+    const { sinceContactMs } = store.contact;
+    if (rule?.primary !== name || sinceContactMs < ROLE_CHECK_AFTER_MS) return null;
+    return {
+      endpoint: localEndpoint(settings, buildAgentOptionsForAllSecrets(config, resources).credentials),
+      // A proof holds for about half a lease, and should not outlast the lease.
+      mayCommitAlone: Object.keys(members).length === 1 || sinceContactMs < settings.failover.leaseMs / 2,
+    };
+  }, ended.signal);
   void runSecretRotation({ memberId: name, store, secrets, routers, onEvent }, ended.signal);
   reloadOnSignalOrFileChange(
     config.configPath,

@@ -7,12 +7,13 @@ import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
+import { mirrorRouterViewToDisk, readRouterView } from '../cluster-dir/state-copy.ts';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
-import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
+import { etcdOptionsWithCurrentCertificates, watchEtcdCertificate } from '../provision/etcd-certificate.ts';
 import { formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import { readTlsFiles, type ServiceSettings } from '../settings/service.ts';
-import type { EtcdStore } from '../store/etcd/store.ts';
+import { EtcdStore } from '../store/etcd/store.ts';
 import { sleep } from '../waiting.ts';
 import { resolveListenAddress } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';
@@ -34,7 +35,7 @@ export interface ProxyServiceContext extends ServiceContext {
   readonly socket: ActivatedSocket | null;
 }
 
-/** Runs one proxy until it is stopped. Proxies are stateless, so any number may run. Throws UnderstudyError. */
+/** Runs one proxy until it is stopped. Any number of proxies may run. Throws UnderstudyError. */
 export async function runProxy(
   config: ServiceSettings,
   context: ProxyServiceContext,
@@ -46,17 +47,23 @@ export async function runProxy(
   for (const folder of [paths.root, paths.run, paths.log]) ensureTraversableDirectory(folder);
   const lock = lockDirectory(paths.lock);
   try {
-    const store = await openStoreWithRetry(
-      config,
-      { kind: 'wait', reason: 'there is no cluster in it yet' },
-      context.stopSignal,
-      reason => context.info(formatStoreWaitMessage(config, reason)),
-    );
+    // The router uses a saved view only after etcd or a commit on the primary has confirmed it.
+    const saved = readRouterView(paths, config.etcd.prefix);
+    const store = saved
+      ? await EtcdStore.resume(etcdOptionsWithCurrentCertificates(config), saved.state, saved.reports)
+      : await openStoreWithRetry(
+          config,
+          { kind: 'wait', reason: 'there is no cluster in it yet' },
+          context.stopSignal,
+          reason => context.info(formatStoreWaitMessage(config, reason)),
+        );
     if (!store) return;
     const stopWatching = watchEtcdCertificate(store, config, message => context.log.warn(message));
+    const stopMirroring = mirrorRouterViewToDisk(paths, config.etcd.prefix, store, context.log);
     try {
       await superviseProxy(config, context, store, new MachineSecrets(config.secretsPath, store), paths, readConfig);
     } finally {
+      stopMirroring();
       stopWatching();
       await store.close();
     }
@@ -108,7 +115,7 @@ async function superviseProxy(
       secretsGeneration: secrets.newestGeneration,
     };
     await store.publishTopicMessage(ROUTERS_TOPIC, name, report).catch(() => undefined);
-    proxy.confirmClusterStateCurrent(performance.now() - store.syncedAtMs);
+    if (Number.isFinite(store.syncedAtMs)) proxy.confirmClusterStateCurrent(performance.now() - store.syncedAtMs);
   };
   const routerReloader = new RouterSettingsReloader({
     settings,

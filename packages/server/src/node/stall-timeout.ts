@@ -53,6 +53,7 @@ export function createClusterStalledError(status: StatusDocument | null, waitedM
 function measureProgress({ state, role, inCohort, copied, replaying, lagBytes }: MemberStatus): MemberProgress {
   switch (state) {
     case 'unreachable':
+    case 'unknown':
     case 'stopped':
     case 'failed':
       return [0, 0];

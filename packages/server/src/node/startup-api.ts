@@ -2,8 +2,15 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { Hono } from 'hono';
+import { HEALTH_CHECKS } from '../api/health.ts';
 import { type ApiServer, serveApi, toErrorResponse } from '../api/index.ts';
+import { clusterPaths } from '../cluster-dir/paths.ts';
+import { readSecretGenerations, selectActiveSecrets } from '../cluster-dir/secrets.ts';
+import { readStateCopy } from '../cluster-dir/state-copy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
+import { type LocalRole, LocalRoleCheck, localEndpoint } from '../status/local-role-check.ts';
+import { unreachableAfterMs } from '../status/status.ts';
+import { storeContactTimeoutMs } from '../status/status-inputs.ts';
 import { loadApiTls } from './api-certificate.ts';
 import { resolveListenAddress } from './listen-address.ts';
 
@@ -13,11 +20,25 @@ export interface StartupApi {
   close(): Promise<void>;
 }
 
+/** The kinds of health check that each role passes. The other kinds need the cluster's state. */
+const PASSED_CHECKS: Readonly<Record<LocalRole, readonly string[]>> = {
+  primary: ['primary', 'read-only', 'readiness', 'health'],
+  replica: ['replica', 'read-only', 'readiness', 'health'],
+};
+
 /**
- * Starts an API that serves /liveness and answers every other request with 503 and the reason for waiting. Without this
- * API, a liveness probe would keep restarting the member while etcd is down. Throws `port-taken`.
+ * Starts an API that serves /liveness, and the health checks of a server that an earlier service has left running. It
+ * answers every other request with 503 and the reason for waiting. Without this API, a liveness probe would keep
+ * restarting the member while etcd is down. Throws `port-taken`.
  */
-export async function serveStartupApi({ settings, httpTls, machineTls, etcd }: ServiceSettings): Promise<StartupApi> {
+export async function serveStartupApi(config: ServiceSettings): Promise<StartupApi> {
+  const { name, settings, httpTls, machineTls, etcd } = config;
+  const state = readStateCopy(clusterPaths(settings.data));
+  const target = state && {
+    endpoint: localEndpoint(settings, selectActiveSecrets(readSecretGenerations(config.secretsPath), state)),
+    mayCommitAlone: Object.keys(state.members).every(id => id === name),
+  };
+  const roleCheck = new LocalRoleCheck();
   let waitReason = `no response yet from ${etcd.endpoints.join(', ')}`;
   const app = new Hono();
   app.get('/liveness', c =>
@@ -30,6 +51,18 @@ export async function serveStartupApi({ settings, httpTls, machineTls, etcd }: S
       message: 'the member is waiting for etcd',
     }),
   );
+  for (const [path, kind] of Object.entries(HEALTH_CHECKS))
+    app.on(['GET', 'OPTIONS'], `/${path}`, async (c, next) => {
+      const role = (['primary', 'replica'] as const).find(
+        role => roleCheck.msSinceProven(role) <= storeContactTimeoutMs(unreachableAfterMs(settings)),
+      );
+      const mayLag =
+        role === 'replica' && kind !== 'health' && (config.applyDelayMs > 0 || c.req.query('lag') !== undefined);
+      if (!role || !PASSED_CHECKS[role].includes(kind) || mayLag || (c.req.query('member') ?? name) !== name)
+        return await next();
+      const message = `${name} is ${role}, and is waiting for etcd`;
+      return c.json({ member: name, role, state: 'running', timeline: null, lagBytes: null, message });
+    });
   app.all('*', c => c.json(toErrorResponse(new UnderstudyError('store-unreachable', { why: waitReason })), 503));
   const tls = httpTls === 'machine' && machineTls ? loadApiTls(machineTls) : null;
   const api: ApiServer = await serveApi(
@@ -37,10 +70,15 @@ export async function serveStartupApi({ settings, httpTls, machineTls, etcd }: S
     { host: await resolveListenAddress(settings.httpHost), port: settings.httpPort },
     tls,
   );
+  const closed = new AbortController();
+  void roleCheck.run(() => target, closed.signal);
   return {
     setReason: message => {
       waitReason = message;
     },
-    close: () => api.close(),
+    close: () => {
+      closed.abort();
+      return api.close();
+    },
   };
 }

@@ -39,6 +39,7 @@ import { ClusterView } from '../status/cluster-view.ts';
 import type { EventLog } from '../status/event-log.ts';
 import type { InfrastructureProbes } from '../status/resource-usage-cache.ts';
 import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.ts';
+import type { StoreContact } from '../status/status-inputs.ts';
 import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { sleep } from '../waiting.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
@@ -93,7 +94,7 @@ export interface SupervisorOptions extends PostgresInstallation {
   /** The API's certificate and the receiver of problems with its renewal, or null for plain HTTP. */
   readonly apiTls: { readonly files: TlsFiles; readonly warn: (message: string) => void } | null;
   /** Describes the contact with a store that is on other machines. */
-  readonly storeContact?: () => { readonly member: MemberId; readonly sinceContactMs: number };
+  readonly storeContact?: () => StoreContact;
   readonly isNewCluster?: boolean;
   readonly progress?: ProgressListener;
   /** Runs when a stop begins, while all processes still run. */
@@ -398,7 +399,7 @@ export class Supervisor {
         this.#reconcileArchiver();
       },
       onReport: report => {
-        this.#view.recordReport(report);
+        if (!this.#isLocal(report.id)) this.#view.recordReport(report);
         this.#progress.onMemberReport(report);
         this.#reconcileArchiver();
       },
@@ -439,6 +440,7 @@ export class Supervisor {
         inheritedSettings: spec.id === this.#adoptedServer?.member ? undefined : this.#adoptedServer?.settings,
         agent: { ...agentOptions(spec), postgres: this.#postgresReloader.current },
         onEvent: event => this.#emit(event),
+        onReport: report => this.#view.recordReport(report),
         onReleased: () => void this.#stopAfterRelease(),
         onAgentExit: () => this.#view.recordAgentExit(spec.id),
       }),

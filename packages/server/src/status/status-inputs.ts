@@ -11,6 +11,7 @@ import {
 } from '@understudy/core/cluster';
 import type { LagTracker, Topology } from '@understudy/core/routing';
 import type { RouterStatus, StatusDocument } from '../api/types.ts';
+import type { EtcdProblem } from '../store/etcd/condition.ts';
 
 /** A member's report with the time since it arrived. */
 export interface ReportWithAge {
@@ -20,6 +21,16 @@ export interface ReportWithAge {
   readonly hasAgentExited: boolean;
   /** The start time of the member's previous postmaster, if this process has seen one. */
   readonly previousStartedAtMs?: number | undefined;
+}
+
+/** The contact with etcd of the member that builds the status. */
+export interface StoreContact {
+  readonly member: MemberId;
+  readonly sinceContactMs: number;
+  /** The cause, in case the contact is lost. */
+  readonly problem: EtcdProblem;
+  /** The age of the last test commit that showed this member to be the primary. Infinite if there was none. */
+  readonly sinceLeadershipProofMs: number;
 }
 
 /** Everything that the status document is computed from. */
@@ -44,11 +55,8 @@ export interface StatusInputs {
   readonly dataDirectory: string;
   /** Null if there is no archive, or the archiver has not reported yet. */
   readonly archive: ArchiveStatus | null;
-  /**
-   * The member that builds the status, and the time since its last contact with etcd. Null if the cluster state is
-   * stored in the supervisor process instead of etcd.
-   */
-  readonly storeContact: { readonly member: MemberId; readonly sinceContactMs: number } | null;
+  /** Null if the cluster state is stored in the supervisor process instead of etcd. */
+  readonly storeContact: StoreContact | null;
   /** The members whose agents have found an unreadable control file. */
   readonly unreadableMembers?: readonly MemberId[];
 }
@@ -72,6 +80,22 @@ export function getVisibleCommitsLsn(server: ServerReport | undefined): Lsn | nu
  * Returns true if the member that builds this status has lost contact with etcd. In that case its information about the
  * other members is stale, and it cannot take part in an election.
  */
-export function hasLostStoreContact({ storeContact, unreachableAfterMs: limitMs }: StatusInputs): boolean {
-  return storeContact !== null && storeContact.sinceContactMs > limitMs;
+export function hasLostStoreContact({ storeContact, unreachableAfterMs }: StatusInputs): boolean {
+  return storeContact !== null && storeContact.sinceContactMs > storeContactTimeoutMs(unreachableAfterMs);
+}
+
+/** Returns true if this member was the primary, and neither etcd nor a commit shows that it still is. */
+export function isLeadershipInDoubt(inputs: StatusInputs): boolean {
+  const { storeContact, state, unreachableAfterMs } = inputs;
+  if (storeContact === null || storeContact.member !== state.rule?.primary || !hasLostStoreContact(inputs))
+    return false;
+  return storeContact.sinceLeadershipProofMs > storeContactTimeoutMs(unreachableAfterMs);
+}
+
+/**
+ * Returns how long the word of etcd or of a test commit holds. This ends before the members seem unreachable, so that
+ * they are never blamed for an outage of etcd.
+ */
+export function storeContactTimeoutMs(unreachableAfterMs: number): number {
+  return Math.max(1500, unreachableAfterMs / 4);
 }

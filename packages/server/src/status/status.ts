@@ -32,11 +32,13 @@ import {
 } from '@understudy/core/failover';
 import { summarizeReads } from '@understudy/core/routing';
 import type { MemberStatus, ReplicationLagByStage, ReplicationStageLag, StatusDocument } from '../api/types.ts';
+import type { EtcdProblem } from '../store/etcd/condition.ts';
 import { buildStandbyStatus, computeStandbyHealth, latestSourceClusterPosition } from './standby-status.ts';
 import {
   computeReplicationLagMs,
   getVisibleCommitsLsn,
   hasLostStoreContact,
+  isLeadershipInDoubt,
   type StatusInputs,
 } from './status-inputs.ts';
 import { formatSummary, type SummaryFacts } from './summary.ts';
@@ -152,9 +154,18 @@ function memberAlarms({ reports }: StatusInputs, member: MemberId): readonly Ala
   ];
 }
 
+const STORE_ALARMS: Readonly<Record<EtcdProblem, AlarmCode>> = {
+  unreachable: 'store-unheard',
+  'no-quorum': 'store-unheard',
+  'no-space': 'store-full',
+  'rolled-back': 'store-rolled-back',
+};
+
 function storeAlarms(inputs: StatusInputs): readonly Alarm[] {
-  const code: AlarmCode = 'store-unheard';
-  return inputs.storeContact && hasLostStoreContact(inputs) ? [{ member: inputs.storeContact.member, code }] : [];
+  const { storeContact } = inputs;
+  return storeContact && hasLostStoreContact(inputs)
+    ? [{ member: storeContact.member, code: STORE_ALARMS[storeContact.problem] }]
+    : [];
 }
 
 function archiveAlarms({ archive, state }: StatusInputs): readonly Alarm[] {
@@ -178,6 +189,10 @@ function computeClusterHealth(
 ): StatusDocument['verdict'] {
   const { state, topology } = inputs;
   if (state.standby) return computeStandbyHealth(inputs, members);
+  if (isLeadershipInDoubt(inputs)) return 'no-primary';
+  // A member that has started during the outage knows nothing about the primary.
+  if (state.rule && isStateUnknown(inputs, state.rule.primary) && !inputs.reports.has(state.rule.primary))
+    return 'degraded';
   if (topology.primary.kind !== 'open' && topology.primary.kind !== 'draining') return 'no-primary';
   const wantsSyncReplication = state.durability.mode === 'quorum' && members.length > 1;
   if (hasLostStoreContact(inputs) || areWritesBlocked || unhealthyMembers.length > 0) return 'degraded';
@@ -226,18 +241,30 @@ function isMemberHealthy({ state, reports }: StatusInputs, member: MemberStatus)
   );
 }
 
+/** Reports of other members come through etcd. */
+function isStateUnknown(inputs: StatusInputs, id: MemberId): boolean {
+  return hasLostStoreContact(inputs) && id !== inputs.storeContact?.member;
+}
+
 function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberId | null): MemberStatus {
   const latest = inputs.reports.get(spec.id);
   const server = latest?.report.server;
+  const isUnknown = isStateUnknown(inputs, spec.id);
   const isUnreachable =
-    !latest || latest.hasAgentExited || latest.ageMs > inputs.unreachableAfterMs + (latest.report.restMs ?? 0);
-  const lag = computeLag(inputs, spec.id, server);
+    isUnknown ||
+    !latest ||
+    latest.hasAgentExited ||
+    latest.ageMs > inputs.unreachableAfterMs + (latest.report.restMs ?? 0);
+  const lag = isUnknown ? null : computeLag(inputs, spec.id, server);
   const simulatedLagMs = getSimulatedLagMs(inputs.state, spec.id);
-  const stages = isUnreachable || server?.kind !== 'replica' ? null : computeLagStages(inputs, spec.id);
+  const stages =
+    isUnreachable || hasLostStoreContact(inputs) || server?.kind !== 'replica'
+      ? null
+      : computeLagStages(inputs, spec.id);
   return {
     id: spec.id,
     role: isUnreachable ? 'none' : spec.id === primaryId ? 'primary' : server?.kind === 'replica' ? 'replica' : 'none',
-    state: isUnreachable ? 'unreachable' : memberState(latest.report),
+    state: isUnknown ? 'unknown' : isUnreachable ? 'unreachable' : memberState(latest.report),
     host: spec.host,
     port: spec.port,
     ...(spec.zone === null ? {} : { zone: spec.zone }),
@@ -263,7 +290,9 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
     detail: latest?.hasAgentExited
       ? 'without its agent, which is restarting'
       : isUnreachable
-        ? 'not responding'
+        ? isUnknown
+          ? 'unknown without etcd'
+          : 'not responding'
         : describeMemberActivity(latest.report, spec),
     ...(isUnreachable || latest.report.failure === undefined ? {} : { failure: latest.report.failure }),
     agentPid: inputs.agentPids.get(spec.id) ?? null,
@@ -311,12 +340,17 @@ function computeLag(
   inputs: StatusInputs,
   id: MemberId,
   server: ServerReport | undefined,
-): { bytes: number; ms: number } | null {
+): { bytes: number; ms: number | null } | null {
   const referenceLsn = inputs.state.standby
     ? (latestSourceClusterPosition(inputs)?.lsn ?? null)
     : (findPrimaryServerReport(inputs)?.flushLsn ?? null);
   const replayed = getVisibleCommitsLsn(server);
   if (server?.kind === 'primary' && inputs.state.rule?.primary === id) return { bytes: 0, ms: 0 };
+  // Without the primary's reports, only the WAL that arrives shows how far the primary is.
+  if (hasLostStoreContact(inputs))
+    return server?.kind === 'replica' && server.receiver?.streaming && replayed !== null
+      ? { bytes: lagBytes(server.receiveLsn ?? replayed, replayed), ms: null }
+      : null;
   if (referenceLsn === null || replayed === null) return null;
   return { bytes: lagBytes(referenceLsn, replayed), ms: computeReplicationLagMs(inputs, id, replayed) };
 }

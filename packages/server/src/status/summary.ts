@@ -4,7 +4,7 @@
 import { formatDuration, formatMeasuredDuration, type MemberId } from '@understudy/core/cluster';
 import type { MemberStatus } from '../api/types.ts';
 import { formatStandbySummary } from './standby-status.ts';
-import { hasLostStoreContact, type StatusInputs } from './status-inputs.ts';
+import { hasLostStoreContact, isLeadershipInDoubt, type StatusInputs, type StoreContact } from './status-inputs.ts';
 
 /** The findings of the status that the summary reports. */
 export interface SummaryFacts {
@@ -14,12 +14,29 @@ export interface SummaryFacts {
 }
 
 export function formatSummary(inputs: StatusInputs, facts: SummaryFacts): string {
-  const { state } = inputs;
+  const { state, storeContact } = inputs;
   return [
+    ...(storeContact && hasLostStoreContact(inputs) ? [describeStoreProblem(storeContact)] : []),
     state.standby ? formatStandbySummary(inputs, state.standby, facts.members) : describeCluster(inputs, facts),
     ...facts.members.flatMap(member => describeFailure(inputs, member)),
     ...(state.paused ? ['Paused: automatic failover and repairs are off.'] : []),
   ].join(' ');
+}
+
+function describeStoreProblem({ member, problem, sinceContactMs }: StoreContact): string {
+  const duration = formatDuration(Math.floor(sinceContactMs / 1000) * 1000);
+  switch (problem) {
+    case 'unreachable':
+      return `${member} has heard nothing from etcd for ${duration}.`;
+    case 'no-quorum':
+      return `etcd has no quorum, and has taken no write for ${duration}.`;
+    case 'no-space':
+      return `etcd has exceeded its space quota (NOSPACE), and has taken no write for ${duration}.`;
+    case 'rolled-back':
+      return 'etcd was restored from an old snapshot, or has lost its data.';
+    default:
+      return problem satisfies never;
+  }
 }
 
 /** Gives the member's last error, unless one of its alarms already does. */
@@ -30,14 +47,15 @@ function describeFailure({ reports }: StatusInputs, { id, failure }: MemberStatu
 
 function describeCluster(inputs: StatusInputs, { members, unhealthyMembers, areWritesBlocked }: SummaryFacts): string {
   const { topology, storeContact } = inputs;
+  const lastPrimary = inputs.state.rule?.primary;
+  if (hasLostStoreContact(inputs) && lastPrimary !== undefined && lastPrimary !== storeContact?.member)
+    return `Before that, ${lastPrimary} was the primary. Its own status says whether it still is. Without etcd there is no failover.`;
   if (topology.primary.kind === 'absent') return `No primary: ${topology.primary.reason}. Writes are not possible.`;
   const primary = topology.primary.server.id;
-  if (storeContact && hasLostStoreContact(inputs)) {
-    const duration = Number.isFinite(storeContact.sinceContactMs)
-      ? ` for ${formatDuration(Math.floor(storeContact.sinceContactMs / 1000) * 1000)}`
-      : '';
-    return `${storeContact.member} has heard nothing from etcd${duration}. Before that, ${primary} was the primary. This member does not know whether it still is. Without etcd there is no failover.`;
-  }
+  if (isLeadershipInDoubt(inputs))
+    return `No synchronous standby acknowledges the commits of ${primary}, so it may have been replaced as the primary.`;
+  if (hasLostStoreContact(inputs))
+    return `${primary} is still the primary, and commits. Without etcd there is no failover.`;
   if (topology.primary.kind === 'unconfirmed')
     return `No primary: ${primary} is waiting for a synchronous standby to catch up, and accepts writes after that.`;
   const replicas = members.filter(member => member.role === 'replica' && member.state === 'running').length;

@@ -3,12 +3,16 @@
 import type { MemberId, MemberReport, Store, StoreListener, VersionedState } from '@understudy/core/cluster';
 import type { IpcLink, MessageFromStore, StoreRequest } from './link.ts';
 
-/** Serves the store to the process at the other end of the link. Returns a function that stops forwarding updates. */
-export function serveStore(store: Store, link: IpcLink): () => void {
+/**
+ * Serves the store to the process at the other end of the link. `onReport` sees each report that the process publishes.
+ * Returns a function that stops forwarding updates.
+ */
+export function serveStore(store: Store, link: IpcLink, onReport?: (report: MemberReport) => void): () => void {
   const send = (message: MessageFromStore): void => link.send(message);
   const stopWatching = store.watch(new UpdateForwarder(link));
   link.onMessage(message => {
     const request = message as StoreRequest;
+    if (request.kind === 'report') onReport?.(request.report);
     handleRequest(store, request).then(
       value => send({ kind: 'answer', id: request.id, value }),
       (error: Error) => send({ kind: 'error', id: request.id, message: error.message }),

@@ -48,6 +48,8 @@ function routerWith(isStillPrimary: () => Promise<boolean>): StoreTopologySource
   );
   store.listener!.onState({ revision: 1, state: establishedState });
   store.listener!.onReport(primary);
+  expect(topology.current().isStale).toBe(true);
+  topology.confirmUpToDate(performance.now());
   return topology;
 }
 

@@ -105,7 +105,12 @@ function statusOf({
     supervisorPid: 1,
     dataDirectory: '/data',
     archive: null,
-    storeContact: { member: 'n2', sinceContactMs: silentMs },
+    storeContact: {
+      member: 'n2',
+      sinceContactMs: silentMs,
+      problem: 'unreachable',
+      sinceLeadershipProofMs: Number.POSITIVE_INFINITY,
+    },
   });
 }
 
@@ -448,7 +453,7 @@ test('a member without contact to etcd reports that, and makes no claim about du
   expect(disconnected.alarms).toEqual([
     { member: 'n2', code: 'store-unheard', message: expect.stringContaining('etcd') },
   ]);
-  expect(statusOf({ silentMs: 1999 })).toMatchObject({ verdict: 'healthy', alarms: [] });
+  expect(statusOf({ silentMs: 1499 })).toMatchObject({ verdict: 'healthy', alarms: [] });
 });
 
 describe('blocked writes', () => {

@@ -43,6 +43,8 @@ export type AlarmCode =
   | 'standby-leader-missing'
   | 'data-unreadable'
   | 'store-unheard'
+  | 'store-full'
+  | 'store-rolled-back'
   | 'archive-failing'
   | 'archive-refused'
   | 'archive-unrestorable'
@@ -80,6 +82,8 @@ const NO_PRIMARY = 'Writes are not possible, nor are reads that must see the lat
 const NOT_AFFECTED = 'Writes and reads are not affected.';
 const PRIMARY_BACK = 'The primary {primary} is back, and was not replaced.';
 const NOT_CREATED = 'There is no primary yet, so neither writes nor reads are possible.';
+const WITHOUT_STORE =
+  'There is no failover. Writes and reads continue while the primary has a synchronous standby; a primary without one is stopped.';
 const REPLICA_OUT =
   'It serves no reads, and cannot take over in a failover. Writes continue if the other servers are healthy.';
 const STANDBY_STALE = 'Reads work, but their data gets older and older. A standby cluster accepts no writes.';
@@ -360,6 +364,19 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     remedy:
       'Make sure that a majority of the etcd nodes is running and can be reached from this machine. The connection is retried automatically.',
     cleared: '{member} reaches etcd again.',
+  },
+  'store-full': {
+    problem: 'etcd has exceeded its space quota (NOSPACE), and takes no writes from {member}.',
+    effect: WITHOUT_STORE,
+    remedy: 'Compact and defragment etcd, then run `etcdctl alarm disarm`.',
+    cleared: 'etcd takes writes again.',
+  },
+  'store-rolled-back': {
+    problem:
+      'etcd has lost the latest state of the cluster, so {member} ignores it. It was restored from an old snapshot, or emptied.',
+    effect: WITHOUT_STORE,
+    remedy: 'Follow "When etcd is lost" in docs/operating/three-machines.md. Do not restart the members before that.',
+    cleared: 'etcd has the latest state again.',
   },
   'archive-failing': {
     problem: 'WAL archiving is failing.',

@@ -257,6 +257,7 @@ function stateColor(member: MemberStatus, colors: Colors): (text: string) => str
     case 'starting':
     case 'cloning':
     case 'rewinding':
+    case 'unknown':
       return colors.yellow;
     case 'stopped':
     case 'unreachable':

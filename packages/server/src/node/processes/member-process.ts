@@ -2,7 +2,7 @@
 // IPC, and forwards control messages.
 
 import { join } from 'node:path';
-import type { MemberSpec, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
+import type { MemberReport, MemberSpec, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
 import type { AgentOptions, MessageFromAgent, MessageToAgent } from '../../agent/messages.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { serveStore } from '../../store/serve.ts';
@@ -18,6 +18,8 @@ export interface MemberProcessOptions {
   readonly inheritedSettings?: PostgresSettings | undefined;
   readonly store: Store;
   readonly logDirectory: string;
+  /** Called with each report before the store gets it, so that health checks do not depend on the store. */
+  readonly onReport: (report: MemberReport) => void;
   readonly onEvent: (event: UnsavedEvent) => void;
   /**
    * Called when the agent has stopped managing its PostgreSQL server because of `understudy release`. The server keeps
@@ -139,7 +141,7 @@ export class MemberProcess {
           received satisfies never;
       }
     });
-    serveStore(store, openChannel(link, 'store'));
+    serveStore(store, openChannel(link, 'store'), this.#options.onReport);
     control.send({ kind: 'begin', options: this.#agentOptions } satisfies MessageToAgent);
     onEvent(createUnsavedEvent('agent-started', spec.id, `The agent of ${spec.id} started (process ${pid}).`));
   }

@@ -15,6 +15,15 @@ import type { ProxyOptions } from '../options.ts';
  */
 const LEADERSHIP_CHECK_SQL = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', ''), pg_catalog.current_setting('synchronous_standby_names')`;
 
+const APPLICATION_NAME = 'understudy leadership check';
+
+/** A commit that waits for a standby keeps its backend after the client has left, which would use up max_connections. */
+const endAbandonedChecksSql = (
+  timeoutMs: number,
+): string => `SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity
+  WHERE usename = CURRENT_USER AND application_name = '${APPLICATION_NAME}' AND wait_event = 'SyncRep'
+  AND query_start < pg_catalog.now() - interval '${timeoutMs} ms'`;
+
 /** Runs the leadership check on a dedicated connection. Only one check runs at a time. */
 export class PrimaryLeadershipCheck {
   readonly #options: () => ProxyOptions;
@@ -28,22 +37,30 @@ export class PrimaryLeadershipCheck {
 
   /**
    * Resolves to true if the check shows that the server is still the primary of `term`. False means only that the check
-   * did not succeed in time; the server may still be the primary.
+   * did not succeed in time; the server may still be the primary. A cluster's only member needs no standby.
    */
-  async isStillPrimary(server: RoutableServer, term: number, timeoutMs: number): Promise<boolean> {
+  async isStillPrimary(
+    server: RoutableServer,
+    term: number,
+    timeoutMs: number,
+    isOnlyMember: boolean,
+  ): Promise<boolean> {
     if (this.#isBusy) return false;
     this.#isBusy = true;
     const connectionKey = `${server.host}:${server.port} ${term}`;
     let timer: NodeJS.Timeout | undefined;
     try {
-      if (this.#connection?.key !== connectionKey) {
+      const isNewConnection = this.#connection?.key !== connectionKey;
+      if (isNewConnection) {
         this.end();
         this.#connection = { key: connectionKey, open: this.#open(server, term, timeoutMs) };
       }
       const connection = await this.#connection!.open;
       timer = setTimeout(() => connection.destroy(new Error('no proof in time')), timeoutMs);
+      if (isNewConnection) await connection.query(endAbandonedChecksSql(timeoutMs));
       const [row] = await connection.query(LEADERSHIP_CHECK_SQL);
-      return synchronousStandbysAreAllInTerm(String(row?.[1] ?? ''), term);
+      const names = String(row?.[1] ?? '');
+      return synchronousStandbysAreAllInTerm(names, term) || (isOnlyMember && names === '');
     } catch {
       this.end();
       return false;
@@ -68,7 +85,7 @@ export class PrimaryLeadershipCheck {
     const parameters = {
       user,
       database,
-      application_name: 'understudy router',
+      application_name: APPLICATION_NAME,
       client_encoding: 'UTF8',
       synchronous_commit: 'on',
     };

@@ -36,7 +36,12 @@ export interface TopologyFreshnessOptions {
    * Asks the server directly whether it is still the primary of the term (election number). Called only while the store
    * is unresponsive.
    */
-  readonly isStillPrimary: (server: RoutableServer, term: number, timeoutMs: number) => Promise<boolean>;
+  readonly isStillPrimary: (
+    server: RoutableServer,
+    term: number,
+    timeoutMs: number,
+    isOnlyMember: boolean,
+  ) => Promise<boolean>;
 }
 
 /** The options that differ between a single-machine cluster and a router on a separate machine. */
@@ -67,7 +72,8 @@ export class StoreTopologySource implements ProxyTopologySource {
   readonly #membersDirectory: string | null;
   readonly #confirmation: TopologyFreshnessOptions | null;
   readonly #ageTimer: NodeJS.Timeout | null;
-  #confirmedAtMs: number;
+  /** The first view may come from a copy on disk, so it needs a confirmation too. */
+  #confirmedAtMs = Number.NEGATIVE_INFINITY;
   #versionedState: VersionedState | null = null;
   #drainDeadline: DrainDeadline | null = null;
   #topology: Topology = INITIAL_TOPOLOGY;
@@ -85,7 +91,6 @@ export class StoreTopologySource implements ProxyTopologySource {
     this.#now = now;
     this.#membersDirectory = membersDirectory;
     this.#confirmation = confirmation;
-    this.#confirmedAtMs = now();
     this.#ageTimer = confirmation
       ? setInterval(() => this.#checkAge(confirmation), confirmation.ttlMs / AGE_CHECKS_PER_TTL)
       : null;
@@ -177,10 +182,10 @@ export class StoreTopologySource implements ProxyTopologySource {
    */
   #checkAge({ ttlMs, isStillPrimary }: TopologyFreshnessOptions): void {
     const startedAtMs = this.#now();
-    const rule = this.#versionedState?.state.rule;
+    const { rule, members = {} } = this.#versionedState?.state ?? {};
     const { primary } = this.#topology;
     if (rule && primary.kind !== 'absent' && startedAtMs - this.#confirmedAtMs > ttlMs / PRIMARY_CHECK_TTL_DIVISOR) {
-      void isStillPrimary(primary.server, rule.term, ttlMs / 2).then(isConfirmed => {
+      void isStillPrimary(primary.server, rule.term, ttlMs / 2, Object.keys(members).length === 1).then(isConfirmed => {
         if (isConfirmed && this.#versionedState?.state.rule?.term === rule.term) this.confirmUpToDate(startedAtMs);
       });
     }

@@ -113,8 +113,7 @@ function createStoreTopology(
   options: () => ProxyOptions,
 ): StoreTopologySource {
   const leadershipCheck = new PrimaryLeadershipCheck(options);
-  const isStillPrimary: PrimaryLeadershipCheck['isStillPrimary'] = (server, term, timeoutMs) =>
-    leadershipCheck.isStillPrimary(server, term, timeoutMs);
+  const isStillPrimary = leadershipCheck.isStillPrimary.bind(leadershipCheck);
   return new StoreTopologySource(store, failover, monotonicMs, {
     membersDirectory,
     confirmation: viewTtlMs === null ? null : { ttlMs: viewTtlMs, isStillPrimary },

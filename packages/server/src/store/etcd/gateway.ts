@@ -149,8 +149,10 @@ export class EtcdGateway {
       try {
         return (await this.#withAuthToken(endpoint, token => this.#post(endpoint, path, body, token))) as Result;
       } catch (error) {
-        lastError = error as EtcdError;
-        if (lastError.kind === 'refused') throw lastError;
+        const failure = error as EtcdError;
+        if (failure.kind === 'refused') throw failure;
+        // A node's own explanation says more than a failed connection to another node.
+        if (failure.status !== null || lastError.status === null) lastError = failure;
         this.deprioritize(endpoint);
       }
     }

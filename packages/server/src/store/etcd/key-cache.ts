@@ -39,6 +39,8 @@ export class EtcdKeyCache {
   readonly #listeners = new Set<TopicMessageListener>();
   /** The writer ID and sequence number of each key's latest value, used to ignore puts that arrive out of order. */
   readonly #lastWriteByKey = new Map<string, WriteId>();
+  /** The members whose reports have expired while they had to be kept, or null if reports are not being kept. */
+  #expiredReports: Set<string> | null = null;
 
   constructor(prefix: string) {
     this.#prefix = prefix;
@@ -52,6 +54,19 @@ export class EtcdKeyCache {
     this.#listeners.add(listener);
     for (const topicMessage of this.#topicMessages.values()) listener(topicMessage);
     return () => this.#listeners.delete(listener);
+  }
+
+  /**
+   * Keeps reports beyond their expiry, until `dropExpiredReports`. While etcd takes no writes, an expiry says nothing
+   * about the member, and a router that starts needs the last reports.
+   */
+  keepExpiredReports(): void {
+    this.#expiredReports ??= new Set();
+  }
+
+  dropExpiredReports(): void {
+    for (const id of this.#expiredReports ?? []) this.cache.removeReport(id);
+    this.#expiredReports = null;
   }
 
   /** Removes all listeners. */
@@ -116,8 +131,10 @@ export class EtcdKeyCache {
     if (previous?.by === stamp.by && previous.n >= stamp.n) return;
     this.#lastWriteByKey.set(relativeKey, stamp);
     const [kind, topic, from] = relativeKey.split('/') as [string, string | undefined, string | undefined];
-    if (kind === 'members') this.cache.applyReport(content as MemberReport);
-    else if (kind === 'notices' && topic !== undefined && from !== undefined) {
+    if (kind === 'members') {
+      this.#expiredReports?.delete(topic!);
+      this.cache.applyReport(content as MemberReport);
+    } else if (kind === 'notices' && topic !== undefined && from !== undefined) {
       const topicMessage = { topic, from, content };
       this.#topicMessages.set(relativeKey, topicMessage);
       this.#notify(topicMessage);
@@ -131,7 +148,11 @@ export class EtcdKeyCache {
   }
 
   #remove(relativeKey: string): void {
-    if (relativeKey.startsWith('members/')) this.cache.removeReport(relativeKey.slice('members/'.length));
+    if (relativeKey.startsWith('members/')) {
+      const id = relativeKey.slice('members/'.length);
+      if (this.#expiredReports) this.#expiredReports.add(id);
+      else this.cache.removeReport(id);
+    }
     const topicMessage = this.#topicMessages.get(relativeKey);
     if (topicMessage && this.#topicMessages.delete(relativeKey)) this.#notify({ ...topicMessage, content: null });
   }

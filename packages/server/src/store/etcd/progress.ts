@@ -13,6 +13,11 @@ export class WatchRevisionTracker {
     return this.#revision;
   }
 
+  /** Starts over, because etcd's revision has gone back. */
+  reset(): void {
+    this.#revision = 0;
+  }
+
   advance(revision: number): void {
     this.#revision = Math.max(this.#revision, revision);
     for (const waiter of this.#waiters) if (waiter.revision <= this.#revision) waiter.resolve();

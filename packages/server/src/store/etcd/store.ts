@@ -19,6 +19,7 @@ import {
   type VersionedState,
 } from '@understudy/core/cluster';
 import { CoalescingWriter } from './coalescing-writer.ts';
+import { COPY_REVISION, classifyEtcdError, type EtcdProblem, isRolledBack } from './condition.ts';
 import { EtcdError, EtcdGateway, type EtcdOptions, type EtcdStream, type EtcdTls } from './gateway.ts';
 import { EtcdKeyCache, type StoredState, type TopicMessageListener } from './key-cache.ts';
 import { EtcdLease } from './lease.ts';
@@ -58,6 +59,8 @@ export interface EtcdStoreOptions extends EtcdOptions {
   readonly prefix: string;
 }
 
+type WatchRestart = 'resume' | 'reread-all';
+
 type InitialStateFactory = () => ClusterState | Promise<ClusterState>;
 
 interface RangeResponse {
@@ -86,6 +89,11 @@ export class EtcdStore implements Store {
   #endpointsRefreshedAtMs = Number.NEGATIVE_INFINITY;
   #syncedAtMs = Number.NEGATIVE_INFINITY;
   #receivedAtMs = Number.NEGATIVE_INFINITY;
+  /** When the first write was sent that no successful write has followed. Infinite if there is none. */
+  #unconfirmedSinceMs = Number.POSITIVE_INFINITY;
+  #writeProblem: EtcdProblem = 'unreachable';
+  /** While this is true, the store keeps its last state, ignores what etcd holds, and writes nothing. */
+  #isRolledBack = false;
   #closed = false;
 
   private constructor(options: EtcdStoreOptions) {
@@ -130,6 +138,28 @@ export class EtcdStore implements Store {
     }
   }
 
+  /**
+   * Opens the store with what an earlier process last received, whether or not etcd works. The copy may be of any age,
+   * and is replaced as soon as etcd responds.
+   */
+  static async resume(
+    options: EtcdStoreOptions,
+    state: ClusterState,
+    reports: readonly MemberReport[],
+  ): Promise<EtcdStore> {
+    const store = new EtcdStore(options);
+    store.#keyCache.cache.applyState({ revision: COPY_REVISION, state });
+    for (const report of reports) store.#keyCache.cache.applyReport(report);
+    store.#keyCache.keepExpiredReports();
+    await store.#readAll().catch(async (error: unknown) => {
+      if (error instanceof EtcdError) return;
+      await store.close();
+      throw error;
+    });
+    void store.#watchLoop();
+    return store;
+  }
+
   /** The latest state that has been received. */
   get current(): VersionedState {
     return this.#keyCache.cache.state!;
@@ -143,9 +173,12 @@ export class EtcdStore implements Store {
     return this.#syncedAtMs;
   }
 
-  /** When anything was last received from etcd (monotonic clock). */
-  get lastReceivedAtMs(): number {
-    return Math.max(this.#receivedAtMs, this.#syncedAtMs);
+  /** How long etcd has sent nothing or confirmed no write, and the cause in case that is too long. */
+  get contact(): { readonly sinceContactMs: number; readonly problem: EtcdProblem } {
+    return {
+      sinceContactMs: monotonicMs() - Math.min(this.#receivedAtMs, this.#unconfirmedSinceMs),
+      problem: this.#isRolledBack ? 'rolled-back' : this.#writeProblem,
+    };
   }
 
   /** Switches to new TLS certificates; see `EtcdGateway.useTls`. */
@@ -156,6 +189,7 @@ export class EtcdStore implements Store {
   async read(): Promise<VersionedState> {
     const { kvs } = await this.#gateway.call<RangeResponse>('kv/range', { key: toBase64(this.#stateKey) });
     const versioned = kvs?.[0] ? this.#keyCache.decodeState(kvs[0]) : null;
+    this.#requireNoRollback();
     if (!versioned) throw new Error('the state of the cluster is gone from the store');
     this.#keyCache.cache.applyState(versioned);
     return versioned;
@@ -163,6 +197,7 @@ export class EtcdStore implements Store {
 
   async compareAndSwap(expectedRevision: number, nextState: ClusterState): Promise<CompareAndSwapResult> {
     if (this.#closed) throw new Error('the store is closed');
+    this.#requireNoRollback();
     const result = await this.#compareAndSwap(expectedRevision, nextState);
     this.#keyCache.cache.applyState(result.current);
     return result;
@@ -254,10 +289,27 @@ export class EtcdStore implements Store {
     const sentAtMs = monotonicMs();
     const value = encodeEtcdValue({ stamp: this.#nextWriteId(), content });
     const key = toBase64(`${this.#options.prefix}${name}`);
-    const { header } = await this.#lease.withLease(lease =>
-      this.#gateway.call<{ header: { revision: string } }>('kv/put', { key, value, lease }),
-    );
-    await this.#waitForWatch(Number(header.revision));
+    const knownRevision = this.#revisionTracker.revision;
+    this.#unconfirmedSinceMs = Math.min(this.#unconfirmedSinceMs, sentAtMs);
+    try {
+      this.#requireNoRollback();
+      const { header } = await this.#lease.withLease(lease =>
+        this.#gateway.call<{ header: { revision: string } }>('kv/put', { key, value, lease }),
+      );
+      if (Number(header.revision) <= knownRevision) {
+        const error = new EtcdError('unreachable', 'the revision of etcd has gone back');
+        this.#stream?.close(new WatchLagError(error.message));
+        throw error;
+      }
+      await this.#waitForWatch(Number(header.revision));
+    } catch (error) {
+      this.#writeProblem = classifyEtcdError(error as Error);
+      this.#keyCache.keepExpiredReports();
+      throw error;
+    }
+    this.#unconfirmedSinceMs = Number.POSITIVE_INFINITY;
+    this.#writeProblem = 'unreachable';
+    this.#keyCache.dropExpiredReports();
     this.#syncedAtMs = Math.max(this.#syncedAtMs, sentAtMs);
     if (sentAtMs - this.#endpointsRefreshedAtMs > ENDPOINT_REFRESH_INTERVAL_MS) this.#discoverEndpoints(sentAtMs);
   }
@@ -293,6 +345,10 @@ export class EtcdStore implements Store {
     }
   }
 
+  #requireNoRollback(): void {
+    if (this.#isRolledBack) throw new EtcdError('refused', 'etcd has lost the latest state of the cluster');
+  }
+
   #nextWriteId(): WriteId {
     this.#writeCount += 1;
     return { by: this.#instanceId, n: this.#writeCount };
@@ -302,21 +358,30 @@ export class EtcdStore implements Store {
    * Keeps a watch open until the store is closed. A new watch normally resumes after the last delivered revision. It
    * starts from a fresh read of all keys instead if that revision was compacted, or if the previous watch lagged or
    * delivered nothing. Resuming a lagging watch could fail forever, because etcd sends up to a thousand missed
-   * revisions in one message, which can exceed the size limit on every retry.
+   * revisions in one message, which can exceed the size limit on every retry. Either way the keys are read first,
+   * because etcd may have been restored from a snapshot in the meantime.
    */
   async #watchLoop(): Promise<void> {
     let retryMs = MIN_BACKOFF_MS;
+    let isVerified = this.#revisionTracker.revision > 0;
+    let nextStep: WatchRestart = 'reread-all';
     while (!this.#closed) {
-      const { receivedEvents, nextStep } = await this.#watchOnce();
+      let receivedEvents = false;
+      if (isVerified) ({ receivedEvents, nextStep } = await this.#watchOnce());
       if (this.#closed) return;
       retryMs = receivedEvents ? MIN_BACKOFF_MS : Math.min(retryMs * 2, MAX_BACKOFF_MS);
       await pause(retryMs);
-      if (nextStep === 'reread-all') await this.#readAll().catch(() => undefined);
+      isVerified = await this.#readAll(nextStep).then(
+        () => true,
+        () => false,
+      );
+      // Reports from long ago would seem new.
+      if (!isVerified) nextStep = 'reread-all';
     }
   }
 
   /** Runs one watch on one node until it ends. */
-  async #watchOnce(): Promise<{ receivedEvents: boolean; nextStep: 'resume' | 'reread-all' }> {
+  async #watchOnce(): Promise<{ receivedEvents: boolean; nextStep: WatchRestart }> {
     let receivedEvents = false;
     const { attemptTimeoutMs, prefix } = this.#options;
     try {
@@ -344,15 +409,32 @@ export class EtcdStore implements Store {
     }
   }
 
-  /** Reads all keys. This happens at startup and whenever a watch cannot resume. */
-  async #readAll(): Promise<void> {
+  /** Reads all keys, and caches them unless the watch can resume. Throws `EtcdError`, also after a rollback. */
+  async #readAll(nextStep: WatchRestart = 'reread-all'): Promise<void> {
+    const known = this.#keyCache.cache.state;
     const { prefix } = this.#options;
     const response = await this.#gateway.call<RangeResponse>('kv/range', {
       key: toBase64(prefix),
       range_end: toBase64(prefixRangeEnd(prefix)),
     });
+    if (known !== null) this.#isRolledBack = isRolledBack(known, this.#findState(response, known), this.#isRolledBack);
+    this.#requireNoRollback();
+    // A snapshot that has the latest state lacks only reports, which the members send again.
+    if (Number(response.header.revision) < this.#revisionTracker.revision) this.#revisionTracker.reset();
+    else if (nextStep === 'resume') return;
     this.#keyCache.applySnapshot(response.kvs ?? [], this.#revisionTracker.revision === 0);
     this.#recordReceivedRevision(Number(response.header.revision));
+  }
+
+  /** A running process continues with the `known` state if the stored one is unreadable. A starting process throws. */
+  #findState({ kvs = [] }: RangeResponse, known: VersionedState): VersionedState | null {
+    const keyValue = kvs.find(({ key }) => key === toBase64(this.#stateKey));
+    try {
+      return keyValue ? this.#keyCache.decodeState(keyValue) : null;
+    } catch (error) {
+      if (known.revision === COPY_REVISION) throw error;
+      return known;
+    }
   }
 
   #applyEvents(events: readonly EtcdKeyEvent[], revision: number): void {
