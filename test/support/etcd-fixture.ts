@@ -51,6 +51,8 @@ export class EtcdCluster {
   async signal(i: number, signal: NodeJS.Signals): Promise<void> {
     const node = this.#nodes[i];
     if (!node) return;
+    if (node.exitCode !== null || node.signalCode !== null)
+      throw new Error(`etcd node ${i} has ended by itself: ${node.exitCode ?? node.signalCode}`);
     const ended = signal === 'SIGKILL' ? new Promise(resolve => node.once('exit', resolve)) : null;
     node.kill(signal);
     await ended;

@@ -77,7 +77,7 @@ export class MemberService {
 
   /** Returns the HTTP status of a health check such as `primary`, or null if the API does not respond. */
   check(path: string): Promise<number | null> {
-    return fetch(`http://127.0.0.1:${this.#httpPort}/${path}`, { method: 'HEAD' }).then(
+    return fetch(`http://127.0.0.1:${this.httpPort}/${path}`, { method: 'HEAD' }).then(
       ({ status }) => status,
       () => null,
     );

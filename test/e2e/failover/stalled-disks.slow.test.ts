@@ -5,10 +5,10 @@ import { chownSync, mkdirSync, readFileSync, rmSync, statSync, symlinkSync, writ
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { ClusterEvent } from '@understudy/core/cluster';
-import type pg from 'pg';
+import pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, vi } from 'vitest';
 import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
-import { TestCluster } from '../../support/cluster.ts';
+import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { hasLoopDisks, LoopDisk } from '../../support/loop-disk.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { until } from '../../support/wait.ts';
@@ -135,6 +135,34 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
     expect(after.members.map(member => member.postmasterPid)).toEqual(
       before.members.map(member => member.postmasterPid),
     );
+  });
+
+  it('a primary whose agent has stopped with its disk is replaced', async () => {
+    const agentPid = primaryOf(before).agentPid!;
+    process.kill(agentPid, 'SIGSTOP');
+    disks.wal.freeze();
+    await write().finally(() => process.kill(agentPid, 'SIGCONT'));
+    expect((await cluster.status()).term).toBe(before.term + 1);
+  });
+
+  it('a primary is replaced if a stuck process keeps its WAL from being flushed', async () => {
+    const url = new URL(cluster.url);
+    url.port = String(primaryOf(before).port);
+    const direct = new pg.Client(url.href).on('error', () => undefined);
+    await direct.connect();
+    const { pid } = (await direct.query('select pg_backend_pid() as pid')).rows[0];
+    // The backend holds WALWriteLock during commit_delay, and is stopped while it does.
+    await direct.query('set commit_delay = 100000; set commit_siblings = 0');
+    direct.query(`do $$ begin loop insert into notes values (2); commit; end loop; end $$`).catch(() => undefined);
+    await until('a backend that is stopped in its sleep', async () => {
+      process.kill(pid, 'SIGCONT');
+      if (!readFileSync(`/proc/${pid}/wchan`, 'utf8').includes('nanosleep')) return null;
+      process.kill(pid, 'SIGSTOP');
+      const unflushed = await pool.query('select where pg_current_wal_insert_lsn() > pg_current_wal_flush_lsn()');
+      return unflushed.rowCount === 1 || null;
+    });
+    await write();
+    expect((await cluster.status()).term).toBe(before.term + 1);
   });
 
   it('a primary without synchronous standbys is replaced too', async () => {

@@ -347,6 +347,8 @@ export interface MemberReport {
   readonly diskFailure?: string;
   /** The age of the last test write that showed the member's disks to work. */
   readonly diskVerifiedAgoMs?: number;
+  /** True if the primary's agent is silent, and this member's test commit on the primary has timed out. */
+  readonly primaryCommitHangs?: boolean;
   /**
    * Which other members this replica can connect to. Replicas probe each other only while one of them has lost contact
    * with the primary; at other times this field is null or absent.

@@ -12,6 +12,7 @@ export { decideNextActions } from './decide.ts';
 export { withFirstPrimary } from './election/bootstrap.ts';
 export { shouldLetLeaseExpire } from './election/fencing.ts';
 export * from './election/reachability.ts';
+export { isPrimaryAgentSilent } from './election/triggers.ts';
 export { getVoteFromReport } from './election/votes.ts';
 export { getLsnIfClusterIdle } from './idle.ts';
 export type * from './model/action.ts';

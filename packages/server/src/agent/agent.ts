@@ -47,6 +47,7 @@ import { SettingsRollback } from './maintenance/settings-rollback.ts';
 import { ClusterSettingsSync, type SettingsProposal } from './maintenance/settings-sync.ts';
 import { SimulatedLagSync } from './maintenance/simulated-lag-sync.ts';
 import type { AgentOptions } from './messages.ts';
+import { PrimaryCommitProbe } from './monitoring/commit-monitors.ts';
 import { IdleModeDetector } from './monitoring/idle-mode.ts';
 import { OverloadDetector } from './monitoring/overload.ts';
 import { PeerReachabilityProbe } from './monitoring/peer-probe.ts';
@@ -123,6 +124,7 @@ export class Agent {
   readonly #settingsSync: ClusterSettingsSync;
   readonly #accessSync: AccessRulesSync;
   readonly #lagSync: SimulatedLagSync;
+  readonly #commitProbe: PrimaryCommitProbe;
   readonly #peerProbe: PeerReachabilityProbe;
   readonly #sourceMonitor: SourceClusterMonitor;
   readonly #storeClient: AgentStoreClient;
@@ -178,6 +180,7 @@ export class Agent {
     this.#lagSync = new SimulatedLagSync(deps.server, error =>
       this.#emit('action-failed', `The simulated lag could not be changed: ${error.message}`),
     );
+    this.#commitProbe = new PrimaryCommitProbe(deps.server);
     this.#peerProbe = new PeerReachabilityProbe(options.failover, () => this.#wakeup.notify());
     this.#sourceMonitor = new SourceClusterMonitor(
       options.member,
@@ -463,6 +466,7 @@ export class Agent {
     this.#peerProbe.setTargets(
       selectPeersToProbe(view, this.#primarySilenceAtLastObservationMs(), now).map(id => view.state.members[id]!),
     );
+    void this.#commitProbe.update(view);
     const decisions = decideNextActions(view, now);
     if (decisions.some(({ action }) => action.kind !== 'alarm')) this.#idleMode.exit();
     this.#maintenance.recordAccessProblem(this.#accessSync.describeProblem(view, report));
@@ -603,6 +607,7 @@ export class Agent {
       ...this.#monitor.disk.reportFields,
       ...(this.#storeClient.state?.paused ? { isPaused: true } : {}),
       ...this.#maintenance.reportFields,
+      ...(this.#commitProbe.hangs && { primaryCommitHangs: true }),
       sight: this.#peerProbe.reachability(this.#localState.primarySilentMs(monotonicMs())),
       unansweredMs: Math.round(this.#storeClient.msSinceLastConfirmation(monotonicMs())),
     };

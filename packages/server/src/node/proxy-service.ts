@@ -106,6 +106,7 @@ async function superviseProxy(
       void publishReport();
     },
   });
+  let lastProblem: string | null = null;
   const publishReport = async (): Promise<void> => {
     const report: RouterReport = {
       host: settings.host,
@@ -114,7 +115,18 @@ async function superviseProxy(
       status: proxy.status(),
       secretsGeneration: secrets.newestGeneration,
     };
-    await store.publishTopicMessage(ROUTERS_TOPIC, name, report).catch(() => undefined);
+    await store.publishTopicMessage(ROUTERS_TOPIC, name, report).then(
+      () => {
+        lastProblem = null;
+      },
+      (error: Error) => {
+        if (store.contact.problem !== lastProblem)
+          log.warn(
+            `Proxy ${name} serves only while the last known primary commits, because etcd fails: ${error.message}`,
+          );
+        lastProblem = store.contact.problem;
+      },
+    );
     if (Number.isFinite(store.syncedAtMs)) proxy.confirmClusterStateCurrent(performance.now() - store.syncedAtMs);
   };
   const routerReloader = new RouterSettingsReloader({

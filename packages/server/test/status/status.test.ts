@@ -8,10 +8,12 @@ import type {
 } from '@understudy/core/cluster';
 import { buildTopology, LagTracker } from '@understudy/core/routing';
 import { describe, expect, test } from 'vitest';
+import { checkHealth } from '../../src/api/health.ts';
 import type { RouterStatus } from '../../src/api/types.ts';
 import { STARTING_ROUTER_STATUS } from '../../src/node/processes/proxy-process.ts';
 import { RouterRegistry } from '../../src/node/router-registry.ts';
 import { buildStatusDocument } from '../../src/status/status.ts';
+import type { StoreContact } from '../../src/status/status-inputs.ts';
 import { makeReport, threeMembers } from '../store/fixture.ts';
 
 const RULE: QuorumRule = {
@@ -59,6 +61,7 @@ interface Scenario {
   /** The time since n2, which builds the status, last had contact with the store. */
   readonly silentMs?: number;
   readonly router?: RouterStatus;
+  readonly contact?: Partial<StoreContact>;
   readonly managedSinceMs?: number;
   readonly previousStartedAtMs?: number;
 }
@@ -72,6 +75,7 @@ function statusOf({
   agentsEnded = [],
   lag = new LagTracker(),
   silentMs = 0,
+  contact = {},
   managedSinceMs = 0,
   previousStartedAtMs,
   router = { clients: 1, reads: {}, writes: 2, held: 0, pid: 5 },
@@ -110,6 +114,7 @@ function statusOf({
       sinceContactMs: silentMs,
       problem: 'unreachable',
       sinceLeadershipProofMs: Number.POSITIVE_INFINITY,
+      ...contact,
     },
   });
 }
@@ -454,6 +459,22 @@ test('a member without contact to etcd reports that, and makes no claim about du
     { member: 'n2', code: 'store-unheard', message: expect.stringContaining('etcd') },
   ]);
   expect(statusOf({ silentMs: 1499 })).toMatchObject({ verdict: 'healthy', alarms: [] });
+});
+
+test.each<[Partial<StoreContact>, string, boolean]>([
+  [{ problem: 'no-quorum' }, 'no quorum', true],
+  [{ problem: 'no-space' }, 'NOSPACE', true],
+  [{ problem: 'rolled-back' }, 'old snapshot', true],
+  [{ sinceLeadershipProofMs: 2000 }, 'may have been replaced', false],
+])('a primary without etcd (%j) says "%s", and passes its check only while it commits', (contact, words, ok) => {
+  const status = statusOf({
+    silentMs: 30_000,
+    ages: { n2: 30_000, n3: 30_000 },
+    contact: { member: 'n1', sinceLeadershipProofMs: 300, ...contact },
+  });
+  expect(status.summary).toContain(words);
+  expect(status.members.map(({ state }) => state)).toEqual(['running', 'unknown', 'unknown']);
+  expect(checkHealth(status, { path: 'primary', member: 'n1', maxLagBytes: null }).ok).toBe(ok);
 });
 
 describe('blocked writes', () => {

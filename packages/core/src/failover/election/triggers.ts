@@ -175,20 +175,30 @@ function detectPartitionFailure(view: AgentView, rule: QuorumRule, nowMs: number
 }
 
 /**
+ * Returns true if only the replicas' veto keeps the primary in its role, and it could be replaced without its agent.
+ * With `acks` 0 it cannot, because only that agent stops its commits.
+ */
+export function isPrimaryAgentSilent(view: AgentView, rule: QuorumRule): boolean {
+  return rule.acks > 0 && msSinceTwoWayStoreContact(view, rule.primary) > view.config.leaseMs;
+}
+
+/**
  * Returns a replica that vetoes the failover, or null. A live replica vetoes if it recently received a message from
  * this term's primary, which proves that PostgreSQL is still running even if the primary's agent is not.
  *
- * Two kinds of replica cannot veto:
+ * Three kinds of replica cannot veto:
  * 1. A replica on an older timeline. It may be streaming from a member that was elected but never promoted.
  * 2. A replica that cannot connect to the primary, if the primary has also been out of contact with the store for
  *    `streamVetoMs`. This indicates a one-way partition, in which the primary still sends keepalives but receives
  *    nothing.
+ * 3. A replica whose test commit on the primary hangs. A primary sends keepalives even when its disk is dead.
  */
 function findVetoingReplica(view: AgentView, rule: QuorumRule, nowMs: number): string | null {
   const isPrimaryOutOfContact =
     rule.acks > 0 && msSinceTwoWayStoreContact(view, rule.primary) >= view.config.streamVetoMs;
   for (const [id, member] of Object.entries(view.members)) {
     if (isPrimaryOutOfContact && member.report.sight?.lost.includes(rule.primary)) continue;
+    if (rule.acks > 0 && member.report.primaryCommitHangs) continue;
     const { server } = member.report;
     if (server.kind !== 'replica' || !server.receiver?.streaming || !isMemberLive(view, id, nowMs)) continue;
     if (parseReplicaApplicationName(server.followsAs ?? '')?.term !== rule.term || server.timeline < rule.timeline)

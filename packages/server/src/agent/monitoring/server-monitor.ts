@@ -13,6 +13,7 @@ import {
   type ServerObservation,
 } from '../../postgres/index.ts';
 import { ProgressTimer } from '../../postgres/os/progress.ts';
+import { WalStallMonitor } from './commit-monitors.ts';
 import { DiskMonitor } from './disk-monitor.ts';
 import { HangTimer } from './hang-timer.ts';
 import { WalReceiverMessageAgeTracker } from './receiver-message-clock.ts';
@@ -84,6 +85,7 @@ export class ServerMonitor {
   #loginError: string | null = null;
   #isSuspended = false;
   #progressTimer: ProgressTimer | null = null;
+  readonly #walStall: WalStallMonitor;
   readonly #hangTimer: HangTimer;
   readonly #messageAgeTracker = new WalReceiverMessageAgeTracker();
   #runningObservation: Promise<void> | null = null;
@@ -97,6 +99,7 @@ export class ServerMonitor {
     this.#config = config;
     this.#now = now;
     this.#hangTimer = new HangTimer(config.heartbeatMs * 2);
+    this.#walStall = new WalStallMonitor(server);
     this.disk = new DiskMonitor(server.disk, config.heartbeatMs, now);
   }
 
@@ -179,7 +182,7 @@ export class ServerMonitor {
     const hasResponded = this.#respondedAtMs !== null;
     this.#probeDisk(hasResponded && this.#hangTimer.weightedHangMs > 2 * this.#config.heartbeatMs && !this.#isIdle());
     if (hasResponded && !this.#isSuspended && this.disk.pendingMs > DISK_WAIT_MS) {
-      if (this.disk.isOverdue) this.#hangTimer.restart(now);
+if (this.disk.isOverdue) { this.#hangTimer.restart(now); this.#walStall.reset(); }
       return;
     }
     this.#hangTimer.recordSample(now, isUnresponsive ? readServerProcessStats(pid) : null, this.#respondsToPing);
@@ -203,7 +206,7 @@ export class ServerMonitor {
 
   /** Returns the server's current state, or null if nothing is known since the postmaster last started or exited. */
   report(): ServerReport | null {
-    const hangMs = Math.round(this.#hangTimer.weightedHangMs);
+    const hangMs = Math.round(Math.max(this.#hangTimer.weightedHangMs, this.#walStall.overdueMs));
     if (this.#report?.kind !== 'primary' && this.#report?.kind !== 'replica') return this.#report;
     const lastRole = this.#report.kind;
     const { failure } = this.disk;
@@ -223,6 +226,7 @@ export class ServerMonitor {
    * state.
    */
   reset(): void {
+    this.#walStall.reset();
     this.#observation = null;
     this.#progressTimer = null;
     this.#respondedAtMs = null;
@@ -305,6 +309,7 @@ export class ServerMonitor {
         this.#progressTimer?.reset();
       this.#report = toServerReport(this.#observation);
       this.#systemId = observed.systemId;
+      void this.#walStall.update(observed, startMs);
       this.#failedObservations = 0;
       this.#hangTimer.restart(this.#respondedAtMs);
       this.#validAsOfMs = startMs;

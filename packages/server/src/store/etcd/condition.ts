@@ -15,13 +15,9 @@ export function classifyEtcdError({ message }: Error): EtcdProblem {
   return message.includes('no leader') ? 'no-quorum' : 'unreachable';
 }
 
-/**
- * Returns true if the state in etcd does not follow from the one that this process knows. After a rollback, only the
- * known state itself ends the condition, because a higher revision may be a change of the outdated state.
- */
-export function isRolledBack(known: VersionedState, stored: VersionedState | null, wasRolledBack: boolean): boolean {
+/** Returns true if the state in etcd is missing, or older than the one that this process knows. */
+export function isRolledBack(known: VersionedState, stored: VersionedState | null): boolean {
   if (stored === null || stored.revision < known.revision) return true;
   const isSameCluster = stored.state.id === known.state.id && stored.state.systemId === known.state.systemId;
-  if (isSameCluster && getHighestTerm(stored.state) < getHighestTerm(known.state)) return true;
-  return wasRolledBack && known.revision !== COPY_REVISION && stored.revision !== known.revision;
+  return isSameCluster && getHighestTerm(stored.state) < getHighestTerm(known.state);
 }

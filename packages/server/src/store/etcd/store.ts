@@ -417,13 +417,32 @@ export class EtcdStore implements Store {
       key: toBase64(prefix),
       range_end: toBase64(prefixRangeEnd(prefix)),
     });
-    if (known !== null) this.#isRolledBack = isRolledBack(known, this.#findState(response, known), this.#isRolledBack);
+    if (known !== null)
+      this.#isRolledBack =
+        isRolledBack(known, this.#findState(response, known)) ||
+        (this.#isRolledBack && !(await this.#isInHistory(known)));
     this.#requireNoRollback();
     // A snapshot that has the latest state lacks only reports, which the members send again.
     if (Number(response.header.revision) < this.#revisionTracker.revision) this.#revisionTracker.reset();
     else if (nextStep === 'resume') return;
     this.#keyCache.applySnapshot(response.kvs ?? [], this.#revisionTracker.revision === 0);
     this.#recordReceivedRevision(Number(response.header.revision));
+  }
+
+  /**
+   * Returns true if etcd's history has this state. After a rollback, a higher revision alone may be a change of the
+   * outdated state. Throws `EtcdError`, also if the revision was compacted.
+   */
+  async #isInHistory({ revision }: VersionedState): Promise<boolean> {
+    const isKeyAtRevision = async (at: number): Promise<boolean> => {
+      const { kvs } = await this.#gateway.call<RangeResponse>('kv/range', {
+        key: toBase64(this.#stateKey),
+        revision: String(at),
+      });
+      return Number(kvs?.[0]?.mod_revision) === revision;
+    };
+    // Revision 0 means the newest, which no compaction removes.
+    return revision === COPY_REVISION || (await isKeyAtRevision(0)) || (await isKeyAtRevision(revision));
   }
 
   /** A running process continues with the `known` state if the stored one is unreadable. A starting process throws. */

@@ -1,5 +1,5 @@
 import type { Store } from '@understudy/core/cluster';
-import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { EtcdCluster } from '../../../../../test/support/etcd-fixture.ts';
 import { eventually } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
@@ -65,6 +65,33 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     await store.publishReport(makeReport('n1'));
     expect(store.current).toEqual({ revision, state });
     await expect(store.compareAndSwap(revision, state)).rejects.toMatchObject({ code: 'state-newer' });
+  });
+
+  test('a restored snapshot is used if it has the latest state, and refused if it has not', async () => {
+    const own = await EtcdCluster.start(1);
+    onTestFinished(() => own.stop());
+    const store = await open({ endpoints: own.endpoints });
+    const listener = new RecordingListener();
+    store.watch(listener);
+    const publish = (sequence: number): Promise<void> =>
+      vi.waitFor(() => store.publishReport(makeReport('n1', { sequence })), 60_000);
+    await own.signal(0, 'SIGKILL');
+    const restoreFiles = own.snapshot();
+    const restore = async (): Promise<void> => {
+      await own.signal(0, 'SIGKILL');
+      restoreFiles();
+      own.startNode(0);
+    };
+    own.startNode(0);
+    for (let sequence = 1; sequence < 30; sequence++) await publish(sequence);
+    await restore();
+    await publish(30);
+    expect(listener.reports.at(-1)?.sequence).toBe(30);
+    const { current } = await store.compareAndSwap(store.current.revision, { ...threeMembers(), paused: { atMs: 1 } });
+    await restore();
+    await vi.waitUntil(() => store.contact.problem === 'rolled-back', 60_000);
+    await expect(store.publishReport(makeReport('n1'))).rejects.toThrow('lost the latest state');
+    expect(store.current).toEqual(current);
   });
 
   test('stores that initialize concurrently all end up with the same state', async () => {
