@@ -125,17 +125,21 @@ describe('a renewed certificate', () => {
     const end = watchApiCertificate(api.server, api.files, loadApiTls(api.files), message => warnings.push(message));
     const renewed = await api.renew();
     expect(await presentedFingerprint()).not.toBe(fingerprint(renewed));
-// The files are read in the background, and a poll is skipped while the previous one runs.
-const pollUntil = (isDone: () => boolean | Promise<boolean>): Promise<unknown> => vi.waitUntil(() => { vi.advanceTimersByTime(10_000); return isDone(); }, 20_000);
-await pollUntil(async () => (await presentedFingerprint()) === fingerprint(renewed));
-writeFileSync(api.files.cert, 'half a certif');
-let pollsAfterWarning = 0;
-await pollUntil(() => warnings.length > 0 && ++pollsAfterWarning > 3);
-expect(await presentedFingerprint()).toBe(fingerprint(renewed));
-expect(warnings).toHaveLength(1);
-expect(warnings[0]).toContain('as it was');
-const last = await api.renew();
-await pollUntil(async () => (await presentedFingerprint()) === fingerprint(last));
+    // The files are read in the background, and a poll is skipped while the previous one runs.
+    const pollUntil = (isDone: () => boolean | Promise<boolean>): Promise<unknown> =>
+      vi.waitUntil(() => {
+        vi.advanceTimersByTime(10_000);
+        return isDone();
+      }, 20_000);
+    await pollUntil(async () => (await presentedFingerprint()) === fingerprint(renewed));
+    writeFileSync(api.files.cert, 'half a certif');
+    let pollsAfterWarning = 0;
+    await pollUntil(() => warnings.length > 0 && ++pollsAfterWarning > 3);
+    expect(await presentedFingerprint()).toBe(fingerprint(renewed));
+    expect(warnings).toHaveLength(1);
+    expect(warnings[0]).toContain('as it was');
+    const last = await api.renew();
+    await pollUntil(async () => (await presentedFingerprint()) === fingerprint(last));
     end();
   });
 });

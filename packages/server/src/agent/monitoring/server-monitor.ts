@@ -182,7 +182,10 @@ export class ServerMonitor {
     const hasResponded = this.#respondedAtMs !== null;
     this.#probeDisk(hasResponded && this.#hangTimer.weightedHangMs > 2 * this.#config.heartbeatMs && !this.#isIdle());
     if (hasResponded && !this.#isSuspended && this.disk.pendingMs > DISK_WAIT_MS) {
-if (this.disk.isOverdue) { this.#hangTimer.restart(now); this.#walStall.reset(); }
+      if (this.disk.isOverdue) {
+        this.#hangTimer.restart(now);
+        this.#walStall.reset();
+      }
       return;
     }
     this.#hangTimer.recordSample(now, isUnresponsive ? readServerProcessStats(pid) : null, this.#respondsToPing);
