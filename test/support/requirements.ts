@@ -5,11 +5,12 @@
 
 import { spawnSync } from 'node:child_process';
 import { accessSync, chmodSync, constants, existsSync, mkdtempSync, statSync, symlinkSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { machine, tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 
 /** Debian does not put the server programs on PATH. Tests that use them expect this major version. */
 export const DEBIAN_BIN = '/usr/lib/postgresql/15/bin';
+export const LIBFAKETIME = `/usr/lib/${machine()}-linux-gnu/faketime/libfaketimeMT.so.1`;
 export const JDBC_JAR = '/usr/share/java/postgresql.jar';
 export const DEBIAN_GOPATH = '/usr/share/gocode';
 
@@ -27,6 +28,7 @@ const CONDITIONS: Readonly<Record<string, () => boolean>> = {
   pg_cron: () => existsSync(join(DEBIAN_BIN, '../lib/pg_cron.so')),
   postgis: () => existsSync(join(DEBIAN_BIN, '../lib/postgis-3.so')),
   hypopg: () => existsSync(join(DEBIAN_BIN, '../lib/hypopg.so')),
+  libfaketime: () => existsSync(LIBFAKETIME),
   pgjdbc: () => existsSync(JDBC_JAR),
   pgx: () => existsSync(join(DEBIAN_GOPATH, 'src/github.com/jackc/pgx')),
 };

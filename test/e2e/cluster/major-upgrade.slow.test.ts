@@ -1,6 +1,6 @@
 // `understudy upgrade --postgres` on real servers: under load, with refusals, with a rollback, and killed in each step.
 
-import { existsSync, readFileSync, renameSync, symlinkSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync, realpathSync, renameSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { UPGRADE_STEPS, type UpgradeStep } from '@understudy/core/failover';
@@ -147,7 +147,7 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     expect(await query('SELECT slot_name FROM pg_replication_slots WHERE database IS NOT NULL')).toBe('late');
   });
 
-  it('ignores timeouts, names a linked pg_wal, keeps unlogged rows, and rolls back after a failover', async () => {
+  it('ignores timeouts, keeps a linked pg_wal and unlogged rows, and rolls back after a failover', async () => {
     await start('--provider', 'conda');
     await query('CREATE UNLOGGED TABLE u AS SELECT 1 AS n');
     await query('CREATE DATABASE strict');
@@ -164,14 +164,15 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     renameSync(link, location);
     symlinkSync(location, link);
     expectSuccess(await cluster.up());
-    const note = `${link} is a link to ${location}`;
-    expect(await cluster.command(...UPGRADE)).toMatchObject({ code: 0, stderr: expect.stringContaining(note) });
+    expectSuccess(await cluster.command(...UPGRADE));
+    expect(realpathSync(link)).toBe(realpathSync(location));
     expect(await query('SELECT n FROM u')).toBe(1);
     const { primary, members } = await cluster.waitUntilHealthy();
     process.kill(members.find(({ id }) => id === primary)!.postmasterPid!, 'SIGKILL');
     await cluster.waitForStatus('a failover', status => status.primary !== primary && status.verdict === 'healthy');
     expectSuccess(await cluster.command('upgrade', '--rollback', '--yes'));
     expect(await query(VERSION_AND_ROWS)).toBe('17 1');
+    expect(realpathSync(link)).toBe(realpathSync(location));
   });
 
   it('takes the programs from elsewhere for the npm build, and keeps whenAlone: block', async () => {

@@ -216,23 +216,26 @@ describe('an archive', () => {
     }
   });
 
-  it('passes verification after restores, and so does a single backup of a later timeline in a bucket', async () => {
-    expectSuccess(await command('backup', 'verify'));
-    const s3 = await startS3TestServer(join(cluster.parent, 's3'));
-    try {
-      const place = s3.address('single');
-      const created = await command('backup', 'create', '--into', place, '--json');
-      expectSuccess(created);
-      const backup = JSON.parse(created.stdout) as { id: string; timeline: number };
-      expect(backup.timeline).toBeGreaterThan(1);
-      expect(JSON.parse((await command('backup', 'list', place, '--json')).stdout)).toMatchObject({
-        backups: [{ id: backup.id }],
-      });
-      expectSuccess(await command('backup', 'verify', place));
-    } finally {
-      await s3.close();
-    }
-  });
+  it.runIf(has('micromamba'))(
+    'passes verification after restores, and so does a single backup of a later timeline in a bucket',
+    async () => {
+      expectSuccess(await command('backup', 'verify'));
+      const s3 = await startS3TestServer(join(cluster.parent, 's3'));
+      try {
+        const place = s3.address('single');
+        const created = await command('backup', 'create', '--into', place, '--json');
+        expectSuccess(created);
+        const backup = JSON.parse(created.stdout) as { id: string; timeline: number };
+        expect(backup.timeline).toBeGreaterThan(1);
+        expect(JSON.parse((await command('backup', 'list', place, '--json')).stdout)).toMatchObject({
+          backups: [{ id: backup.id }],
+        });
+        expectSuccess(await command('backup', 'verify', place));
+      } finally {
+        await s3.close();
+      }
+    },
+  );
 
   it('of a running cluster is not changed silently', async () => {
     const elsewhere = join(cluster.parent, 'elsewhere');

@@ -1,5 +1,6 @@
 // Names base backups, and decides when the archive needs a new one and whether that one is full or incremental.
 
+import { isPeriodicWorkDue } from './clock.ts';
 import type { ArchivedPosition } from './position.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
 
@@ -13,14 +14,15 @@ export function isBackupUsable({ timeline, endLsn }: ArchivedBackup, position: A
   return isOnTimelineHistory && endLsn >= position.sinceLsn;
 }
 
-/** Returns true if no usable base backup has ended within the last `intervalMs`. */
+/** Returns true unless the last usable one of `backups`, in the order taken, ended within the last `intervalMs`. */
 export function isBackupDue(
   backups: readonly ArchivedBackup[],
   position: ArchivedPosition,
   intervalMs: number,
   nowMs: number,
 ): boolean {
-  return !backups.some(backup => isBackupUsable(backup, position) && backup.endedAtMs > nowMs - intervalMs);
+  const last = backups.findLast(backup => isBackupUsable(backup, position));
+  return last === undefined || isPeriodicWorkDue(last.endedAtMs, intervalMs, nowMs);
 }
 
 /** The error messages of the last base backup and of the last test restore. Null stands for success or no attempt. */
@@ -74,7 +76,7 @@ export function chooseBaseForIncrementalBackup(
   if (
     !fullBackup ||
     !isBackupUsable(fullBackup, position) ||
-    nowMs - fullBackup.endedAtMs >= Math.min(retentionMs, FULL_BACKUP_INTERVAL_MS)
+    isPeriodicWorkDue(fullBackup.endedAtMs, Math.min(retentionMs, FULL_BACKUP_INTERVAL_MS), nowMs)
   )
     return null;
   return backups.some(({ basedOn, bytes }) => basedOn === fullBackup.id && bytes > fullBackup.bytes / 2)

@@ -10,6 +10,7 @@ export {
   isBackupUsable,
   mayBeRunningElsewhere,
 } from './backup-schedule.ts';
+export { isPeriodicWorkDue, wasClockSetBack } from './clock.ts';
 export { type ArchivedHistory, findHistoryConflict, findLastCommonWalRange, findWriterConflict } from './continuity.ts';
 export { findArchiveGaps } from './gaps.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
@@ -20,7 +21,7 @@ export {
   findArchiveResumePoint,
 } from './position.ts';
 export type * from './recovery-plan.ts';
-export { planRecovery } from './recovery-plan.ts';
+export { findWalEnd, listSourcesThatReach, planRecovery } from './recovery-plan.ts';
 export {
   formatRecoveryTarget,
   formatRecoveryTargetTime,
@@ -29,9 +30,10 @@ export {
   type RecoveryTargetParseResult,
   type UtcOffsetLookup,
 } from './recovery-target.ts';
+export { assessBackups, type BackupAssessment, findIntactWalStart } from './restorability.ts';
 export { type ExpiredArchiveObjects, findExpiredObjects } from './retention.ts';
 export type { ArchiveStatus } from './status.ts';
-export { StopRecordFinder } from './stop-record.ts';
+export { type ClockStep, StopRecordFinder, type TargetPassage } from './stop-record.ts';
 export {
   parseWalObjectName,
   type WalArchiveObject,

@@ -13,11 +13,11 @@
 // the caller distinguish the true end of the archive from missing WAL.
 
 import type { Lsn, TimelineHistory } from '../cluster/index.ts';
-import { timelineHistoryFileName, walSegmentName, walSegmentStart } from '../wal/index.ts';
+import { walSegmentName, walSegmentStart } from '../wal/index.ts';
 import { findContiguousWalRanges } from './partial-segments.ts';
 import type { ArchivedPosition } from './position.ts';
 import type { RecoveryTarget } from './recovery-target.ts';
-import { type WalArchiveObject } from './wal-names.ts';
+import { groupBySegment, type WalArchiveObject } from './wal-names.ts';
 
 /** A base backup in the archive. */
 export interface ArchivedBackup {
@@ -27,10 +27,12 @@ export interface ArchivedBackup {
   readonly startLsn: Lsn;
   /** The LSN from which the restored data is consistent. */
   readonly endLsn: Lsn;
-  /** When the backup ended, by the server's clock. */
+  /** When the backup ended, by the clock of the primary's machine. */
   readonly endedAtMs: number;
   /** For an incremental backup, the ID of the full backup that it depends on. */
   readonly basedOn?: string;
+  /** The IDs of the backups that were known to be damaged, or followed by a gap, when this one began. */
+  readonly replaces?: readonly string[];
 }
 
 /**
@@ -45,6 +47,7 @@ export interface InPlaceRestoreRecord {
 /** An index of everything in the archive, without the contents. */
 export interface ArchiveListing {
   readonly segmentBytes: number;
+  /** In the order in which they were taken. */
   readonly backups: readonly ArchivedBackup[];
   readonly wal: readonly WalArchiveObject[];
   readonly histories: ReadonlyMap<number, TimelineHistory>;
@@ -60,20 +63,11 @@ export interface RecoverySegment {
   readonly parts: readonly WalArchiveObject[];
 }
 
-/** The base backup, WAL segments and history files that are needed to reach a recovery target. */
-export interface RecoveryPlan {
+/** A base backup and the WAL that can be replayed on it. */
+export interface RecoverySource {
   readonly backup: ArchivedBackup;
-  /** The timeline that replay follows. */
-  readonly timeline: number;
-  /**
-   * The highest timeline in the archive. A restored cluster that writes to this same archive must start a higher
-   * timeline.
-   */
-  readonly newestTimeline: number;
-  /** The segments in replay order, without gaps. */
+  /** The segments in replay order, without gaps. There is at least one. */
   readonly segments: readonly RecoverySegment[];
-  /** Names of the history files to place in pg_wal. */
-  readonly historyFiles: readonly string[];
   /**
    * True if WAL is missing after the last segment: either later WAL exists beyond a gap, or the archive's recorded
    * position is further ahead.
@@ -81,9 +75,29 @@ export interface RecoveryPlan {
   readonly endsAtGap: boolean;
 }
 
+/** The base backup, WAL segments and timeline histories that are expected to reach a recovery target. */
+export interface RecoveryPlan extends RecoverySource {
+  /** All sources on the timeline, in WAL order. A restore turns to them after damage or a wrong clock. */
+  readonly sources: readonly RecoverySource[];
+  /** True if the restore may use no other backup than `backup`. */
+  readonly isBackupFixed: boolean;
+  /** The time at the end of the archive. */
+  readonly endAtMs: number;
+  /** The timeline that replay follows. */
+  readonly timeline: number;
+  /**
+   * The highest timeline in the archive. A restored cluster that writes to this same archive must start a higher
+   * timeline.
+   */
+  readonly newestTimeline: number;
+  /** The histories to place in pg_wal, by timeline. */
+  readonly histories: ReadonlyMap<number, TimelineHistory>;
+}
+
 /** The reason why a recovery target cannot be reached. */
 export type RecoveryPlanError =
   | { readonly kind: 'empty' }
+  | { readonly kind: 'backup-unsuitable'; readonly id: string; readonly suitableIds: readonly string[] }
   | { readonly kind: 'before-first'; readonly firstMs: number; readonly firstLsn: Lsn }
   | { readonly kind: 'after-last'; readonly lastMs: number; readonly lastLsn: Lsn };
 
@@ -95,32 +109,54 @@ export type RecoveryPlanResult =
  * Plans the recovery to `target`. The plan consists of the newest base backup that ended at or before the target, and
  * all later WAL along the target timeline. Returns an error if the archive has no usable backup, or if the target is
  * outside the range that the archive covers.
+ *
+ * @param backupId The backup to start from instead.
  */
-export function planRecovery(listing: ArchiveListing, target: RecoveryTarget): RecoveryPlanResult {
-  const { backups, position, segmentBytes } = listing;
+export function planRecovery(listing: ArchiveListing, target: RecoveryTarget, backupId?: string): RecoveryPlanResult {
+  const { backups, position } = listing;
   if (backups.length === 0 || position === null) return { ok: false, error: { kind: 'empty' } };
   if (target.kind === 'time' && target.atMs > position.atMs)
     return { ok: false, error: { kind: 'after-last', lastMs: position.atMs, lastLsn: position.lsn } };
   const timeline = chooseTargetTimeline(listing, target);
-  const candidates = backups
+  const sources = backups
     .filter(backup => isBackupOnTimelineHistory(listing, backup, timeline))
     .map(backup => ({ backup, ...collectSegments(listing, backup, timeline) }))
     // The WAL inside a base backup stops in the middle of a segment. Replay needs the rest of that segment from the
     // archive, so a backup for which the archive has no segment is unusable.
     .filter(({ segments }) => segments.length > 0)
     .toSorted((a, b) => (a.backup.endLsn < b.backup.endLsn ? -1 : 1));
-  const chosen = candidates.findLast(({ backup }) => endsAtOrBeforeTarget(backup, target));
-  const oldest = candidates[0]?.backup;
+  const suitable = sources.filter(({ backup }) => endsAtOrBeforeTarget(backup, target));
+  const isBackupFixed = backupId !== undefined;
+  const chosen = suitable.findLast(({ backup }) => !isBackupFixed || backup.id === backupId);
+  if (isBackupFixed && !chosen) {
+    const suitableIds = suitable.map(({ backup }) => backup.id);
+    return { ok: false, error: { kind: 'backup-unsuitable', id: backupId, suitableIds } };
+  }
+  const oldest = sources[0]?.backup;
   if (!oldest) return { ok: false, error: { kind: 'empty' } };
   if (!chosen)
     return { ok: false, error: { kind: 'before-first', firstMs: oldest.endedAtMs, firstLsn: oldest.endLsn } };
-  const walEndLsn = chosen.segments.at(-1)?.parts.at(-1)?.endLsn ?? walSegmentStart(chosen.backup.endLsn, segmentBytes);
+  const walEndLsn = findWalEnd(chosen);
   if (target.kind === 'lsn' && target.lsn > walEndLsn)
     return { ok: false, error: { kind: 'after-last', lastMs: position.atMs, lastLsn: walEndLsn } };
-  const historyFiles = [...listing.histories.keys()]
-    .filter(historyTimeline => historyTimeline <= timeline)
-    .map(timelineHistoryFileName);
-  return { ok: true, plan: { ...chosen, timeline, newestTimeline: Math.max(...listTimelines(listing)), historyFiles } };
+  const histories = new Map([...listing.histories].filter(([id]) => id <= timeline));
+  const newestTimeline = Math.max(...listTimelines(listing));
+  return {
+    ok: true,
+    plan: { ...chosen, sources, isBackupFixed, endAtMs: position.atMs, timeline, newestTimeline, histories },
+  };
+}
+
+/** Returns the LSN at which a source's WAL ends. */
+export function findWalEnd({ segments }: Pick<RecoverySource, 'segments'>): Lsn {
+  return segments.at(-1)!.parts.at(-1)!.endLsn;
+}
+
+/** Returns the sources that lead to `stopLsn`, or to the end of the archive if that is null. The newest comes first. */
+export function listSourcesThatReach(plan: RecoveryPlan, stopLsn: Lsn | null): readonly RecoverySource[] {
+  return (plan.isBackupFixed ? [plan] : plan.sources.toReversed()).filter(source =>
+    stopLsn === null ? !source.endsAtGap : source.backup.endLsn <= stopLsn && stopLsn <= findWalEnd(source),
+  );
 }
 
 function endsAtOrBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): boolean {
@@ -143,11 +179,14 @@ function endsAtOrBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): b
  * the newest timeline that preceded the restore.
  */
 function chooseTargetTimeline(listing: ArchiveListing, target: RecoveryTarget): number {
-  const { inPlaceRestores } = listing;
-  const laterRestoreTimelines =
-    target.kind === 'time'
-      ? inPlaceRestores.filter(({ atMs }) => atMs > target.atMs).map(({ timeline }) => timeline)
-      : [];
+  const targetMs = target.kind === 'time' ? target.atMs : Number.POSITIVE_INFINITY;
+  // A restore that precedes this backup precedes the target, even if a wrong clock gave it a later time.
+  const lastBackup = listing.backups
+    .toSorted((a, b) => a.endedAtMs - b.endedAtMs)
+    .findLast(({ endedAtMs }) => endedAtMs <= targetMs);
+  const laterRestoreTimelines = listing.inPlaceRestores
+    .filter(({ atMs, timeline }) => atMs > targetMs && timeline > (lastBackup?.timeline ?? 0))
+    .map(({ timeline }) => timeline);
   const firstExcludedTimeline = Math.min(...laterRestoreTimelines, Number.POSITIVE_INFINITY);
   return Math.max(...listTimelines(listing).filter(timeline => timeline < firstExcludedTimeline));
 }
@@ -178,14 +217,10 @@ function collectSegments(
   backup: ArchivedBackup,
   timeline: number,
 ): { segments: readonly RecoverySegment[]; endsAtGap: boolean } {
-  const { segmentBytes, wal } = listing;
+  const { segmentBytes, wal, position } = listing;
   const timelinePath = [...(listing.histories.get(timeline) ?? []), { timeline, endLsn: null }];
-  const bySegment = new Map<string, WalArchiveObject[]>();
-  for (const object of wal) {
-    const name = walSegmentName(object.timeline, object.startLsn, segmentBytes);
-    bySegment.set(name, [...(bySegment.get(name) ?? []), object]);
-  }
-  const archivedTimelines = new Set(wal.map(object => object.timeline));
+  const bySegment = groupBySegment(wal, segmentBytes);
+  const archivedTimelines = new Set([...wal.map(object => object.timeline), position?.timeline]);
   const segments: RecoverySegment[] = [];
   for (let startLsn = walSegmentStart(backup.endLsn, segmentBytes); ; startLsn += BigInt(segmentBytes)) {
     const source = timelinePath.findLast(
@@ -199,13 +234,14 @@ function collectSegments(
     if (segment) segments.push(segment);
     if (!segment || segment.parts.at(-1)!.endLsn < startLsn + BigInt(segmentBytes)) {
       const walEndLsn = segment?.parts.at(-1)?.endLsn ?? startLsn;
-      const { position } = listing;
       const endsBeforeArchivedPosition = position?.timeline === timeline && walEndLsn < position.lsn;
-      return {
-        segments,
-        endsAtGap:
-          endsBeforeArchivedPosition || wal.some(object => object.timeline === timeline && object.startLsn > walEndLsn),
-      };
+      const hasLaterWal = timelinePath.some(({ timeline: id, endLsn }) =>
+        wal.some(
+          object =>
+            object.timeline === id && object.startLsn > walEndLsn && (endLsn === null || object.startLsn < endLsn),
+        ),
+      );
+      return { segments, endsAtGap: endsBeforeArchivedPosition || hasLaterWal };
     }
   }
 }

@@ -2,6 +2,7 @@
 
 import { walSegmentName, walSegmentStart } from '../wal/index.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
+import { listIntactBackups } from './restorability.ts';
 import { type WalArchiveObject } from './wal-names.ts';
 
 export interface ExpiredArchiveObjects {
@@ -9,10 +10,18 @@ export interface ExpiredArchiveObjects {
   readonly wal: readonly WalArchiveObject[];
 }
 
+export interface RetentionPolicy {
+  readonly retentionMs: number;
+  readonly backupIntervalMs: number;
+}
+
+/** A backup may follow the previous one this much later than two intervals, without suggesting a clock jump. */
+const SCHEDULING_DELAY_MS = 120_000;
+
 /**
  * Returns the objects that are not needed to restore any point in the last `retentionMs` (the retention window).
  *
- * Recovery to the start of the window needs the newest backup from before the window, so that backup is retained
+ * Recovery to the start of the window needs the newest intact backup from before the window, so that one is retained
  * however old it is. The full backup on which a retained incremental backup depends is retained too. Only backups that
  * are older than all of these expire.
  *
@@ -21,21 +30,25 @@ export interface ExpiredArchiveObjects {
  */
 export function findExpiredObjects(
   listing: {
+    /** In the order in which they were taken. */
     readonly backups: readonly ArchivedBackup[];
+    readonly damagedIds?: readonly string[];
     readonly wal: readonly WalArchiveObject[];
     readonly segmentBytes: number;
   },
-  retentionMs: number,
+  { retentionMs, backupIntervalMs }: RetentionPolicy,
   nowMs: number,
 ): ExpiredArchiveObjects {
-  const sorted = listing.backups.toSorted((a, b) => a.endedAtMs - b.endedAtMs);
+  const { backups, damagedIds = [] } = listing;
+  const intact = listIntactBackups(backups, damagedIds);
+  const agesMs = computeCredibleAges(backups, backupIntervalMs, nowMs);
   const oldestNeededIndex = Math.max(
     0,
-    sorted.findLastIndex(({ endedAtMs }) => endedAtMs <= nowMs - retentionMs),
+    backups.findLastIndex((backup, i) => agesMs[i]! >= retentionMs && intact.includes(backup)),
   );
-  const neededFullBackupIds = new Set(sorted.slice(oldestNeededIndex).map(({ id, basedOn }) => basedOn ?? id));
-  const firstRetainedIndex = sorted.findIndex(({ id }, i) => i === oldestNeededIndex || neededFullBackupIds.has(id));
-  const retainedBackups = sorted.slice(firstRetainedIndex);
+  const neededFullBackupIds = new Set(backups.slice(oldestNeededIndex).map(({ id, basedOn }) => basedOn ?? id));
+  const firstRetainedIndex = backups.findIndex(({ id }, i) => i === oldestNeededIndex || neededFullBackupIds.has(id));
+  const retainedBackups = backups.slice(firstRetainedIndex);
   if (retainedBackups.length === 0) return { backups: [], wal: [] };
   const { segmentBytes } = listing;
   const isComplete = ({ startLsn, endLsn }: WalArchiveObject): boolean => endLsn - startLsn === BigInt(segmentBytes);
@@ -49,7 +62,27 @@ export function findExpiredObjects(
     );
   // Newest first, so that an interrupted deletion never leaves an incremental backup without its full backup.
   return {
-    backups: sorted.slice(0, firstRetainedIndex).toReversed(),
+    backups: backups.slice(0, firstRetainedIndex).toReversed(),
     wal: listing.wal.filter(object => !isNeeded(object)),
   };
+}
+
+/**
+ * Returns each backup's age in milliseconds, as far as the later backups confirm it. A long time without a backup may
+ * be a jump of the clock, so it does not count. If such times recur while the clock never goes back, the cluster only
+ * runs now and then, and each further one counts as one interval.
+ */
+function computeCredibleAges(backups: readonly ArchivedBackup[], intervalMs: number, nowMs: number): readonly number[] {
+  const agesMs: number[] = [];
+  let [ageMs, laterMs, hasIgnoredJump] = [0, nowMs, false];
+  for (const { endedAtMs } of backups.toReversed()) {
+    const stepMs = laterMs - endedAtMs;
+    if (stepMs < 0) hasIgnoredJump = false;
+    else if (stepMs <= 2 * intervalMs + SCHEDULING_DELAY_MS) ageMs += stepMs;
+    else if (hasIgnoredJump) ageMs += intervalMs;
+    else hasIgnoredJump = true;
+    agesMs.unshift(Math.min(ageMs, nowMs - endedAtMs));
+    laterMs = endedAtMs;
+  }
+  return agesMs;
 }

@@ -9,7 +9,7 @@ export interface ArchiveStatus {
   readonly why: string | null;
   /** Present while the problem is an alarm, which makes the cluster degraded. A brief failure is not an alarm. */
   readonly alarm?: 'archive-failing' | 'archive-refused' | 'archive-unrestorable' | undefined;
-  /** The earliest time that can be restored. */
+  /** The time from which every moment up to `newestAtMs` can be restored. Null if no base backup leads there. */
   readonly oldestAtMs: number | null;
   /** The latest time that can be restored. */
   readonly newestAtMs: number | null;

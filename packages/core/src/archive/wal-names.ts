@@ -47,3 +47,16 @@ export function parseWalObjectName(name: string, segmentBytes: number): WalArchi
     endLsn: segment.startLsn + (endOffset === undefined ? BigInt(segmentBytes) : BigInt(`0x${endOffset}`)),
   };
 }
+
+/** Groups WAL objects by the file name of their segment. */
+export function groupBySegment(
+  wal: readonly WalArchiveObject[],
+  segmentBytes: number,
+): ReadonlyMap<string, readonly WalArchiveObject[]> {
+  const bySegment = new Map<string, WalArchiveObject[]>();
+  for (const object of wal) {
+    const name = walSegmentName(object.timeline, object.startLsn, segmentBytes);
+    bySegment.set(name, [...(bySegment.get(name) ?? []), object]);
+  }
+  return bySegment;
+}

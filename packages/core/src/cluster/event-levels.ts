@@ -11,6 +11,7 @@ const EVENT_LOG_LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   'data-lost': 'error',
   'slot-lost': 'error',
   'protection-lost': 'error',
+  'archive-damaged': 'error',
   'archive-gap': 'error',
   'archive-failing': 'error',
   'archive-refused': 'error',

@@ -73,6 +73,7 @@ export const EVENT_KINDS = {
   'archive-refused':
     'The archive may belong to another cluster or to another copy of this one, so no WAL is written to it.',
   'archive-recovered': 'WAL is archived again. An archive-gap event reports any WAL that was lost meanwhile.',
+  'archive-damaged': 'WAL or a base backup in the archive is missing or damaged. A new base backup is taken.',
   'archive-gap':
     'WAL was removed before it was archived. Point-in-time recovery cannot reach the time up to the next base backup.',
   'cluster-restored': 'The cluster has data of an earlier point in time, from an archive.',

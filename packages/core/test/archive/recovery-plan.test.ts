@@ -1,11 +1,13 @@
 import {
   type ArchivedBackup,
   type ArchiveListing,
+  assessBackups,
   chooseBaseForIncrementalBackup,
   computeGaplessStartLsn,
   findArchiveResumePoint,
   findContiguousWalRanges,
   findExpiredObjects,
+  findIntactWalStart,
   findRestoreProblem,
   isBackupDue,
   parseWalObjectName,
@@ -50,6 +52,7 @@ const LISTING: ArchiveListing = {
   },
 };
 
+const keep = (retentionMs: number) => ({ retentionMs, backupIntervalMs: 1000 });
 const at = (atMs: number) => ({ kind: 'time', atMs, microseconds: 0 }) as const;
 
 const summarizePlan = (listing: ArchiveListing, atMs: number): unknown => {
@@ -119,6 +122,11 @@ describe('planRecovery', () => {
       inPlaceRestores: [{ timeline: 13, atMs: 6000 }],
       position: { timeline: 13, lsn: lsn(4, 50), history, atMs: 9000, sinceLsn: lsn(2) },
     };
+    const misdated = {
+      inPlaceRestores: [{ timeline: 13, atMs: 1e9 }],
+      backups: [...LISTING.backups, backup('c', 13, 3, 7000)],
+    };
+    expect(summarizePlan({ ...restored, ...misdated }, 8000)).toMatchObject({ timeline: 13 });
     expect(summarizePlan(restored, 5500)).toMatchObject({ from: 'b', timeline: 3 });
     expect(summarizePlan(restored, 6500)).toEqual({
       from: 'a',
@@ -221,10 +229,10 @@ describe('continuing an archive', () => {
   it('keeps a full backup while an incremental one needs it, and removes the incremental one first', () => {
     const [a, b] = LISTING.backups;
     const backups = [a!, { ...b!, basedOn: 'a' }];
-    expect(findExpiredObjects({ ...LISTING, backups }, 0, 9000)).toEqual({ backups: [], wal: [] });
-    expect(findExpiredObjects({ ...LISTING, backups: [...backups, backup('c', 3, 6, 6000)] }, 0, 9000).backups).toEqual(
-      backups.toReversed(),
-    );
+    expect(findExpiredObjects({ ...LISTING, backups }, keep(0), 9000)).toEqual({ backups: [], wal: [] });
+    expect(
+      findExpiredObjects({ ...LISTING, backups: [...backups, backup('c', 3, 6, 6000)] }, keep(0), 9000).backups,
+    ).toEqual(backups.toReversed());
   });
 
   it('bases a backup on the last full one, unless that is old, on another history, or mostly changed', () => {
@@ -239,17 +247,59 @@ describe('continuing an archive', () => {
   });
 
   it('keeps exactly what is needed to restore within the retention period', () => {
-    expect(findExpiredObjects(LISTING, 4500, 9000)).toEqual({ backups: [], wal: [] });
-    expect(findExpiredObjects(LISTING, 4000, 9000)).toEqual({
+    expect(findExpiredObjects(LISTING, keep(4500), 9000)).toEqual({ backups: [], wal: [] });
+    expect(findExpiredObjects(LISTING, keep(4000), 9000)).toEqual({
       backups: [LISTING.backups[0]],
       wal: LISTING.wal.filter(({ endLsn }) => endLsn <= lsn(5)),
     });
-    expect(findExpiredObjects(LISTING, 0, 1_000_000).backups).toHaveLength(1);
+    expect(findExpiredObjects(LISTING, keep(0), 1_000_000).backups).toHaveLength(1);
     const obsoletePart = wal(3, 5, 0, 100);
-    expect(findExpiredObjects({ ...LISTING, wal: [...LISTING.wal, obsoletePart] }, 4500, 9000)).toEqual({
+    expect(findExpiredObjects({ ...LISTING, wal: [...LISTING.wal, obsoletePart] }, keep(4500), 9000)).toEqual({
       backups: [],
       wal: [obsoletePart],
     });
-    expect(findExpiredObjects({ ...LISTING, backups: [] }, 0, 1_000_000)).toEqual({ backups: [], wal: [] });
+    expect(findExpiredObjects({ ...LISTING, backups: [] }, keep(0), 1_000_000)).toEqual({ backups: [], wal: [] });
+  });
+});
+
+describe('damage', () => {
+  const position = LISTING.position!;
+
+  it.each([
+    ['nothing', -1, 2],
+    ['a segment of the old timeline', 1, 4],
+    ['the abandoned end of the old timeline', 2, 2],
+    ['the segment of the failover', 3, 5],
+    ['a part of the current segment', 5, 7],
+  ])('the intact WAL begins after the loss of %s', (_, lost, segment) => {
+    expect(
+      findIntactWalStart(
+        LISTING.wal.filter((_object, i) => i !== lost),
+        position,
+        SEGMENT,
+      ),
+    ).toBe(lsn(segment));
+  });
+
+  it('a gap is a loss until an intact backup replaces the backups before it', () => {
+    const afterGap = { ...position, sinceLsn: lsn(4) };
+    expect(assessBackups(LISTING.backups, [], position).loss).toBeNull();
+    expect(assessBackups(LISTING.backups, [], afterGap)).toMatchObject({
+      usable: [{ id: 'b' }],
+      lostIds: ['a'],
+      loss: expect.stringContaining('0/4000000'),
+    });
+    const replaced = [...LISTING.backups, { ...backup('c', 3, 6, 9000), replaces: ['a'] }];
+    expect(assessBackups(replaced, [], afterGap).loss).toBeNull();
+    expect(assessBackups(replaced, ['c'], afterGap).loss).toContain('c is damaged');
+  });
+
+  it('a damaged backup does not make an intact one expire', () => {
+    expect(findExpiredObjects({ ...LISTING, damagedIds: ['b'] }, keep(0), 9000)).toEqual({ backups: [], wal: [] });
+  });
+
+  it('a backup can be chosen if it precedes the target', () => {
+    expect(planRecovery(LISTING, at(6000), 'a')).toMatchObject({ plan: { backup: { id: 'a' } } });
+    expect(planRecovery(LISTING, at(4000), 'b')).toMatchObject({ error: { suitableIds: ['a'] } });
   });
 });

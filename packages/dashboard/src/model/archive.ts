@@ -12,7 +12,7 @@ export function summarizeArchive(
   nowMs: number,
 ): { readonly recoveryWindow: string; readonly note: string } {
   if (oldestAtMs === null || newestAtMs === null || newestAtMs < oldestAtMs)
-    return { recoveryWindow: 'not yet', note: 'the first base backup is on its way' };
+    return { recoveryWindow: 'not yet', note: 'a base backup is on its way' };
   const verification =
     provenAtMs === null ? 'no test restore yet' : `test restore passed ${formatDuration(nowMs - provenAtMs)} ago`;
   const end =

@@ -60,6 +60,7 @@ const SEVERITY_BY_KIND: Partial<Record<EventKind, NoticeSeverity>> = {
   'slot-lost': 'danger',
   'archive-failing': 'danger',
   'archive-refused': 'danger',
+  'archive-damaged': 'danger',
   'archive-gap': 'danger',
   'backup-failed': 'warning',
   'backup-unproven': 'danger',

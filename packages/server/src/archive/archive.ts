@@ -5,6 +5,7 @@
 // so a write can safely be repeated. In contrast, `position.json` is overwritten regularly. That file records the time
 // up to which all acknowledged commits are archived.
 
+import { isDeepStrictEqual } from 'node:util';
 import {
   type ArchivedBackup,
   type ArchivedHistory,
@@ -26,7 +27,7 @@ import { type ClusterState, formatLsn, type Lsn, parseLsn, type TimelineHistory 
 import { timelineHistoryFileName, walSegmentStart } from '@understudy/core/wal';
 import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
-import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
+import { ArchiveError, type ArchiveStorage, nullIfDamaged } from './storage/storage.ts';
 import { findSystemAt, periodObjectName, storageOfSystem } from './systems.ts';
 
 /**
@@ -50,6 +51,9 @@ export interface ArchivedClusterIdentity {
 export interface BackupRecord {
   readonly schema: 1;
   readonly id: string;
+  /** Orders the backups without a clock. Absent in the records of older releases. */
+  readonly sequence?: number;
+  readonly replaces?: ArchivedBackup['replaces'];
   readonly serverVersion: string;
   readonly timeline: number;
   readonly startLsn: string;
@@ -78,6 +82,22 @@ const MAX_LISTING_ATTEMPTS = 10;
 const OWNER_FILE = 'archive.json';
 const POSITION_FILE = 'position.json';
 const VERIFICATION_FILE = 'proof.json';
+const DAMAGE_FILE = 'damage.json';
+
+/** The damage that reading the archive's objects has revealed, and that a listing does not show. */
+export interface DamageRecord {
+  readonly backupIds: readonly string[];
+  readonly walNames: readonly string[];
+}
+
+export interface BackupInventory {
+  /** In the order in which the backups were taken. */
+  readonly records: readonly BackupRecord[];
+  /** The backups whose record cannot be parsed. */
+  readonly unreadableIds: readonly string[];
+  /** The backups that lack a chunk or their manifest. */
+  readonly incompleteIds: readonly string[];
+}
 
 /** The outcome of the test restores so far. */
 export interface TestRestoreRecord {
@@ -102,9 +122,9 @@ export class Archive {
    * both the partial objects and the merged object, which looks like a gap in the WAL. If the plan ends at a gap, this
    * method therefore lists the archive and plans again.
    */
-  async planRecovery(target: RecoveryTarget): Promise<RecoveryPlanResult> {
+  async planRecovery(target: RecoveryTarget, backupId?: string): Promise<RecoveryPlanResult> {
     for (let attempt = 1; ; attempt += 1) {
-      const result = planRecovery(await this.readListing(), target);
+      const result = planRecovery(await this.readListing(), target, backupId);
       if (!result.ok || !result.plan.endsAtGap || attempt === MAX_LISTING_ATTEMPTS) return result;
     }
   }
@@ -180,16 +200,22 @@ export class Archive {
     await this.storage.replace(POSITION_FILE, toJson(positionToJson(position)));
   }
 
-  /** Stores a range of WAL. Throws `archive-damaged` if an object with the same name has different content. */
+  /** Stores a range of WAL, replacing a damaged copy. Throws `archive-damaged` if the archive has other WAL there. */
   async putWal(range: Omit<WalArchiveObject, 'name'>, content: Buffer): Promise<WalArchiveObject> {
     const compressed = await compressArchiveObject(content);
     const name = `${walObjectName(range, this.owner.segmentBytes)}${compressed.extension}`;
-    if (!(await this.storage.create(name, compressed.content))) await this.#assertSameContent(name, content);
-    return { name, ...range };
+    const object = { ...range, name };
+    if (await this.storage.create(name, compressed.content)) return object;
+    const stored = await this.readWal(object).catch(nullIfDamaged);
+    if (stored === null) await this.storage.replace(name, compressed.content);
+    else if (!stored.equals(content))
+      throw new ArchiveError('archive-damaged', `${name} is in the archive with different content than on this server`);
+    return object;
   }
 
-  async readWal({ name }: Pick<WalArchiveObject, 'name'>): Promise<Buffer> {
-    return await decompressArchiveObject(name, await this.#readRequired(name));
+  /** Throws `archive-missing`, or `archive-damaged` if the object's checksum or length is wrong. */
+  async readWal(object: WalArchiveObject): Promise<Buffer> {
+    return await unpackWal(object, await this.#readRequired(object.name));
   }
 
   /**
@@ -222,14 +248,9 @@ export class Archive {
     const segment = Buffer.alloc(this.owner.segmentBytes);
     for (const [i, content] of compressed.entries()) {
       if (content === null) return null;
-      (await decompressArchiveObject(parts[i]!.name, content)).copy(segment, Number(parts[i]!.startLsn - startLsn));
+      (await unpackWal(parts[i]!, content)).copy(segment, Number(parts[i]!.startLsn - startLsn));
     }
     return segment;
-  }
-
-  async #assertSameContent(name: string, content: Buffer): Promise<void> {
-    if (content.equals(await this.readWal({ name }))) return;
-    throw new ArchiveError('archive-damaged', `${name} is in the archive with different content than on this server`);
   }
 
   /** Lists the complete and partial segments of one timeline, or of all timelines if `timeline` is null. */
@@ -238,20 +259,18 @@ export class Archive {
     return names.flatMap(name => parseWalObjectName(name, this.owner.segmentBytes) ?? []);
   }
 
+  /** Stores or repairs a history file. The caller must have checked that the archive is its server's past. */
   async putHistory(timeline: number, text: string): Promise<void> {
-    const name = `history/${timelineHistoryFileName(timeline)}`;
     const content = Buffer.from(text, 'latin1');
-    if (await this.storage.create(name, content)) return;
-    if (!(await this.#readRequired(name)).equals(content))
-      throw new ArchiveError(
-        'archive-damaged',
-        `${name} is in the archive with different content: another cluster writes there`,
-      );
+    if (await this.storage.create(historyObjectName(timeline), content)) return;
+    if ((await this.readHistory(timeline, parseTimelineHistory(text))) === null)
+      await this.storage.replace(historyObjectName(timeline), content);
   }
 
-  /** Returns a timeline history file as it appears in pg_wal. */
-  async readHistory(name: string): Promise<Buffer> {
-    return await this.#readRequired(`history/${name}`);
+  /** Returns a timeline's history file, or null if the file is missing or does not hold the expected history. */
+  async readHistory(timeline: number, expected: TimelineHistory): Promise<Buffer | null> {
+    const content = await this.storage.read(historyObjectName(timeline));
+    return isDeepStrictEqual(parseHistory(content), expected) ? content : null;
   }
 
   async putBackupChunk(
@@ -289,12 +308,31 @@ export class Archive {
     return await decompressArchiveObject(name, await this.#readRequired(name));
   }
 
+  /** Returns the readable records, in the order in which the backups were taken. */
   async listBackups(): Promise<readonly BackupRecord[]> {
-    const names = (await this.storage.list('base/')).filter(name => name.endsWith('/backup.json'));
-    const records = await Promise.all(
-      names.map(async name => readJson<BackupRecord>(name, await this.#readRequired(name))),
+    return (await this.readBackupInventory()).records;
+  }
+
+  async readBackupInventory(): Promise<BackupInventory> {
+    const names = await this.storage.list('base/');
+    const records: BackupRecord[] = [];
+    const unreadableIds: string[] = [];
+    const readRecord = async (name: string): Promise<void> => {
+      const content = await this.storage.read(name);
+      // The backup has expired since it was listed.
+      if (content === null) return;
+      const record = parseBackupRecord(name, content);
+      if (record === null) unreadableIds.push(backupIdFromName(name));
+      else records.push(record);
+    };
+    await Promise.all(names.filter(name => name.endsWith('/backup.json')).map(readRecord));
+    records.sort((a, b) => (a.sequence ?? 0) - (b.sequence ?? 0) || a.endedAtMs - b.endedAtMs);
+    const listed = new Set(names);
+    const withManifest = new Set(names.filter(name => name.includes('/backup_manifest.')).map(backupIdFromName));
+    const incomplete = records.filter(
+      ({ id, pieces }) => !withManifest.has(id) || pieces.some(name => !listed.has(name)),
     );
-    return records.toSorted((a, b) => a.endedAtMs - b.endedAtMs);
+    return { records, unreadableIds: unreadableIds.sort(), incompleteIds: incomplete.map(({ id }) => id) };
   }
 
   /**
@@ -314,8 +352,23 @@ export class Archive {
   }
 
   async readTestRestoreRecord(): Promise<TestRestoreRecord> {
-    const content = await this.storage.read(VERIFICATION_FILE);
-    return content === null ? { atMs: null } : readJson<TestRestoreRecord>(VERIFICATION_FILE, content);
+    return await this.#readReplaceableRecord<TestRestoreRecord>(VERIFICATION_FILE, { atMs: null });
+  }
+
+  async readDamageRecord(): Promise<DamageRecord> {
+    return await this.#readReplaceableRecord<DamageRecord>(DAMAGE_FILE, { backupIds: [], walNames: [] });
+  }
+
+  async recordDamage(damage: DamageRecord): Promise<void> {
+    await this.storage.replace(DAMAGE_FILE, toJson(damage));
+  }
+
+  /** Reads a record that the next check writes again, and whose loss must therefore not stop the archiver. */
+  async #readReplaceableRecord<T>(name: string, empty: T): Promise<T> {
+    const record = await this.#readRequired(name)
+      .then(content => readJson<T>(name, content))
+      .catch(nullIfDamaged);
+    return { ...empty, ...record };
   }
 
   async recordTestRestore(record: TestRestoreRecord): Promise<void> {
@@ -348,14 +401,19 @@ export class Archive {
       await Promise.all(
         (await this.storage.list(prefix)).map(async name => parse(name, await this.#readRequired(name))),
       );
-    const [histories, inPlaceRestores] = await Promise.all([
+    const [files, inPlaceRestores] = await Promise.all([
       read(
         'history/',
-        (name, content) => [Number.parseInt(name.slice('history/'.length), 16), parseHistory(name, content)] as const,
+        (name, content) => [Number.parseInt(name.slice('history/'.length), 16), parseHistory(content)] as const,
       ),
       read('set-back/', readJson<InPlaceRestoreRecord>),
     ]);
-    return { segmentBytes: this.owner.segmentBytes, histories: new Map(histories), inPlaceRestores, position };
+    const histories = new Map(files.filter(([, history]) => history.length > 0));
+    // History files have no checksum. The position repeats those of its own past, and cannot be truncated unnoticed.
+    for (const [i, { timeline }] of (position ? [...position.history, position] : []).entries())
+      if (i > 0 && (timeline === position!.timeline || files.some(([id]) => id === timeline)))
+        histories.set(timeline, position!.history.slice(0, i));
+    return { segmentBytes: this.owner.segmentBytes, histories, inPlaceRestores, position };
   }
 
   async #createNew(name: string, content: Buffer): Promise<void> {
@@ -380,7 +438,15 @@ function archiveMissingError({ displayName }: ArchiveStorage): ArchiveError {
 
 const backupIdFromName = (name: string): string => name.split('/')[1] ?? '';
 
-export function toArchivedBackup({ id, timeline, startLsn, endLsn, endedAtMs, basedOn }: BackupRecord): ArchivedBackup {
+export function toArchivedBackup({
+  id,
+  timeline,
+  startLsn,
+  endLsn,
+  endedAtMs,
+  basedOn,
+  replaces,
+}: BackupRecord): ArchivedBackup {
   return {
     id,
     timeline,
@@ -388,15 +454,37 @@ export function toArchivedBackup({ id, timeline, startLsn, endLsn, endedAtMs, ba
     endLsn: parseLsn(endLsn),
     endedAtMs,
     ...(basedOn && { basedOn }),
+    ...(replaces && { replaces }),
   };
 }
 
-function parseHistory(name: string, content: Buffer): TimelineHistory {
+function parseBackupRecord(name: string, content: Buffer): BackupRecord | null {
   try {
-    return parseTimelineHistory(content.toString('latin1'));
-  } catch (error) {
-    throw new ArchiveError('archive-damaged', `${name}: ${(error as Error).message}`, { cause: error });
+    const record = readJson<BackupRecord>(name, content);
+    const { id, timeline, endedAtMs } = toArchivedBackup(record);
+    return id === backupIdFromName(name) && [timeline, endedAtMs, record.pieces.length].every(Number.isFinite)
+      ? record
+      : null;
+  } catch {
+    return null;
   }
+}
+
+const historyObjectName = (timeline: number): string => `history/${timelineHistoryFileName(timeline)}`;
+
+/** Returns an empty history for a missing or malformed file. */
+function parseHistory(content: Buffer | null): TimelineHistory {
+  try {
+    return parseTimelineHistory(content?.toString('latin1') ?? '');
+  } catch {
+    return [];
+  }
+}
+
+async function unpackWal({ name, startLsn, endLsn }: WalArchiveObject, compressed: Buffer): Promise<Buffer> {
+  const content = await decompressArchiveObject(name, compressed);
+  if (BigInt(content.length) === endLsn - startLsn) return content;
+  throw new ArchiveError('archive-damaged', `${name} holds ${content.length} bytes instead of ${endLsn - startLsn}`);
 }
 
 interface PositionJson {

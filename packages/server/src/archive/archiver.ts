@@ -13,7 +13,13 @@ import { advanceSlot } from '../postgres/instance/slots.ts';
 import { Archive } from './archive.ts';
 import { BackupScheduler } from './backup-scheduler.ts';
 import { assertArchiveIsServersPast, assertIsArchiveWriter, countArchiveWrite } from './continuity.ts';
-import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress, MessageFromArchiver } from './messages.ts';
+import {
+  type ArchiverOptions,
+  type ArchiverTopology,
+  type ClusterServerAddress,
+  HEARTBEAT_INTERVAL_MS,
+  type MessageFromArchiver,
+} from './messages.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
 import { verifyRestore } from './verify-restore.ts';
 import { abortableSleep, archiveWal, queryIdentityAndWalPosition } from './wal-session.ts';
@@ -36,8 +42,8 @@ const MAX_BACKOFF_MS = 10_000;
 const STORAGE_ALARM_AFTER_MS = 20_000;
 const SERVER_ALARM_AFTER_MS = 300_000;
 const SERVER_TIMEOUT_MS = 5000;
-/** The time limit for comparing the last archived segment with the server's, which includes downloading it. */
-const COMPARISON_TIMEOUT_MS = 300_000;
+/** Archiving counts as failing when it has not advanced for this long, even if no request has failed yet. */
+const STALLED_AFTER_MS = 25_000;
 
 /**
  * Maintains one cluster's archive: streams WAL from the current primary, takes base backups, and applies the retention
@@ -62,9 +68,11 @@ export class Archiver {
   /** How many times in a row the position was found unchanged while the primary was on another machine. */
   #staleReads = 0;
   #lastSavedClusterState: ArchiverTopology['state'];
+  /** How long the local primary's WAL has not been flushed to the archive, counted in heartbeats. */
+  #stalledMs = 0;
   #lagBytes: number | null = null;
   #failure: {
-    readonly why: string;
+    readonly error: Error;
     readonly sinceMs: number;
     readonly alarm: 'archive-failing' | 'archive-refused' | undefined;
   } | null = null;
@@ -89,7 +97,10 @@ export class Archiver {
       verifyIntervalMs,
       verify: archive => verifyRestore(archive, credentials, verifyOptions),
       endpointOf: server => this.#endpoint(server),
-      emit: this.#emit.bind(this),
+      emit: (kind, member, message) => {
+        this.#emit(kind, member, message);
+        this.#sendStatus();
+      },
     });
   }
 
@@ -104,7 +115,18 @@ export class Archiver {
   /** Runs until `stop` is called. */
   async run(): Promise<void> {
     this.#running = Promise.all([this.#archiveLoop(), this.#advanceSlotsLoop()]);
-    await this.#running;
+    const heartbeat = setInterval(() => this.#reportWhileWaiting(), HEARTBEAT_INTERVAL_MS);
+    await this.#running.finally(() => clearInterval(heartbeat));
+  }
+
+  /** Sends the status, and raises the alarm that is due, while the loops wait for slow or stalled storage. */
+  #reportWhileWaiting(): void {
+    this.#stalledMs = this.#localPrimary === null ? 0 : this.#stalledMs + HEARTBEAT_INTERVAL_MS;
+    if (this.#stalledMs < STALLED_AFTER_MS) this.#sendStatus();
+    else
+      this.#recordFailure(
+        this.#failure?.error ?? new ArchiveError('archive-unreachable', 'the storage is very slow or does not answer'),
+      );
   }
 
   async #archiveLoop(): Promise<void> {
@@ -164,9 +186,7 @@ export class Archiver {
     const history = await archive.readTimelinesAndPosition();
     const archivedPosition = history.position;
     if (sequenceFile !== null) await assertIsArchiveWriter(archive, archivedPosition, sequenceFile);
-    await withConnection(endpoint, { timeoutMs: COMPARISON_TIMEOUT_MS, signal }, connection =>
-      assertArchiveIsServersPast(archive, history, serverWal, connection),
-    );
+    await assertArchiveIsServersPast(archive, history, serverWal, endpoint, signal);
     this.#expectedPosition = archivedPosition;
     if (serverWal.historyText !== null) await archive.putHistory(serverWal.timeline, serverWal.historyText);
     const beforeFlush = (): Promise<void> => this.#assertPositionUnchanged(archive);
@@ -252,6 +272,7 @@ export class Archiver {
     const { state } = this.#topology;
     if (state && state !== this.#lastSavedClusterState) await archive.saveStateCopy(state);
     this.#lastSavedClusterState = state;
+    this.#stalledMs = 0;
     this.#recordSuccess();
     this.#backupScheduler.runIfDue(archive, position, this.#topology);
     this.#sendStatus();
@@ -321,7 +342,7 @@ export class Archiver {
     if (previousAlarm === 'archive-refused' && !isRefused) return;
     const alarmAfterMs = error instanceof ArchiveError ? STORAGE_ALARM_AFTER_MS : SERVER_ALARM_AFTER_MS;
     const alarm = isRefused ? 'archive-refused' : now - sinceMs >= alarmAfterMs ? 'archive-failing' : previousAlarm;
-    this.#failure = { why: message, sinceMs, alarm };
+    this.#failure = { error, sinceMs, alarm };
     if (alarm && alarm !== previousAlarm) {
       this.#emit(
         alarm,
@@ -360,22 +381,18 @@ export class Archiver {
   }
 
   #sendStatus(): void {
-    const { backups } = this.#backupScheduler;
     const restoreProblem =
       this.#position && !this.#failure ? this.#backupScheduler.findRestoreProblem(this.#position) : null;
     const alarm = restoreProblem === null ? this.#failure?.alarm : 'archive-unrestorable';
     const status: ArchiveStatus = {
       to: this.#storage.displayName,
       state: this.#failure ? 'failing' : this.#position ? 'archiving' : 'starting',
-      why: this.#failure?.why ?? restoreProblem,
+      why: this.#failure?.error.message ?? restoreProblem,
       ...(alarm && { alarm }),
-      oldestAtMs: backups[0]?.endedAtMs ?? null,
       newestAtMs: this.#position?.atMs ?? null,
       newestLsn: this.#position ? formatLsn(this.#position.lsn) : null,
       behindBytes: this.#lagBytes,
-      backups: backups.length,
-      lastBackupAtMs: backups.at(-1)?.endedAtMs ?? null,
-      provenAtMs: this.#backupScheduler.verifiedAtMs,
+      ...this.#backupScheduler.summarize(this.#position),
     };
     this.#send({ kind: 'status', status });
   }

@@ -1,20 +1,26 @@
-// Schedules the archive's periodic work: base backups, test restores and the removal of expired objects.
+// Schedules the archive's periodic work: checks, base backups, test restores and the removal of expired objects.
 
 import {
   type ArchivedPosition,
+  type ArchiveStatus,
   chooseBaseForIncrementalBackup,
   findExpiredObjects,
   findRestoreProblem,
   isBackupDue,
   isBackupUsable,
+  isPeriodicWorkDue,
   mayBeRunningElsewhere,
 } from '@understudy/core/archive';
 import { type EventKind, formatBytes, type MemberId } from '@understudy/core/cluster';
 import type { Endpoint } from '../postgres/client/connection.ts';
+import { formatTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import { formatErrorWithDetail } from '../postgres/os/errors.ts';
-import { type Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
+import { type Archive, toArchivedBackup } from './archive.ts';
 import { takeBackupToArchive } from './base-backup.ts';
+import { checkArchive } from './check-archive.ts';
+import { type ArchiveInventory, assessInventory, EMPTY_INVENTORY, readInventory } from './inventory.ts';
 import type { ArchiverTopology, ClusterServerAddress } from './messages.ts';
+import { ArchiveError, isDamageError } from './storage/storage.ts';
 
 /** How often the schedule is checked, and thus how soon a failed backup is retried. */
 const CHECK_INTERVAL_MS = 60_000;
@@ -48,12 +54,16 @@ export interface BackupSchedulerOptions {
 export class BackupScheduler {
   readonly #options: BackupSchedulerOptions;
   readonly #stopController = new AbortController();
-  #backups: readonly BackupRecord[] = [];
+  #inventory: ArchiveInventory = EMPTY_INVENTORY;
+  #reportedLoss: string | null = null;
   #verifiedAtMs: number | null = null;
   #running: Promise<void> | null = null;
   #checkedAtMs = Number.NEGATIVE_INFINITY;
+  #checkedAtWallMs = 0;
   #cleanedAtMs = Number.NEGATIVE_INFINITY;
   #nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
+  /** Whether all objects were read for the test restore that is due, so that its retries need not read them again. */
+  #isArchiveChecked = false;
   #backupError: string | null = null;
   #testRestoreError: string | null = null;
   #lastFailure = { message: '', atMs: 0 };
@@ -62,20 +72,26 @@ export class BackupScheduler {
     this.#options = options;
   }
 
-  /** The backups in the archive, oldest first. */
-  get backups(): readonly BackupRecord[] {
-    return this.#backups;
-  }
-
-  /** When a test restore last succeeded, or null if none has. */
-  get verifiedAtMs(): number | null {
-    return this.#verifiedAtMs;
+  /** Returns the part of the status that concerns the backups. */
+  summarize(
+    position: ArchivedPosition | null,
+  ): Pick<ArchiveStatus, 'oldestAtMs' | 'backups' | 'lastBackupAtMs' | 'provenAtMs'> {
+    const { intact = [], usable = [] } = position ? assessInventory(this.#inventory, position) : {};
+    const oldest = usable.find(({ endedAtMs }) => endedAtMs <= position!.atMs) ?? usable.at(-1);
+    return {
+      oldestAtMs: oldest?.endedAtMs ?? null,
+      backups: this.#inventory.backups.length,
+      lastBackupAtMs: intact.at(-1)?.endedAtMs ?? null,
+      provenAtMs: this.#verifiedAtMs,
+    };
   }
 
   /** Returns a clause that says why `position` may not be restorable, or null if no reason is known. */
-  findRestoreProblem(position: ArchivedPosition): string | null {
+  findRestoreProblem(recorded: ArchivedPosition): string | null {
     const failures = { backup: this.#backupError, testRestore: this.#testRestoreError };
-    return findRestoreProblem(this.#backups.map(toArchivedBackup), position, failures);
+    const { intact, position, loss } = assessInventory(this.#inventory, recorded);
+    if (loss === null) return findRestoreProblem(intact, position, failures);
+    return failures.backup === null ? loss : `${loss}, and a new base backup failed: ${failures.backup}`;
   }
 
   /** Makes the next `runIfDue` check the schedule, however recently it did so. */
@@ -85,13 +101,13 @@ export class BackupScheduler {
 
   /** Starts any due tasks. They run in the background, one at a time. Must be called periodically. */
   runIfDue(archive: Archive, position: ArchivedPosition, topology: ArchiverTopology): void {
-    if (
-      this.#running !== null ||
-      this.#stopController.signal.aborted ||
-      performance.now() - this.#checkedAtMs < CHECK_INTERVAL_MS
-    )
-      return;
+    // A jump of the wall clock brings the check forward, because it may have made a backup due.
+    const isCheckDue =
+      performance.now() - this.#checkedAtMs >= CHECK_INTERVAL_MS ||
+      isPeriodicWorkDue(this.#checkedAtWallMs, CHECK_INTERVAL_MS, Date.now());
+    if (this.#running !== null || this.#stopController.signal.aborted || !isCheckDue) return;
     this.#checkedAtMs = performance.now();
+    this.#checkedAtWallMs = Date.now();
     this.#running = this.#runDueTasks(archive, position, topology)
       .catch((error: Error) => {
         this.#backupError = error.message;
@@ -109,9 +125,9 @@ export class BackupScheduler {
     await this.#removeExpiredAndUnfinishedObjects(archive);
   }
 
-  /** Reloads the list of backups and the time of the last test restore. */
+  /** Reloads the inventory and the time of the last test restore. */
   async refresh(archive: Archive): Promise<void> {
-    this.#backups = await archive.listBackups();
+    this.#inventory = await readInventory(archive, this.#inventory);
     const { atMs, failure } = await archive.readTestRestoreRecord();
     // A failure that could not be recorded in the archive holds until a later test restore has succeeded.
     this.#testRestoreError = failure ?? (atMs === this.#verifiedAtMs ? this.#testRestoreError : null);
@@ -123,12 +139,23 @@ export class BackupScheduler {
     await this.#running;
   }
 
-  async #runDueTasks(archive: Archive, position: ArchivedPosition, topology: ArchiverTopology): Promise<void> {
+  async #runDueTasks(archive: Archive, recorded: ArchivedPosition, topology: ArchiverTopology): Promise<void> {
     await this.refresh(archive);
-    const mustReplaceIncrementalBackup = this.#testRestoreError !== null && this.#backups.at(-1)?.basedOn !== undefined;
+    if (recorded.history.length > 0)
+      await archive.putHistory(recorded.timeline, formatTimelineHistory(recorded.history));
+    const { intact, position, loss } = assessInventory(this.#inventory, recorded);
+    if (loss !== null && loss !== this.#reportedLoss)
+      this.#options.emit(
+        'archive-damaged',
+        null,
+        `A check of the archive found that ${loss}. A new base backup is taken.`,
+      );
+    this.#reportedLoss = loss;
+    const mustReplaceIncrementalBackup = this.#testRestoreError !== null && intact.at(-1)?.basedOn !== undefined;
     const needsBackup =
+      loss !== null ||
       mustReplaceIncrementalBackup ||
-      isBackupDue(this.#backups.map(toArchivedBackup), position, this.#options.backupIntervalMs, Date.now());
+      isBackupDue(intact, position, this.#options.backupIntervalMs, Date.now());
     // Clean up before a backup to free space for it. Clean up again afterwards, because the new backup may allow older
     // ones to expire.
     if (needsBackup || performance.now() - this.#cleanedAtMs >= CLEANUP_INTERVAL_MS)
@@ -140,15 +167,24 @@ export class BackupScheduler {
     // Skip the test restore if a backup was just taken. Otherwise a new cluster would run its first backup and its
     // first test restore back to back, while the machine is already busy with the setup.
     const isTestRestoreDue =
-      Date.now() - (this.#verifiedAtMs ?? 0) >= this.#options.verifyIntervalMs &&
+      (this.#testRestoreError !== null ||
+        isPeriodicWorkDue(this.#verifiedAtMs ?? 0, this.#options.verifyIntervalMs, Date.now())) &&
       performance.now() >= this.#nextTestRestoreAtMs;
-    if (!needsBackup && isTestRestoreDue) await this.#runTestRestore(archive);
+    if (!needsBackup && isTestRestoreDue) await this.#runTestRestore(archive, position);
   }
 
-  async #runTestRestore(archive: Archive): Promise<void> {
+  async #runTestRestore(archive: Archive, position: ArchivedPosition): Promise<void> {
     const { emit, verify } = this.#options;
     try {
+      // A test restore reads only the newest backup and its WAL, so everything is checked first.
+      if (!this.#isArchiveChecked) {
+        await archive.recordDamage((await checkArchive(archive, this.#stopController.signal)).damage);
+        this.#isArchiveChecked = true;
+        await this.refresh(archive);
+        if (assessInventory(this.#inventory, position).loss !== null) return this.markDue();
+      }
       await verify(archive);
+      this.#isArchiveChecked = false;
       const atMs = Date.now();
       await archive.recordTestRestore({ atMs });
       this.#verifiedAtMs = atMs;
@@ -162,14 +198,16 @@ export class BackupScheduler {
       if (this.#stopController.signal.aborted) return;
       const failure = formatErrorWithDetail(error as Error);
       this.#testRestoreError = failure;
+      if (isDamageError(error)) this.#isArchiveChecked = false;
+      const isOutage = error instanceof ArchiveError && error.code === 'archive-unreachable';
       await archive.recordTestRestore({ atMs: this.#verifiedAtMs, failure }).catch(() => undefined);
       emit(
         'backup-unproven',
         null,
-        `A test restore of the archive failed, so a real restore may fail too: ${failure}. It is retried in an hour.`,
+        `A test restore of the archive failed, so a real restore may fail too: ${failure}. It is retried in ${isOutage ? 'a minute' : 'an hour'}.`,
       );
-      // A test restore copies all data, so it is not retried every minute.
-      this.#nextTestRestoreAtMs = performance.now() + TEST_RESTORE_RETRY_MS;
+      // A test restore copies all data, so a failure that is likely to recur is not retried every minute.
+      this.#nextTestRestoreAtMs = performance.now() + (isOutage ? CHECK_INTERVAL_MS : TEST_RESTORE_RETRY_MS);
     }
   }
 
@@ -186,13 +224,14 @@ export class BackupScheduler {
     position: ArchivedPosition,
     { primary, replicas }: ArchiverTopology,
   ): Promise<void> {
-    const servers = [...replicas.slice(0, 1), ...(primary ? [primary] : [])];
-    const backupsWithSize = this.#backups.map(record => ({ ...toArchivedBackup(record), bytes: record.bytes }));
-    // After a failed test restore, the existing backups may be damaged, so take a full backup.
+    // If the current segment is incomplete in the archive, only the primary's backup helps, which begins a new segment.
+    const servers = [...(position.sinceLsn > position.lsn ? [] : replicas.slice(0, 1)), ...(primary ? [primary] : [])];
+    const { intact, lostIds, loss } = assessInventory(this.#inventory, position);
+    // After a loss or a failed test restore, more may be damaged than is known, so take a full backup.
     const baseBackupId =
-      this.#testRestoreError !== null
+      loss !== null || this.#testRestoreError !== null
         ? null
-        : chooseBaseForIncrementalBackup(backupsWithSize, position, this.#options.retentionMs, Date.now());
+        : chooseBaseForIncrementalBackup(intact, position, this.#options.retentionMs, Date.now());
     const attempts = [...new Set([baseBackupId, null])].flatMap(base => servers.map(server => ({ server, base })));
     for (const [i, { server, base }] of attempts.entries()) {
       try {
@@ -201,13 +240,15 @@ export class BackupScheduler {
           { id: server.id, endpoint: this.#options.endpointOf(server) },
           this.#stopController.signal,
           base,
+          { replaces: lostIds, readClock: Date.now },
         );
         if (!isBackupUsable(toArchivedBackup(record), position)) {
           await archive.removeBackup(record.id);
           throw new Error(`${server.id} is behind the beginning of the archive`);
         }
-        this.#backups = await archive.listBackups();
+        this.#inventory = await readInventory(archive, this.#inventory);
         this.#backupError = null;
+        if (loss !== null) this.#nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
         const size = `${formatBytes(record.bytes)}, ${formatBytes(record.storedBytes)} in the archive`;
         this.#options.emit(
           'backup-taken',
@@ -231,17 +272,21 @@ export class BackupScheduler {
 
   async #removeExpiredAndUnfinishedObjects(archive: Archive): Promise<void> {
     this.#cleanedAtMs = performance.now();
-    const backups = this.#backups.map(toArchivedBackup);
+    const { backups, damagedIds } = this.#inventory;
     const wal = await archive.listWal(null);
     const expired = findExpiredObjects(
-      { backups, wal, segmentBytes: archive.owner.segmentBytes },
-      this.#options.retentionMs,
+      { backups, damagedIds, wal, segmentBytes: archive.owner.segmentBytes },
+      this.#options,
       Date.now(),
     );
     for (const { id } of expired.backups) await archive.removeBackup(id);
+    // A backup whose record cannot be read goes with the first later backup that expires.
+    for (const id of damagedIds)
+      if (!backups.some(backup => backup.id === id) && expired.backups.some(backup => backup.id > id))
+        await archive.removeBackup(id);
     for (const { name } of expired.wal) await archive.storage.remove(name);
     for (const id of await archive.listUnfinishedBackups())
       if (!mayBeRunningElsewhere(id, Date.now())) await archive.removeBackup(id);
-    if (expired.backups.length > 0) this.#backups = await archive.listBackups();
+    if (expired.backups.length > 0) this.#inventory = await readInventory(archive, this.#inventory);
   }
 }

@@ -23,6 +23,13 @@ const CHUNK_BYTES = 16 * 1024 * 1024;
 /** Limits the concurrent uploads, and thus the memory use. */
 const MAX_PENDING_CHUNKS = 4;
 
+export interface BackupOptions extends Pick<BackupRecord, 'replaces'> {
+  /** The ID of the new backup. */
+  readonly id?: string;
+  /** Returns the primary's time in Unix milliseconds. The default is the clock of the server that is copied. */
+  readonly readClock?: () => number;
+}
+
 /**
  * Takes a base backup of a running primary or replica, and verifies it against PostgreSQL's backup manifest. The backup
  * includes the WAL needed to make it consistent. After an error the partial backup is removed at once, in case the
@@ -30,7 +37,6 @@ const MAX_PENDING_CHUNKS = 4;
  *
  * @param fullBackupId ID of an earlier full backup. If the server has `summarize_wal` on, it sends only the changes
  *   since that backup.
- * @param id The ID of the new backup.
  * @throws `clone-unverified`, `ArchiveError`, and the errors of `withConnection`.
  */
 export async function takeBackupToArchive(
@@ -38,7 +44,7 @@ export async function takeBackupToArchive(
   server: { readonly id: string; readonly endpoint: Endpoint },
   signal: AbortSignal,
   fullBackupId: string | null = null,
-  id: string = formatBackupId(Date.now()),
+  { id = formatBackupId(Date.now()), replaces = [], readClock }: BackupOptions = {},
 ): Promise<BackupRecord> {
   return await withConnection(
     server.endpoint,
@@ -57,8 +63,9 @@ export async function takeBackupToArchive(
           from: server.id,
           serverVersion: version?.[0]?.['text'] ?? '',
           ...(basedOn && { basedOn }),
+          ...(replaces.length > 0 && { replaces }),
         };
-        return await verifyAndRecordBackup(connection, metadata, archive, sink);
+        return await verifyAndRecordBackup(connection, metadata, archive, sink, readClock);
       } catch (error) {
         await sink.abandon();
         // During shutdown there is no time to remove the partial backup. The next cleanup removes it.
@@ -75,18 +82,24 @@ async function supportsIncrementalBackup(connection: Connection): Promise<boolea
   return rows?.length === 3;
 }
 
+async function queryClock(connection: Connection): Promise<number> {
+  const [rows] = await connection.query(
+    'SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) * 1000)::bigint AS now',
+  );
+  return Number(rows?.[0]?.['now']);
+}
+
 async function verifyAndRecordBackup(
   connection: Connection,
-  metadata: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'basedOn'>,
+  metadata: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'basedOn' | 'replaces'>,
   archive: Archive,
   sink: ChunkUploadSink,
+  readClock: BackupOptions['readClock'],
 ): Promise<BackupRecord> {
   const { digests, pieces, storedBytes } = await sink.end();
   const manifest = Buffer.concat(sink.manifest);
   assertManifestMatches(findManifestMismatches(parseManifest(manifest), digests));
-  const [clock] = await connection.query(
-    'SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) * 1000)::bigint AS now',
-  );
+  const endedAtMs = readClock?.() ?? (await queryClock(connection));
   const { timeline, startLsn, endLsn } = parseManifestWalRange(manifest);
   const record: BackupRecord = {
     schema: 1,
@@ -94,7 +107,8 @@ async function verifyAndRecordBackup(
     timeline,
     startLsn: formatLsn(startLsn),
     endLsn: formatLsn(endLsn),
-    endedAtMs: Number(clock?.[0]?.['now']),
+    endedAtMs,
+    sequence: ((await archive.listBackups()).at(-1)?.sequence ?? 0) + 1,
     bytes: sink.bytes,
     storedBytes,
     files: digests.size,

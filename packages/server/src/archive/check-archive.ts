@@ -1,5 +1,5 @@
-// Checks everything in an archive for `understudy backup verify`, without PostgreSQL and without writing anything. The
-// cluster's archiver may add, merge and expire objects meanwhile.
+// Reads and checks everything in an archive, without PostgreSQL and without writing anything. The cluster's archiver
+// may add, merge and expire objects meanwhile.
 
 import {
   type ArchiveListing,
@@ -9,10 +9,10 @@ import {
   type WalArchiveObject,
 } from '@understudy/core/archive';
 import { formatErrorWithDetail } from '../postgres/os/errors.ts';
-import type { Archive, BackupRecord } from './archive.ts';
-import { ArchiveError } from './storage/storage.ts';
+import type { Archive, BackupRecord, DamageRecord } from './archive.ts';
+import { ArchiveError, isDamageError } from './storage/storage.ts';
 import { checkBackupFiles } from './unpack-backup.ts';
-import { readArchivedRecords } from './wal-scan.ts';
+import { checkArchivedRecords, DamagedSegmentError } from './wal-scan.ts';
 
 const CONCURRENT_WAL_READS = 4;
 /** A listing can miss WAL objects that the archiver is merging, so a gap counts only if this many listings have one. */
@@ -25,6 +25,7 @@ export interface ArchiveCheckResult {
   readonly walObjects: number;
   /** The missing or damaged parts, as clauses without a final period. Empty if the archive is intact. */
   readonly problems: readonly string[];
+  readonly damage: DamageRecord;
 }
 
 /**
@@ -32,32 +33,64 @@ export interface ArchiveCheckResult {
  * checksum and length of all other WAL objects, and that the WAL has no gap. Throws `ArchiveError` if the storage or
  * the archive's JSON records cannot be read.
  */
-export async function checkArchive(archive: Archive): Promise<ArchiveCheckResult> {
-  const backups = await archive.listBackups();
+export async function checkArchive(archive: Archive, signal?: AbortSignal): Promise<ArchiveCheckResult> {
+  const { records: backups, unreadableIds } = await archive.readBackupInventory();
   const listing = await archive.readListing();
-  const problems: (string | null)[] = [];
-  for (const record of backups) problems.push(await findBackupDamage(archive, record));
-  const plan = planLongestRecovery(listing);
-  if (plan !== null) problems.push(await findRecordDamage(archive, plan));
-  const scanned = new Set(plan?.segments.flatMap(({ parts }) => parts));
-  const wal = listing.wal.filter(object => !scanned.has(object));
-  for (let i = 0; i < wal.length; i += CONCURRENT_WAL_READS) {
-    const batch = wal.slice(i, i + CONCURRENT_WAL_READS);
-    problems.push(...(await Promise.all(batch.map(object => findWalDamage(archive, object)))));
+  const backupProblems = new Map(
+    unreadableIds.map(id => [id, `the base backup ${id} is damaged: its backup.json cannot be read`]),
+  );
+  for (const record of backups) {
+    const problem = await findBackupDamage(archive, record, signal);
+    if (problem !== null) backupProblems.set(record.id, problem);
   }
+  const walProblems = await findDamagedWal(archive, listing, signal);
+  const problems = new Set([...backupProblems.values(), ...walProblems.values(), ...(await findLastingGaps(archive))]);
+  for (const [timeline, history] of listing.histories)
+    if ((await archive.readHistory(timeline, history)) === null)
+      problems.add(`the history file of timeline ${timeline} is missing or damaged`);
   return {
     backups: backups.length,
     files: backups.reduce((sum, { files }) => sum + files, 0),
     walObjects: listing.wal.length,
-    problems: [...problems.filter(problem => problem !== null), ...(await findLastingGaps(archive))],
+    problems: [...problems],
+    damage: { backupIds: [...backupProblems.keys()], walNames: [...walProblems.keys()].sort() },
   };
 }
 
-async function findBackupDamage(archive: Archive, record: BackupRecord): Promise<string | null> {
+/** Returns the problem of each damaged WAL object, by name. */
+async function findDamagedWal(
+  archive: Archive,
+  listing: ArchiveListing,
+  signal?: AbortSignal,
+): Promise<ReadonlyMap<string, string>> {
+  const problems = new Map<string, string>();
+  const plan = planLongestRecovery(listing);
+  const failure = plan && (await findRecordDamage(archive, plan, signal));
+  if (failure?.code === 'archive-damaged')
+    for (const { name } of failure.segment.parts) problems.set(name, failure.message);
+  const scannedSegments = plan?.segments.filter(({ startLsn }) => !failure || startLsn <= failure.segment.startLsn);
+  const scanned = new Set(scannedSegments?.flatMap(({ parts }) => parts));
+  const wal = listing.wal.filter(object => !scanned.has(object));
+  const check = async (object: WalArchiveObject): Promise<void> => {
+    await archive.readWal(object).catch((error: unknown) => {
+      if (!isDamageError(error)) throw error;
+      // An object that has disappeared was merged or has expired. If it was needed, the final listing has a gap.
+      if (error.code !== 'archive-missing') problems.set(object.name, error.message);
+    });
+  };
+  for (let i = 0; i < wal.length; i += CONCURRENT_WAL_READS) {
+    signal?.throwIfAborted();
+    await Promise.all(wal.slice(i, i + CONCURRENT_WAL_READS).map(check));
+  }
+  return problems;
+}
+
+async function findBackupDamage(archive: Archive, record: BackupRecord, signal?: AbortSignal): Promise<string | null> {
   try {
-    await checkBackupFiles(archive, record);
+    await checkBackupFiles(archive, record, signal);
     return null;
   } catch (error) {
+    signal?.throwIfAborted();
     if (error instanceof ArchiveError && error.code === 'archive-unreachable') throw error;
     return (await hasExpired(archive, record.id))
       ? null
@@ -78,26 +111,17 @@ function planLongestRecovery(listing: ArchiveListing): RecoveryPlan | null {
   return null;
 }
 
-async function findRecordDamage(archive: Archive, plan: RecoveryPlan): Promise<string | null> {
+async function findRecordDamage(
+  archive: Archive,
+  plan: RecoveryPlan,
+  signal?: AbortSignal,
+): Promise<DamagedSegmentError | null> {
   try {
-    // The reader checks each record as it yields it.
-    for await (const records of readArchivedRecords(archive, plan)) Array.from(records);
+    await checkArchivedRecords(archive, plan.backup.endLsn, plan.segments, signal);
     return null;
   } catch (error) {
-    if (!(error instanceof ArchiveError) || error.code === 'archive-unreachable') throw error;
-    return (await hasExpired(archive, plan.backup.id)) ? null : error.message;
-  }
-}
-
-async function findWalDamage(archive: Archive, object: WalArchiveObject): Promise<string | null> {
-  try {
-    const { length } = await archive.readWal(object);
-    const expected = Number(object.endLsn - object.startLsn);
-    return length === expected ? null : `${object.name} holds ${length} bytes instead of ${expected}`;
-  } catch (error) {
-    if (!(error instanceof ArchiveError) || error.code === 'archive-unreachable') throw error;
-    // An object that has disappeared was merged or has expired. If it was needed, the final listing has a gap.
-    return error.code === 'archive-missing' ? null : error.message;
+    if (error instanceof DamagedSegmentError) return error;
+    throw error;
   }
 }
 

@@ -52,11 +52,11 @@ export async function compressArchiveObject(
     : { extension: '.gz', content: await gzip(content, { level: GZIP_LEVEL, chunkSize: MIN_OUTPUT_BUFFER_BYTES }) };
 }
 
-/** Decompresses an object, choosing the algorithm by the extension of `name`. Throws `archive-damaged`. */
+/** Decompresses an object, choosing the algorithm by the extension of `name`. Throws `ArchiveError`. */
 export async function decompressArchiveObject(name: string, content: Buffer): Promise<Buffer> {
   if (name.endsWith('.zst') && !unzstd)
     throw new ArchiveError(
-      'archive-damaged',
+      'archive-unreachable',
       `${name} is compressed with Zstandard, which Node.js ${process.version} does not have: use 22.15 or later`,
     );
   try {

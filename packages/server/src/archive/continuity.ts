@@ -16,14 +16,15 @@ import {
 } from '@understudy/core/archive';
 import { formatLsn, isWalAncestor, minLsn } from '@understudy/core/cluster';
 import { walSegmentName, walSegmentStart } from '@understudy/core/wal';
-import type { Connection } from '../postgres/client/connection.ts';
+import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { errnoOf } from '../postgres/os/errors.ts';
 import { syncDirectory } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
-import { ArchiveError } from './storage/storage.ts';
+import { ArchiveError, nullIfDamaged } from './storage/storage.ts';
 import type { ServerIdentityAndWalPosition } from './wal-session.ts';
 
 const SEQUENCE_DIGITS = 16;
+const DIGEST_TIMEOUT_MS = 300_000;
 
 /**
  * Describes the cluster directory that contains `sequenceFile`. The fingerprint covers the machine, the path and the
@@ -99,13 +100,15 @@ export async function claimArchive(archive: Archive, sequenceFile: string): Prom
 
 /**
  * Throws `archive-diverged` unless the archived WAL is the past of the server. The WAL's content is compared only if
- * both still have their last common segment. A server that lacks it causes an `archive-gap` later.
+ * both still have their last common segment. A server that lacks it causes an `archive-gap` later, and a damaged
+ * copy in the archive is recorded as such.
  */
 export async function assertArchiveIsServersPast(
   archive: Archive,
   history: ArchivedHistory,
   server: ServerIdentityAndWalPosition,
-  connection: Connection,
+  endpoint: Endpoint,
+  signal: AbortSignal,
 ): Promise<void> {
   const conflict = findHistoryConflict(history, server);
   // The new leader of a standby cluster may not have received everything that the previous leader archived.
@@ -126,13 +129,19 @@ export async function assertArchiveIsServersPast(
   const endLsn = minLsn(range.endLsn, parts.at(-1)!.endLsn);
   const bytes = Number(endLsn - startLsn);
   const name = walSegmentName(range.serverTimeline, startLsn, segmentBytes);
-  const [rows] = await connection.query(
-    `SELECT pg_catalog.encode(pg_catalog.sha256(pg_catalog.pg_read_binary_file('pg_wal/${name}', 0, ${bytes}, true)), 'hex') AS digest`,
+  const [rows] = await withConnection(endpoint, { timeoutMs: DIGEST_TIMEOUT_MS, signal }, connection =>
+    connection.query(
+      `SELECT pg_catalog.encode(pg_catalog.sha256(pg_catalog.pg_read_binary_file('pg_wal/${name}', 0, ${bytes}, true)), 'hex') AS digest`,
+    ),
   );
   const serverDigest = rows?.[0]?.['digest'] ?? null;
   if (serverDigest === null) return;
-  const archived = (await archive.readSegment({ name, startLsn, parts })).subarray(0, bytes);
-  if (createHash('sha256').update(archived).digest('hex') !== serverDigest)
+  const archived = await archive.readSegment({ name, startLsn, parts }).catch(nullIfDamaged);
+  if (archived === null) {
+    const damage = await archive.readDamageRecord();
+    const walNames = [...new Set([...damage.walNames, ...parts.map(part => part.name)])];
+    await archive.recordDamage({ ...damage, walNames });
+  } else if (createHash('sha256').update(archived.subarray(0, bytes)).digest('hex') !== serverDigest)
     throw divergedError(archive, `its WAL before ${formatLsn(endLsn)} differs from this server's`);
 }
 

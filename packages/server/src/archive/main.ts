@@ -19,7 +19,7 @@ function main(): void {
     switch (command.kind) {
       case 'begin':
         servers = command.servers;
-        openArchiveStorage(command.options.location)
+        openArchiveStorage(command.options.location, { onHungCall: killSelf })
           .then(storage => {
             archiver = new Archiver(command.options, storage, servers, send);
             return archiver.run();
@@ -40,6 +40,11 @@ function main(): void {
     }
   });
   for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => undefined);
+}
+
+/** Only a new process gets rid of a hung file system call. `process.exit` would wait for the call's thread. */
+function killSelf(error: Error): void {
+  process.stderr.write(`${error.message}; the archiver restarts\n`, () => process.kill(process.pid, 'SIGKILL'));
 }
 
 function exitWithError(error: Error): void {

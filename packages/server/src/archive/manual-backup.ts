@@ -2,7 +2,7 @@
 // backup is an archive of its own, with one base backup and the WAL that it needs.
 
 import { randomUUID } from 'node:crypto';
-import { type ArchivedPosition, formatManualBackupId, isBackupUsable } from '@understudy/core/archive';
+import { type ArchivedPosition, formatManualBackupId, isBackupUsable, wasClockSetBack } from '@understudy/core/archive';
 import { parseLsn } from '@understudy/core/cluster';
 import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { poll } from '../waiting.ts';
@@ -12,7 +12,7 @@ import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
 import { archiveWal, queryIdentityAndWalPosition } from './wal-session.ts';
 
 const QUERY_TIMEOUT_MS = 10_000;
-/** How long the WAL at the end of a backup may take to reach the archive. */
+/** How long a backup waits for its WAL while the archive does not advance. */
 const WAL_TIMEOUT_MS = 300_000;
 const POLL_MS = 250;
 
@@ -27,15 +27,30 @@ interface SourceServer {
  */
 export async function addBackupToArchive(archive: Archive, server: SourceServer): Promise<BackupRecord> {
   const id = formatManualBackupId(Date.now());
-  const record = await takeBackupToArchive(archive, server, new AbortController().signal, null, id);
-  const readPositionAfterBackup = async (): Promise<ArchivedPosition | null> => {
-    const position = await archive.readPosition();
-    return position !== null && position.atMs >= record.endedAtMs ? position : null;
-  };
-  const position = await poll(readPositionAfterBackup, WAL_TIMEOUT_MS, POLL_MS);
+  const record = await takeBackupToArchive(archive, server, new AbortController().signal, null, { id });
+  const position = await waitForWalOfBackup(archive, record);
   if (position !== null && isBackupUsable(toArchivedBackup(record), position)) return record;
   await archive.removeBackup(id);
   throw new ArchiveError('archive-gap', 'the archive has not received the WAL that the backup needs');
+}
+
+/** Returns the first position after the end of the backup, or null if the archive stops advancing before that. */
+async function waitForWalOfBackup(
+  archive: Archive,
+  { endLsn, endedAtMs }: BackupRecord,
+): Promise<ArchivedPosition | null> {
+  for (let previous: ArchivedPosition | null = null; ; ) {
+    const readChanged = async (): Promise<ArchivedPosition | null> => {
+      const current = await archive.readPosition();
+      return current?.atMs === previous?.atMs && current?.lsn === previous?.lsn ? null : current;
+    };
+    const position = await poll(readChanged, WAL_TIMEOUT_MS, POLL_MS);
+    if (position === null) return null;
+    // After the clock was set back, only the LSN tells.
+    if (wasClockSetBack(endedAtMs, Date.now()) ? position.lsn >= parseLsn(endLsn) : position.atMs >= endedAtMs)
+      return position;
+    previous = position;
+  }
 }
 
 /**
@@ -79,8 +94,8 @@ export async function createSingleBackup(
     }).catch((error: unknown) => {
       if (reached.length === 0) throw error;
     });
-    const position = reached.at(-1)!;
-    if (position.timeline !== timeline) throw timelineChangedError;
+    const position = reached.at(-1);
+    if (position?.timeline !== timeline) throw timelineChangedError;
     await archive.writePosition(position);
     return record;
   } catch (error) {

@@ -6,6 +6,9 @@ import type { Credentials } from '../postgres/client/credentials.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import type { VerifyRestoreOptions } from './verify-restore.ts';
 
+/** The archiver sends its status at least this often, so that the supervisor notices when the process hangs. */
+export const HEARTBEAT_INTERVAL_MS = 5000;
+
 /**
  * The address of a PostgreSQL server of the cluster. The archiver connects to a local server as the superuser, and to a
  * remote server as the replication role.

@@ -6,15 +6,22 @@
 
 import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { RecoveryPlan, RecoveryTarget } from '@understudy/core/archive';
+import {
+  type ClockStep,
+  listSourcesThatReach,
+  type RecoveryPlan,
+  type RecoverySource,
+  type RecoveryTarget,
+} from '@understudy/core/archive';
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
-import type { TransactionRecord } from '@understudy/core/wal';
+import { type TransactionRecord, timelineHistoryFileName } from '@understudy/core/wal';
 import { computeRecoverySettings } from '../postgres/config/recovery-settings.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import { createDataDirectoryAtomically } from '../postgres/datadir/create.ts';
 import { postRestoreStatements, restoreAsNewClusterStatements } from '../postgres/datadir/restore.ts';
 import {
   correctPromotedHistory,
+  formatTimelineHistory,
   readTimelineHistory,
   reservePromotionTimeline,
   summarizeHistoryFiles,
@@ -27,9 +34,9 @@ import type { Archive } from './archive.ts';
 import { formatWalGapError } from './recovery-plan.ts';
 import { configureRestoredData, openEveryDatabase, type RestorePurpose } from './restored-data.ts';
 import { ArchiveError } from './storage/storage.ts';
-import { unpackBackup } from './unpack-backup.ts';
+import { UnusableBackupError, unpackBackup } from './unpack-backup.ts';
 import { RecoveryWalFeeder } from './wal-feeder.ts';
-import { findStopRecord } from './wal-scan.ts';
+import { checkArchivedRecords, findStopRecord } from './wal-scan.ts';
 
 export interface PointInTimeRestoreOptions {
   readonly plan: RecoveryPlan;
@@ -37,6 +44,8 @@ export interface PointInTimeRestoreOptions {
   /** The lowest timeline ID that the restored server may be promoted onto, or null if there is no minimum. */
   readonly minTimeline: number | null;
   readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
+  /** Called before the restore turns to another backup than the planned one. If it throws, the restore fails. */
+  readonly beforeFallback?: (source: RecoverySource) => Promise<void>;
   /** The default is a new cluster. */
   readonly purpose?: RestorePurpose;
   readonly signal?: AbortSignal;
@@ -62,12 +71,20 @@ export interface RecoveryStopPoint {
   readonly stoppedBefore: TransactionRecord | null;
   /** The databases that cannot be opened, because DROP DATABASE had already begun on them. */
   readonly invalidDatabases: readonly string[];
+  /** The base backup that the data came from. */
+  readonly backupId: string;
+  /** Why newer backups were passed over, as clauses without a final period. */
+  readonly backupFailures: readonly string[];
+  /** Set if the search for a target time found that the clock had been wrong. */
+  readonly clockStep: ClockStep | null;
 }
+
+type ReplayResult = Pick<RecoveryStopPoint, 'lsn' | 'timeline' | 'lastCommit' | 'invalidDatabases'>;
 
 /**
  * Builds a member's data directory as of the recovery target: unpacks a base backup, checks the files against the
  * backup's manifest, replays the WAL written since the backup, and connects to every database. Understudy's roles in
- * the restored data get the passwords in `spec.credentials`.
+ * the restored data get the passwords in `spec.credentials`. If a backup is unusable, the next older one is tried.
  *
  * @throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, `restore-unverified`, `ArchiveError`
  */
@@ -76,25 +93,63 @@ export async function restoreToPointInTime(
   archive: Archive,
   options: PointInTimeRestoreOptions,
 ): Promise<RecoveryStopPoint> {
+  const { plan, recoveryTarget: target, signal } = options;
+  const {
+    stopLsn,
+    firstLaterTransaction: stoppedBefore,
+    clockStep,
+  } = target.kind === 'time'
+    ? await findStopRecord(archive, plan, target, signal)
+    : { stopLsn: target.kind === 'lsn' ? target.lsn : null, firstLaterTransaction: null, clockStep: null };
+  const failures: UnusableBackupError[] = [];
+  for (const source of listSourcesThatReach(plan, stopLsn)) {
+    const { id, basedOn } = source.backup;
+    if (failures.some(({ backupId }) => backupId === id || backupId === basedOn)) continue;
+    if (id !== plan.backup.id) await options.beforeFallback?.(source);
+    try {
+      const result = await restoreFromSource(spec, archive, source, stopLsn, options);
+      return {
+        ...result,
+        stoppedBefore,
+        clockStep,
+        backupId: id,
+        backupFailures: failures.map(({ message }) => message),
+      };
+    } catch (error) {
+      signal?.throwIfAborted();
+      if (!(error instanceof UnusableBackupError)) throw error;
+      failures.push(error);
+    }
+  }
+  if (failures[0]) throw new ArchiveError(failures[0].code, failures.map(({ message }) => message).join('; '));
+  throw new ArchiveError(
+    'archive-gap',
+    plan.endsAtGap ? formatWalGapError(plan) : `the base backup ${plan.backup.id} was taken after it`,
+  );
+}
+
+/** Unpacks one backup and replays its WAL up to `stopLsn`, or to the end if that is null. */
+async function restoreFromSource(
+  spec: ServerSpec,
+  archive: Archive,
+  source: RecoverySource,
+  stopLsn: Lsn | null,
+  options: PointInTimeRestoreOptions,
+): Promise<ReplayResult> {
   const { account, credentials, paths, provider } = spec;
+  const { segments } = source;
   const { plan, recoveryTarget, purpose = { kind: 'new-cluster' }, onProgress, signal } = options;
   const statements = [
     ...(purpose.kind === 'in-place' ? postRestoreStatements : restoreAsNewClusterStatements)(credentials),
     DETACH_SUBSCRIPTIONS,
   ];
-  const { stopLsn, firstLaterTransaction: stoppedBefore } =
-    recoveryTarget.kind === 'time'
-      ? await findStopRecord(archive, plan, recoveryTarget, () => {
-          signal?.throwIfAborted();
-          onProgress(0, plan.segments.length * archive.owner.segmentBytes);
-        })
-      : { stopLsn: recoveryTarget.kind === 'lsn' ? recoveryTarget.lsn : null, firstLaterTransaction: null };
-  const populateDirectory = async (tempPath: string): Promise<RecoveryStopPoint> => {
+  const populateDirectory = async (tempPath: string): Promise<ReplayResult> => {
     await makePrivateDirectory(account, tempPath);
-    await unpackBackup(archive, plan.backup, { tempPath, account, onProgress, signal });
-    for (const name of plan.historyFiles) {
-      const path = join(tempPath, 'pg_wal', name);
-      await writeFile(path, await archive.readHistory(name), { mode: 0o600 });
+    await unpackBackup(archive, source.backup, { tempPath, account, onProgress, signal });
+    for (const [timeline, history] of plan.histories) {
+      const path = join(tempPath, 'pg_wal', timelineHistoryFileName(timeline));
+      const content = (await archive.readHistory(timeline, history)) ?? formatTimelineHistory(history);
+      await writeFile(path, content, { mode: 0o600 });
       await chownToAccount(account, path);
     }
     if (options.minTimeline !== null && options.minTimeline > plan.timeline + 1)
@@ -103,7 +158,7 @@ export async function restoreToPointInTime(
     await rm(join(tempPath, 'standby.signal'), { force: true });
     await configureRestoredData(spec, tempPath, purpose);
     await writeFileAtomically(account, join(tempPath, 'recovery.signal'), '');
-    const feeder = new RecoveryWalFeeder(archive, plan.segments, paths.memberDirectory, account);
+    const feeder = new RecoveryWalFeeder(archive, segments, paths.memberDirectory, account);
     const requiredSettings = await computeRecoverySettings(spec, tempPath);
     const recover = async (targetSettings: readonly string[]): Promise<string> => {
       const { log: output } = await runSingleUser({
@@ -127,7 +182,9 @@ export async function restoreToPointInTime(
       });
       return output;
     };
+    let isReplayedToEnd = false;
     const recoverToEndOfWal = async (): Promise<string> => {
+      isReplayedToEnd = true;
       const output = await recover([]);
       await feeder.assertAllReplayed();
       return output;
@@ -139,7 +196,7 @@ export async function restoreToPointInTime(
       } catch (error) {
         // The record that `findStopRecord` returned exists. An LSN from the user may be at the very end of the WAL.
         if (recoveryTarget.kind !== 'lsn' || !endedBeforeTarget(error)) throw error;
-        if (plan.endsAtGap) throw new ArchiveError('archive-gap', formatWalGapError(plan), { cause: error });
+        if (source.endsAtGap) throw new ArchiveError('archive-gap', formatWalGapError(source), { cause: error });
         return await recoverToEndOfWal();
       }
     });
@@ -147,7 +204,9 @@ export async function restoreToPointInTime(
     const invalidDatabases = await openEveryDatabase(spec, tempPath, purpose, signal);
     const { newestTimeline } = await summarizeHistoryFiles(tempPath);
     const lsn = (await readTimelineHistory(tempPath, newestTimeline)).at(-1)?.endLsn ?? 0n;
-    return { lsn, timeline: newestTimeline, lastCommit: parseLastCommitTime(log), stoppedBefore, invalidDatabases };
+    // PostgreSQL takes an invalid record in the last segment for the end of the WAL.
+    if (isReplayedToEnd) await checkArchivedRecords(archive, lsn, segments, signal);
+    return { lsn, timeline: newestTimeline, lastCommit: parseLastCommitTime(log), invalidDatabases };
   };
   return await createDataDirectoryAtomically(spec, populateDirectory, signal);
 }

@@ -18,12 +18,24 @@ import {
 } from '../postgres/formats/backup-manifest.ts';
 import type { OsAccount } from '../postgres/os/account.ts';
 import { markBufferFreeable } from '../postgres/os/buffer-release.ts';
-import { PostgresError } from '../postgres/os/errors.ts';
+import { formatErrorWithDetail } from '../postgres/os/errors.ts';
 import { makePrivateDirectory } from '../postgres/os/files.ts';
 import type { Archive, BackupRecord } from './archive.ts';
+import { ArchiveError } from './storage/storage.ts';
 
 /** Number of chunks that are fetched ahead of the one being unpacked. */
 const PREFETCH_CHUNKS = 4;
+
+/** A base backup cannot be read, or is not what was stored. Another backup may still work. */
+export class UnusableBackupError extends ArchiveError {
+  readonly backupId: string;
+
+  constructor(backupId: string, cause: Error) {
+    const code = cause instanceof ArchiveError ? cause.code : 'archive-damaged';
+    super(code, `the base backup ${backupId} cannot be used: ${formatErrorWithDetail(cause)}`, { cause });
+    this.backupId = backupId;
+  }
+}
 
 interface UnpackOptions {
   /** An empty directory to unpack into. */
@@ -36,7 +48,7 @@ interface UnpackOptions {
 /**
  * Unpacks a base backup and checks it against its manifest. An incremental backup is combined with its full backup.
  *
- * @throws `clone-unverified`, `ArchiveError`
+ * @throws `UnusableBackupError`, other `ArchiveError`s, and the errors of writing to the directory.
  */
 export async function unpackBackup(
   archive: Archive,
@@ -67,7 +79,7 @@ export async function unpackBackup(
 
 function requireRecord(records: readonly BackupRecord[], id: string): BackupRecord {
   const record = records.find(candidate => candidate.id === id);
-  if (!record) throw new PostgresError('clone-unverified', `the base backup ${id} is no longer in the archive`);
+  if (!record) throw new UnusableBackupError(id, new Error('its backup.json is missing or damaged'));
   return record;
 }
 
@@ -86,7 +98,10 @@ async function unpackSingleBackup(
     oid === null
       ? unpackArchiveStream(tar, tempPath, account, inPlaceTablespaces)
       : unpackInPlaceTablespace(tar, tempPath, oid, account),
-  );
+  ).catch((error: Error) => {
+    // A failed system call concerns the target directory, because the storage wraps its own errors.
+    throw 'syscall' in error ? error : new UnusableBackupError(record.id, error);
+  });
 }
 
 /**
@@ -94,11 +109,11 @@ async function unpackSingleBackup(
  *
  * @throws `clone-unverified`, `ArchiveError`, and the errors of a malformed tar archive or manifest.
  */
-export async function checkBackupFiles(archive: Archive, record: BackupRecord): Promise<void> {
+export async function checkBackupFiles(archive: Archive, record: BackupRecord, signal?: AbortSignal): Promise<void> {
   await readAndCheckBackup(
     archive,
     record,
-    () => undefined,
+    () => signal?.throwIfAborted(),
     async (tar, oid) => {
       const entries = extract();
       const prefix = oid === null ? '' : `${tablespacePath(oid)}/`;

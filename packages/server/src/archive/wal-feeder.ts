@@ -17,6 +17,7 @@ import { abortableSleep } from './wal-session.ts';
 const PREFETCH_SEGMENTS = 16;
 const CONCURRENT_FETCHES = 4;
 const POLL_MS = 10;
+const HEARTBEAT_MS = 10_000;
 const DIRECTORY_PREFIX = 'wal-to-replay-';
 
 /**
@@ -25,9 +26,9 @@ const DIRECTORY_PREFIX = 'wal-to-replay-';
  *
  * - 1, which PostgreSQL treats as "not in the archive". Used if the segment is not in the recovery plan, or was already
  *   delivered (PostgreSQL then finds the segment in pg_wal).
- * - 255, which makes PostgreSQL abort the recovery, like any code above 128. Used if the feeder has failed, if a file
- *   cannot be moved (as on a full disk), or if nothing arrives for five minutes. Exit code 1 would be unsafe in these
- *   cases, because PostgreSQL could take it for the end of the WAL and finish the recovery early.
+ * - 255, which makes PostgreSQL abort the recovery, like any code above 128. Used if the fetch has failed, if a file
+ *   cannot be moved (as on a full disk), or if the feeder is gone for five minutes. Exit code 1 would be unsafe in
+ *   these cases, because PostgreSQL could take it for the end of the WAL and finish the recovery early.
  */
 const RESTORE_SCRIPT = `#!/bin/sh
 dir=\${0%/*}
@@ -35,7 +36,8 @@ grep -qxF "$1" "$dir/names" || exit 1
 [ -e "$dir/taken/$1" ] && exit 1
 tries=0
 until [ -e "$dir/ready/$1" ]; do
-  [ -e "$dir/failed" ] && exit 255
+  [ -e "$dir/$1.failed" ] && exit 255
+  [ -e "$dir/alive" ] && rm -f "$dir/alive" && tries=0
   tries=$((tries + 1))
   [ "$tries" -gt 6000 ] && exit 255
   sleep 0.05
@@ -86,18 +88,25 @@ export class RecoveryWalFeeder {
     const stopFeeding = new AbortController();
     await this.#prepare();
     let failure: unknown = null;
-    const feeding = this.#feed(stopFeeding.signal).catch(async (error: unknown) => {
+    // Only a request for the failed segment fails the recovery, which may reach its target before that.
+    const feeding = this.#feed(stopFeeding.signal, async ({ name }, error) => {
       if (stopFeeding.signal.aborted) return;
-      failure = error;
-      await writeFile(join(this.#spoolDirectory, 'failed'), '');
+      failure ??= error;
+      await writeFile(join(this.#spoolDirectory, `${name}.failed`), '').catch(() => clearInterval(timer));
     });
+    // A download has its own timeout, so the script waits for as long as this process lives.
+    let heartbeat = Promise.resolve();
+    const timer = setInterval(() => {
+      heartbeat = this.#writeSpoolFile('alive', '').catch(() => undefined);
+    }, HEARTBEAT_MS);
     try {
       return await recover();
     } catch (error) {
       throw failure ?? error;
     } finally {
       stopFeeding.abort();
-      await feeding;
+      clearInterval(timer);
+      await Promise.all([feeding, heartbeat]);
       await rm(this.#spoolDirectory, { recursive: true, force: true });
     }
   }
@@ -130,34 +139,42 @@ export class RecoveryWalFeeder {
     await this.#writeSpoolFile('fetch', RESTORE_SCRIPT);
   }
 
-  async #feed(signal: AbortSignal): Promise<void> {
+  async #feed(
+    signal: AbortSignal,
+    onFailure: (segment: RecoverySegment, error: unknown) => Promise<void>,
+  ): Promise<void> {
     let nextIndex = 0;
     const worker = async (): Promise<void> => {
       for (let i = nextIndex++; i < this.#segments.length; i = nextIndex++) {
-        // Wait until PostgreSQL has taken the segment that is `PREFETCH_SEGMENTS` places before this one. A limit on
-        // the number of spooled files could deadlock instead: later segments could fill the spool while PostgreSQL
-        // waits for an earlier one.
-        while (
-          i >= PREFETCH_SEGMENTS &&
-          !(await exists(join(this.#spoolDirectory, 'taken', this.#segments[i - PREFETCH_SEGMENTS]!.name)))
-        )
-          await abortableSleep(POLL_MS, signal);
-        signal.throwIfAborted();
-        const segment = this.#segments[i]!;
-        const content = await this.#archive.readSegment(segment);
-        const rewritten = await clearTablespaceLocations(
-          content,
-          () => this.#readSegmentAt(i - 1),
-          () => this.#readSegmentAt(i + 1),
-        );
-        await this.#writeSpoolFile(`${segment.name}.coming`, rewritten);
-        await rename(
-          join(this.#spoolDirectory, `${segment.name}.coming`),
-          join(this.#spoolDirectory, 'ready', segment.name),
-        );
+        try {
+          await this.#fetchSegmentAt(i, signal);
+        } catch (error) {
+          return await onFailure(this.#segments[i]!, error);
+        }
       }
     };
     await Promise.all(Array.from({ length: CONCURRENT_FETCHES }, worker));
+  }
+
+  async #fetchSegmentAt(i: number, signal: AbortSignal): Promise<void> {
+    // Wait until PostgreSQL has taken the segment that is `PREFETCH_SEGMENTS` places before this one. A limit on the
+    // number of spooled files could deadlock instead: later segments could fill the spool while PostgreSQL waits for an
+    // earlier one.
+    const earlier = this.#segments[i - PREFETCH_SEGMENTS];
+    if (earlier)
+      while (!(await exists(join(this.#spoolDirectory, 'taken', earlier.name)))) await abortableSleep(POLL_MS, signal);
+    signal.throwIfAborted();
+    const segment = this.#segments[i]!;
+    const rewritten = await clearTablespaceLocations(
+      await this.#archive.readSegment(segment),
+      () => this.#readSegmentAt(i - 1),
+      () => this.#readSegmentAt(i + 1),
+    );
+    await this.#writeSpoolFile(`${segment.name}.coming`, rewritten);
+    await rename(
+      join(this.#spoolDirectory, `${segment.name}.coming`),
+      join(this.#spoolDirectory, 'ready', segment.name),
+    );
   }
 
   async #readSegmentAt(i: number): Promise<Buffer | null> {

@@ -2,63 +2,133 @@
 
 import {
   type ArchiveListing,
+  type ClockStep,
+  findWalEnd,
   planRecovery,
   type RecoveryPlan,
+  type RecoverySegment,
+  type RecoverySource,
   type RecoveryTarget,
   StopRecordFinder,
+  type TargetPassage,
+  wasClockSetBack,
 } from '@understudy/core/archive';
-import { formatLsn } from '@understudy/core/cluster';
+import { formatLsn, type Lsn } from '@understudy/core/cluster';
 import { decodeTransactionRecord, type TransactionRecord, type WalRecord, WalRecordReader } from '@understudy/core/wal';
 import type { Archive } from './archive.ts';
 import { formatWalGapError } from './recovery-plan.ts';
-import { ArchiveError } from './storage/storage.ts';
+import { ArchiveError, isDamageError } from './storage/storage.ts';
 
 /** Number of segments that are fetched concurrently. */
 const FETCH_BATCH_SIZE = 4;
 
-/**
- * Yields the records after the plan's base backup, segment by segment. The caller must read all records of a segment
- * before it asks for the next segment. Throws `archive-damaged` on reaching an invalid record before the end of the
- * plan's WAL, and other `ArchiveError`s.
- */
-export async function* readArchivedRecords(
-  archive: Archive,
-  { backup, segments }: Pick<RecoveryPlan, 'backup' | 'segments'>,
-): AsyncGenerator<Iterable<WalRecord>> {
-  const reader = new WalRecordReader(backup.endLsn, archive.owner.segmentBytes, archive.owner.systemId);
-  for (let batchStart = 0; batchStart < segments.length; batchStart += FETCH_BATCH_SIZE) {
-    const batch = segments.slice(batchStart, batchStart + FETCH_BATCH_SIZE);
-    const contents = await Promise.all(batch.map(segment => archive.readSegment(segment)));
-    for (const [i, { startLsn, name }] of batch.entries()) {
-      yield reader.read(contents[i]!, startLsn);
-      if (reader.hasStopped && reader.lsn < segments.at(-1)!.parts.at(-1)!.endLsn)
-        throw new ArchiveError('archive-damaged', `${name} has an invalid record at ${formatLsn(reader.lsn)}`);
-    }
+/** A segment has disappeared, cannot be unpacked, or has an invalid record. */
+export class DamagedSegmentError extends ArchiveError {
+  readonly segment: RecoverySegment;
+
+  constructor(segment: RecoverySegment, { code, message }: Pick<ArchiveError, 'code' | 'message'>) {
+    super(code, message);
+    this.segment = segment;
   }
 }
 
 /**
- * Finds where a recovery to a point in time must stop. Throws `archive-gap` if WAL from before the target may be
- * missing, and other `ArchiveError`s.
+ * Yields the records from `fromLsn` on, segment by segment. The caller must read all records of a segment before it
+ * asks for the next segment. Throws `DamagedSegmentError` on reaching damage, and other `ArchiveError`s.
+ */
+async function* readArchivedRecords(
+  archive: Archive,
+  fromLsn: Lsn,
+  segments: readonly RecoverySegment[],
+): AsyncGenerator<Iterable<WalRecord>> {
+  const reader = new WalRecordReader(fromLsn, archive.owner.segmentBytes, archive.owner.systemId);
+  for (let batchStart = 0; batchStart < segments.length; batchStart += FETCH_BATCH_SIZE) {
+    const batch = segments.slice(batchStart, batchStart + FETCH_BATCH_SIZE);
+    const results = await Promise.allSettled(batch.map(segment => archive.readSegment(segment)));
+    for (const [i, result] of results.entries()) {
+      const segment = batch[i]!;
+      if (result.status === 'rejected')
+        throw isDamageError(result.reason) ? new DamagedSegmentError(segment, result.reason) : result.reason;
+      yield reader.read(result.value, segment.startLsn);
+      if (!reader.hasStopped || reader.lsn >= findWalEnd({ segments })) continue;
+      const message = `${segment.name} has an invalid record at ${formatLsn(reader.lsn)}`;
+      throw new DamagedSegmentError(segment, { code: 'archive-damaged', message });
+    }
+  }
+}
+
+/** Checks every record from `fromLsn` to the end of the segments. Throws like `readArchivedRecords`. */
+export async function checkArchivedRecords(
+  archive: Archive,
+  fromLsn: Lsn,
+  segments: readonly RecoverySegment[],
+  signal?: AbortSignal,
+): Promise<void> {
+  const remaining = segments.filter(({ parts }) => parts.at(-1)!.endLsn > fromLsn);
+  for await (const records of readArchivedRecords(archive, fromLsn, remaining)) {
+    signal?.throwIfAborted();
+    // The reader checks each record as it yields it.
+    Array.from(records);
+  }
+}
+
+/**
+ * Finds where a recovery to a point in time must stop. The first later transaction may carry a wrong time, so the
+ * search covers the WAL between the backups around the target, and all WAL if the backups' times are out of order.
  *
- * @param onSegment Called after each segment. If it throws, the search ends with that error.
+ * @throws `archive-gap` if WAL from before the target may be missing, or if the clock showed the target twice. Also
+ *   throws other `ArchiveError`s.
  */
 export async function findStopRecord(
   archive: Archive,
   plan: RecoveryPlan,
   target: Extract<RecoveryTarget, { kind: 'time' }>,
-  onSegment: () => void,
-): Promise<Pick<StopRecordFinder, 'stopLsn' | 'firstLaterTransaction'>> {
+  signal?: AbortSignal,
+): Promise<TargetPassage & { readonly clockStep: ClockStep | null }> {
+  const { sources, endAtMs } = plan;
+  const times = sources.map(({ backup }) => backup.endedAtMs);
+  const isInOrder = times.every((atMs, i) => !wasClockSetBack(atMs, times[i + 1] ?? endAtMs));
   const finder = new StopRecordFinder(target);
-  for await (const records of readArchivedRecords(archive, plan)) {
-    for (const record of records) {
-      finder.add(record);
-      if (finder.firstLaterTransaction !== null) return finder;
-    }
-    onSegment();
+  for (let i = isInOrder ? times.findLastIndex(atMs => atMs <= target.atMs) : 0; i < sources.length; i += 1) {
+    const next = sources[i + 1]?.backup;
+    const failure = await scanSource(archive, sources[i]!, next?.endLsn ?? null, finder, signal);
+    if (failure || !next) finder.addWalEnd(next?.endedAtMs ?? endAtMs, failure);
+    if (isInOrder && finder.isPastTarget) break;
   }
-  if (plan.endsAtGap) throw new ArchiveError('archive-gap', formatWalGapError(plan));
-  return finder;
+  // An archive may end while the clock is still ahead.
+  finder.addWalEnd(Date.now());
+  const { passages, clockStep } = finder.conclude();
+  for (const { failure } of passages) if (failure) throw failure;
+  if (passages.length === 1) return { ...passages[0]!, clockStep };
+  const choices = passages.map(({ stopLsn }) => (stopLsn === null ? 'latest' : formatLsn(stopLsn)));
+  throw new ArchiveError(
+    'archive-gap',
+    `the primary's clock was set back, and showed this time more than once; name one of these moments instead: ${choices.join(', ')}`,
+  );
+}
+
+/** Gives the finder a backup and its records up to `endLsn`. Returns the reason if the WAL breaks off before that. */
+async function scanSource(
+  archive: Archive,
+  source: RecoverySource,
+  endLsn: Lsn | null,
+  finder: StopRecordFinder,
+  signal: AbortSignal | undefined,
+): Promise<ArchiveError | undefined> {
+  finder.addBackupEnd(source.backup.endedAtMs);
+  try {
+    for await (const records of readArchivedRecords(archive, source.backup.endLsn, source.segments)) {
+      signal?.throwIfAborted();
+      for (const record of records) {
+        if (endLsn !== null && record.lsn >= endLsn) return undefined;
+        finder.add(record);
+      }
+    }
+  } catch (error) {
+    if (isDamageError(error)) return error;
+    throw error;
+  }
+  return source.endsAtGap ? new ArchiveError('archive-gap', formatWalGapError(source)) : undefined;
 }
 
 /**
@@ -71,7 +141,7 @@ export async function* findTableDropsNewestFirst(
   listing: ArchiveListing,
 ): AsyncGenerator<TransactionRecord> {
   let oldestScannedLsn: bigint | null = null;
-  for (const backup of listing.backups.toSorted((a, b) => b.endedAtMs - a.endedAtMs)) {
+  for (const backup of listing.backups.toSorted((a, b) => Number(b.endLsn - a.endLsn))) {
     const result = planRecovery({ ...listing, backups: [backup] }, { kind: 'newest' });
     if (!result.ok) continue;
     const endLsn = oldestScannedLsn;
@@ -87,7 +157,7 @@ async function findTableDrops(
   plan: Pick<RecoveryPlan, 'backup' | 'segments'>,
 ): Promise<readonly TransactionRecord[]> {
   const drops: TransactionRecord[] = [];
-  for await (const records of readArchivedRecords(archive, plan))
+  for await (const records of readArchivedRecords(archive, plan.backup.endLsn, plan.segments))
     for (const record of records) {
       const transaction = decodeTransactionRecord(record);
       if (transaction && transaction.removedFiles.length > 0) drops.push(transaction);

@@ -81,6 +81,7 @@ export interface ArchiveWalOptions {
 
 /**
  * Archives a server's WAL from the end of the archive onwards, across timeline switches, until the signal aborts.
+ * Returns if the server moves past the timeline of `serverWal`, as a standby does, because its history is then unknown.
  *
  * @throws `archive-gap` if the server has already removed the WAL that the archive needs next. Also throws other
  *   `ArchiveError`s and the errors of `withConnection`.
@@ -99,6 +100,7 @@ export async function archiveWal(options: ArchiveWalOptions): Promise<void> {
     );
     const writer = new WalArchiveWriter(archive, { timeline, lsn, parts: findContiguousWalRanges(segmentParts, lsn) });
     const nextTimelineStart = await archiveTimeline(options, writer, gaplessStartLsn);
+    if (nextTimelineStart.timeline > serverWal.timeline) return;
     resumePoint = { timeline: nextTimelineStart.timeline, lsn: walSegmentStart(nextTimelineStart.lsn, segmentBytes) };
   }
 }

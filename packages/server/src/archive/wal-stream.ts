@@ -18,6 +18,9 @@ export type WalStreamOutcome =
 
 /** Interval between standby status updates. An update is also sent whenever the server requests one. */
 const STATUS_INTERVAL_MS = 1000;
+/** After this many updates without a message from the server, an update asks for a reply. */
+const SILENT_UPDATES_BEFORE_PING = 10;
+const MAX_SILENT_UPDATES = 40;
 /** PostgreSQL's epoch, 1 January 2000, in Unix milliseconds. */
 const POSTGRES_EPOCH_MS = 946_684_800_000;
 
@@ -47,7 +50,9 @@ export async function streamWal(
   };
   await connection.query("SET wal_sender_timeout = '30s'");
   let receivedLsn = from.lsn;
-  const sendStatus = (): void => protocol.sendCopyFromChunk(encodeStandbyStatusUpdate(receivedLsn));
+  let silentUpdates = 0;
+  const sendStatus = (): void =>
+    protocol.sendCopyFromChunk(encodeStandbyStatusUpdate(receivedLsn, silentUpdates >= SILENT_UPDATES_BEFORE_PING));
   let timer: NodeJS.Timeout | null = null;
   try {
     return await new Promise<WalStreamOutcome>((resolve, reject) => {
@@ -55,9 +60,14 @@ export async function streamWal(
       let isFull = false;
       let sentAtMs = 0;
       protocol.on('replicationStart', () => {
-        timer = setInterval(sendStatus, STATUS_INTERVAL_MS);
+        timer = setInterval(() => {
+          silentUpdates += 1;
+          if (silentUpdates > MAX_SILENT_UPDATES) reject(new Error('the WAL sender does not answer'));
+          else sendStatus();
+        }, STATUS_INTERVAL_MS);
       });
       protocol.on('copyData', ({ chunk }: { readonly chunk: Buffer }) => {
+        silentUpdates = 0;
         if (chunk[0] === KEEPALIVE) {
           if (chunk[17] === 1) sendStatus();
           return;
@@ -107,14 +117,13 @@ export async function streamWal(
 const KEEPALIVE = 'k'.charCodeAt(0);
 const WAL_DATA = 'w'.charCodeAt(0);
 
-/**
- * Builds a standby status update that reports WAL as written and flushed up to `receivedLsn`, and requests no reply.
- */
-function encodeStandbyStatusUpdate(receivedLsn: Lsn): Buffer {
+/** Builds a standby status update that reports WAL as written and flushed up to `receivedLsn`. */
+function encodeStandbyStatusUpdate(receivedLsn: Lsn, requestsReply: boolean): Buffer {
   const message = Buffer.alloc(34);
   message.write('r', 0, 'latin1');
   message.writeBigUInt64BE(receivedLsn, 1);
   message.writeBigUInt64BE(receivedLsn, 9);
   message.writeBigInt64BE(BigInt(Date.now() - POSTGRES_EPOCH_MS) * 1000n, 25);
+  message.writeUInt8(Number(requestsReply), 33);
   return message;
 }

@@ -7,6 +7,7 @@ import type { MemberId } from '@understudy/core/cluster';
 import { syncDirectory } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { ensureTraversableDirectory } from './directory.ts';
+import { transferWalLocations } from './other-disks.ts';
 import type { ClusterPaths } from './paths.ts';
 
 type SwapPaths = Pick<ClusterPaths, 'swapMarker' | 'members' | 'state'>;
@@ -35,12 +36,23 @@ export function beginDataSwap(
   renameSync(replacement.directory, join(members, replacement.id));
 }
 
-/** Makes the swap permanent. */
+/** The name of the marker from the commit until the new data has the members' WAL locations. */
+const committedMarkerPath = (swapMarker: string): string => `${swapMarker}.committed`;
+
+/** Makes the swap permanent. `finishDataSwap` must follow. */
 export async function commitDataSwap({ swapMarker }: Pick<ClusterPaths, 'swapMarker'>): Promise<void> {
-  rmSync(swapMarker);
-  // Make the removal durable. If the marker reappeared after a power failure, the next start would roll the swap back
+  renameSync(swapMarker, committedMarkerPath(swapMarker));
+  // Make the rename durable. If the marker reappeared after a power failure, the next start would roll the swap back
   // and discard everything written since.
   await syncDirectory(join(swapMarker, '..'));
+}
+
+/** Completes a committed swap, also after a crash, if there is one. The cluster directory must be locked. */
+export async function finishDataSwap({ swapMarker, members }: SwapPaths): Promise<void> {
+  const marker = committedMarkerPath(swapMarker);
+  if (!existsSync(marker)) return;
+  await transferWalLocations(join(readFileSync(marker, 'utf8'), 'members'), members);
+  rmSync(marker);
 }
 
 /**

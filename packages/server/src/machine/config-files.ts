@@ -18,7 +18,7 @@ export interface ClusterLayout {
    * The archive and the recovery target from which the new cluster's data is restored. Absent if the cluster starts
    * empty.
    */
-  readonly restore?: { readonly from: string; readonly at: string };
+  readonly restore?: { readonly from: string; readonly at: string; readonly backup?: string };
 }
 
 /**

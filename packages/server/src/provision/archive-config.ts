@@ -25,6 +25,8 @@ import type { PostgresProvider } from '../postgres/install/provider.ts';
 
 /** The value of `backups.to` that disables the archive. */
 const ARCHIVE_DISABLED = 'none';
+/** Stalled storage must not hold up the start of the cluster. */
+const OWNER_CHECK_STALL_TIMEOUT_MS = 2000;
 
 /**
  * Returns the archive's entry for the cluster state. If the settings name no archive, the stored entry is returned
@@ -56,7 +58,7 @@ export async function markArchiveNonEmpty(store: Store, { to }: ArchiveStatus): 
  */
 export async function assertArchiveNotOwnedByOtherCluster(archive: ArchiveSpec | undefined): Promise<void> {
   if (!archive?.to) return;
-  const existingArchive = await openArchiveStorage(archive.to)
+  const existingArchive = await openArchiveStorage(archive.to, { stallTimeoutMs: OWNER_CHECK_STALL_TIMEOUT_MS })
     .then(storage => Archive.openIfExists(storage))
     .catch(() => null);
   if (existingArchive && existingArchive.owner.id !== archive.id)

@@ -86,13 +86,13 @@ export function planBootstrap(
  */
 async function restoreData(
   { settings }: ServiceSettings,
-  { from, at }: NonNullable<ServiceSettings['restore']>,
+  { from, at, backup }: NonNullable<ServiceSettings['restore']>,
   { paths, agent, provider, account }: MemberResources,
   onProgress: (activity: string) => void,
   signal: AbortSignal,
 ): Promise<string> {
   await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, settings));
-  const origin = await resolveDataOrigin({ kind: 'archive', from, target: at });
+  const origin = await resolveDataOrigin({ kind: 'archive', from, target: at, backupId: backup });
   // Data left by an earlier attempt may have been restored to another recovery target. No cluster has used that data,
   // so it is safe to remove.
   if (existsSync(paths.copyMarker)) await removeMemberDirectory(agent.directory);

@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs';
 import { rename, rm } from 'node:fs/promises';
 import { resolveDataDirectory } from '../postgres/config/adoption-record.ts';
 import { copySettingsFiles } from '../postgres/config/settings-files.ts';
-import { saveWalLocation } from '../postgres/datadir/wal-location.ts';
+import { saveWalLocation, transferWalLocation } from '../postgres/datadir/wal-location.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
 import { fenceServer } from '../postgres/instance/fence.ts';
 import { moveTablespacesAside } from '../postgres/instance/tablespaces.ts';
@@ -31,7 +31,8 @@ export async function swapInMemberData(
   memberDirectory: string,
   timeline: number,
 ): Promise<void> {
-  const { dataDirectory } = memberPaths(memberDirectory);
+  const paths = memberPaths(memberDirectory);
+  const { dataDirectory } = paths;
   const { restored, previous } = restorePaths(memberDirectory, timeline);
   if (existsSync(dataDirectory)) {
     await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
@@ -39,6 +40,7 @@ export async function swapInMemberData(
     await copySettingsFiles(account, dataDirectory, restored);
     await rename(dataDirectory, previous);
   }
+  await transferWalLocation(account, { ...paths, dataDirectory: previous }, paths, restored);
   await rename(restored, dataDirectory);
   await syncDirectory(memberDirectory);
 }

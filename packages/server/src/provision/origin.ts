@@ -1,21 +1,24 @@
 // The origin of a new cluster's data: a running server or an archive. Validates the origin first, and then
 // creates the first member's data directory from it.
 
+import { dirname } from 'node:path';
 import {
   formatRecoveryTargetTime,
   type RecoveryPlan,
   type RecoveryPlanError,
   type RecoveryPlanResult,
+  type RecoverySource,
   type RecoveryTarget,
 } from '@understudy/core/archive';
 import { formatLsn, UnderstudyError } from '@understudy/core/cluster';
 import type { TransactionRecord } from '@understudy/core/wal';
 import { Archive } from '../archive/archive.ts';
 import { type RecoveryStopPoint, restoreToPointInTime } from '../archive/point-in-time-recovery.ts';
-import { formatWalGapError } from '../archive/recovery-plan.ts';
+import { estimateRestoreBytes, formatWalGapError } from '../archive/recovery-plan.ts';
 import { type RestorePurpose, TURNED_OFF_NOTES } from '../archive/restored-data.ts';
 import { openArchiveStorage } from '../archive/storage/open.ts';
 import { ArchiveError } from '../archive/storage/storage.ts';
+import { requireDiskSpace } from '../cluster-dir/directory.ts';
 import type { ImportCutoverPaths } from '../cluster-dir/import-cutover-file.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { toBackupError } from '../cluster-dir/user-errors.ts';
@@ -32,6 +35,7 @@ import { importExternalServer } from './import-server.ts';
  */
 const ARCHIVE_WAIT_MS = 15_000;
 const POLL_INTERVAL_MS = 500;
+const PROGRESS_INTERVAL_MS = 5000;
 
 /** Where a new cluster's initial data comes from. */
 export type DataOrigin =
@@ -45,6 +49,8 @@ export type DataOrigin =
       readonly kind: 'archive';
       readonly from: string;
       readonly target: RecoveryTarget;
+      /** The base backup to start from. The default is the newest one that works. */
+      readonly backupId?: string | undefined;
       readonly purpose?: RestorePurpose;
     };
 
@@ -79,7 +85,7 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
     const archive = await Archive.openIfExists(await openArchiveStorage(from), atMs);
     if (archive === null)
       throw new UnderstudyError('archive-unusable', { path: from, why: 'it does not contain an Understudy archive' });
-    const result = await planRecoveryWaitingForWal(archive, target);
+    const result = await planRecoveryWaitingForWal(archive, target, origin.backupId);
     if (!result.ok)
       throw new UnderstudyError('moment-unreachable', {
         moment: describeRecoveryTarget(target),
@@ -107,9 +113,13 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
  * Plans the recovery. If the target is only seconds old and lies beyond the end of the archive, waits for the running
  * cluster to archive the missing WAL.
  */
-async function planRecoveryWaitingForWal(archive: Archive, target: RecoveryTarget): Promise<RecoveryPlanResult> {
+async function planRecoveryWaitingForWal(
+  archive: Archive,
+  target: RecoveryTarget,
+  backupId: string | undefined,
+): Promise<RecoveryPlanResult> {
   for (const deadlineAtMs = performance.now() + ARCHIVE_WAIT_MS; ; ) {
-    const result = await archive.planRecovery(target);
+    const result = await archive.planRecovery(target, backupId);
     const targetAgeMs = target.kind === 'time' ? Date.now() - target.atMs : Number.POSITIVE_INFINITY;
     if (
       result.ok ||
@@ -163,14 +173,23 @@ export async function restoreFromOrigin(
   const { archive, target, plan, purpose } = origin;
   const message = `restoring ${describeRecoveryTarget(target)}`;
   progress({ kind: 'step', step: 'restore', state: 'begin', message });
-  const onProgress = (bytesDone: number, bytesTotal: number): void =>
-    progress({ kind: 'step', step: 'restore', state: 'progress', bytesDone, bytesTotal, message });
+  let bytes = {};
+  const report = (): void => progress({ kind: 'step', step: 'restore', state: 'progress', ...bytes, message });
+  const onProgress = (bytesDone: number, bytesTotal: number): void => {
+    bytes = { bytesDone, bytesTotal };
+    report();
+  };
+  const beforeFallback = async (source: RecoverySource): Promise<void> =>
+    requireDiskSpace(dirname(spec.paths.memberDirectory), 1, await estimateRestoreBytes(archive, source));
+  // `up --detach` gives up on a silent supervisor. Downloads and replay have their own timeouts, which follow progress.
+  const timer = setInterval(report, PROGRESS_INTERVAL_MS);
   try {
     const options = {
       plan,
       recoveryTarget: target,
       minTimeline,
       onProgress,
+      beforeFallback,
       purpose,
       ...(signal && { signal }),
     };
@@ -187,6 +206,8 @@ export async function restoreFromOrigin(
   } catch (error) {
     progress({ kind: 'step', step: 'restore', state: 'failed', message });
     throw error;
+  } finally {
+    clearInterval(timer);
   }
 }
 
@@ -228,6 +249,8 @@ function describePlanError(error: RecoveryPlanError): string {
   switch (error.kind) {
     case 'empty':
       return 'the archive does not have a complete base backup yet';
+    case 'backup-unsuitable':
+      return `the archive has no base backup ${error.id} that leads there; the choices are: ${error.suitableIds.join(', ') || 'none'}`;
     case 'before-first':
       return `the earliest possible moment is ${formatUtcTime(error.firstMs)} (${formatLsn(error.firstLsn)})`;
     case 'after-last':
@@ -241,13 +264,14 @@ function describePlanError(error: RecoveryPlanError): string {
  * Describes the last transaction that recovery replayed and, if known, the first that it left out. The result is a
  * sentence without the final period.
  */
-export function describeRecoveredData({ lastCommit, stoppedBefore, invalidDatabases }: RecoveryStopPoint): string {
+export function describeRecoveredData(recovered: RecoveryStopPoint): string {
+  const { lastCommit, stoppedBefore } = recovered;
   return [
     lastCommit === null
       ? 'nothing was committed after the base backup'
       : `the last transaction in it was committed at ${lastCommit}`,
     ...(stoppedBefore ? [`${describeTransaction(stoppedBefore)}, is the first one that is not included`] : []),
-    ...invalidDatabases.map(describeInvalidDatabase),
+    ...listRestoreWarnings(recovered),
   ].join('; ');
 }
 
@@ -256,6 +280,24 @@ export function describeTransaction({ xid, atMs, microseconds }: TransactionReco
   return `${xid === null ? 'a prepared transaction' : `transaction ${xid}`}, of ${time}`;
 }
 
-export function describeInvalidDatabase(name: string): string {
+/** Returns what the user must know before relying on the restored data, as sentences without the final period. */
+export function listRestoreWarnings({
+  invalidDatabases,
+  backupFailures,
+  backupId,
+  clockStep,
+  lsn,
+}: RecoveryStopPoint): readonly string[] {
+  const warnings = invalidDatabases.map(describeInvalidDatabase);
+  if (backupFailures.length > 0)
+    warnings.push(`THE OLDER BASE BACKUP ${backupId} WAS USED, because ${backupFailures.join('; ')}`);
+  if (clockStep !== null)
+    warnings.push(
+      `THE CLOCK WAS WRONG, and went back from ${formatUtcTime(clockStep.fromMs)} to ${formatUtcTime(clockStep.toMs)}: check the data, which ends at ${formatLsn(lsn)}, and name a WAL position or \`latest\` if commits with a wrong time are missing`,
+    );
+  return warnings;
+}
+
+function describeInvalidDatabase(name: string): string {
   return `DATABASE ${name} CANNOT BE OPENED, because DROP DATABASE had already begun on it: choose an earlier moment if you need it`;
 }

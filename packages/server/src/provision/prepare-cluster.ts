@@ -32,7 +32,7 @@ import {
   readSecrets,
   selectApplicationLogin,
 } from '../cluster-dir/secrets.ts';
-import { rollBackDataSwap } from '../cluster-dir/swap.ts';
+import { finishDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
 import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
@@ -151,6 +151,7 @@ export async function prepareNewOrExistingCluster(
     removeImportCutoverFiles(paths);
     clearRestartRequest(paths);
     rollBackDataSwap(paths);
+    await finishDataSwap(paths);
     if (findLockHolderPid(paths.restoreLock) === null) await removeStagedRestore(paths);
     return {
       paths,

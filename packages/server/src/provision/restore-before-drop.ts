@@ -59,11 +59,12 @@ export async function stageRestoreBeforeDrop(
   table: DroppedTableName,
   options: StageRestoreOptions,
 ): Promise<StagedRestoreBeforeDrop> {
-  const { archive } = basePlan.origin;
+  const { archive, plan: recovery } = basePlan.origin;
+  const backupId = recovery.isBackupFixed ? recovery.backup.id : undefined;
   const rejectedDropTimes: string[] = [];
   for await (const relationDrop of findTableDropsNewestFirst(archive, await archive.readListing())) {
     if (rejectedDropTimes.length === MAX_CANDIDATES) break;
-    const plan = await planRestore(basePlan.paths, { kind: 'lsn', lsn: relationDrop.lsn });
+    const plan = await planRestore(basePlan.paths, { kind: 'lsn', lsn: relationDrop.lsn }, backupId);
     const staged = await stageRestore(plan, options);
     const found = await findDroppedTable(staged.spec, relationDrop, table);
     if (found !== null && !(await tableStillExists(plan, staged.spec, found))) {

@@ -23,11 +23,12 @@ import {
   requireMatchingMajorVersion,
 } from '../cluster-dir/directory.ts';
 import { type DirectoryLock, lockDirectory } from '../cluster-dir/lock.ts';
+import { measureLinkedWal } from '../cluster-dir/other-disks.ts';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { readStateCopy } from '../cluster-dir/state-copy.ts';
-import { beginDataSwap, commitDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
+import { beginDataSwap, commitDataSwap, finishDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import { copySettingsFiles } from '../postgres/config/settings-files.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
@@ -71,14 +72,18 @@ export interface StagedRestore {
  * Plans the recovery to the target without changing anything. Throws `no-cluster`, `no-archive`, `archive-unusable`,
  * `archive-refused` or `moment-unreachable`.
  */
-export async function planRestore(paths: ClusterPaths, target: RecoveryTarget): Promise<RestorePlan> {
+export async function planRestore(
+  paths: ClusterPaths,
+  target: RecoveryTarget,
+  backupId?: string,
+): Promise<RestorePlan> {
   const { state, from } = await useClusterArchive(paths, async archive => {
     // On several machines, the archive is written by whichever machine has the primary.
     if (!isMemberOfMultiMachineCluster(paths))
       await assertIsArchiveWriter(archive, await archive.readPosition(), paths.archiveSequence);
   });
   const purpose = { kind: 'in-place', originalDirectory: primaryDataDirectory(paths, state) } as const;
-  const origin = await resolveDataOrigin({ kind: 'archive', from, target, purpose });
+  const origin = await resolveDataOrigin({ kind: 'archive', from, target, backupId, purpose });
   return { paths, state, origin: origin as RestorePlan['origin'] };
 }
 
@@ -119,9 +124,9 @@ async function useClusterArchive(
  * planning fails, for example because the cluster is stopped, plans the recovery to the end of the archive instead.
  * Throws like `planRestore`.
  */
-export async function planRestoreToLatest(paths: ClusterPaths): Promise<RestorePlan> {
+export async function planRestoreToLatest(paths: ClusterPaths, backupId?: string): Promise<RestorePlan> {
   const now = { kind: 'time', atMs: Date.now(), microseconds: 0 } as const;
-  return await planRestore(paths, now).catch(() => planRestore(paths, { kind: 'newest' }));
+  return await planRestore(paths, now, backupId).catch(() => planRestore(paths, { kind: 'newest' }, backupId));
 }
 
 export interface StageRestoreOptions {
@@ -152,7 +157,7 @@ export async function stageRestore(
   requireMatchingMajorVersion(paths, installation.provider.version.major, installation.provider.version.text);
   await removeStagedRestore(paths);
   // Check the free space first, because filling the disk would also disrupt the running cluster.
-  requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
+  requireDiskSpace(paths.root, 1, (await estimateRestoreBytes(origin.archive, origin.plan)) + measureLinkedWal(paths));
   const directory = stagingDirectory(plan);
   ensureTraversableDirectory(directory);
   await chownToAccount(installation.account, directory);
@@ -239,7 +244,8 @@ export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }:
       throw new UnderstudyError('set-back-overtaken', { path: paths.root });
     const atMs = Date.now();
     const preRestoreDirectory = join(paths.preRestore, new Date(atMs).toISOString().replaceAll(/[-:]|[.]\d+/g, ''));
-    return await wrapErrorsAsRestoreFailure(paths, async () => {
+    await wrapErrorsAsRestoreFailure(paths, async () => {
+      await finishDataSwap(paths);
       await origin.archive.recordRestore({ timeline: recovered.timeline, atMs });
       // The configuration may have changed since the data was staged, and the restore must not change who may connect.
       await copySettingsFiles(spec.account, primaryDataDirectory(paths, state), spec.paths.dataDirectory);
@@ -252,8 +258,9 @@ export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }:
       await store.compareAndSwap(revision, resetStateForRestore(state, recoveredSystemId));
       await store.close();
       await commitDataSwap(paths);
-      return preRestoreDirectory;
     });
+    await finishDataSwap(paths);
+    return preRestoreDirectory;
   } catch (error) {
     rollBackDataSwap(paths);
     throw error;

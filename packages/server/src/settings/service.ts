@@ -69,6 +69,7 @@ const serviceKeysSchema = z.strictObject({
     .strictObject({
       from: path,
       at: recoveryTarget.prefault('latest'),
+      backup: z.string().optional(),
       by: z.string().refine(isMemberId, 'must be the name of a member, e.g. n1'),
     })
     .nullable()
@@ -132,7 +133,12 @@ export interface ServiceSettings {
    * Restores a new cluster from an archive: `from` is the archive, `at` the recovery target, and `by` the member that
    * runs the restore. Ignored once the cluster exists. If null, a new cluster starts empty.
    */
-  readonly restore: { readonly from: string; readonly at: RecoveryTarget; readonly by: string } | null;
+  readonly restore: {
+    readonly from: string;
+    readonly at: RecoveryTarget;
+    readonly backup?: string | undefined;
+    readonly by: string;
+  } | null;
   /** The settings shared with `understudy up`. */
   readonly settings: Settings;
 }

@@ -15,7 +15,13 @@ test('a failed test restore is remembered by the next archiver, until a test res
   const owner = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: 1024 * 1024 } as const;
   const archive = await Archive.openOrCreate(await openArchiveStorage(directory), owner, true);
   const backup = { id: 'b', timeline: 1, startLsn: '0/1000000', endLsn: '0/2000000', endedAtMs: Date.now() };
-  vi.spyOn(archive, 'listBackups').mockResolvedValue([backup as BackupRecord]);
+  vi.spyOn(archive, 'readBackupInventory').mockResolvedValue({
+    records: [backup as BackupRecord],
+    unreadableIds: [],
+    incompleteIds: [],
+  });
+  // The backup has no objects, which must not count as damage here.
+  vi.spyOn(archive, 'recordDamage').mockResolvedValue();
 
   const createScheduler = (verify: () => Promise<void>, emit: () => void): BackupScheduler =>
     new BackupScheduler({

@@ -1,70 +1,30 @@
-import { randomBytes } from 'node:crypto';
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest';
 import { openArchiveStorage } from '../../src/archive/storage/open.ts';
 import { parseS3Address } from '../../src/archive/storage/s3-address.ts';
-import type { ArchiveStorage } from '../../src/archive/storage/storage.ts';
-import { StorageWithTimeout } from '../../src/archive/storage/timeout.ts';
-import { type S3TestServer, startS3TestServer } from '../support/s3-server.ts';
+import { StallGuard } from '../../src/archive/storage/timeout.ts';
+import { testStorageContract } from '../support/storage-contract.ts';
 
 let directory: string;
-let store: S3TestServer;
 
-beforeAll(async () => {
+beforeAll(() => {
   directory = mkdtempSync(join(tmpdir(), 'understudy-places-'));
-  store = await startS3TestServer(join(directory, 'buckets'));
+  vi.stubEnv('AWS_ACCESS_KEY_ID', 'archiver');
+  vi.stubEnv('AWS_SECRET_ACCESS_KEY', 'example');
 });
 
-afterAll(async () => {
-  await store?.close();
+afterAll(() => {
+  vi.unstubAllEnvs();
   rmSync(directory, { recursive: true, force: true });
 });
 
-describe.each(['a directory', 'a bucket'])('an archive in %s', kind => {
-  let storage: ArchiveStorage;
-
-  beforeAll(async () => {
-    storage = await openArchiveStorage(
-      kind === 'a directory' ? join(directory, 'archive') : store.address('some/where'),
-    );
-  });
-
-  it('is empty at first', async () => {
-    expect(await storage.list('wal/')).toEqual([]);
-    expect(await storage.read('wal/a')).toBeNull();
-    await storage.remove('wal/a');
-  });
-
-  it('keeps the first write of a name, byte for byte', async () => {
-    const content = randomBytes(3_000_000);
-    expect(await storage.create('wal/1/a.gz', content)).toBe(true);
-    expect(await storage.create('wal/1/a.gz', Buffer.from('other'))).toBe(false);
-    expect(content.equals((await storage.read('wal/1/a.gz'))!)).toBe(true);
-    expect(await storage.create('wal/1/empty', Buffer.alloc(0))).toBe(true);
-    expect(await storage.read('wal/1/empty')).toHaveLength(0);
-  });
-
-  it('lists the objects below a prefix, except removed ones', async () => {
-    await storage.create('wal/2/b', Buffer.from('b'));
-    await storage.create('base/b', Buffer.from('b'));
-    expect([...(await storage.list('wal/'))].sort()).toEqual(['wal/1/a.gz', 'wal/1/empty', 'wal/2/b']);
-    await storage.remove('wal/2/b');
-    expect(await storage.list('wal/2/')).toEqual([]);
-    expect(await storage.create('wal/2/b', Buffer.from('again'))).toBe(true);
-  });
-
-  it('overwrites an object with replace', async () => {
-    await storage.replace('position.json', Buffer.from('1'));
-    await storage.replace('position.json', Buffer.from('2'));
-    expect((await storage.read('position.json'))?.toString()).toBe('2');
-  });
-});
-
 describe('a directory', () => {
+  testStorageContract(() => join(directory, 'archive'));
+
   it('lets only one of many concurrent writers create a name', async () => {
     const storage = await openArchiveStorage(join(directory, 'race'));
     const contents = Array.from({ length: 20 }, (_, i) => Buffer.from(`writer ${i}`));
@@ -85,12 +45,18 @@ describe('a directory', () => {
 });
 
 describe('a bucket', () => {
-  it('is named in the error if it does not exist', async () => {
-    const storage = await openArchiveStorage(store.address('x').replace(store.bucket, 'nobodys'));
-    await expect(storage.create('a', Buffer.from('a'))).rejects.toMatchObject({
-      code: 'archive-unreachable',
-      message: expect.stringContaining('s3://nobodys/x/a: NoSuchBucket') as string,
-    });
+  it('is asked again when it stalls before the headers or in the body', async () => {
+    let requests = 0;
+    const server = await listen(
+      createServer((_, response) => {
+        requests += 1;
+        if (requests === 2) response.write('wh');
+        if (requests === 3) response.end('whole');
+      }),
+    );
+    onTestFinished(() => server.close().closeAllConnections());
+    const address = `s3://b/p?endpoint=http://127.0.0.1:${(server.address() as AddressInfo).port}&path-style=true`;
+    expect(String(await (await openArchiveStorage(address, { stallTimeoutMs: 700 })).read('a'))).toBe('whole');
   });
 
   it('receives the encryption headers', async () => {
@@ -125,28 +91,31 @@ describe('a bucket', () => {
   );
 });
 
-describe('storage that hangs', () => {
-  it('times out, and gets no further calls until it has responded', async () => {
-    let answer: (content: Buffer) => void = () => undefined;
-    let asked = 0;
-    const hanging = await openArchiveStorage(join(directory, 'hanging'));
-    const read = (): Promise<Buffer> => {
-      asked += 1;
-      return new Promise(resolve => {
-        answer = resolve;
-      });
-    };
-    const storage = new StorageWithTimeout({ ...hanging, displayName: 'the share', read }, 10);
-    await expect(storage.read('a')).rejects.toMatchObject({
-      code: 'archive-unreachable',
-      message: 'the share has not answered for 0.01 s',
-    });
-    await expect(storage.read('a')).rejects.toMatchObject({ message: 'the share does not answer' });
-    expect(asked).toBe(1);
-    answer(Buffer.from('late'));
-    await new Promise(setImmediate);
-    expect(await storage.list('')).toEqual([]);
+it('a file system call may take any time while it makes progress, and blocks others once it hangs', async () => {
+  vi.useFakeTimers();
+  onTestFinished(() => void vi.useRealTimers());
+  const onHungCall = vi.fn();
+  const guard = new StallGuard('the share', { stallTimeoutMs: 1000, onHungCall });
+  await guard.run(async onProgress => {
+    for (let i = 0; i < 10; i++, onProgress()) await vi.advanceTimersByTimeAsync(900);
   });
+  let answer = (): void => undefined;
+  const hung = guard.run(
+    () =>
+      new Promise<void>(resolve => {
+        answer = resolve;
+      }),
+  );
+  vi.advanceTimersByTime(1000);
+  await expect(hung).rejects.toMatchObject({
+    code: 'archive-unreachable',
+    message: 'the share has not answered for 1 s',
+  });
+  await expect(guard.run(() => expect.unreachable())).rejects.toThrow('the share does not answer');
+  expect(onHungCall).toHaveBeenCalledOnce();
+  answer();
+  await vi.advanceTimersByTimeAsync(0);
+  expect(await guard.run(async () => 'again')).toBe('again');
 });
 
 async function listen(server: Server): Promise<Server> {

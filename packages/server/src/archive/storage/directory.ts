@@ -1,23 +1,28 @@
 // Archive storage in a local or network file system.
 
 import { randomBytes } from 'node:crypto';
-import { link, mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
+import { createReadStream } from 'node:fs';
+import { link, mkdir, open, readdir, rename, rm, stat } from 'node:fs/promises';
 import { dirname, join, relative, sep } from 'node:path';
 import { errnoOf } from '../../postgres/os/errors.ts';
 import { exists, syncDirectory } from '../../postgres/os/files.ts';
-import { ArchiveError, type ArchiveStorage } from './storage.ts';
+import { ArchiveError, type ArchiveStorage, type StorageOptions, sliceContent } from './storage.ts';
+import { StallGuard } from './timeout.ts';
 
 const TEMP_SUFFIX = '.unfinished';
 /** A lock file is held for one rename. If it is older than this, its writer has crashed. */
 const STALE_LOCK_MS = 60_000;
+const SLICE_BYTES = 1024 * 1024;
 
 /** Stores an archive in a directory, typically on another disk or on a share that other machines also use. */
 export class DirectoryStorage implements ArchiveStorage {
   readonly displayName: string;
   readonly flushIntervalMs = 2000;
   readonly #root: string;
+  readonly #stallGuard: StallGuard;
 
-  constructor(root: string) {
+  constructor(root: string, options: StorageOptions = {}) {
+    this.#stallGuard = new StallGuard(root, options);
     this.displayName = root;
     this.#root = root;
   }
@@ -34,7 +39,9 @@ export class DirectoryStorage implements ArchiveStorage {
   }
 
   async read(name: string): Promise<Buffer | null> {
-    return await this.#withArchiveErrors(name, () => readFile(join(this.#root, name)).catch(nullIfMissing));
+    return await this.#withArchiveErrors(name, onProgress =>
+      readInSlices(join(this.#root, name), onProgress).catch(nullIfMissing),
+    );
   }
 
   /**
@@ -43,9 +50,9 @@ export class DirectoryStorage implements ArchiveStorage {
    * instead.
    */
   async create(name: string, content: Buffer): Promise<boolean> {
-    return await this.#withArchiveErrors(name, async () => {
+    return await this.#withArchiveErrors(name, async onProgress => {
       const path = join(this.#root, name);
-      const tempPath = await this.#writeTempFile(path, content);
+      const tempPath = await this.#writeTempFile(path, content, onProgress);
       try {
         const isCreated = await linkOrRename(tempPath, path);
         if (isCreated) await syncDirectory(dirname(path));
@@ -57,9 +64,9 @@ export class DirectoryStorage implements ArchiveStorage {
   }
 
   async replace(name: string, content: Buffer): Promise<void> {
-    await this.#withArchiveErrors(name, async () => {
+    await this.#withArchiveErrors(name, async onProgress => {
       const path = join(this.#root, name);
-      await rename(await this.#writeTempFile(path, content), path);
+      await rename(await this.#writeTempFile(path, content, onProgress), path);
       await syncDirectory(dirname(path));
     });
   }
@@ -72,18 +79,21 @@ export class DirectoryStorage implements ArchiveStorage {
    * Writes `content` to a temporary file next to `path`, syncs the file, and verifies it by reading it back. Returns
    * the temporary file's path.
    */
-  async #writeTempFile(path: string, content: Buffer): Promise<string> {
+  async #writeTempFile(path: string, content: Buffer, onProgress: () => void): Promise<string> {
     const tempPath = `${path}.${randomBytes(4).toString('hex')}${TEMP_SUFFIX}`;
     await mkdir(dirname(path), { recursive: true, mode: 0o700 });
     try {
       const file = await open(tempPath, 'wx', 0o600);
       try {
-        await file.writeFile(content);
+        for (const slice of sliceContent(content, SLICE_BYTES)) {
+          await file.writeFile(slice);
+          onProgress();
+        }
         await file.sync();
       } finally {
         await file.close();
       }
-      if (!content.equals(await readFile(tempPath)))
+      if (!content.equals(await readInSlices(tempPath, onProgress)))
         throw new ArchiveError('archive-damaged', `${tempPath} does not hold what was written to it`);
       return tempPath;
     } catch (error) {
@@ -92,9 +102,9 @@ export class DirectoryStorage implements ArchiveStorage {
     }
   }
 
-  async #withArchiveErrors<T>(name: string, work: () => Promise<T>): Promise<T> {
+  async #withArchiveErrors<T>(name: string, work: (onProgress: () => void) => Promise<T>): Promise<T> {
     try {
-      return await work();
+      return await this.#stallGuard.run(work);
     } catch (error) {
       if (error instanceof ArchiveError) throw error;
       const isFull = errnoOf(error) === 'ENOSPC' || errnoOf(error) === 'EDQUOT';
@@ -103,6 +113,15 @@ export class DirectoryStorage implements ArchiveStorage {
       });
     }
   }
+}
+
+async function readInSlices(path: string, onProgress: () => void): Promise<Buffer> {
+  const slices: Buffer[] = [];
+  for await (const slice of createReadStream(path, { highWaterMark: SLICE_BYTES })) {
+    slices.push(slice as Buffer);
+    onProgress();
+  }
+  return Buffer.concat(slices);
 }
 
 function nullIfMissing(error: unknown): null {
@@ -130,7 +149,7 @@ async function linkOrRename(tempPath: string, path: string): Promise<boolean> {
 async function renameUnlessExists(tempPath: string, path: string): Promise<boolean> {
   const lockPath = `${path}.lock${TEMP_SUFFIX}`;
   const lock = await stat(lockPath).catch(nullIfMissing);
-  if (lock !== null && Date.now() - lock.mtimeMs > STALE_LOCK_MS) await rm(lockPath, { force: true });
+  if (lock !== null && Math.abs(Date.now() - lock.mtimeMs) > STALE_LOCK_MS) await rm(lockPath, { force: true });
   await (await open(lockPath, 'wx', 0o600)).close();
   try {
     if (await exists(path)) return false;

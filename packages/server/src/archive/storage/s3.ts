@@ -8,16 +8,12 @@ import {
   ListObjectsV2Command,
   PutObjectCommand,
   type PutObjectCommandInput,
-  S3Client,
+  type S3Client,
   S3ServiceException,
 } from '@aws-sdk/client-s3';
 import { parseS3Address, type S3Address } from './s3-address.ts';
-import { ArchiveError, type ArchiveStorage } from './storage.ts';
-
-/** After these timeouts the service counts as unavailable, and the request is retried. */
-const CONNECTION_TIMEOUT_MS = 5000;
-const REQUEST_TIMEOUT_MS = 60_000;
-const MAX_ATTEMPTS = 3;
+import { httpStatus, S3Requester } from './s3-requests.ts';
+import { ArchiveError, type ArchiveStorage, type StorageOptions } from './storage.ts';
 
 type Encryption = Pick<PutObjectCommandInput, 'ServerSideEncryption' | 'SSEKMSKeyId'>;
 /** A customer-provided key (SSE-C) must be sent with every request. */
@@ -27,47 +23,34 @@ type CustomerKey = Pick<PutObjectCommandInput, 'SSECustomerAlgorithm' | 'SSECust
 export class S3Storage implements ArchiveStorage {
   readonly displayName: string;
   readonly flushIntervalMs = 5000;
-  readonly #client: S3Client;
+  readonly #requester: S3Requester;
   readonly #address: S3Address;
   readonly #encryption: Encryption;
-  readonly #customerKey: CustomerKey;
+  #customerKey: CustomerKey;
 
   /** Throws `archive-unreachable` if the address is invalid or the key file cannot be read. */
-  constructor(url: string) {
+  constructor(url: string, { stallTimeoutMs }: StorageOptions) {
     const address = parseS3Address(url);
-    const { bucket, prefix, endpoint, region, pathStyle } = address;
+    const { bucket, prefix } = address;
     this.displayName = `s3://${bucket}/${prefix}`;
     this.#address = address;
     this.#encryption = encryptionParameters(address);
     this.#customerKey = readCustomerKey(address);
-    this.#client = new S3Client({
-      forcePathStyle: pathStyle,
-      maxAttempts: MAX_ATTEMPTS,
-      // Send checksums only where they are required. Some S3-compatible services do not support the SDK's newer
-      // checksums, and would store them as part of the object. The checksums are not needed, because `create` verifies
-      // each new object by reading it back.
-      requestChecksumCalculation: 'WHEN_REQUIRED',
-      responseChecksumValidation: 'WHEN_REQUIRED',
-      requestHandler: { connectionTimeout: CONNECTION_TIMEOUT_MS, requestTimeout: REQUEST_TIMEOUT_MS },
-      ...(endpoint === null ? {} : { endpoint }),
-      ...(region === null
-        ? endpoint === null
-          ? {}
-          : { region: process.env['AWS_REGION'] ?? 'us-east-1' }
-        : { region }),
-    });
+    this.#requester = new S3Requester(address, stallTimeoutMs);
   }
 
   async list(prefix: string): Promise<readonly string[]> {
     return await this.#withArchiveErrors(prefix, async () => {
       const names: string[] = [];
       for (let token: string | undefined; ; ) {
-        const page = await this.#client.send(
-          new ListObjectsV2Command({
-            Bucket: this.#address.bucket,
-            Prefix: this.#key(prefix),
-            ContinuationToken: token,
-          }),
+        const page = await this.#requester.send(client =>
+          client.send(
+            new ListObjectsV2Command({
+              Bucket: this.#address.bucket,
+              Prefix: this.#key(prefix),
+              ContinuationToken: token,
+            }),
+          ),
         );
         for (const { Key } of page.Contents ?? [])
           if (Key !== undefined) names.push(Key.slice(this.#address.prefix.length));
@@ -88,13 +71,21 @@ export class S3Storage implements ArchiveStorage {
    */
   async create(name: string, content: Buffer): Promise<boolean> {
     return await this.#withArchiveErrors(name, async () => {
-      if (await this.#exists(name)) return false;
+      if (await this.#requester.send(client => this.#exists(client, name))) return false;
+      let hasSent = false;
+      const upload = async (client: S3Client): Promise<unknown> => {
+        // An attempt whose response was lost may have stored the object. A service that rejects the repetition may
+        // reset the connection in the middle of the upload, which would look like one more failure.
+        if (hasSent && (await this.#exists(client, name))) return;
+        hasSent = true;
+        return await this.#put(client, name, content, { IfNoneMatch: '*' });
+      };
       try {
-        await this.#put(name, content, { IfNoneMatch: '*' });
+        await this.#requester.send(upload, content.length);
       } catch (error) {
-        if (httpStatus(error) === 412) return false;
+        if (httpStatus(error) === 412) return (await this.#get(name))?.equals(content) ?? false;
         if (httpStatus(error) !== 501) throw error;
-        await this.#put(name, content, {});
+        await this.replace(name, content);
       }
       await this.#verifyUpload(name, content);
       return true;
@@ -102,12 +93,16 @@ export class S3Storage implements ArchiveStorage {
   }
 
   async replace(name: string, content: Buffer): Promise<void> {
-    await this.#withArchiveErrors(name, () => this.#put(name, content, {}));
+    await this.#withArchiveErrors(name, () =>
+      this.#requester.send(client => this.#put(client, name, content, {}), content.length),
+    );
   }
 
   async remove(name: string): Promise<void> {
     await this.#withArchiveErrors(name, () =>
-      this.#client.send(new DeleteObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name) })),
+      this.#requester.send(client =>
+        client.send(new DeleteObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name) })),
+      ),
     );
   }
 
@@ -115,28 +110,35 @@ export class S3Storage implements ArchiveStorage {
     return `${this.#address.prefix}${name}`;
   }
 
-  async #put(name: string, content: Buffer, condition: Pick<PutObjectCommandInput, 'IfNoneMatch'>): Promise<void> {
+  async #put(
+    client: S3Client,
+    name: string,
+    content: Buffer,
+    condition: Pick<PutObjectCommandInput, 'IfNoneMatch'>,
+  ): Promise<void> {
     const location = { Bucket: this.#address.bucket, Key: this.#key(name) };
-    await this.#client.send(
+    await client.send(
       new PutObjectCommand({ ...location, Body: content, ...condition, ...this.#encryption, ...this.#customerKey }),
     );
   }
 
   async #get(name: string): Promise<Buffer | null> {
     try {
-      const response = await this.#client.send(
-        new GetObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name), ...this.#customerKey }),
-      );
-      return Buffer.from((await response.Body?.transformToByteArray()) ?? []);
+      return await this.#requester.send(async client => {
+        const response = await client.send(
+          new GetObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name), ...this.#customerKey }),
+        );
+        return Buffer.from((await response.Body?.transformToByteArray()) ?? []);
+      });
     } catch (error) {
       if (error instanceof S3ServiceException && error.name === 'NoSuchKey') return null;
       throw error;
     }
   }
 
-  async #exists(name: string): Promise<boolean> {
+  async #exists(client: S3Client, name: string): Promise<boolean> {
     try {
-      await this.#client.send(
+      await client.send(
         new HeadObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name), ...this.#customerKey }),
       );
       return true;
@@ -160,6 +162,8 @@ export class S3Storage implements ArchiveStorage {
       return await work();
     } catch (error) {
       if (error instanceof ArchiveError) throw error;
+      // The operator may have corrected the key file.
+      this.#customerKey = readCustomerKey(this.#address);
       const isFull = httpStatus(error) === 507 || /Quota|StorageFull/.test((error as Error).name);
       const reason = `${(error as Error).name}: ${(error as Error).message}`;
       throw new ArchiveError(isFull ? 'archive-full' : 'archive-unreachable', `${this.displayName}${name}: ${reason}`, {
@@ -167,10 +171,6 @@ export class S3Storage implements ArchiveStorage {
       });
     }
   }
-}
-
-function httpStatus(error: unknown): number | null {
-  return error instanceof S3ServiceException ? (error.$metadata.httpStatusCode ?? null) : null;
 }
 
 function encryptionParameters({ encryption }: S3Address): Encryption {

@@ -2,7 +2,7 @@
 
 /**
  * A store of named objects. An object holds up to a few tens of megabytes, and most objects are written only once. The
- * methods have no timeout of their own, and throw `ArchiveError` on failure.
+ * methods wait as long as data moves, and throw `ArchiveError` after a stall or another failure.
  */
 export interface ArchiveStorage {
   /** A path or URL for messages, without secrets. */
@@ -15,13 +15,27 @@ export interface ArchiveStorage {
   read(name: string): Promise<Buffer | null>;
   /**
    * Durably writes a new object and verifies it by reading it back. Returns false, and changes nothing, if the name
-   * exists. If two callers create the same name concurrently, only one gets true.
+   * exists. If two callers create the same name concurrently, only one content is stored, and a caller with
+   * another content gets false.
    */
   create(name: string, content: Buffer): Promise<boolean>;
   /** Atomically creates or overwrites an object, so that a reader gets either the old or the new content. */
   replace(name: string, content: Buffer): Promise<void>;
   /** Does nothing if the object does not exist. */
   remove(name: string): Promise<void>;
+}
+
+export interface StorageOptions {
+  /** How long a call may go without progress. The default depends on the kind of storage. */
+  readonly stallTimeoutMs?: number;
+  /** Called when a stalled call cannot be cancelled. The storage is unusable in this process until that call ends. */
+  readonly onHungCall?: (error: Error) => void;
+}
+
+/** Yields `content` in slices, so that the progress of a write can be seen. */
+export function* sliceContent(content: Buffer, sliceBytes: number): Generator<Buffer> {
+  for (let offset = 0; offset < content.length; offset += sliceBytes)
+    yield content.subarray(offset, offset + sliceBytes);
 }
 
 export type ArchiveErrorCode =
@@ -50,4 +64,15 @@ export class ArchiveError extends Error {
     super(message, options);
     this.code = code;
   }
+}
+
+/** Returns true if the error shows that an object is missing or damaged, and not merely out of reach. */
+export function isDamageError(error: unknown): error is ArchiveError {
+  return error instanceof ArchiveError && (error.code === 'archive-damaged' || error.code === 'archive-missing');
+}
+
+/** A rejection handler that turns such an error into null, and throws any other. */
+export function nullIfDamaged(error: unknown): null {
+  if (isDamageError(error)) return null;
+  throw error;
 }

@@ -1,56 +1,45 @@
-// Adds a timeout to every call of an archive storage.
+// A timeout for file system calls, which cannot be cancelled.
 
-import { ArchiveError, type ArchiveStorage } from './storage.ts';
+import { ArchiveError, type StorageOptions } from './storage.ts';
 
-/** The timeout is long enough to transfer 16 MB over a slow link. */
-const DEFAULT_TIMEOUT_MS = 120_000;
+/** One fsync shows no progress, and may have to send 16 MB to a slow share. */
+const DEFAULT_STALL_TIMEOUT_MS = 120_000;
 
 /**
- * Wraps a storage that may hang, such as a network share. A call that has timed out cannot be cancelled. Until that
- * call completes, new calls fail immediately, so that hung calls do not pile up.
+ * Gives up on work that has stopped making progress. Until that work completes, new work fails immediately, so that
+ * hung calls do not pile up.
  */
-export class StorageWithTimeout implements ArchiveStorage {
-  readonly displayName: string;
-  readonly flushIntervalMs: number;
-  readonly #storage: ArchiveStorage;
-  readonly #timeoutMs: number;
-  #overdueCalls = 0;
+export class StallGuard {
+  readonly #displayName: string;
+  readonly #options: StorageOptions;
+  readonly #overdue = new Set<NodeJS.Timeout>();
 
-  constructor(storage: ArchiveStorage, timeoutMs: number = DEFAULT_TIMEOUT_MS) {
-    this.displayName = storage.displayName;
-    this.flushIntervalMs = storage.flushIntervalMs;
-    this.#storage = storage;
-    this.#timeoutMs = timeoutMs;
+  constructor(displayName: string, options: StorageOptions) {
+    this.#displayName = displayName;
+    this.#options = options;
   }
 
-  list = (prefix: string): Promise<readonly string[]> => this.#withTimeout(() => this.#storage.list(prefix));
-  read = (name: string): Promise<Buffer | null> => this.#withTimeout(() => this.#storage.read(name));
-  create = (name: string, content: Buffer): Promise<boolean> =>
-    this.#withTimeout(() => this.#storage.create(name, content));
-  replace = (name: string, content: Buffer): Promise<void> =>
-    this.#withTimeout(() => this.#storage.replace(name, content));
-  remove = (name: string): Promise<void> => this.#withTimeout(() => this.#storage.remove(name));
-
-  async #withTimeout<T>(work: () => Promise<T>): Promise<T> {
-    if (this.#overdueCalls > 0) throw new ArchiveError('archive-unreachable', `${this.displayName} does not answer`);
-    const result = work();
+  /** Throws `archive-unreachable` after a stall, and the errors of `work`. */
+  async run<T>(work: (onProgress: () => void) => Promise<T>): Promise<T> {
+    if (this.#overdue.size > 0) throw new ArchiveError('archive-unreachable', `${this.#displayName} does not answer`);
+    const { stallTimeoutMs = DEFAULT_STALL_TIMEOUT_MS, onHungCall } = this.#options;
     return await new Promise<T>((resolve, reject) => {
-      let hasTimedOut = false;
       const timer = setTimeout(() => {
-        hasTimedOut = true;
-        this.#overdueCalls += 1;
-        reject(
-          new ArchiveError(
-            'archive-unreachable',
-            `${this.displayName} has not answered for ${this.#timeoutMs / 1000} s`,
-          ),
+        this.#overdue.add(timer);
+        const error = new ArchiveError(
+          'archive-unreachable',
+          `${this.#displayName} has not answered for ${stallTimeoutMs / 1000} s`,
         );
-      }, this.#timeoutMs);
-      const onCallEnded = (): void => {
+        reject(error);
+        onHungCall?.(error);
+      }, stallTimeoutMs);
+      const onEnded = (): void => {
         clearTimeout(timer);
-        if (hasTimedOut) this.#overdueCalls -= 1;
+        this.#overdue.delete(timer);
       };
-      result.finally(onCallEnded).then(resolve, reject);
+      work(() => timer.refresh())
+        .finally(onEnded)
+        .then(resolve, reject);
     });
   }
 }

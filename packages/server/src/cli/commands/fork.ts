@@ -21,6 +21,7 @@ import { removeClusterFiles } from './destroy.ts';
 
 export interface ForkOptions extends ServiceOptions {
   readonly at: string;
+  readonly backup?: string;
   readonly into?: string;
 }
 
@@ -35,7 +36,9 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
       : inspectLocalCluster(loadServiceConfig(context, options, 'fork').settings.data);
   const target = parseRecoveryTargetOption(options.at, '--at', 'fork');
   const { state, origin } =
-    target.kind === 'newest' ? await planRestoreToLatest(paths) : await planRestore(paths, target);
+    target.kind === 'newest'
+      ? await planRestoreToLatest(paths, options.backup)
+      : await planRestore(paths, target, options.backup);
   const directory = options.into === undefined ? findUnusedForkPath(paths.root) : resolve(context.cwd, options.into);
   if (existsSync(directory) && readdirSync(directory).length > 0)
     throw new UnderstudyError('restore-into-existing', { path: directory });
@@ -60,6 +63,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
     state.archive!.to!,
     '--at',
     formatRecoveryTarget(target),
+    ...(options.backup === undefined ? [] : ['--backup', options.backup]),
     '--fork-of',
     primaryDataDirectory(paths, state),
     ...buildBinaryArgs(paths, origin.major),

@@ -24,6 +24,7 @@ export interface InitOptions extends CommonCliOptions {
   readonly rotateAll?: boolean;
   readonly from?: string;
   readonly at?: string;
+  readonly backup?: string;
 }
 
 /**
@@ -62,15 +63,20 @@ export async function run(context: CommandContext, options: InitOptions): Promis
  * Parses --from (the archive) and --at (the recovery target). The archive need not be reachable from this machine. A
  * relative or local time is converted to an absolute time now, using this machine's time zone.
  */
-function parseRestoreOptions({ from, at }: InitOptions, cwd: string): Pick<ClusterLayout, 'restore'> {
-  if (from === undefined && at !== undefined)
-    throw new UnderstudyError('bad-option', { option: '--at', why: 'needs --from', command: 'init' });
+function parseRestoreOptions({ from, at, backup }: InitOptions, cwd: string): Pick<ClusterLayout, 'restore'> {
+  if (from === undefined && (at ?? backup) !== undefined)
+    throw new UnderstudyError('bad-option', {
+      option: at === undefined ? '--backup' : '--at',
+      why: 'needs --from',
+      command: 'init',
+    });
   if (from === undefined) return {};
   const target = parseRecoveryTargetOption(at ?? 'latest', '--at', 'init');
   return {
     restore: {
       from: resolveArchiveUrlOrPath(from, cwd),
       at: target.kind === 'time' ? `${formatRecoveryTargetTime(target)}:00` : (at ?? 'latest'),
+      ...(backup !== undefined && { backup }),
     },
   };
 }

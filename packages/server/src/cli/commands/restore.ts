@@ -7,10 +7,10 @@ import { describeDirectoriesOnOtherDisks } from '../../cluster-dir/other-disks.t
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
 import {
-  describeInvalidDatabase,
   describeRecoveredData,
   describeRecoveryTarget,
   describeTransaction,
+  listRestoreWarnings,
 } from '../../provision/origin.ts';
 import {
   acquireRestoreLock,
@@ -42,6 +42,7 @@ export interface RestoreCommandOptions extends ServiceOptions {
   readonly to?: string;
   /** Restore to the moment just before this SQL statement ran. Only `drop table NAME` is supported. */
   readonly before?: string;
+  readonly backup?: string;
   readonly yes?: boolean;
   readonly dryRun?: boolean;
 }
@@ -64,7 +65,7 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   if (member) await requireMemberCanRestore(member);
   for (const warning of describeDirectoriesOnOtherDisks(paths)) context.terminal.err(`${warning}\n`);
   if (to !== undefined && options.dryRun) {
-    const plan = await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore'));
+    const plan = await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore'), options.backup);
     return printPlan(context, options, {
       allowed: true,
       member: null,
@@ -124,7 +125,7 @@ export async function run(context: CommandContext, options: RestoreCommandOption
 
 async function prepareRestore(
   context: CommandContext,
-  { to, before, json }: RestoreCommandOptions,
+  { to, before, backup, json }: RestoreCommandOptions,
   { paths, signal, member }: { paths: ClusterPaths; signal: AbortSignal; member: ServiceSettings | null },
 ): Promise<PreparedRestore> {
   const { settings } =
@@ -145,9 +146,9 @@ async function prepareRestore(
   };
   try {
     return to === undefined
-      ? await prepareRestoreBeforeDrop(paths, before!, stageOptions)
+      ? await prepareRestoreBeforeDrop(paths, before!, backup, stageOptions)
       : await prepareRestoreToTarget(
-          await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore')),
+          await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore'), backup),
           stageOptions,
         );
   } finally {
@@ -162,7 +163,7 @@ async function confirmRestore(
   { description, plan, staged }: PreparedRestore,
 ): Promise<void> {
   if (!json) context.terminal.err(`${description}\n`);
-  for (const name of staged.recovered.invalidDatabases) context.terminal.err(`${describeInvalidDatabase(name)}.\n`);
+  for (const warning of listRestoreWarnings(staged.recovered)) context.terminal.err(`${warning}.\n`);
   if (!yes && !json && !(await context.confirm!(formatConfirmation(plan, staged))))
     throw new UnderstudyError('not-confirmed', { what: '`understudy restore`' });
 }
@@ -203,6 +204,7 @@ async function prepareRestoreToTarget(plan: RestorePlan, stageOptions: StageRest
 async function prepareRestoreBeforeDrop(
   paths: ClusterPaths,
   statement: string,
+  backupId: string | undefined,
   stageOptions: StageRestoreOptions,
 ): Promise<PreparedRestore> {
   const table = parseDropTable(statement);
@@ -211,7 +213,7 @@ async function prepareRestoreBeforeDrop(
       '--before',
       'only works with `drop table NAME`; use `understudy fork --at TIME` to look at any other moment',
     );
-  const latestPlan = await planRestoreToLatest(paths);
+  const latestPlan = await planRestoreToLatest(paths, backupId);
   const { plan, staged, relationDrop } = await stageRestoreBeforeDrop(latestPlan, table, stageOptions);
   const droppedAt = new Date(relationDrop.atMs).toISOString().replace('T', ' ').replace('Z', ' UTC');
   return {

@@ -125,11 +125,16 @@ function movePasswordFlagToEnvironment(args: readonly string[], { password }: Up
  * Returns where a new cluster gets its initial data: an archive or a running server. Returns null if the cluster
  * starts empty. Throws `bad-option`.
  */
-function parseDataOrigin({ cwd, env }: CommandContext, { from, at, follow, forkOf }: UpOptions): DataOrigin | null {
+function parseDataOrigin(
+  { cwd, env }: CommandContext,
+  { from, at, backup, follow, forkOf }: UpOptions,
+): DataOrigin | null {
   const badOptionError = (option: string, why: string): UnderstudyError =>
     new UnderstudyError('bad-option', { option, why, command: 'up' });
   if (follow && !isServerUrl(from ?? ''))
     throw badOptionError('--follow', 'needs --from with the URL of a running server');
+  if (backup !== undefined && (from === undefined || isServerUrl(from)))
+    throw badOptionError('--backup', 'needs --from with an archive');
   if (from === undefined) {
     if (at !== undefined) throw badOptionError('--at', 'needs --from, which names the archive');
     return null;
@@ -142,6 +147,7 @@ function parseDataOrigin({ cwd, env }: CommandContext, { from, at, follow, forkO
     kind: 'archive',
     from: resolveArchiveUrlOrPath(from, cwd),
     target: parseRecoveryTargetOption(at ?? 'latest', '--at', 'up'),
+    backupId: backup,
     ...(forkOf && { purpose: { kind: 'fork', originalDirectory: forkOf } }),
   };
 }

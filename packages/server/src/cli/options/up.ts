@@ -38,6 +38,7 @@ export interface UpOptions extends CommonCliOptions {
    */
   readonly from?: string;
   readonly at?: string;
+  readonly backup?: string;
   /** After importing the server named by `from`, keep replicating its changes until `understudy switch` is run. */
   readonly follow?: boolean;
   /** Set by `understudy fork`: the PostgreSQL data directory whose configuration the new cluster takes over. */

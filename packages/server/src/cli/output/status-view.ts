@@ -327,11 +327,13 @@ function endpointAndStorageRows({
   ];
 }
 
-function archiveText({ to, state, why, oldestAtMs, newestAtMs }: ArchiveStatus): string {
+function archiveText({ to, state, why, oldestAtMs, newestAtMs, alarm, backups }: ArchiveStatus): string {
   const time = (ms: number): string => formatZonedTime(ms, 0);
   const range =
     oldestAtMs === null || newestAtMs === null || newestAtMs < oldestAtMs
-      ? 'no point in time can be restored yet'
+      ? alarm === 'archive-unrestorable' && backups > 0
+        ? 'the newest data cannot be restored'
+        : 'no point in time can be restored yet'
       : `restorable to any point in time from ${time(oldestAtMs)} to ${time(newestAtMs)}`;
   return `${to}: ${range}${state === 'failing' ? `; FAILING: ${why}` : ''}`;
 }

@@ -34,3 +34,8 @@ export function hideClusterSelectionOptions(command: Command): void {
   for (const option of command.options)
     if (isRemoteClusterOption(option) || option.long === '--data') option.hidden = true;
 }
+
+export const BACKUP_OPTION = [
+  '--backup <id>',
+  'the base backup to start from, as `backup list` names it (default: the newest that works)',
+] as const;

@@ -2,7 +2,13 @@
 
 import { CONSISTENCY_LEVELS, MAX_REPLICAS, MIN_REPLICAS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
-import { type DefineCommand, DRY_RUN_OPTION, hideClusterSelectionOptions, hideRemoteClusterOptions } from './define.ts';
+import {
+  BACKUP_OPTION,
+  type DefineCommand,
+  DRY_RUN_OPTION,
+  hideClusterSelectionOptions,
+  hideRemoteClusterOptions,
+} from './define.ts';
 
 /** Adds the flags that `up` and `run` share. */
 function addSettingOptions(command: Command): Command {
@@ -68,6 +74,7 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
     )
     .option('--follow', 'with --from postgres://…: keep following that server until `understudy switch`')
     .option('--at <time>', "the moment in the archive: '2026-12-17 15:04:05', 10m-ago, an LSN (default: the newest)")
+    .option(...BACKUP_OPTION)
     .option('--claim-archive', 'after the data directory was moved: continue its archive from the new place')
     .addOption(new Option('--fork-of <dir>').hideHelp())
     .option('--detach', 'return when the cluster is healthy, and leave it running')
@@ -149,5 +156,5 @@ again. The current data is kept, and the command says where.`,
     );
   restore.option('--config <file>', "on several machines: the configuration file of the primary's member");
   fork.option('--config <file>', "on several machines: the configuration file of this machine's member");
-  for (const command of [restore, fork]) hideRemoteClusterOptions(command);
+  for (const command of [restore, fork]) hideRemoteClusterOptions(command.option(...BACKUP_OPTION));
 }

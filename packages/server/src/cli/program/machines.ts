@@ -6,6 +6,7 @@ import { type Command } from 'commander';
 import type { MachineCommandOptions } from '../commands/machine/steps.ts';
 import type { CommonCliOptions } from '../context/command-context.ts';
 import {
+  BACKUP_OPTION,
   type CommandLoader,
   type DefineCommand,
   DRY_RUN_OPTION,
@@ -118,7 +119,8 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
       '--from <archive>',
       'start the new cluster with the data of an archive: a directory on the first member, or s3://bucket/prefix',
     )
-    .option('--at <time>', 'with --from: the moment to restore, such as 10m-ago (default: latest)');
+    .option('--at <time>', 'with --from: the moment to restore, such as 10m-ago (default: latest)')
+    .option(...BACKUP_OPTION);
   hideClusterSelectionOptions(init);
   addMachineSubcommands(program, define);
 }

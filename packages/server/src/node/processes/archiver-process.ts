@@ -4,11 +4,13 @@
 import { join } from 'node:path';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { Store, UnsavedEvent } from '@understudy/core/cluster';
-import type {
-  ArchiverOptions,
-  ArchiverTopology,
-  MessageFromArchiver,
-  MessageToArchiver,
+import { formatAlarm } from '@understudy/core/failover';
+import {
+  type ArchiverOptions,
+  type ArchiverTopology,
+  HEARTBEAT_INTERVAL_MS,
+  type MessageFromArchiver,
+  type MessageToArchiver,
 } from '../../archive/messages.ts';
 import { markArchiveNonEmpty } from '../../provision/archive-config.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
@@ -16,6 +18,17 @@ import { SupervisedProcess } from './supervised-process.ts';
 
 /** How long the archiver gets at shutdown to upload the stopped primary's last WAL. */
 const STOP_TIMEOUT_MS = 10_000;
+const MAX_MISSED_HEARTBEATS = 12;
+
+const UNKNOWN_CONTENTS = {
+  oldestAtMs: null,
+  newestAtMs: null,
+  newestLsn: null,
+  behindBytes: null,
+  backups: 0,
+  lastBackupAtMs: null,
+  provenAtMs: null,
+};
 
 export interface ArchiverProcessOptions {
   readonly archiver: ArchiverOptions;
@@ -35,6 +48,9 @@ export class ArchiverProcess {
   #credentials: ArchiverOptions['credentials'];
   #controlChannel: IpcLink | null = null;
   #status: ArchiveStatus | null = null;
+  #hasArchived = false;
+  #missedHeartbeats = 0;
+  readonly #watchdog = setInterval(() => this.#restartIfSilent(), HEARTBEAT_INTERVAL_MS).unref();
 
   constructor(options: ArchiverProcessOptions) {
     this.#options = options;
@@ -73,14 +89,43 @@ export class ArchiverProcess {
   }
 
   async stop(): Promise<void> {
+    clearInterval(this.#watchdog);
     this.#controlChannel?.send({ kind: 'stop' } satisfies MessageToArchiver);
     await this.#child.stop(STOP_TIMEOUT_MS);
+  }
+
+  /** Raises the alarm for an archiver that hangs or keeps crashing, whose last status would otherwise stay. */
+  #restartIfSilent(): void {
+    this.#missedHeartbeats += 1;
+    if (this.#missedHeartbeats < MAX_MISSED_HEARTBEATS) return;
+    this.#missedHeartbeats = 0;
+    const { archiver, logDirectory, onEvent } = this.#options;
+    const why = `the archiver does not respond and is restarted; see ${join(logDirectory, 'archive.log')}`;
+    const alarm = 'archive-failing';
+    if (this.#status?.alarm !== alarm)
+      onEvent({
+        atMs: Date.now(),
+        kind: alarm,
+        member: null,
+        term: null,
+        message: formatAlarm(alarm, { why }),
+        inputs: {},
+      });
+    this.#status = {
+      to: archiver.location.split('?')[0]!,
+      ...UNKNOWN_CONTENTS,
+      ...this.#status,
+      state: 'failing',
+      why,
+      alarm,
+    };
+    this.#child.kill();
   }
 
   #onStart(link: IpcLink): void {
     const control = openChannel(link, 'control');
     // The archive no longer counts as new if an earlier archiver process has already archived something.
-    let isNewArchive = this.#options.archiver.isNewArchive && this.#status?.newestAtMs == null;
+    let isNewArchive = this.#options.archiver.isNewArchive && !this.#hasArchived;
     this.#controlChannel = control;
     control.onMessage(message => {
       const received = message as MessageFromArchiver;
@@ -88,7 +133,11 @@ export class ArchiverProcess {
         this.#options.onEvent(received.event);
         return;
       }
-      this.#status = received.status;
+      this.#missedHeartbeats = 0;
+      const { alarm, newestAtMs } = received.status;
+      this.#hasArchived ||= newestAtMs !== null;
+      // A restart of the archiver does not end an alarm. Only success does.
+      if (!this.#status?.alarm || alarm || newestAtMs !== null) this.#status = received.status;
       if (!isNewArchive || received.status.newestAtMs === null) return;
       isNewArchive = false;
       markArchiveNonEmpty(this.#options.store, received.status).catch(() => {

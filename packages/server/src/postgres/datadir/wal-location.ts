@@ -1,11 +1,11 @@
 // Keeps a member's WAL on its own disk when the member's data directory is replaced. Such a member has a symbolic link
 // as pg_wal, and a base backup always contains a plain directory there.
 
-import { cp, lchown, readdir, readlink, realpath, rm, symlink } from 'node:fs/promises';
-import { dirname, join, sep } from 'node:path';
+import { cp, lchown, readdir, readlink, realpath, rename, rm, stat, symlink } from 'node:fs/promises';
+import { join, resolve, sep } from 'node:path';
 import { type MemberPaths, stagingDirectoryPath } from '../formats/layout.ts';
 import { chownToAccount, type OsAccount } from '../os/account.ts';
-import { exists, syncDirectory, syncTree } from '../os/files.ts';
+import { exists, makePrivateDirectory, syncDirectory, syncFile, syncTree } from '../os/files.ts';
 
 /** The entries that PostgreSQL creates in pg_wal. A mount point has others, such as lost+found. */
 const WAL_ENTRY = /^([0-9A-F]{8}|archive_status$|summaries$|xlogtemp|RECOVERY)/;
@@ -33,7 +33,7 @@ export async function saveWalLocation(paths: MemberPaths): Promise<{ readonly mi
 
 /**
  * Moves the WAL of a complete new data directory to the saved location, if there is one, and links pg_wal to it. This
- * deletes the WAL of the replaced data directory.
+ * deletes the WAL of the replaced data directory. After an interruption, calling this again completes the move.
  */
 export async function moveWalToSavedLocation(
   account: OsAccount | null,
@@ -43,18 +43,73 @@ export async function moveWalToSavedLocation(
   const location = await realpath(savedLinkPath(paths)).catch(() => null);
   if (location === null) return;
   const walDirectory = join(directory, 'pg_wal');
+  const movedDirectory = `${walDirectory}.moved`;
   // A backup tool may have restored the link itself.
-  if ((await realpath(walDirectory)) === location) return;
-  for (const name of await readdir(location))
-    if (WAL_ENTRY.test(name)) await rm(join(location, name), { recursive: true, force: true });
-  await cp(walDirectory, location, { recursive: true, dereference: true });
-  for (const name of await readdir(walDirectory, { recursive: true }))
-    await chownToAccount(account, join(location, name));
-  await syncTree(location);
-  await rm(walDirectory, { recursive: true });
-  await symlink(location, walDirectory);
+  if ((await exists(walDirectory)) && (await realpath(walDirectory)) !== location) {
+    for (const name of await listWalEntries(location)) await rm(join(location, name), { recursive: true, force: true });
+    await copyWal(account, walDirectory, location);
+    await rename(walDirectory, movedDirectory);
+  }
+  if (!(await exists(walDirectory))) await symlink(location, walDirectory);
   if (account) await lchown(walDirectory, account.uid, account.gid);
-  await syncDirectory(dirname(walDirectory));
+  await syncDirectory(directory);
+  await rm(movedDirectory, { recursive: true, force: true });
+}
+
+/**
+ * Passes the WAL location of data that was set aside to the member's new data in `directory`, or to its next clone if
+ * there is no such directory. The previous data stays complete, with its WAL in a plain pg_wal. No server may run on
+ * either. After an interruption, this must be called again before one starts.
+ */
+export async function transferWalLocation(
+  account: OsAccount | null,
+  previous: MemberPaths,
+  paths: MemberPaths,
+  directory: string = paths.dataDirectory,
+): Promise<void> {
+  const link = join(previous.dataDirectory, 'pg_wal');
+  const copy = `${link}.copy`;
+  const linkTarget = await readlink(link).catch(() => null);
+  // A member that was still being cloned has only the saved link.
+  const target = linkTarget ?? (await readlink(savedLinkPath(previous)).catch(() => null));
+  // A relative link was made for the place from which the data has been moved.
+  const location = target === null ? null : resolve(paths.dataDirectory, target);
+  if (location !== null && (await exists(location))) {
+    await makePrivateDirectory(account, paths.memberDirectory);
+    if ((await readlink(savedLinkPath(paths)).catch(() => null)) !== location) {
+      await removeSavedWalLocation(paths);
+      await symlink(location, savedLinkPath(paths));
+    }
+    await syncDirectory(paths.memberDirectory);
+    if (linkTarget !== null) {
+      await makePrivateDirectory(account, copy);
+      await copyWal(account, location, copy);
+      await rm(link);
+    }
+  }
+  if (await exists(copy)) {
+    await rename(copy, link);
+    await syncDirectory(previous.dataDirectory);
+  }
+  if (!(await exists(directory))) return;
+  await moveWalToSavedLocation(account, paths, directory);
+  await removeSavedWalLocation(paths);
+}
+
+async function listWalEntries(directory: string): Promise<readonly string[]> {
+  return (await readdir(directory)).filter(name => WAL_ENTRY.test(name));
+}
+
+async function copyWal(account: OsAccount | null, from: string, to: string): Promise<void> {
+  for (const name of await listWalEntries(from)) {
+    const path = join(to, name);
+    await cp(join(from, name), path, { recursive: true, dereference: true });
+    const isDirectory = (await stat(path)).isDirectory();
+    for (const entry of ['', ...(isDirectory ? await readdir(path) : [])])
+      await chownToAccount(account, join(path, entry));
+    await (isDirectory ? syncTree(path) : syncFile(path));
+  }
+  await syncDirectory(to);
 }
 
 /** Call this once the new data directory is in place. */

@@ -24,6 +24,13 @@ export function parseTimelineHistory(text: string): TimelineHistory {
   return history;
 }
 
+/** Returns the content of a history file, for one that was lost. */
+export function formatTimelineHistory(history: TimelineHistory): string {
+  return history
+    .map(({ timeline, endLsn }) => `${timeline}\t${formatLsn(endLsn)}\tno recovery target specified\n`)
+    .join('\n');
+}
+
 /**
  * Reads the ancestors of a timeline from the data directory. Throws `data-directory-corrupt` if the file is missing or
  * malformed.

@@ -47,6 +47,8 @@ export function runCommand(
   args: readonly string[],
   options: {
     readonly timeoutMs: number;
+    /** If true, the timeout starts again whenever the program writes to stderr. */
+    readonly logsProgress?: boolean;
     readonly input?: string;
     readonly cwd?: string;
     readonly signal?: AbortSignal;
@@ -73,6 +75,7 @@ export function runCommand(
       stdout = (stdout + text).slice(-OUTPUT_LIMIT_CHARS);
     });
     child.stderr.setEncoding('utf8').on('data', (text: string) => {
+      if (options.logsProgress) timer.refresh();
       stderr = (stderr + text).slice(-OUTPUT_LIMIT_CHARS);
     });
     const cleanUp = (): void => {

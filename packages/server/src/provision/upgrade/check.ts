@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { type ClusterState, type PostgresSettings, type Settings } from '@understudy/core/cluster';
 import { listUpgradeBlockers } from '@understudy/core/failover';
 import { ensureTraversableDirectory, type MarkerFileContent, requireDiskSpace } from '../../cluster-dir/directory.ts';
-import { listDirectoriesOnOtherDisks } from '../../cluster-dir/other-disks.ts';
+import { listDirectoriesOnOtherDisks, measureLinkedWal } from '../../cluster-dir/other-disks.ts';
 import { type ClusterPaths, memberDirectory } from '../../cluster-dir/paths.ts';
 import type { ProgressListener } from '../../cluster-dir/progress.ts';
 import { readSecrets } from '../../cluster-dir/secrets.ts';
@@ -58,7 +58,8 @@ export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgr
   const endpoint = primaryEndpoint(paths, state);
   await requireNothingLeftBehind(paths, state);
   const { format, dataBytes } = await inspectPrimary(endpoint);
-  requireDiskSpace(paths.root, Object.keys(state.members).length, dataBytes);
+  const memberCount = Object.keys(state.members).length;
+  requireDiskSpace(paths.root, memberCount, dataBytes + measureLinkedWal(paths) / memberCount);
   const installation = await findInstallationWithTools(request, major);
   const old =
     marker.provider === 'embedded'

@@ -13,6 +13,7 @@ import {
 } from '../../cluster-dir/directory.ts';
 import { lockDirectory } from '../../cluster-dir/lock.ts';
 import { stopOrphanedServers } from '../../cluster-dir/orphans.ts';
+import { transferWalLocations } from '../../cluster-dir/other-disks.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { memberPaths } from '../../postgres/formats/layout.ts';
 import { killLeftoverServer, removeMemberDirectory } from '../../postgres/instance/fence.ts';
@@ -71,6 +72,7 @@ async function stopAllServers(paths: ClusterPaths): Promise<void> {
 async function swapInUpgradedData(paths: ClusterPaths, store: EmbeddedStore, record: UpgradeRecord): Promise<void> {
   const data = record.data!;
   if (existsSync(paths.upgradeStaging)) await replaceMembers(paths, paths.upgradeStaging, previousMembers(paths));
+  await transferWalLocations(previousMembers(paths), paths.members);
   recordBinaries(paths, record.to);
   if (store.current.state.systemId !== data.systemId) {
     writeFileDurably(previousState(paths), stringifyWithLsns(store.current));
@@ -82,6 +84,7 @@ async function swapInUpgradedData(paths: ClusterPaths, store: EmbeddedStore, rec
 async function swapInPreviousData(paths: ClusterPaths, store: EmbeddedStore, record: UpgradeRecord): Promise<void> {
   if (existsSync(previousMembers(paths)))
     await replaceMembers(paths, previousMembers(paths), rolledBackDirectory(paths, record));
+  await transferWalLocations(rolledBackDirectory(paths, record), paths.members);
   recordBinaries(paths, record.from);
   // The saved state is deleted only after it has been put back.
   if (!existsSync(previousState(paths))) return;

@@ -23,6 +23,7 @@ import {
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
+import { has } from '../../../../../test/support/requirements.ts';
 import { Archive } from '../../../src/archive/archive.ts';
 import { Archiver } from '../../../src/archive/archiver.ts';
 import { takeBackupToArchive } from '../../../src/archive/base-backup.ts';
@@ -130,7 +131,7 @@ const RANDOM_TARGETS = 20;
 
 const at = (atMs: number): RecoveryTarget => ({ kind: 'time', atMs, microseconds: 0 });
 
-describe('a cluster archive in an S3 bucket', () => {
+describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
   let sandbox: Sandbox;
   let n1: TestMember;
   let n2: TestMember;
@@ -244,9 +245,8 @@ describe('a cluster archive in an S3 bucket', () => {
     await sql(n2, 'SET synchronous_commit = local; INSERT INTO ledger SELECT -i FROM generate_series(1, 1000) i');
     const [written] = await sql(n2, 'SELECT pg_current_wal_flush_lsn()::text AS lsn');
     const archive = (await Archive.openIfExists(storage))!;
-    // The test's S3 server can return a partial object while that object is being replaced.
     const reached = async (): Promise<boolean> =>
-      ((await archive.readPosition().catch(() => null))?.lsn ?? 0n) >= parseLsn(String(written!['lsn']));
+      ((await archive.readPosition())?.lsn ?? 0n) >= parseLsn(String(written!['lsn']));
     await eventually(reached, 'the later WAL is archived too');
     targetTimes.push(Date.now());
     await n2.server.fence();
@@ -409,7 +409,7 @@ describe('a cluster archive in an S3 bucket', () => {
       [(name: string) => name.includes('backup_manifest'), null, /has no manifest/],
       [isWal, null, /WAL .*is missing/],
       [isWal, flipByte, /cannot be unpacked/],
-      [isWal, shorten, /invalid record/],
+      [isWal, shorten, /holds 10 bytes/],
     ] as const;
     for (const [isAffected, damage, expected] of cases) {
       const damaged = new FaultyStorage(single);
@@ -438,12 +438,7 @@ describe('a cluster archive in an S3 bucket', () => {
       code: 'archive-damaged',
     });
     const incomplete = new FaultyStorage(storage);
-    // Retry until the content is complete: the test's S3 server can return a partial object while that object is being
-    // replaced.
-    const position = await eventually(async () => {
-      const content = (await storage.read('position.json'))!;
-      return content.toString().endsWith('}\n') ? content : null;
-    }, 'the position');
+    const position = (await storage.read('position.json'))!;
     const { timeline, lsn } = JSON.parse(position.toString()) as { timeline: number; lsn: string };
     const last = walSegmentName(timeline, parseLsn(lsn) - 1n, archive.owner.segmentBytes);
     incomplete.read = async name => (name === 'position.json' ? position : await storage.read(name));

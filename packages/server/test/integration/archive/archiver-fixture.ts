@@ -67,9 +67,10 @@ export async function restoreAndStart(
   storage: ArchiveStorage,
   recoveryTarget: RecoveryTarget,
   copy: TestMember,
+  backupId?: string,
 ): Promise<RecoveryStopPoint> {
   const archive = (await Archive.openIfExists(storage))!;
-  const result = await archive.planRecovery(recoveryTarget);
+  const result = await archive.planRecovery(recoveryTarget, backupId);
   if (!result.ok) throw new Error(result.error.kind);
   const options = { plan: result.plan, recoveryTarget, minTimeline: null, onProgress: () => undefined };
   const stopPoint = await restoreToPointInTime(copy.spec, archive, options);

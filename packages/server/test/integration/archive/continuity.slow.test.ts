@@ -10,12 +10,13 @@ import {
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
+import { has } from '../../../../../test/support/requirements.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import type { ArchiveStorage } from '../../../src/archive/storage/storage.ts';
 import { type S3TestServer, startS3TestServer } from '../../support/s3-server.ts';
 import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
 
-describe('a bucket, and a server that was copied before the end of the archive', () => {
+describe.runIf(has('micromamba'))('a bucket, and a server that was copied before the end of the archive', () => {
   let sandbox: Sandbox;
   let store: S3TestServer;
   let storage: ArchiveStorage;

@@ -41,7 +41,7 @@ async function nextBackup(from: TestMember = source): Promise<BackupRecord> {
   keeper.runIfDue(archive, { timeline, lsn: 0n, history, atMs: 0, sinceLsn: 0n }, { primary, replicas: [] });
   expect(await eventMessage).toMatch(/was added to the archive/);
   await keeper.stop();
-  return keeper.backups.at(-1)!;
+  return (await archive.listBackups()).at(-1)!;
 }
 
 const TABLES = ['untouched', 'changed', 'shrunk', 'regrown', 'rewritten', 'far', 'dropped'];

@@ -1,6 +1,5 @@
 // `understudy backup create`: takes a verified backup of a running cluster, into its archive or as a single backup.
 
-import { stat } from 'node:fs/promises';
 import { EXIT_CODES, type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import { Archive } from '../../../archive/archive.ts';
 import { addBackupToArchive, createSingleBackup } from '../../../archive/manual-backup.ts';
@@ -13,7 +12,7 @@ import { printPlan } from '../../client/run-operation.ts';
 import { connectToApi, resolvePostgresTlsOptions } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import { toListedBackup } from './list.ts';
-import { displayAddress, joinAddress, requireArchive, resolveBackupLocation } from './locations.ts';
+import { displayAddress, findOwnerConflict, joinAddress, requireArchive, resolveBackupLocation } from './locations.ts';
 
 /** How long a cluster that has just started may take to begin archiving. */
 const ARCHIVER_START_TIMEOUT_MS = 15_000;
@@ -86,9 +85,7 @@ async function openClusterArchive(client: ApiClient, address: string): Promise<A
   if (archiver?.state !== 'archiving')
     throw refusal(`the cluster is not archiving: ${archiver?.why ?? 'its archiver has not started on this machine'}`);
   const archive = await requireArchive(address);
-  // An archive's files are private to their owner, so the archiver could not read those of another user.
-  const owner = address.startsWith('s3://') ? undefined : (await stat(`${address}/archive.json`)).uid;
-  if (owner !== undefined && owner !== 0 && process.getuid?.() === 0)
-    throw refusal(`${address} belongs to the user with ID ${owner}; run the command as that user`);
+  const conflict = await findOwnerConflict(address);
+  if (conflict !== null) throw refusal(conflict);
   return archive;
 }

@@ -42,6 +42,7 @@ export function toListedBackup(archive: string, cluster: string, record: BackupR
 }
 
 function formatBackupLine({
+  id,
   archive,
   endedAtMs,
   bytes,
@@ -52,5 +53,5 @@ function formatBackupLine({
 }: ListedBackup): string {
   const endedAt = new Date(endedAtMs).toISOString().replace('T', ' ').slice(0, 19);
   const kind = basedOn === undefined ? 'full' : 'incremental';
-  return `${endedAt} UTC  ${formatBytes(bytes).padStart(9)}  ${kind.padEnd(11)}  ${cluster}, PostgreSQL ${serverVersion}, timeline ${timeline}  ${archive}\n`;
+  return `${endedAt} UTC  ${formatBytes(bytes).padStart(9)}  ${kind.padEnd(11)}  ${cluster}, PostgreSQL ${serverVersion}, timeline ${timeline}  ${id}  ${archive}\n`;
 }

@@ -1,6 +1,7 @@
 // Finds the archives that the `backup` subcommands work on.
 
 import { existsSync } from 'node:fs';
+import { stat } from 'node:fs/promises';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { Archive } from '../../../archive/archive.ts';
 import { openArchiveStorage } from '../../../archive/storage/open.ts';
@@ -79,4 +80,11 @@ export async function requireArchive(address: string): Promise<Archive> {
   const archive = await Archive.openIfExists(await openArchiveStorage(address));
   if (archive !== null) return archive;
   throw new UnderstudyError('archive-unusable', { path: displayAddress(address), why: 'archive.json is missing' });
+}
+
+/** Returns why this user must not write to the archive, whose files are private to their owner, or null if it may. */
+export async function findOwnerConflict(address: string): Promise<string | null> {
+  if (address.startsWith('s3://') || process.getuid?.() !== 0) return null;
+  const { uid } = await stat(`${address}/archive.json`);
+  return uid === 0 ? null : `${address} belongs to the user with ID ${uid}; run the command as that user`;
 }

@@ -1,11 +1,13 @@
 // `understudy backup verify`: checks all base backups and WAL of an archive, or of the single backups in a folder.
 
+import { isDeepStrictEqual } from 'node:util';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import type { Archive, DamageRecord } from '../../../archive/archive.ts';
 import { checkArchive } from '../../../archive/check-archive.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
 import type { CommandContext } from '../../context/command-context.ts';
 import type { BackupListOptions } from './list.ts';
-import { displayAddress, openArchives, resolveBackupLocation } from './locations.ts';
+import { displayAddress, findOwnerConflict, openArchives, resolveBackupLocation } from './locations.ts';
 
 const MAX_LISTED_PROBLEMS = 10;
 
@@ -19,7 +21,15 @@ export async function run(context: CommandContext, options: BackupListOptions): 
   const problems: string[] = [];
   for (const archive of archives) {
     const { displayName } = archive.storage;
-    const { problems: found, ...counts } = await translateArchiveErrors(displayName, () => checkArchive(archive));
+    const {
+      problems: found,
+      damage,
+      ...counts
+    } = await translateArchiveErrors(displayName, () => checkArchive(archive));
+    if (location.isClusterArchive)
+      await informArchiver(archive, location.address, damage).catch((error: Error) =>
+        context.terminal.err(`The result was not recorded for the cluster: ${error.message}.\n`),
+      );
     for (const problem of found) problems.push(archives.length > 1 ? `in ${displayName}, ${problem}` : problem);
     if (found.length > 0) continue;
     verified.push({ archive: displayName, ...counts });
@@ -37,4 +47,12 @@ export async function run(context: CommandContext, options: BackupListOptions): 
   }
   if (options.json) context.terminal.out(`${JSON.stringify({ archives: verified })}\n`);
   return EXIT_CODES.ok;
+}
+
+/** Records the damage in the archive, where the archiver finds it and takes a new base backup. */
+async function informArchiver(archive: Archive, address: string, damage: DamageRecord): Promise<void> {
+  if (isDeepStrictEqual(damage, await archive.readDamageRecord())) return;
+  const conflict = await findOwnerConflict(address);
+  if (conflict !== null) throw new Error(conflict);
+  await archive.recordDamage(damage);
 }
