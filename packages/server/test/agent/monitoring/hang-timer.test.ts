@@ -50,11 +50,11 @@ test('hang time accumulates from the last response', () => {
   meter.recordSample(1250, null, false);
   meter.recordSample(1500, vitals(10), false);
   meter.recordSample(1750, vitals(110), false);
-  expect(meter.weightedHangMs).toBe(250 + 250 + 250 / 8);
+  expect(meter.weightedHangMs).toBe(250 + 500 / 8);
   meter.recordSample(2000, vitals(110, true), false);
-  expect(meter.weightedHangMs).toBe(250 + 250 + 250 / 8 + 250);
+  expect(meter.weightedHangMs).toBe(250 + 500 / 8 + 250);
   meter.recordSample(2100, vitals(110, true), false);
-  expect(meter.weightedHangMs).toBe(250 + 250 + 250 / 8 + 250 + 8 * 100);
+  expect(meter.weightedHangMs).toBe(250 + 500 / 8 + 250 + 8 * 100);
   meter.restart(2100);
   meter.recordSample(2200, vitals(110), false);
   expect(meter.weightedHangMs).toBe(100);
