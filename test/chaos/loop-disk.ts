@@ -20,7 +20,7 @@ export class LoopDisk {
   }
 
   async create(): Promise<void> {
-    await execute('mkfs.ext4', '-q', '-m', '0', `${this.path}.img`, '4G');
+    await execute('mkfs.ext4', '-q', '-m', '0', `${this.path}.img`, '3G');
     await this.mount();
   }
 

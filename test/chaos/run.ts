@@ -232,7 +232,7 @@ async function injectAll(
     const healthyAtMs = performance.now();
     await waitForWrites(workload);
     status = await cluster.waitForStatus('a settled cluster', isSettled);
-    const outageMs = Math.round(longestGapMs(workload.appends, atMs, healthyAtMs));
+    const outageMs = Math.round(longestGapMs(workload.appends, atMs, performance.now()));
     const events = (await observer.collectEvents()).filter(event => event.atMs >= wallMs);
     problems.push(...findNeedlessCopies(events, step.includes('kill-clone') ? targetReplica(before).id : null));
     if (HARMLESS_FAULTS.includes(step[0])) {

@@ -3,7 +3,7 @@
 
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { chmodSync, closeSync, existsSync, mkdtempSync, openSync, readFileSync, writeFileSync } from 'node:fs';
+import { closeSync, existsSync, mkdtempSync, openSync, readFileSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { parse, stringify } from 'yaml';
@@ -13,7 +13,7 @@ import { freePort } from '../support/free-port.ts';
 import { signalAll } from '../support/freeze.ts';
 import { findProcessesUsing, trackSharedMemory } from '../support/leaks.ts';
 import { type MemberService, MemberServiceFactory } from '../support/member-services.ts';
-import type { ProcessResult } from '../support/program.ts';
+import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
 import { has, reportMissing } from '../support/requirements.ts';
 import { isSettled } from '../support/settled.ts';
 import { until, untilStatus } from '../support/wait.ts';
@@ -27,7 +27,7 @@ for disk in "$1"/*/disk; do fsfreeze --unfreeze "$disk"; done
 for signal in STOP KILL; do
   for p in /proc/[0-9]*; do cd -P "$p/cwd" && case "$PWD/" in "$1"/*) [ "$p" = /proc/$$ ] || kill -$signal "\${p#/proc/}";; esac; done
 done
-cd /; umount --lazy "$1"/*/disk; rm -rf "$1"`;
+cd /; umount --lazy "$1"/*/disk "$1"; rm -rf "$1"`;
 
 export class ServiceCluster {
   readonly parent: string = mkdtempSync(join(tmpdir(), 'understudy-chaos-'));
@@ -42,7 +42,6 @@ export class ServiceCluster {
   private constructor(etcd: EtcdCluster, bin: string) {
     this.#etcd = etcd;
     this.#bin = bin;
-    chmodSync(this.parent, 0o755);
     this.#cleanup = spawn('sh', ['-c', CLEANUP_SCRIPT, 'sh', this.parent], {
       stdio: ['pipe', 'ignore', 'ignore'],
       detached: true,
@@ -149,6 +148,8 @@ export class ServiceCluster {
   }
 
   async #start(size: number): Promise<void> {
+    // With their images in memory, the disks are independent of each other, as those of several machines are.
+    expectSuccess(await run('mount', ['-t', 'tmpfs', '-o', 'size=75%,mode=755', 'understudy-chaos', this.parent]));
     const factory = new MemberServiceFactory(this.parent, this.#etcd.endpoints, { provider: 'embedded' }, 'postgres');
     for (let i = 1; i <= size; i++) {
       const id = `n${i}`;
