@@ -39,7 +39,7 @@ export const FAULTS: readonly Fault[] = [...SIMPLE_FAULTS, 'kill-clone', 'fill-d
 export const HARMLESS_FAULTS: readonly Fault[] = ['starve-cpu', 'kill-etcd', 'stop-etcd'];
 
 /** The other faults are injected alone, because their expected outcome needs an otherwise working cluster. */
-const COMBINABLE_FAULTS: readonly Fault[] = [...SIMPLE_FAULTS, 'kill-clone'];
+const COMBINABLE_FAULTS: ReadonlySet<Fault> = new Set([...SIMPLE_FAULTS, 'kill-clone']);
 
 type MachineFault = (typeof MACHINE_FAULTS)[number];
 export type Fault = (typeof SIMPLE_FAULTS)[number] | 'kill-clone' | 'fill-disk' | 'starve-cpu' | MachineFault;
@@ -58,7 +58,7 @@ export type FaultStep = readonly [Fault] | readonly [Fault, Fault];
 /** Yields an endless plan that depends only on the seed. Each round has every fault and some pairs, shuffled. */
 export function* planFaults(seed: number, kinds: readonly Fault[], pairs: number): Generator<FaultStep, never> {
   const random = mulberry32(seed);
-  const combinable = kinds.filter(fault => COMBINABLE_FAULTS.includes(fault));
+  const combinable = kinds.filter(fault => COMBINABLE_FAULTS.has(fault));
   const draw = (): Fault => combinable[Math.floor(random() * combinable.length)]!;
   for (;;) {
     const steps = [

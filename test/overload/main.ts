@@ -59,8 +59,8 @@ async function killRepeatedly(workload: Workload): Promise<void> {
     const outageMs = Math.round(longestGapMs(workload.appends, atMs, performance.now()));
     print(`kill ${kill}: ${id} to ${after.primary}, term ${after.term}, ${outageMs} ms without a write`);
     // The PIDs also show a restart that no event reports.
-    const pids = after.members.map(member => member.postmasterPid);
-    const restarted = before.members.filter(member => member.id !== id && !pids.includes(member.postmasterPid));
+    const pids = new Set(after.members.map(member => member.postmasterPid));
+    const restarted = before.members.filter(member => member.id !== id && !pids.has(member.postmasterPid));
     fail(restarted.map(member => `${member.id} was restarted`));
     fail([...findOverreactions(events, id), ...findNeedlessCopies(events, null)]);
     [before, lastEventId] = [after, events.at(-1)!.id];
