@@ -82,6 +82,7 @@ describe('the log', () => {
       'backup-unproven',
       'archive-failing',
       'archive-refused',
+      'archive-damaged',
       'archive-gap',
     ]);
   });
