@@ -1,10 +1,11 @@
 // The cases of no-harm.test.ts that have to outlast a long timeout.
 
-import { appendFileSync, readFileSync, writeFileSync } from 'node:fs';
+import { appendFileSync, chmodSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { expect, it, onTestFinished } from 'vitest';
 import { inspectLocalCluster } from '../../../packages/server/src/cli/client/target.ts';
+import { fetchAllEvents } from '../../chaos/run.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { postgresPids, signalAll } from '../../support/freeze.ts';
 import { expectSuccess } from '../../support/program.ts';
@@ -81,4 +82,43 @@ it('a setting of the configuration file that keeps a server from starting reache
   expectSuccess(await cluster.command('down'));
   expectSuccess(await cluster.up());
   expect(await cluster.status()).toMatchObject({ verdict: 'healthy', term: before.term });
+});
+
+it('a replica is copied again when it lacks the WAL to become consistent', async () => {
+  const cluster = await start({ replicas: 1 });
+  const interventions = await watchInterventions(cluster);
+  // The replay of a DROP advances the minimum recovery point.
+  await runSql(cluster, 'create table t()', 'select pg_switch_wal()');
+  await runSql(cluster, 'set synchronous_commit = remote_apply', 'drop table t');
+  const [row] = await runSql(cluster, 'select pg_walfile_name(pg_current_wal_lsn()) as name');
+  rmSync(join(dataOf(cluster, 'n2'), 'pg_wal', (row as { name: string }).name));
+  await crash(cluster, 'n2');
+  await until('the copy', async () => (await interventions())[0] ?? null);
+  await cluster.waitUntilHealthy();
+  expect(await interventions()).toEqual(['clone-started n2']);
+});
+
+it('a replica whose replay fails after it has accepted connections raises an alarm', async () => {
+  const cluster = await start({ replicas: 1, durability: 'async', failover: { repairAttempts: 3 } });
+  const directory = join(dataOf(cluster, 'n2'), 'base');
+  chmodSync(directory, 0o500);
+  onTestFinished(() => chmodSync(directory, 0o700));
+  // After each start the replica is open while it replays these records, which change no page.
+  const messages = "select count(pg_logical_emit_message(true, '', '')) from generate_series(1, 1000000)";
+  await runSql(cluster, messages, 'create database unwritable');
+  expect(await waitForAlarm(cluster, 'repair-failed')).toContain('could not create directory');
+  const exit = (await fetchAllEvents(cluster)).find(({ kind }) => kind === 'server-exited');
+  expect(exit!.message).toContain('could not create directory');
+});
+
+it('a setting that cannot keep a server from starting is not tried with its previous value', async () => {
+  const cluster = await start({ replicas: 1, failover: { repairAttempts: 3 } });
+  expectSuccess(await cluster.command('config', 'set', 'work_mem', '77MB'));
+  appendFileSync(join(dataOf(cluster, 'n2'), 'postgresql.conf'), "\nshared_preload_libraries = 'not_installed'\n");
+  await crash(cluster, 'n2');
+  await waitForAlarm(cluster, 'repair-failed');
+  // A trial is one more start. If a passing fault ended just then, the setting would be rolled back for all members.
+  const events = await fetchAllEvents(cluster);
+  const alarm = events.find(({ kind, member }) => kind === 'alarm' && member === 'n2')!;
+  expect(events.filter(({ id, kind }) => id < alarm.id && kind === 'start-failed')).toHaveLength(3);
 });

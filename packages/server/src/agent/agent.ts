@@ -35,6 +35,7 @@ import {
   type PostgresServer,
   type PostmasterExit,
 } from '../postgres/index.ts';
+import { findReplayFailure } from '../postgres/instance/failure-cause.ts';
 import { readCpuWaitMs } from '../postgres/os/process-stats.ts';
 import { WakeSignal } from '../waiting.ts';
 import { ActionExecutor } from './actions/executor.ts';
@@ -340,7 +341,7 @@ export class Agent {
     const isTrialNext =
       view !== null &&
       failure.code !== 'port-in-use' &&
-      this.#settingsRollback.recordFailedStart(cause, view, monotonicMs());
+      (await this.#settingsRollback.recordFailedStart(cause, view, monotonicMs()));
     if (!isTrialNext) this.#localState.recordRepairOutcome('failed', monotonicMs());
     this.#dataFaults.recordExit(failure.detail ?? '');
     this.#emit('start-failed', `PostgreSQL on ${this.#options.member} failed to start: ${cause}.`, {
@@ -356,8 +357,13 @@ export class Agent {
     const { rule, standby } = this.#storeClient.state ?? {};
     const role = rule?.primary === member && !standby ? 'primary' : 'replica';
     const logTail = exit.signal ? '' : await this.#deps.server.readLogTail().catch(() => '');
-    const logged = findExitCause(logTail);
-    // A replica whose replay fails can accept connections first.
+    // A replica whose replay fails can accept connections first. It will fail at the same record after each start.
+    const replayFailure = findReplayFailure(logTail);
+    if (replayFailure !== null) {
+      this.#localState.recordFailureMessage(replayFailure);
+      this.#localState.recordRepairOutcome('failed', monotonicMs());
+    }
+    const logged = replayFailure ?? findExitCause(logTail);
     this.#dataFaults.recordExit(logTail);
     this.#emit(
       'server-exited',

@@ -423,7 +423,9 @@ function describeMemberActivity(report: MemberReport, spec: MemberSpec): string 
   if (report.diskFailure !== undefined) return `unable to write to its disk (${report.diskFailure})`;
   if (report.diskFullForMs !== undefined) return 'out of disk space';
   if (operation?.kind === 'initdb') return 'running initdb';
-  if (operation && !(operation.kind === 'starting' && server.kind === 'starting')) return operation.kind;
+  // An agent reports `reconfiguring` until it can observe its server, so also throughout a long recovery.
+  const isStartOnly = server.kind === 'starting' && ['starting', 'reconfiguring'].includes(operation?.kind ?? '');
+  if (operation && !isStartOnly) return operation.kind;
   switch (server.kind) {
     case 'unresponsive':
       return `not answering for ${Math.round(server.forMs / 100) / 10} s`;

@@ -534,3 +534,9 @@ test.each([
     expect(statusOf(afterCrash).primarySince?.restartedAtMs).toBe(500);
   },
 );
+
+test('a long recovery shows its WAL file, although the agent cannot observe the server yet', () => {
+  const servers = { n2: { kind: 'starting', replaying: '000000010000000000000007' } } as const;
+  const reports = { n2: { operation: { kind: 'reconfiguring' } } } as const;
+  expect(memberOf({ servers, reports }, 'n2')).toMatchObject({ detail: expect.stringContaining('replaying WAL file') });
+});

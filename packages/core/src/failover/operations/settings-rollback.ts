@@ -7,6 +7,8 @@ import { getLiveReports } from '../model/view-queries.ts';
 
 /** Each trial is a start of the server, so at most this many settings are tried singly. */
 const MAX_SINGLE_TRIALS = 16;
+/** A reload survives a bad value of these settings, but a start fails with a message that does not name them. */
+const CHECKED_AT_START = /^(ssl|log_directory$|log_filename$)/;
 
 /** A server's settings, by their source. */
 export interface SettingSources {
@@ -27,21 +29,28 @@ export function listUntriedSettings(started: SettingSources, wanted: SettingSour
  *
  * A setting of the cluster is left out if the running primary has started with it. The application may rely on it
  * already, and the fault is then in this member's machine.
+ *
+ * A `reloadable` setting is left out unless `cause`, PostgreSQL's message, names it. It may have been in effect for
+ * months, and would be blamed if a passing fault ended during its trial.
  */
 export function planRollbackTrials(
   view: AgentView,
   started: SettingSources,
   wanted: SettingSources,
+  { cause, reloadable }: { readonly cause: string; readonly reloadable: readonly string[] },
   nowMs: number,
 ): readonly (readonly string[])[] {
   const reports = getLiveReports(view, nowMs);
   const primary = view.members[view.state.rule?.primary ?? view.self]?.report;
-  const suspects = new Set([
+  const changed = new Set([
     ...listUntriedSettings(started, wanted).filter(name => primary?.untriedSettings?.includes(name)),
     ...listChangedSettings(started.file, wanted.file),
   ]);
+  const suspects = [...changed].filter(
+    name => !reloadable.includes(name) || CHECKED_AT_START.test(name) || cause.toLowerCase().includes(name),
+  );
   const pendingNames = [...reports.values()].flatMap(report => report.pendingRestart ?? []);
-  const pending = [...suspects].filter(name => pendingNames.some(each => each.toLowerCase() === name));
+  const pending = suspects.filter(name => pendingNames.some(each => each.toLowerCase() === name));
   const singles = [...new Set([...pending, ...suspects])].slice(0, MAX_SINGLE_TRIALS).map(name => [name]);
   return pending.length > 1 ? [...singles, pending] : singles;
 }

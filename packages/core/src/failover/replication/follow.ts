@@ -221,7 +221,7 @@ function chooseStepsForRunningReplica(
       ? []
       : streamFromChosenUpstream(view, rule, upstream, walEnd, 'once the local WAL has been replayed');
   }
-  if (walEnd === null) return [];
+  if (walEnd === null) return decideRepairAlarm(view);
   if (!isWalAncestor(walEnd, primaryEnd)) return rewindOrReclone(view, rule, walEnd, primaryEnd, nowMs);
   return hasUpstream
     ? decideRepairAlarm(view)

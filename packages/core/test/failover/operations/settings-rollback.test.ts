@@ -16,7 +16,15 @@ it.each<[string, Partial<MemberReport>, string[][]]>([
   ['no setting of the cluster with which the primary has started', {}, [['own']]],
 ])('a rollback tries %s', (_, fields, trials) => {
   const view = buildView({ self: 'n2', reports: [report('n1', primary(), fields)] });
-  expect(planRollbackTrials(view, started, wanted, NOW_MS)).toEqual(trials);
+  expect(planRollbackTrials(view, started, wanted, { cause: '', reloadable: [] }, NOW_MS)).toEqual(trials);
+});
+
+it('a rollback tries a reloadable setting only if it can be the cause', () => {
+  const file = { work_mem: '1GB', timezone: 'x', ssl_ciphers: 'x' };
+  const failure = { cause: 'invalid value for parameter "TimeZone"', reloadable: Object.keys(file) };
+  const view = buildView({ self: 'n2', reports: [] });
+  const trials = planRollbackTrials(view, { cluster: {}, file: {} }, { cluster: {}, file }, failure, NOW_MS);
+  expect(trials).toEqual([['ssl_ciphers'], ['timezone']]);
 });
 
 it('a rollback leaves a value that the operator has corrected meanwhile', () => {

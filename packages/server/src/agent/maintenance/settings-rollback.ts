@@ -21,6 +21,7 @@ import {
 } from '@understudy/core/failover';
 import { parseAutoConf } from '../../postgres/config/auto-conf.ts';
 import { readIfExists } from '../../postgres/config/settings-files.ts';
+import { listReloadableSettings } from '../../postgres/config/validate.ts';
 import type { PostgresServer } from '../../postgres/index.ts';
 import { writeFileAtomically } from '../../postgres/os/files.ts';
 import type { SettingsProposal } from './settings-sync.ts';
@@ -107,14 +108,16 @@ export class SettingsRollback {
    * Records a failed start, and returns true if the next start is a trial with other settings. The trials begin when
    * the same settings have failed twice in the same way, which rules out a passing fault.
    */
-  recordFailedStart(cause: string, view: AgentView, nowMs: number): boolean {
+  async recordFailedStart(cause: string, view: AgentView, nowMs: number): Promise<boolean> {
     const settings = this.#wanted;
     if (this.#rollback?.nextTrials) return this.#beginTrial(this.#rollback.nextTrials, this.#rollback);
     const previous = this.#failures;
     const count = previous?.cause === cause && isDeepStrictEqual(previous.settings, settings) ? previous.count + 1 : 1;
     this.#failures = { cause, settings, count };
     if (count !== 2 || this.#started === null) return false;
-    return this.#beginTrial(planRollbackTrials(view, this.#started, settings, nowMs), { failed: settings, cause });
+    const reloadable = await listReloadableSettings(this.#server.spec.provider, this.#server.spec.account);
+    const trials = planRollbackTrials(view, this.#started, settings, { cause, reloadable }, nowMs);
+    return this.#beginTrial(trials, { failed: settings, cause });
   }
 
   /** Call this whenever the server is seen to run. Throws file system errors. */

@@ -20,6 +20,7 @@ export class DataFaultTracker {
   /** The fault that the log gave for the last exit, and the number of consecutive exits for such a fault. */
   #exits: { readonly symptom: string; readonly count: number } | null = null;
   #streamingError: { readonly message: string; readonly sinceMs: number; readonly lastAtMs: number } | null = null;
+  #missingWal: string | null = null;
   #lastCheck: { readonly receiverPid: number | null; readonly logOffset: number | null } | null = null;
   #checkDueAtMs = 0;
 
@@ -47,6 +48,7 @@ export class DataFaultTracker {
       error !== null && error.lastAtMs - error.sinceMs >= this.#streamingTimeoutMs ? error.message : null;
     const symptom =
       corruption ??
+      this.#missingWal ??
       (this.#exits !== null && this.#exits.count >= 2 ? this.#exits.symptom : null) ??
       (streamingError !== null && isWalRemovedError(streamingError) ? streamingError : null);
     const dataFault = symptom === null ? null : { symptom, isRepeated: isRepeatedFault(this.#lastRebuild, symptom) };
@@ -62,6 +64,7 @@ export class DataFaultTracker {
   /** Records that the data was moved away, to be replaced. Throws file system errors. */
   async recordDiscardedData(symptom: string | undefined): Promise<void> {
     this.#exits = null;
+    this.#missingWal = null;
     this.#streamingError = null;
     this.#lastCheck = null;
     if (symptom !== undefined) await this.#save({ symptom, hasWorked: false });
@@ -79,6 +82,7 @@ export class DataFaultTracker {
     if (nowMs < this.#checkDueAtMs) return;
     this.#checkDueAtMs = Number.POSITIVE_INFINITY;
     try {
+      this.#missingWal = observation === null ? await this.#server.findMissingWal() : null;
       if (observation?.kind === 'primary') await this.#recordWorking();
       else if (hasUpstream)
         await this.#checkStreaming(observation?.receiver?.streaming ? observation.source : null, nowMs);

@@ -38,6 +38,16 @@ function showSetting(
   return runCommand(account, provider.postgres, ['-C', name, ...fileArgs, ...settingArgs], { timeoutMs: TIMEOUT_MS });
 }
 
+/** Returns the lower-case names of built-in settings that need no restart. Returns none if `postgres` cannot be run. */
+export async function listReloadableSettings(
+  provider: PostgresProvider,
+  account: OsAccount | null,
+): Promise<readonly string[]> {
+  const options = { timeoutMs: TIMEOUT_MS };
+  const result = await runCommand(account, provider.postgres, ['--describe-config'], options).catch(() => null);
+  return result?.stdout.toLowerCase().match(/^\w+(?=\t(?!postmaster))/gm) ?? [];
+}
+
 /** Built-in defaults by program, version and name. They differ between versions, and never change within one. */
 const builtInDefaults = new Map<string, string>();
 

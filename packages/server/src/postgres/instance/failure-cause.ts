@@ -55,6 +55,12 @@ export function findExitCause(log: string): string | null {
   return formatEntries(causes.slice(-MAX_ENTRIES)).slice(0, MAX_LENGTH) || null;
 }
 
+/** Returns the error with which the replay of WAL has ended a running replica, or null after any other exit. */
+export function findReplayFailure(log: string): string | null {
+  const hasFailed = parseEntries(log).some(({ text }) => /^startup process (exited|was terminated)/.test(text));
+  return hasFailed ? findStartFailureCause(log) : null;
+}
+
 /**
  * The errors with which PostgreSQL rejects the contents of a data directory, from xlogrecovery.c, xlog.c, xlogutils.c,
  * bufmgr.c, slru.c, slot.c, twophase.c, origin.c, relmapper.c and the redo functions. An error that is not listed here
@@ -89,6 +95,19 @@ export function findDataFault(log: string): string | null {
     return /FATAL|PANIC/.test(level) && DATA_FAULTS.some(pattern => pattern.test(`${text} ${detail}`));
   });
   return formatEntries(faults.slice(-1)).slice(0, MAX_LENGTH) || null;
+}
+
+/**
+ * Returns a symptom if the last start in this log has run out of WAL before its data was consistent, or else null. A
+ * standby does not exit then. Without an upstream it waits forever.
+ */
+export function findMissingWal(log: string): string | null {
+  const texts = parseEntries(log).map(({ text }) => text);
+  const start = texts.findLastIndex(text => text.startsWith('starting PostgreSQL'));
+  const run = start === -1 ? [] : texts.slice(start);
+  if (run.some(text => text.startsWith('consistent recovery state reached') || SYSTEM_ERROR.test(text))) return null;
+  const waits = run.filter(text => text.startsWith('waiting for WAL to become available'));
+  return waits.length >= 2 ? `its WAL ends before its data is consistent (${waits.at(-1)})` : null;
 }
 
 /** The errors of walreceiver.c and libpqwalreceiver.c. */

@@ -289,6 +289,11 @@ export class PostgresServer {
       !didRespond && (await this.#unqueryableReplica.isConsistent()) && (await this.ping(timeoutMs));
   }
 
+  /** Returns a symptom if the server cannot finish its start, because a part of its own WAL is missing. */
+  async findMissingWal(): Promise<string | null> {
+    return await this.#unqueryableReplica.findMissingWal();
+  }
+
   /** True if `stop` has asked the last postmaster to shut down. */
   get isShuttingDown(): boolean {
     return this.#isShuttingDown;

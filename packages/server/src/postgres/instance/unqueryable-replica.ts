@@ -10,6 +10,7 @@ import { readTimelineHistory, reservePromotionTimeline } from '../formats/timeli
 import { readWalEndFromFiles } from '../formats/wal-reader.ts';
 import type { OsAccount } from '../os/account.ts';
 import { exists, writeFileAtomically } from '../os/files.ts';
+import { findMissingWal } from './failure-cause.ts';
 import { readLogFromOffset } from './log-file.ts';
 
 /**
@@ -28,6 +29,7 @@ export class UnqueryableReplicaTracker {
    */
   #isIsolated: boolean;
   #isConsistent = false;
+  #missingWal: string | null = null;
   #cachedReport: ReplicaServerReport | null = null;
 
   constructor(paths: MemberPaths, logOffset: number, isIsolated: boolean) {
@@ -42,6 +44,13 @@ export class UnqueryableReplicaTracker {
    */
   markMayReceiveWal(): void {
     this.#isIsolated = false;
+  }
+
+  /** Returns a symptom if the standby has no upstream, and lacks the WAL that would make it consistent. */
+  async findMissingWal(): Promise<string | null> {
+    if (!this.#isIsolated || (await this.isConsistent())) return null;
+    this.#missingWal ??= findMissingWal((await readLogFromOffset(this.#paths.logFile, this.#logOffset)).text);
+    return this.#missingWal;
   }
 
   async isConsistent(): Promise<boolean> {

@@ -2,6 +2,7 @@ import { expect, test } from 'vitest';
 import {
   findDataFault,
   findExitCause,
+  findMissingWal,
   findStartFailureCause,
   findStreamingError,
   isWalRemovedError,
@@ -96,4 +97,13 @@ test.each([
 ])('the WAL is gone: %s for %s', (expected, text) => {
   const error = findStreamingError(log(`FATAL:  ${text}`, 'FATAL:  role "x" does not exist'));
   expect([error, isWalRemovedError(error!)]).toEqual([`FATAL: ${text}`, expected]);
+});
+
+test('a wait for WAL is a fault only if the log shows that this start is not consistent', () => {
+  const [start, consistent] = ['LOG:  starting PostgreSQL 18.1', 'LOG:  consistent recovery state reached at 0/10'];
+  const wait = 'LOG:  waiting for WAL to become available at 0/18';
+  expect(findMissingWal(log(start, consistent, start, wait, wait))).toContain('0/18');
+  expect(findMissingWal(log(start, consistent, wait, wait))).toBeNull();
+  expect(findMissingWal(log(wait, wait))).toBeNull();
+  expect(findMissingWal(log(start, 'LOG:  could not read from WAL: Input/output error', wait, wait))).toBeNull();
 });
