@@ -59,7 +59,7 @@ export class EtcdCluster {
     if (ended) this.#nodes[i] = null;
   }
 
-  /** Copies the data of all nodes, which must be stopped. Returns a function that puts the copy back in the same state. */
+  /** Copies the data of all nodes, and returns a function that puts it back. The nodes must be stopped for both. */
   snapshot(): () => void {
     const copy = mkdtempSync(join(this.#directory, 'snapshot-'));
     const copyNodes = (from: string, to: string): void => {

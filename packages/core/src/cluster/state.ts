@@ -343,7 +343,7 @@ export interface MemberReport {
    * operations that need space fail.
    */
   readonly diskFullForMs?: number;
-  /** Why one of the member's disks takes no writes, whether or not the server runs. Absent if all work or are just full. */
+  /** Why one of the member's disks takes no writes, whether or not the server runs. A full disk does not count. */
   readonly diskFailure?: string;
   /** The age of the last test write that showed the member's disks to work. */
   readonly diskVerifiedAgoMs?: number;

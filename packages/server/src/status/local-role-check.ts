@@ -22,7 +22,7 @@ const COMMIT_SQL = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy'
 /** A `primary` gets its commits acknowledged, and a `replica` streams. */
 export type LocalRole = 'primary' | 'replica';
 
-/** The server to ask. `mayCommitAlone` is true if it cannot have been replaced although it has no synchronous standby. */
+/** The server to ask. `mayCommitAlone` is true if it cannot have been replaced even without a synchronous standby. */
 interface CheckTarget {
   readonly endpoint: Endpoint;
   readonly mayCommitAlone: boolean;

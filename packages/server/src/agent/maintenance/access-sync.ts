@@ -30,7 +30,7 @@ export class AccessRulesSync {
     this.#onChange = onChange;
   }
 
-  /** True while the file of a stopped server may need or gets a change. The server must not start with the old rules. */
+  /** True while the file of a stopped server is checked or written. The server must not start with the old rules. */
   get delaysStart(): boolean {
     const isUnchecked = this.#checkingVersion !== null && this.#checkingVersion !== this.#checkedVersion;
     return (isUnchecked || this.#isWriting) && this.#server.pid === null;

@@ -64,7 +64,7 @@ export class ClusterSettingsSync {
     this.#deps = deps;
   }
 
-  /** True while the file of a stopped server may need or gets a change. The server must not start meanwhile. */
+  /** True while the file of a stopped server is checked or written. The server must not start meanwhile. */
   get delaysStart(): boolean {
     const isUnchecked = this.#isChecking && this.#checkedVersion !== this.#wantedVersion;
     return (isUnchecked || this.#isWriting) && this.#deps.server.pid === null;

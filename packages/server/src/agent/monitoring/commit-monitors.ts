@@ -14,7 +14,7 @@ const CHECK_INTERVAL_MS = 2000;
 const WAL_WAITERS_SQL = `SELECT 1 FROM ${STAT_ACTIVITY_SQL} WHERE wait_event ~* '^WAL(Write|Sync|Insert|BufMapping|Init.*)$' LIMIT 1`;
 const TEST_COMMIT_SQL = `SET synchronous_commit = local; SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', '')`;
 
-/** Notices on the primary that sessions wait for WAL that is never flushed, as when a stuck process holds a WAL lock. */
+/** Notices on the primary that sessions wait for WAL that is never flushed, as when a stuck process holds a lock. */
 export class WalStallMonitor {
   readonly #server: PostgresServer;
   #stall: { readonly flushLsn: Lsn; checkedAtMs: number; waitingSinceMs: number | null } | null = null;

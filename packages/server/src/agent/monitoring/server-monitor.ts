@@ -20,7 +20,7 @@ import { WalReceiverMessageAgeTracker } from './receiver-message-clock.ts';
 
 /** How often the disk is probed. Each probe is a write and an fsync. */
 const DISK_PROBE_INTERVAL_MS = 1000;
-/** A probe that takes this long may explain why a server does not respond. The disk of such a server is probed this often. */
+/** A probe that takes this long may explain an unresponsive server. Such a server's disk is probed this often. */
 const DISK_WAIT_MS = 200;
 /**
  * How often the disk is probed while the cluster has no writes. Probing continues then, because other programs can fill

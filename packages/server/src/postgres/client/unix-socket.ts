@@ -9,7 +9,7 @@ import type { OsAccount } from '../os/account.ts';
  * `connect`, which suffices because Node.js calls connect(2) synchronously and the kernel records the user at that
  * moment. If this process is not root, or `account` is null, the socket connects as the current user.
  *
- * An agent must not switch users: the C library waits until every thread has switched (nptl(7)), including a thread that
+ * An agent must not switch users: the C library waits until every thread has switched (nptl(7)), including one that
  * waits for a stalled disk.
  */
 export function createPeerAuthSocket(account: OsAccount | null): Socket {

@@ -1,4 +1,4 @@
-// Checks that every file system that a server writes to has free space and completes writes, without blocking the agent.
+// Checks that every file system that a server writes to has free space and completes writes.
 
 import { constants, readFileSync } from 'node:fs';
 import { open, readdir, readFile, readlink, rm, stat, statfs } from 'node:fs/promises';
@@ -38,7 +38,7 @@ const BLOCK_BYTES = 4096;
  */
 const MIN_FREE_BYTES = 16 * 1024 ** 2;
 
-/** Outside the probe's own directory, these errors say nothing about the disk. A tablespace may just have been dropped. */
+/** Outside the probe's own directory, these errors say nothing about the disk. A tablespace may be gone. */
 const UNRELATED_ERRORS: ReadonlySet<unknown> = new Set(['ENOENT', 'ENOTDIR', 'EACCES', 'EPERM']);
 
 /** Probes the file systems of the data directory, of pg_wal, of the tablespaces and of the log, one after another. */

@@ -50,7 +50,8 @@ export async function recoverUpgrade(paths: ClusterPaths, store: EmbeddedStore, 
   if (recovery === 'roll-back') await swapInPreviousData(paths, store, record);
   // The discarded data may have filled the disk, so it must go before the state is written.
   await discardUpgradeData(paths);
-  if (store.current.state.upgradingTo !== undefined) await store.update(({ upgradingTo: _, ...state }) => state);
+  const { upgradingTo, ...state } = store.current.state;
+  if (upgradingTo !== undefined) await store.update(() => state);
   // A failure stays recorded until the waiting command has read it.
   if (record.failure === undefined) rmSync(paths.upgradeRecord);
 }

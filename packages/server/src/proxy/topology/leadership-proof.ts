@@ -17,7 +17,7 @@ const LEADERSHIP_CHECK_SQL = `SELECT pg_catalog.pg_logical_emit_message(true, 'u
 
 const APPLICATION_NAME = 'understudy leadership check';
 
-/** A commit that waits for a standby keeps its backend after the client has left, which would use up max_connections. */
+/** A commit that waits for a standby keeps its backend after the client has left, so these would pile up. */
 const endAbandonedChecksSql = (
   timeoutMs: number,
 ): string => `SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity
