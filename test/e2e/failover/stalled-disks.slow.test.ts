@@ -60,10 +60,7 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
     execFileSync('mv', [member, cluster.parent]);
     disks = { data: new LoopDisk(member), root, wal, tablespace };
     execFileSync('cp', ['-a', `${cluster.parent}/n1/.`, member]);
-    vi.stubEnv(
-      'NODE_OPTIONS',
-      `--require ${fileURLToPath(new URL('../../support/trace-blocking-calls.cjs', import.meta.url))}`,
-    );
+    vi.stubEnv('NODE_OPTIONS', `--require ${fileURLToPath(new URL('./trace-blocking-calls.cjs', import.meta.url))}`);
     vi.stubEnv('BLOCKING_CALLS_FILE', join(cluster.parent, 'blocking-calls'));
     expectSuccess(await cluster.up());
     vi.unstubAllEnvs();
