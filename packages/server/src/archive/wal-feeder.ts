@@ -26,9 +26,11 @@ const DIRECTORY_PREFIX = 'wal-to-replay-';
  *
  * - 1, which PostgreSQL treats as "not in the archive". Used if the segment is not in the recovery plan, or was already
  *   delivered (PostgreSQL then finds the segment in pg_wal).
- * - 255, which makes PostgreSQL abort the recovery, like any code above 128. Used if the fetch has failed, if a file
- *   cannot be moved (as on a full disk), or if the feeder is gone for five minutes. Exit code 1 would be unsafe in
- *   these cases, because PostgreSQL could take it for the end of the WAL and finish the recovery early.
+ *   Also used if a later fetch has failed, because PostgreSQL reads ahead of its target. If it needed that segment,
+ *   it misses the target or `assertAllReplayed` fails.
+ * - 255, which makes PostgreSQL abort the recovery, like any code above 128. Used if a file cannot be moved (as on a
+ *   full disk), if the feeder is gone for five minutes, or if the first fetch has failed: the backup's own copy of that
+ *   segment may belong to an abandoned timeline.
  */
 const RESTORE_SCRIPT = `#!/bin/sh
 dir=\${0%/*}
@@ -36,6 +38,7 @@ grep -qxF "$1" "$dir/names" || exit 1
 [ -e "$dir/taken/$1" ] && exit 1
 tries=0
 until [ -e "$dir/ready/$1" ]; do
+  [ -e "$dir/$1.failed" ] && [ -n "$(ls "$dir/taken")" ] && exit 1
   [ -e "$dir/$1.failed" ] && exit 255
   [ -e "$dir/alive" ] && rm -f "$dir/alive" && tries=0
   tries=$((tries + 1))
@@ -88,7 +91,7 @@ export class RecoveryWalFeeder {
     const stopFeeding = new AbortController();
     await this.#prepare();
     let failure: unknown = null;
-    // Only a request for the failed segment fails the recovery, which may reach its target before that.
+    // A failed fetch does not end the recovery, which may reach its target before that segment.
     const feeding = this.#feed(stopFeeding.signal, async ({ name }, error) => {
       if (stopFeeding.signal.aborted) return;
       failure ??= error;
