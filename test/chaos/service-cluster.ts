@@ -3,7 +3,7 @@
 
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { closeSync, existsSync, mkdtempSync, openSync, readFileSync, writeFileSync } from 'node:fs';
+import { closeSync, mkdtempSync, openSync, readFileSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { parse, stringify } from 'yaml';
@@ -14,10 +14,10 @@ import { signalAll } from '../support/freeze.ts';
 import { findProcessesUsing, trackSharedMemory } from '../support/leaks.ts';
 import { type MemberService, MemberServiceFactory } from '../support/member-services.ts';
 import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
-import { has, reportMissing } from '../support/requirements.ts';
+import { has } from '../support/requirements.ts';
 import { isSettled } from '../support/settled.ts';
 import { until, untilStatus } from '../support/wait.ts';
-import { LOOP_DISK_PROGRAMS, LoopDisk } from './loop-disk.ts';
+import { hasLoopDisks, LoopDisk } from './loop-disk.ts';
 import { type Api, getJson } from './observer.ts';
 import type { Period } from './status-checker.ts';
 
@@ -50,10 +50,7 @@ export class ServiceCluster {
 
   /** Prints what is missing, as `has` does. */
   static isSupported(): boolean {
-    return (
-      has('root', 'etcd', ...LOOP_DISK_PROGRAMS) &&
-      reportMissing(existsSync('/dev/loop-control') ? [] : ['loop devices'])
-    );
+    return has('etcd') && hasLoopDisks();
   }
 
   /** Resolves when the cluster is healthy. `bin` is the path of the `understudy` command. */

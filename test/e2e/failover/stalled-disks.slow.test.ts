@@ -8,8 +8,8 @@ import type { ClusterEvent } from '@understudy/core/cluster';
 import pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, vi } from 'vitest';
 import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
+import { hasLoopDisks, LoopDisk } from '../../chaos/loop-disk.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
-import { hasLoopDisks, LoopDisk } from '../../support/loop-disk.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { until } from '../../support/wait.ts';
 
@@ -31,8 +31,8 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
       .filter(({ id, kind }) => id > lastEventId && kinds.test(kind))
       .map(({ message }) => message);
   const write = (): Promise<unknown> => pool.query('insert into notes values (1)');
-  const thawAll = (): void => {
-    for (const disk of Object.values(disks)) disk.thaw();
+  const thawAll = async (): Promise<void> => {
+    for (const disk of Object.values(disks)) await disk.thaw();
   };
   const makePrimary = async (id: string): Promise<void> => {
     if ((await cluster.waitUntilHealthy()).primary !== id)
@@ -43,8 +43,11 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
 
   beforeAll(async () => {
     cluster = await TestCluster.prepare();
-    const root = new LoopDisk(cluster.data);
-    const [wal, tablespace] = [new LoopDisk(join(cluster.parent, 'wal')), new LoopDisk(join(cluster.parent, 'space'))];
+    const root = await new LoopDisk(cluster.data).create();
+    const [wal, tablespace] = [
+      await new LoopDisk(join(cluster.parent, 'wal')).create(),
+      await new LoopDisk(join(cluster.parent, 'space')).create(),
+    ];
     expectSuccess(await cluster.up('--replicas', '0'));
     const member = join(cluster.data, 'members', 'n1');
     const location = join(tablespace.path, 'location');
@@ -58,7 +61,7 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
     execFileSync('mv', [join(member, 'data', 'pg_wal'), wal.path]);
     symlinkSync(join(wal.path, 'pg_wal'), join(member, 'data', 'pg_wal'));
     execFileSync('mv', [member, cluster.parent]);
-    disks = { data: new LoopDisk(member), root, wal, tablespace };
+    disks = { data: await new LoopDisk(member, join(cluster.parent, 'member.img')).create(), root, wal, tablespace };
     execFileSync('cp', ['-a', `${cluster.parent}/n1/.`, member]);
     vi.stubEnv('NODE_OPTIONS', `--require ${fileURLToPath(new URL('./trace-blocking-calls.cjs', import.meta.url))}`);
     vi.stubEnv('BLOCKING_CALLS_FILE', join(cluster.parent, 'blocking-calls'));
@@ -71,7 +74,7 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
   afterAll(async () => {
     await pool.end();
     await cluster.command('down');
-    for (const disk of Object.values(disks)) disk.remove();
+    for (const disk of Object.values(disks)) await disk.remove();
     await cluster.destroy();
   });
 
@@ -81,7 +84,7 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
       await write();
       const trace = join(cluster.parent, 'blocking-calls');
       writeFileSync(trace, '');
-      disks[name].freeze();
+      await disks[name].freeze();
       await write();
       await cluster.waitForStatus(
         'another primary, and the cause',
@@ -91,7 +94,7 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
       await write();
       expect.soft(readFileSync(trace, 'utf8')).toBe('');
       rmSync(trace);
-      thawAll();
+      await thawAll();
       expect((await cluster.waitUntilHealthy()).term).toBe(before.term + 1);
       expect(newEvents(/^clone/)).toEqual([]);
     },
@@ -99,7 +102,7 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
 
   it('a stalled replica is reported, and blocks neither commits nor a failover', async () => {
     await makePrimary('n2');
-    disks.wal.freeze();
+    await disks.wal.freeze();
     await cluster.waitForStatus(
       'n1 outside the cohort',
       ({ alarms, durability }) =>
@@ -109,7 +112,7 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
     process.kill(before.members.find(({ id }) => id === 'n2')!.postmasterPid!, 'SIGKILL');
     await cluster.waitForStatus('n3 as the primary', ({ primary }) => primary === 'n3');
     await write();
-    thawAll();
+    await thawAll();
     await cluster.waitUntilHealthy();
     expect(newEvents(/^clone/)).toEqual([]);
   });
@@ -119,13 +122,13 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
     const standbys = `select from pg_stat_replication where sync_state = 'quorum'`;
     await until('two standbys', async () => (await pool.query(standbys)).rowCount === 2 || null);
     await cluster.waitForStatus('idle agents', ({ members }) => members.every(({ detail }) => detail === null));
-    for (const disk of Object.values(disks)) disk.freeze();
+    for (const disk of Object.values(disks)) await disk.freeze();
     const written = write();
     await cluster.waitForStatus(
       'three alarms',
       ({ alarms }) => alarms.filter(({ code }) => code.endsWith('-failing')).length === 3,
     );
-    thawAll();
+    await thawAll();
     await written;
     const after = await cluster.waitUntilHealthy();
     expect(newEvents(/term-raised|server-fenced|agent-exited/)).toEqual([]);
@@ -137,7 +140,7 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
   it('a primary whose agent has stopped with its disk is replaced', async () => {
     const agentPid = primaryOf(before).agentPid!;
     process.kill(agentPid, 'SIGSTOP');
-    disks.wal.freeze();
+    await disks.wal.freeze();
     await write().finally(() => process.kill(agentPid, 'SIGCONT'));
     expect((await cluster.status()).term).toBe(before.term + 1);
   });
@@ -167,10 +170,10 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
     expectSuccess(await cluster.up('--durability', 'async'));
     await cluster.waitForStatus('asynchronous commits', ({ durability }) => durability.acks === 0);
     await makePrimary('n1');
-    disks.data.freeze();
+    await disks.data.freeze();
     await cluster.waitForStatus('another primary', ({ primary }) => primary !== null && primary !== 'n1');
     await write();
-    thawAll();
+    await thawAll();
     await cluster.waitUntilHealthy();
   });
 });

@@ -2,9 +2,7 @@
 // background. A disk fails if the probe returns an error, or if it is overdue and nothing else makes progress.
 
 import type { MemberReport } from '@understudy/core/cluster';
-import type { ServerProcessStats } from '../../postgres/index.ts';
 import { countCompletedWrites, type DiskProbe, type DiskProbeResult } from '../../postgres/os/disk.ts';
-import { HangTimer } from './hang-timer.ts';
 
 /** A probe is overdue after twice the duration of the previous one, within these limits. */
 const [MIN_OVERDUE_MS, MAX_OVERDUE_MS] = [1000, 10_000];
@@ -17,12 +15,16 @@ const INDIRECT_PROGRESS_LIMIT_MS = 20_000;
  * together do not recover in the same instant.
  */
 const RECOVERY_MS = 3000;
+/** However short of CPU the machine is, this fraction of the time counts against the disk. */
+const MIN_WEIGHT = 1 / 8;
 
 export class DiskMonitor {
   readonly #probe: Pick<DiskProbe, 'probe' | 'current'>;
   readonly #now: () => number;
-  /** Measures the time without progress, discounting time during which the machine was starved of CPU. */
-  readonly #stallTimer: HangTimer;
+  readonly #maxSpanMs: number;
+  /** The time without progress, less the time that a shortage of CPU explains. */
+  #stalledMs = 0;
+  #sample: { readonly atMs: number; readonly cpuWaitMs: number | null } = { atMs: 0, cpuWaitMs: null };
   #isProbing = false;
   #probeStartedAtMs = Number.NEGATIVE_INFINITY;
   #overdueAfterMs = MIN_OVERDUE_MS;
@@ -37,7 +39,7 @@ export class DiskMonitor {
   constructor(probe: Pick<DiskProbe, 'probe' | 'current'>, heartbeatMs: number, now: () => number) {
     this.#probe = probe;
     this.#now = now;
-    this.#stallTimer = new HangTimer(heartbeatMs * 2);
+    this.#maxSpanMs = heartbeatMs * 2;
     this.#verifiedAtMs = now();
   }
 
@@ -58,7 +60,7 @@ export class DiskMonitor {
   get failure(): { readonly cause: string; readonly forMs: number } | null {
     if (this.#result.kind === 'failed')
       return { cause: `${this.#result.errno} in ${this.#result.directory}`, forMs: this.#msSince(this.#resultSinceMs) };
-    const forMs = Math.round(this.#stallTimer.weightedHangMs);
+    const forMs = Math.round(this.#stalledMs);
     return forMs < STALLED_AFTER_MS ? null : { cause: `writes hang in ${this.#probe.current.path}`, forMs };
   }
 
@@ -85,25 +87,39 @@ export class DiskMonitor {
       this.#result = result;
       this.#isProbing = false;
       this.#completedWrites = null;
-      this.#stallTimer.restart(this.#now());
+      this.#recordProgress();
     });
   }
 
-  /** Must be called in every iteration of the agent's loop. */
-  update(readProcessStats: () => ServerProcessStats | null): void {
-    if (!this.isOverdue) return this.#stallTimer.restart(this.#now());
+  /**
+   * Must be called in every iteration of the agent's loop. `readCpuWaitMs` returns the total time that the agent's
+   * threads, which run the probe, have waited for a CPU.
+   */
+  update(readCpuWaitMs: () => number): void {
+    if (!this.isOverdue) return this.#recordProgress();
     const { device } = this.#probe.current;
     const previous = this.#completedWrites;
     this.#completedWrites = device === null ? null : countCompletedWrites(device);
     if (previous !== null && previous !== this.#completedWrites && this.pendingMs < INDIRECT_PROGRESS_LIMIT_MS)
-      this.#stallTimer.restart(this.#now());
-    else this.#stallTimer.recordSample(this.#now(), readProcessStats(), false);
+      this.#recordProgress();
+    else this.#addStalledTime(readCpuWaitMs());
   }
 
   /** Records that PostgreSQL has flushed more WAL. */
   recordWalFlush(): void {
-    if (this.#probe.current.holdsWal || this.pendingMs < INDIRECT_PROGRESS_LIMIT_MS)
-      this.#stallTimer.restart(this.#now());
+    if (this.#probe.current.holdsWal || this.pendingMs < INDIRECT_PROGRESS_LIMIT_MS) this.#recordProgress();
+  }
+
+  #recordProgress(): void {
+    this.#stalledMs = 0;
+    this.#sample = { atMs: this.#now(), cpuWaitMs: null };
+  }
+
+  #addStalledTime(cpuWaitMs: number): void {
+    const spanMs = Math.min(this.#msSince(this.#sample.atMs), this.#maxSpanMs);
+    const waitedMs = Math.max(0, cpuWaitMs - (this.#sample.cpuWaitMs ?? cpuWaitMs));
+    this.#stalledMs += Math.max(spanMs * MIN_WEIGHT, spanMs - waitedMs);
+    this.#sample = { atMs: this.#now(), cpuWaitMs };
   }
 
   #msSince(atMs: number): number {

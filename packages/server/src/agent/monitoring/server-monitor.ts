@@ -12,6 +12,7 @@ import {
   readServerProcessStats,
   type ServerObservation,
 } from '../../postgres/index.ts';
+import { readOwnCpuWaitMs } from '../../postgres/os/process-stats.ts';
 import { ProgressTimer } from '../../postgres/os/progress.ts';
 import { WalStallMonitor } from './commit-monitors.ts';
 import { DiskMonitor } from './disk-monitor.ts';
@@ -163,7 +164,7 @@ export class ServerMonitor {
    */
   updateHangTimers(): void {
     const { pid } = this.#server;
-    this.disk.update(() => (pid === null ? null : readServerProcessStats(pid)));
+    this.disk.update(readOwnCpuWaitMs);
     if (pid === null) return;
     const now = this.#now();
     this.#isSuspended = isProcessSuspended(pid);

@@ -134,6 +134,12 @@ export function readCpuWaitMs(task: string): number | null {
   return text === null ? null : parseSchedstatCpuWaitMs(text);
 }
 
+/** Returns how long all threads of this process have waited for a CPU in total, or 0 if that cannot be read. */
+export function readOwnCpuWaitMs(): number {
+  const threads = findCurrentTask() === null ? [] : listCurrentProcessThreads();
+  return threads.reduce((sumMs, task) => sumMs + parseSchedstatCpuWaitMs(tryRead(`${task}/schedstat`) ?? ''), 0);
+}
+
 function listCurrentProcessThreads(): readonly string[] {
   return readdirSync('/proc/self/task').map(id => `/proc/self/task/${id}`);
 }
