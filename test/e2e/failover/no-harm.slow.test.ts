@@ -122,3 +122,9 @@ it('a setting that cannot keep a server from starting is not tried with its prev
   const alarm = events.find(({ kind, member }) => kind === 'alarm' && member === 'n2')!;
   expect(events.filter(({ id, kind }) => id < alarm.id && kind === 'start-failed')).toHaveLength(3);
 });
+
+it.runIf(process.platform === 'linux')('`down` waits for a shutdown that takes more than a minute', async () => {
+  // The replica runs this command after its last restartpoint.
+  const cluster = await start({ replicas: 1, postgres: { archive_cleanup_command: '/bin/sleep 65' } });
+  expectSuccess(await cluster.command('down'));
+});

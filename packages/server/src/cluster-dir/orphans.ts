@@ -4,6 +4,7 @@ import { existsSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { resolveDataDirectory } from '../postgres/config/adoption-record.ts';
 import { memberPaths, stagingDirectoryPath } from '../postgres/formats/layout.ts';
+import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
 import { listServerProcesses } from '../postgres/index.ts';
 import { ProgressTimer } from '../postgres/os/progress.ts';
 import { sleep } from '../waiting.ts';
@@ -42,13 +43,34 @@ export async function stopServersInDirectories(
     for (const { pid, parentPid } of processes) if (!pids.has(parentPid)) postmasters.push(pid);
   }
   for (const pid of postmasters) requestFastShutdown(pid);
+  await waitForExits(postmasters, timeoutMs);
+  return postmasters.length;
+}
+
+/**
+ * Waits for those servers of a cluster that are shutting down. Returns false if there is none, or if one makes no
+ * progress for `timeoutMs`.
+ */
+export async function waitForStoppingServers(directory: string, timeoutMs: number): Promise<boolean> {
+  const { members } = clusterPaths(directory);
+  const postmasters: number[] = [];
+  for (const id of existsSync(members) ? readdirSync(members) : []) {
+    const file = await resolveDataDirectory(join(members, id))
+      .then(readPostmasterPidFile)
+      .catch(() => null);
+    if (file?.status === 'stopping' && isProcessAlive(file.pid)) postmasters.push(file.pid);
+  }
+  await waitForExits(postmasters, timeoutMs);
+  return postmasters.length > 0 && !postmasters.some(isProcessAlive);
+}
+
+async function waitForExits(postmasters: readonly number[], timeoutMs: number): Promise<void> {
   await Promise.all(
     postmasters.map(async pid => {
       const timer = new ProgressTimer(pid);
       while (isProcessAlive(pid) && timer.update() < timeoutMs) await sleep(POLL_MS);
     }),
   );
-  return postmasters.length;
 }
 
 function requestFastShutdown(pid: number): void {

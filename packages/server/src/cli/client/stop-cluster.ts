@@ -8,7 +8,7 @@ import { poll } from '../../waiting.ts';
 import { GET_TIMEOUT_MS } from './api-client.ts';
 import { createLocalClient, type LocalCluster } from './target.ts';
 
-/** The timeout is long, because PostgreSQL's shutdown checkpoint writes out all dirty buffers. */
+/** How long the supervisor gets to exit. The wait continues while a server makes progress in its shutdown. */
 const STOP_TIMEOUT_MS = 60_000;
 const POLL_INTERVAL_MS = 50;
 
@@ -45,16 +45,15 @@ async function stop(cluster: LocalCluster, print: (text: string) => void): Promi
   await requestShutdown(cluster, supervisorPid);
   // Wait for the supervisor to unlock the cluster directory. Checking for its PID is not enough, because another
   // process may have reused the PID.
-  const exited = await poll(
-    () => (findLockHolderPid(paths.lock) === supervisorPid ? null : true),
-    STOP_TIMEOUT_MS,
-    POLL_INTERVAL_MS,
-  );
-  if (!exited)
+  const hasExited = (): true | null => (findLockHolderPid(paths.lock) === supervisorPid ? null : true);
+  while (!(await poll(hasExited, STOP_TIMEOUT_MS, POLL_INTERVAL_MS))) {
+    const { waitForStoppingServers } = await import('../../cluster-dir/orphans.ts');
+    if ((await waitForStoppingServers(paths.root, STOP_TIMEOUT_MS)) || hasExited()) continue;
     throw new UnderstudyError('timed-out', {
       what: `The end of the supervisor (process ${supervisorPid})`,
       limitMs: STOP_TIMEOUT_MS,
     });
+  }
   return { message: `The cluster in ${paths.root} is stopped.`, stopped: true };
 }
 
