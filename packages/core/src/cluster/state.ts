@@ -249,10 +249,7 @@ export interface MemberReport {
   readonly systemId: string | null;
   readonly server: ServerReport;
   readonly operation: MemberOperation | null;
-  /**
-   * On the elected primary, while its server runs but not as the primary: the time since the server last made progress
-   * in its start or promotion.
-   */
+  /** While the server starts, or awaits the end of its promotion: the time since it last made progress. */
   readonly noProgressMs?: number;
   /** Set while the agent often has to wait for a CPU. */
   readonly isOverloaded?: true;

@@ -23,6 +23,7 @@ import {
   hasForeignSystemId,
   isElectionInProgress,
   isMemberLive,
+  NO_PROGRESS_TIMEOUT_MULTIPLIER,
 } from './model/view-queries.ts';
 import { handleFailoverRequest, rejectOperatorRequest } from './operations/operator-requests.ts';
 import { decideReleaseFromManagement } from './operations/release.ts';
@@ -63,7 +64,15 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
   if (restartDecisions.length > 0) return [...safetyDecisions, ...restartDecisions];
   if (isElectionInProgress(view.state)) return [...safetyDecisions, ...participateInElection(view, rule, nowMs)];
   if (safetyDecisions.length > 0) return safetyDecisions;
-  return rule.primary === view.self ? decideAsPrimary(view, rule, nowMs) : decideAsReplica(view, rule, nowMs);
+  const steps = rule.primary === view.self ? decideAsPrimary(view, rule, nowMs) : decideAsReplica(view, rule, nowMs);
+  return hasStartStalled(view) ? [...steps, createAlarmDecision('start-stalled')] : steps;
+}
+
+/** A replica that is consistent, and accepts no connections only because of an open transaction, has not stalled. */
+function hasStartStalled(view: AgentView): boolean {
+  const { server, noProgressMs = 0 } = getLocalMemberReport(view)!;
+  const timeoutMs = NO_PROGRESS_TIMEOUT_MULTIPLIER * view.config.electionTimeoutMs;
+  return server.kind === 'starting' && !server.closed && noProgressMs >= timeoutMs;
 }
 
 /**

@@ -76,6 +76,14 @@ describe('a crashed primary', () => {
   });
 });
 
+it.each([
+  [29_000, []],
+  [30_000, ['alarm']],
+])('a replica that has made no progress in its start for %i ms leads to %j', (noProgressMs, expected) => {
+  const reports = [report('n1', primary()), report('n2', { kind: 'starting' }, { noProgressMs })];
+  expect(kinds({ self: 'n2', reports })).toEqual(expected);
+});
+
 describe('a silent primary on an overloaded machine', () => {
   it.each([
     [5000, 'reached', []],

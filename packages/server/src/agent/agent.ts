@@ -585,7 +585,7 @@ export class Agent {
     const sourceReport = this.#sourceMonitor.buildReport(server);
     const failure = this.#localState.lastFailureMessage;
     const isElectedPrimary = this.#storeClient.state?.rule?.primary === this.#options.member;
-    const noProgressMs = isElectedPrimary ? this.#monitor.measureNoProgressMs() : null;
+    const noProgressMs = isElectedPrimary || server.kind === 'starting' ? this.#monitor.measureNoProgressMs() : null;
     return {
       id: this.#options.member,
       sequence: this.#storeClient.nextSequence,

@@ -27,17 +27,12 @@ import {
   isMemberLost,
   msSinceLastReport,
   msSinceTwoWayStoreContact,
+  NO_PROGRESS_TIMEOUT_MULTIPLIER,
   withElectionBackoff,
 } from '../model/view-queries.ts';
 import { canReplacePrimaryWithDataLoss } from './election.ts';
 import { detectPartitionedPrimary } from './partitioned-primary.ts';
 import { isPrimaryUnreachable } from './unreachable-primary.ts';
-
-/**
- * A start or a promotion is given up after `electionTimeoutMs` multiplied by this number without visible progress. The
- * wait is long, because a crash, a hang and a failing disk have quicker checks of their own.
- */
-const NO_PROGRESS_TIMEOUT_MULTIPLIER = 10;
 
 /**
  * Returns the decision to propose the next term, which starts an election. `noticedMs` is how long the failure has been

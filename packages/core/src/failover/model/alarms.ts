@@ -33,6 +33,7 @@ export type AlarmCode =
   | 'primary-data-missing'
   | 'repair-failed'
   | 'replica-cannot-start'
+  | 'start-stalled'
   | 'replica-cannot-stream'
   | 'rebuild-ineffective'
   | 'primary-leaving'
@@ -302,6 +303,13 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     remedy:
       'Bring back the primary, or remove the cause (`understudy logs {member}`). The start is retried automatically.',
     cleared: 'PostgreSQL on {member}, which had failed to start, is running again.',
+  },
+  'start-stalled': {
+    problem: 'PostgreSQL on {member} is starting, but shows no progress.',
+    effect: '{member} serves neither writes nor reads until it has started. Its data is kept.',
+    remedy:
+      'See what it waits for in `understudy logs {member}`, and check its disks. If you kill it, it is started again.',
+    cleared: 'PostgreSQL on {member} has finished its start.',
   },
   'replica-cannot-stream': {
     problem: 'The replica {member} is running, but its attempts to stream WAL fail.',

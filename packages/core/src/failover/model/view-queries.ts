@@ -261,6 +261,12 @@ export function hasRepairBackoffElapsed(view: AgentView, nowMs: number): boolean
 }
 
 /**
+ * A start or a promotion has stalled after `electionTimeoutMs` multiplied by this number without visible progress. The
+ * wait is long, because a crash, a hang and a failing disk have quicker checks of their own.
+ */
+export const NO_PROGRESS_TIMEOUT_MULTIPLIER = 10;
+
+/**
  * Returns the timeout doubled for each consecutive primary that was replaced before it accepted writes. However slow
  * the machines are, some primary therefore gets enough time. As in Chandra and Toueg's eventually perfect failure
  * detector, this needs a timeout without an upper bound.
