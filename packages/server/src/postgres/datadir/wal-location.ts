@@ -74,7 +74,8 @@ export async function transferWalLocation(
   const target = linkTarget ?? (await readlink(savedLinkPath(previous)).catch(() => null));
   // A relative link was made for the place from which the data has been moved.
   const location = target === null ? null : resolve(paths.dataDirectory, target);
-  if (location !== null && (await exists(location))) {
+  // A location inside the data directory has been moved with the previous data.
+  if (location !== null && !location.startsWith(`${paths.dataDirectory}${sep}`) && (await exists(location))) {
     await makePrivateDirectory(account, paths.memberDirectory);
     if ((await readlink(savedLinkPath(paths)).catch(() => null)) !== location) {
       await removeSavedWalLocation(paths);

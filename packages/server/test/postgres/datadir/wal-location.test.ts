@@ -49,3 +49,17 @@ test.each([0, 1, 2, 3, 4, 5, 6])(
     expect([realpathSync(oldWal), readdirSync(disk), readdirSync(newWal)]).toEqual([disk, [OLD, 'lost+found'], [NEW]]);
   },
 );
+
+test('the previous data keeps its own WAL if pg_wal links to a directory inside it', async () => {
+  const root = realpathSync(mkdtempSync(join(tmpdir(), 'understudy-wal-')));
+  onTestFinished(() => rmSync(root, { recursive: true }));
+  const [previous, current] = [memberPaths(join(root, 'kept/n1')), memberPaths(join(root, 'n1'))];
+  const [oldData, newData] = [previous.dataDirectory, current.dataDirectory];
+  // A base backup contains the link's target like any other directory.
+  for (const path of [join(oldData, 'wal'), join(newData, 'wal'), join(newData, 'pg_wal')])
+    mkdirSync(path, { recursive: true });
+  for (const path of [join(oldData, 'wal', OLD), join(newData, 'pg_wal', NEW)]) writeFileSync(path, '');
+  symlinkSync('wal', join(oldData, 'pg_wal'));
+  await transferWalLocation(null, previous, current);
+  expect([oldData, newData].map(data => readdirSync(join(data, 'pg_wal')))).toEqual([[OLD], [NEW]]);
+});
