@@ -6,6 +6,7 @@
 
 import type { ClusterState, MemberId } from '../cluster/index.ts';
 import { getHighestTerm } from './model/view-queries.ts';
+import { isSameSyncQuorum } from './replication/cohort-plan.ts';
 import { buildStateWithNewStandbyLeader } from './standby/succession.ts';
 
 /**
@@ -28,6 +29,8 @@ const [TERM_GAP, TIMELINE_GAP] = [1000, 20];
 export interface PersistedMemberState {
   /** The member's copy of the cluster state, or null if it has none. */
   readonly savedState: ClusterState | null;
+  /** The store's revision of `savedState`, if the copy names it. */
+  readonly savedRevision?: number;
   readonly promisedTerm: number;
 }
 
@@ -119,10 +122,13 @@ function estimateHighestTimeline({ savedState, promisedTerm }: PersistedMemberSt
 /**
  * Returns a message that explains why the member must not trust `state`, or null if there is no conflict. A state that
  * contradicts the member's own records may name a primary that lacks acknowledged commits.
+ *
+ * @param revision The store's revision of `state`.
  */
 export function findConflictWithPersistedState(
   state: ClusterState,
-  { savedState, promisedTerm }: PersistedMemberState,
+  { savedState, savedRevision = 0, promisedTerm }: PersistedMemberState,
+  revision: number,
 ): string | null {
   if (getHighestTerm(state) < promisedTerm) return 'it has seen a later failover or switchover than etcd has on record';
   // There is nothing to conflict with if the member no longer has the saved cluster's data (`promisedTerm` is 0), if
@@ -130,6 +136,13 @@ export function findConflictWithPersistedState(
   if (promisedTerm === 0 || !savedState?.rule || savedState.released) return null;
   if (savedState.systemId !== state.systemId || savedState.id !== state.id)
     return 'etcd holds another cluster of the same name';
+  // An election among former synchronous standbys would lose the commits that only their successors have.
+  if (
+    revision < savedRevision &&
+    state.rule?.term === savedState.rule.term &&
+    !isSameSyncQuorum(state.rule, savedState.rule)
+  )
+    return 'it has seen a later change of the synchronous standbys than etcd has on record';
   const termsSinceRecoveredCopy = getHighestTerm(savedState) - (state.recoveredFromTerm ?? Number.POSITIVE_INFINITY);
   if (termsSinceRecoveredCopy > 0 && termsSinceRecoveredCopy < TERM_GAP && !savedState.standby !== !state.standby)
     return `etcd was recovered from a copy that is older than the ${savedState.standby ? 'demotion' : 'promotion'} of the cluster`;

@@ -76,6 +76,17 @@ describe('recovery of a lost store', () => {
     ['lacks a promotion', recoveredStandby, newer, expect.stringContaining('promotion')],
   ])('checks for a contradiction in a state that %s', (_, state, savedState, why) => {
     const persisted = { savedState, promisedTerm: savedState.rule!.term };
-    expect(findConflictWithPersistedState(mergeIntoRecoveredState(state, persisted), persisted)).toEqual(why);
+    expect(findConflictWithPersistedState(mergeIntoRecoveredState(state, persisted), persisted, 2)).toEqual(why);
+  });
+
+  test('refuses a snapshot of the same term whose synchronous standbys were replaced since', () => {
+    const withStandby = (id: string) => buildState({ rule: { ...DEFAULT_RULE, cohort: [id], acks: 1 } });
+    const persisted = { savedState: withStandby('n3'), savedRevision: 50, promisedTerm: DEFAULT_RULE.term };
+    expect([
+      findConflictWithPersistedState(withStandby('n2'), persisted, 40),
+      findConflictWithPersistedState(withStandby('n2'), persisted, 60),
+      findConflictWithPersistedState(withStandby('n3'), persisted, 40),
+      findConflictWithPersistedState(recovered, persisted, 2),
+    ]).toEqual([expect.stringContaining('synchronous standbys'), null, null, null]);
   });
 });

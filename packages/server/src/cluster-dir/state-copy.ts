@@ -8,7 +8,9 @@ import {
   type MemberId,
   type MemberReport,
   parseJsonWithLsns,
+  type Store,
   stringifyWithLsns,
+  type VersionedState,
 } from '@understudy/core/cluster';
 import type { PersistedMemberState } from '@understudy/core/failover';
 import { buildTopology } from '@understudy/core/routing';
@@ -26,14 +28,14 @@ const stateCopyPath = ({ root }: ClusterPaths): string => join(root, 'state-copy
  * Watches the store, and writes each new cluster state to disk in the background. Returns a function that stops
  * watching.
  */
-export function mirrorStateToDisk(paths: ClusterPaths, store: EtcdStore, log: Logger): () => void {
-  const writer = new CoalescingWriter<ClusterState>(state =>
-    writeFileAtomically(null, stateCopyPath(paths), `${JSON.stringify(state)}\n`),
+export function mirrorStateToDisk(paths: ClusterPaths, store: Store, log: Pick<Logger, 'warn'>): () => void {
+  const writer = new CoalescingWriter<VersionedState>(({ state, revision }) =>
+    writeFileAtomically(null, stateCopyPath(paths), `${JSON.stringify({ ...state, savedRevision: revision })}\n`),
   );
   return store.watch({
-    onState: ({ state }) =>
+    onState: versioned =>
       void writer
-        .put(state)
+        .put(versioned)
         .catch((error: Error) => log.warn(`The copy of the cluster's state is not up to date: ${error.message}`)),
     onReport: () => undefined,
   });
@@ -45,15 +47,23 @@ export function mirrorStateToDisk(paths: ClusterPaths, store: EtcdStore, log: Lo
  * too. Throws `state-corrupt` if the file that holds `promisedTerm` is unreadable.
  */
 export function readPersistedMemberState(paths: ClusterPaths, id: MemberId): PersistedMemberState {
-  return { savedState: readStateCopy(paths), promisedTerm: new PromisedTermFile(memberDirectory(paths, id)).term };
+  return { ...readVersionedCopy(paths), promisedTerm: new PromisedTermFile(memberDirectory(paths, id)).term };
 }
 
 /** Returns this machine's copy of the cluster state, or null if it is missing or unreadable. */
 export function readStateCopy(paths: ClusterPaths): ClusterState | null {
+  return readVersionedCopy(paths).savedState;
+}
+
+function readVersionedCopy(paths: ClusterPaths): Omit<PersistedMemberState, 'promisedTerm'> {
   try {
-    return parseClusterState(JSON.parse(readFileSync(stateCopyPath(paths), 'utf8')));
+    const { savedRevision, ...state } = JSON.parse(readFileSync(stateCopyPath(paths), 'utf8')) as Record<
+      string,
+      unknown
+    >;
+    return { savedState: parseClusterState(state), ...(typeof savedRevision === 'number' && { savedRevision }) };
   } catch {
-    return null;
+    return { savedState: null };
   }
 }
 

@@ -104,7 +104,7 @@ export async function joinCluster(
         ),
         config.settings,
       );
-      const contradiction = findConflictWithPersistedState(nextState, persistedState);
+      const contradiction = findConflictWithPersistedState(nextState, persistedState, revision);
       if (contradiction !== null) throw new UnderstudyError('store-behind', { name: config.name, why: contradiction });
       if (nextState === state) return null;
       if ((await store.compareAndSwap(revision, nextState)).kind === 'done') return { before: state, after: nextState };
