@@ -377,14 +377,14 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     problem: 'etcd has exceeded its space quota (NOSPACE), and takes no writes from {member}.',
     effect: WITHOUT_STORE,
     remedy: 'Compact and defragment etcd, then run `etcdctl alarm disarm`.',
-    cleared: 'etcd takes writes again.',
+    cleared: 'The etcd cluster takes writes again.',
   },
   'store-rolled-back': {
     problem:
       'etcd has lost the latest state of the cluster, so {member} ignores it. It was restored from an old snapshot, or emptied.',
     effect: WITHOUT_STORE,
     remedy: 'Follow "When etcd is lost" in docs/operating/three-machines.md. Do not restart the members before that.',
-    cleared: 'etcd has the latest state again.',
+    cleared: 'The etcd cluster has the latest state again.',
   },
   'archive-failing': {
     problem: 'WAL archiving is failing.',

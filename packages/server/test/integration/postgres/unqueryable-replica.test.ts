@@ -44,7 +44,6 @@ test('a replica that never accepted connections reports the end of its WAL, and 
   await eventually(() => n2.server.isUnqueryableReplica(), 'n2 is closed');
   expect(await n2.server.observeUnqueryableReplica()).toEqual({
     kind: 'starting',
-    sinceMs: 0,
     closed: { followsAs: 'n2_t1' },
   });
 
