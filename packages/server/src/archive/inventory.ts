@@ -1,4 +1,4 @@
-// What the archiver knows of the archive's contents, from listings and from the recorded damage.
+// The archiver's inventory of the archive, built from listings and from the recorded damage.
 
 import { isDeepStrictEqual } from 'node:util';
 import {

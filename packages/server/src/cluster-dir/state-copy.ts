@@ -69,7 +69,7 @@ function readVersionedCopy(paths: ClusterPaths): Omit<PersistedMemberState, 'pro
 
 const routerViewPath = ({ root }: ClusterPaths): string => join(root, 'view-copy.json');
 
-/** What a proxy last received from the store under `prefix`. */
+/** The data that a proxy last received from the store under `prefix`. */
 interface RouterView {
   readonly prefix: string;
   readonly state: ClusterState;
