@@ -1,6 +1,6 @@
 // Runs the steps with which `decideCheckout` makes a pooled connection match a session.
 
-import { type ResetStep, type SessionIdentity, withSettingNames } from '@understudy/core/routing';
+import { type ResetStep, type SessionIdentity } from '@understudy/core/routing';
 import type { BackendConnection } from './connection.ts';
 import { StatementRefused } from './errors.ts';
 import { buildSettingsSql, quoteAsciiLiteral, SettingValueMap } from './settings-set.ts';
@@ -28,20 +28,16 @@ export async function runResetStep(
     case 'discard-sequences':
       if (step.isRead) connection.pool?.recordCurrvalUse();
       await connection.query('DISCARD SEQUENCES');
-      return connection.updateLeftovers({ sequenceOwner: session });
+      return connection.record({ kind: 'sequences-taken', session });
     case 'reset-settings':
       await connection.query(`RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; ${DISCARD_PLANS}`);
-      connection.appliedSettings = SettingValueMap.EMPTY;
-      return connection.updateLeftovers({
-        hasStalePlans: false,
-        mayHaveUntrackedSettings: false,
-        lastSession: session,
-      });
+      connection.confirmSettings(SettingValueMap.EMPTY);
+      return connection.record({ kind: step.kind, session });
     case 'apply-settings':
       return await applySettings(connection, settings);
     case 'discard-plans':
       await connection.query(DISCARD_PLANS);
-      return connection.updateLeftovers({ hasStalePlans: false, mayHavePlans: false, lastSession: session });
+      return connection.record({ kind: step.kind, session });
     case 'define-settings':
       return await defineSettingNames(connection, step.names);
     default:
@@ -55,14 +51,14 @@ export async function runResetStep(
  */
 export async function reapplySettings(connection: BackendConnection, wanted: SettingValueMap): Promise<void> {
   await connection.query(buildSettingsSql(connection.appliedSettings, wanted) ?? '');
-  connection.appliedSettings = wanted;
+  connection.confirmSettings(wanted);
 }
 
 /** Changes the connection's settings to `wanted`, and discards cached plans if they may depend on the old settings. */
 export async function applySettings(connection: BackendConnection, wanted: SettingValueMap): Promise<void> {
   const settingsSql = buildSettingsSql(connection.appliedSettings, wanted);
   if (settingsSql === null) return;
-  connection.leftovers = withSettingNames(connection.leftovers, wanted.values.keys());
+  connection.record({ kind: 'settings-defined', names: wanted.values.keys() });
   const mustDiscardPlans =
     connection.leftovers.hasStalePlans || connection.appliedSettings.parserSettingsKey !== wanted.parserSettingsKey;
   const run = (sql: string | null): Promise<unknown> =>
@@ -80,8 +76,8 @@ export async function applySettings(connection: BackendConnection, wanted: Setti
     // role may have the privilege.
     await run(buildSettingsSql(connection.appliedSettings, wanted, 'role'));
   }
-  connection.updateLeftovers({ hasStalePlans: false });
-  connection.appliedSettings = wanted;
+  connection.record({ kind: 'stale-plans-discarded' });
+  connection.confirmSettings(wanted);
 }
 
 /**
@@ -89,7 +85,7 @@ export async function applySettings(connection: BackendConnection, wanted: Setti
  * default, keeps it. Never rejects.
  */
 async function defineSettingNames(connection: BackendConnection, names: readonly string[]): Promise<void> {
-  connection.leftovers = withSettingNames(connection.leftovers, names);
+  connection.record({ kind: 'settings-defined', names });
   const calls = names
     .map(quoteAsciiLiteral)
     .map(name => `COALESCE(pg_catalog.current_setting(${name}, true), pg_catalog.set_config(${name}, '', false))`);

@@ -16,15 +16,15 @@ export type BackendNetworkPath = 'same-machine' | 'direct' | 'relayed';
  */
 export class CloseReason {
   /** The network path to the backend, or null if it has not been determined yet. */
-  networkPath: BackendNetworkPath | null;
+  #networkPath: BackendNetworkPath | null;
   /** The error that ended the connection, or null while the connection is open. */
-  error: Error | null = null;
+  #error: Error | null = null;
   /** The FATAL ErrorResponse with which the server ended the session, if any. */
-  fatalError: Buffer | null = null;
+  #fatalError: Buffer | null = null;
   /** True if the server reported that another backend has crashed. */
-  receivedCrashNotice = false;
+  #receivedCrashNotice = false;
   /** True if the router destroyed the connection. */
-  closedByRouter = false;
+  #closedByRouter = false;
   /**
    * How the input from the server ended, or null while unknown.
    *
@@ -34,17 +34,50 @@ export class CloseReason {
   #endOfInput: 'ended' | 'reset' | null = null;
 
   constructor(networkPath: BackendNetworkPath | null) {
-    this.networkPath = networkPath;
+    this.#networkPath = networkPath;
+  }
+
+  get isOnSameMachine(): boolean {
+    return this.#networkPath === 'same-machine';
+  }
+
+  get error(): Error | null {
+    return this.#error;
+  }
+
+  get fatalError(): Buffer | null {
+    return this.#fatalError;
+  }
+
+  recordNetworkPath(path: BackendNetworkPath): void {
+    this.#networkPath ??= path;
+  }
+
+  /** Keeps a copy of the ErrorResponse if it is FATAL. */
+  recordErrorResponse(frame: Buffer): void {
+    if (frame.includes('\0VFATAL\0')) this.#fatalError = Buffer.from(frame);
+  }
+
+  recordCrashNotice(): void {
+    this.#receivedCrashNotice = true;
+  }
+
+  recordDestroy(): void {
+    this.#closedByRouter = true;
+  }
+
+  recordClose(error: Error): void {
+    this.#error ??= error;
   }
 
   /** True if the server closed the connection without sending a reason. */
   get closedWithoutMessage(): boolean {
-    return this.error !== null && this.fatalError === null && !this.receivedCrashNotice && !this.closedByRouter;
+    return this.#error !== null && this.#fatalError === null && !this.#receivedCrashNotice && !this.#closedByRouter;
   }
 
   /** True if the backend reported that the postmaster has died. */
   get reportedPostmasterDeath(): boolean {
-    return this.fatalError !== null && POSTMASTER_DEATH_ROUTINE_PATTERN.test(this.fatalError.toString('latin1'));
+    return this.#fatalError !== null && POSTMASTER_DEATH_ROUTINE_PATTERN.test(this.#fatalError.toString('latin1'));
   }
 
   /**
@@ -53,10 +86,10 @@ export class CloseReason {
    * transaction did not commit.
    */
   get receivedAllOutput(): boolean {
-    if (this.error === null || this.closedByRouter) return false;
+    if (this.#error === null || this.#closedByRouter) return false;
     // On the same machine no data is in transit, so everything that was sent has arrived.
-    if (this.networkPath === 'same-machine') return this.#endOfInput !== null;
-    return this.networkPath === 'direct' && this.#endOfInput === 'ended';
+    if (this.isOnSameMachine) return this.#endOfInput !== null;
+    return this.#networkPath === 'direct' && this.#endOfInput === 'ended';
   }
 
   /** Records that the peer closed the connection in an orderly way. */

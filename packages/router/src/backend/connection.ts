@@ -2,12 +2,17 @@
 // matches each message to the request that it answers.
 //
 // Responses to internal queries (the router's own) are handled here. All other messages go to the connection's current
-// owner, which is a client session, the pool, or a lane. A lane multiplexes the reads of many clients on one
-// connection.
+// owner, which is a client session or a lane. A lane multiplexes the reads of many clients on one connection.
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
-import { type ConnectionLeftovers, NO_LEFTOVERS, type ServerRunId } from '@understudy/core/routing';
+import {
+  applyLeftoverEvent,
+  type ConnectionLeftovers,
+  type LeftoverEvent,
+  NO_LEFTOVERS,
+  type ServerRunId,
+} from '@understudy/core/routing';
 import {
   type BackendCancelKey,
   BackendMessageType,
@@ -24,13 +29,21 @@ import {
   type TransactionStatus,
 } from '@understudy/wire';
 import { sendCancelRequest } from './cancel.ts';
-import { CloseReason, classifyFatalError, isReadBufferDrained } from './close-reason.ts';
+import { type BackendNetworkPath, CloseReason, classifyFatalError, isReadBufferDrained } from './close-reason.ts';
 import type { BackendConnectOptions } from './connect-options.ts';
 import { recordBackendCrashNotice, recordSilentClose, reportServerCrash } from './crash-detection.ts';
 import { SessionEnded, toQueryError } from './errors.ts';
 import { BackendLogin } from './login.ts';
 import { isCrashNotice, shouldForwardNotice } from './notices.ts';
-import { type PendingResponse, PendingResponses, type ResponseProgress } from './pending-responses.ts';
+import {
+  FOR_CLIENT,
+  INTERNAL,
+  PendingResponses,
+  RESPONSE_KINDS,
+  type ResponseHandler,
+  type ResponseProgress,
+  type Rows,
+} from './pending-responses.ts';
 import { serverAcceptsConnections } from './ping.ts';
 import { BackendStatementCache } from './prepared-statements.ts';
 import { NO_REPORTED_PARAMETERS, updateReportedParameters } from './reported-parameters.ts';
@@ -40,7 +53,7 @@ import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
 import { WriteBuffer } from './write-buffer.ts';
 
 /**
- * The session, pool or lane that currently holds a connection. The owner's methods are called synchronously, in the
+ * The session or lane that currently holds a connection. The owner's methods are called synchronously, in the
  * order of the backend's messages.
  */
 export interface BackendConnectionOwner {
@@ -62,19 +75,29 @@ export interface BackendConnectionOwner {
     end: number,
   ): void;
   /** Called for asynchronous messages: notices, notifications and parameter changes. */
-  onAsyncMessage(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void;
+  onAsyncMessage?(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void;
   /**
    * Called after all messages in a chunk of socket data have been delivered, so that the owner can flush its output.
    */
-  onChunkEnd(from: BackendConnection): void;
+  onChunkEnd?(from: BackendConnection): void;
   /** Called when the socket can take more bytes. */
-  onDrain(from: BackendConnection): void;
+  onDrain?(from: BackendConnection): void;
   /** Called once, when the connection is lost. */
-  onLost(from: BackendConnection, reason: Error): void;
+  onLost?(from: BackendConnection, reason: Error): void;
 }
 
-/** The pool that a connection belongs to. The pool is also the connection's owner while the connection is idle. */
-export interface BackendConnectionPool extends BackendConnectionOwner {
+const NO_OWNER: BackendConnectionOwner = { onResponse: () => undefined };
+
+/** A client's message, or a part of its CopyData, in the chunk in which it arrived. */
+interface MessageRange {
+  readonly type: number;
+  readonly chunk: Buffer;
+  readonly start: number;
+  readonly end: number;
+}
+
+/** The pool that a connection belongs to. */
+export interface BackendConnectionPool {
   /** Number of clients that are waiting for a connection of this pool. */
   readonly waitingCount: number;
   /** Number of checked-out connections. */
@@ -91,6 +114,8 @@ export interface BackendConnectionPool extends BackendConnectionOwner {
    */
   readonly isExhausted: boolean;
   release(connection: BackendConnection): void;
+  /** `isUnexpected` is true if the server or the network closed it for a reason that is not specific to its session. */
+  onConnectionClosed(connection: BackendConnection, isUnexpected: boolean): void;
   /**
    * Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. From
    * then on, the pool tries harder to give each session the same connection as last time.
@@ -121,12 +146,6 @@ const SNAPSHOT_FREE_SQL_PATTERN = /^(?:$|ROLLBACK|DISCARD ALL)/;
 
 /** Cache of the encoded messages of {@link BackendConnection.prependStatement}, by SQL text. */
 const prependedMessageCache = new Map<string, Buffer>();
-const PREPENDED_RESPONSES: readonly PendingResponse[] = (['parse', 'bind', 'execute', 'close'] as const).map(kind => ({
-  kind,
-  isInternal: true,
-  onDone: null,
-  rows: null,
-}));
 
 /**
  * A connection to a PostgreSQL backend, on which the router can interleave internal queries with a client's messages.
@@ -138,58 +157,26 @@ export class BackendConnection implements FrameHandler {
   /** The term in which the connection was opened. The term is a number that increases with each change of primary. */
   readonly term: number;
   readonly address: ServerAddress;
-  readonly pendingResponses: PendingResponses = new PendingResponses();
   readonly statementCache: BackendStatementCache = new BackendStatementCache();
-  /** Settings that have been changed on this connection since its login. */
-  appliedSettings: SettingValueMap = SettingValueMap.EMPTY;
-  /** The other state that clients have left on the backend. `decideCheckout` decides who may see it. */
-  leftovers: ConnectionLeftovers = NO_LEFTOVERS;
-  /**
-   * Names of the settings that were given a default at login, by the startup message or by the configuration of the
-   * role or the database.
-   */
-  readonly loginSettingNames: Set<string>;
-  readonly writeBuffer: WriteBuffer;
   readonly socket: Socket;
-  /** Current values of the parameters that the server reports. */
-  parameters: ReadonlyMap<string, string> = new Map();
-  /** The pool that the connection belongs to. */
-  pool: BackendConnectionPool | null = null;
-  /** Time at which the connection was last returned to its pool. */
-  idleSinceMs = 0;
-  /** True until the connection is first returned to its pool. */
-  isNew = true;
   readonly openedAtMs: number = performance.now();
-  /**
-   * True from checkout until the session receives its first response on this connection. A termination of the backend
-   * during that time is assumed to be meant for a session that used the connection earlier.
-   */
-  isAwaitingFirstResponse = true;
-  /**
-   * True once the router has sent an empty query to check that the connection did not die while it was idle in the
-   * pool. Reset at each checkout.
-   */
-  hasSentLivenessCheck = false;
-  /** Number of cancel requests that the server may not have processed yet. */
-  pendingCancels = 0;
-  /** Called once when `pendingCancels` drops to zero. */
-  onCancelsDone: (() => void) | null = null;
-  /** True if the server or the network closed the connection for a reason that is not specific to this session. */
-  closedUnexpectedly = false;
   readonly closeReason: CloseReason;
-  /**
-   * Identifies the current run of the server. The ID changes with every restart or crash recovery. Null if it has not
-   * been queried yet.
-   */
-  serverRunId: ServerRunId | null = null;
-  /** Called once when either side closes the connection. */
-  onClosed: (() => void) | null = null;
-  cancelKey: BackendCancelKey | null = null;
-  /** The salt of the role's stored SCRAM verifier, or null if the server required no password. */
-  salt: ScramSaltAndIterations | null = null;
-  /** Transaction status of the last ReadyForQuery. */
-  status: TransactionStatus = 'I';
-  owner: BackendConnectionOwner | null = null;
+  readonly #pendingResponses = new PendingResponses();
+  readonly #writeBuffer: WriteBuffer;
+  readonly #loginSettingNames: Set<string>;
+  readonly #pendingCancels = new Set<Promise<void>>();
+  #appliedSettings = SettingValueMap.EMPTY;
+  #leftovers = NO_LEFTOVERS;
+  #parameters = NO_REPORTED_PARAMETERS;
+  #pool: BackendConnectionPool | null = null;
+  #owner = NO_OWNER;
+  #idleSinceMs = 0;
+  #isAwaitingFirstResponse = true;
+  #hasSentLivenessCheck = false;
+  #serverRunId: ServerRunId | null = null;
+  #cancelKey: BackendCancelKey | null = null;
+  #salt: ScramSaltAndIterations | null = null;
+  #status: TransactionStatus = 'I';
   readonly #scanner: FrameScanner;
   #login: { exchange: BackendLogin; done: (error: Error | null) => void } | null = null;
   readonly #tls: BackendTlsCredentials | null;
@@ -208,7 +195,7 @@ export class BackendConnection implements FrameHandler {
   /** The parts of an internal query's large row that have arrived so far. */
   readonly #internalRowParts: Buffer[] = [];
   #internalRowBytes = 0;
-  #lastResponse: PendingResponse | undefined;
+  #lastResponse: ResponseHandler | undefined;
   /**
    * Set by {@link destroyAfterGracePeriod}. If more data then arrives from the server, the data is discarded and this
    * function is called to close the connection.
@@ -223,9 +210,9 @@ export class BackendConnection implements FrameHandler {
     this.#tls = options.tls;
     this.#timeoutMs = options.timeoutMs;
     this.#startupParametersKey = JSON.stringify([...options.parameters]);
-    this.loginSettingNames = new Set(options.parameters.keys());
+    this.#loginSettingNames = new Set(options.parameters.keys());
     this.socket = socket;
-    this.writeBuffer = new WriteBuffer(socket);
+    this.#writeBuffer = new WriteBuffer(socket);
     this.closeReason = new CloseReason(options.address.socket === undefined || options.connect ? null : 'same-machine');
     this.#scanner = new FrameScanner(this, {
       streamedTypes: STREAMED_MESSAGE_TYPES,
@@ -252,8 +239,8 @@ export class BackendConnection implements FrameHandler {
     const { socket, parameters, key } = await options.connect(options);
     const connection = new BackendConnection(options, socket);
     connection.#listen();
-    connection.parameters = updateReportedParameters(NO_REPORTED_PARAMETERS, parameters);
-    connection.cancelKey = key;
+    connection.#parameters = updateReportedParameters(NO_REPORTED_PARAMETERS, parameters);
+    connection.#cancelKey = key;
     return connection;
   }
 
@@ -265,7 +252,7 @@ export class BackendConnection implements FrameHandler {
       this.#onClosed(error);
     });
     this.socket.on('close', () => this.#onClosed());
-    this.socket.on('drain', () => this.owner?.onDrain(this));
+    this.socket.on('drain', () => this.#owner.onDrain?.(this));
   }
 
   static async #logIn(options: BackendConnectOptions): Promise<BackendConnection> {
@@ -285,9 +272,9 @@ export class BackendConnection implements FrameHandler {
         connection.#listen();
         socket.write(encodeStartupMessage(options.parameters));
       });
-      connection.parameters = updateReportedParameters(NO_REPORTED_PARAMETERS, exchange.parameters);
-      connection.cancelKey = exchange.cancelKey;
-      connection.salt = exchange.salt;
+      connection.#parameters = updateReportedParameters(NO_REPORTED_PARAMETERS, exchange.parameters);
+      connection.#cancelKey = exchange.cancelKey;
+      connection.#salt = exchange.salt;
       return connection;
     } catch (error) {
       plainSocket.destroy();
@@ -298,8 +285,118 @@ export class BackendConnection implements FrameHandler {
     }
   }
 
-  updateLeftovers(change: Partial<ConnectionLeftovers>): void {
-    this.leftovers = { ...this.leftovers, ...change };
+  /** Transaction status of the last ReadyForQuery. */
+  get status(): TransactionStatus {
+    return this.#status;
+  }
+
+  /** Current values of the parameters that the server reports. */
+  get parameters(): ReadonlyMap<string, string> {
+    return this.#parameters;
+  }
+
+  /** Settings that have been changed on this connection since its login. */
+  get appliedSettings(): SettingValueMap {
+    return this.#appliedSettings;
+  }
+
+  /** The other state that clients have left on the backend. `decideCheckout` decides who may see it. */
+  get leftovers(): ConnectionLeftovers {
+    return this.#leftovers;
+  }
+
+  /** The settings that got a default at login: from the startup message, the role or the database. */
+  get loginSettingNames(): ReadonlySet<string> {
+    return this.#loginSettingNames;
+  }
+
+  get pool(): BackendConnectionPool | null {
+    return this.#pool;
+  }
+
+  /** Time at which the connection was last returned to its pool. */
+  get idleSinceMs(): number {
+    return this.#idleSinceMs;
+  }
+
+  /** True from checkout until the session's first ReadyForQuery on this connection. */
+  get isAwaitingFirstResponse(): boolean {
+    return this.#isAwaitingFirstResponse;
+  }
+
+  /** Changes with every restart or crash recovery of the server. Null if it has not been queried yet. */
+  get serverRunId(): ServerRunId | null {
+    return this.#serverRunId;
+  }
+
+  get cancelKey(): BackendCancelKey | null {
+    return this.#cancelKey;
+  }
+
+  /** The salt of the role's stored SCRAM verifier, or null if the server required no password. */
+  get salt(): ScramSaltAndIterations | null {
+    return this.#salt;
+  }
+
+  /** The cancel requests that the server may not have processed yet. */
+  get pendingCancels(): ReadonlySet<Promise<void>> {
+    return this.#pendingCancels;
+  }
+
+  /** The state of the exchange. Only the connection adds and removes responses. */
+  get pendingResponses(): Omit<PendingResponses, 'expect' | 'consume' | 'takeSynthetic' | 'failAll' | 'head'> {
+    return this.#pendingResponses;
+  }
+
+  /** True until the connection is first returned to its pool. */
+  get isNew(): boolean {
+    return this.#idleSinceMs === 0;
+  }
+
+  joinPool(pool: BackendConnectionPool): void {
+    this.#pool = pool;
+  }
+
+  checkOut(owner: BackendConnectionOwner): void {
+    this.#owner = owner;
+    this.#isAwaitingFirstResponse = true;
+    this.#hasSentLivenessCheck = false;
+  }
+
+  /** Gives the connection to `borrower` until the returned function is called. The owner then learns of a loss. */
+  lendTo(borrower: BackendConnectionOwner): () => void {
+    const owner = this.#owner;
+    this.#owner = borrower;
+    return () => {
+      this.#owner = owner;
+      if (this.closeReason.error !== null) owner.onLost?.(this, this.closeReason.error);
+    };
+  }
+
+  /** Ends the checkout. The former owner gets no more events. */
+  checkIn(): void {
+    this.#owner = NO_OWNER;
+    this.#idleSinceMs = performance.now();
+    this.statementCache.onRelease();
+  }
+
+  /** Updates {@link leftovers}. */
+  record(event: LeftoverEvent): void {
+    this.#leftovers = applyLeftoverEvent(this.#leftovers, event);
+  }
+
+  /** Records the settings that the backend has accepted or reported. */
+  confirmSettings(settings: SettingValueMap): void {
+    this.#appliedSettings = settings;
+  }
+
+  recordLoginDefault(name: string): void {
+    this.#loginSettingNames.add(name);
+  }
+
+  identifyServer(runId: ServerRunId, path: BackendNetworkPath): void {
+    this.#serverRunId = runId;
+    this.closeReason.recordNetworkPath(path);
   }
 
   /**
@@ -327,33 +424,78 @@ export class BackendConnection implements FrameHandler {
   /** True if no response is pending and no transaction is open, so that the connection can take any request. */
   get isIdle(): boolean {
     return (
-      this.pendingResponses.size === 0 &&
-      this.status === 'I' &&
+      this.#pendingResponses.size === 0 &&
+      this.#status === 'I' &&
       this.closeReason.error === null &&
       !this.#isPingingAfterClose
     );
   }
 
   /**
-   * Runs an internal query and returns its rows as text. Rejects with the server's error, or the error that closed the
-   * connection. The promise settles only at ReadyForQuery, so that {@link status} is up to date.
+   * Queues messages for the backend, without copying them, and expects the response that each one's type calls for.
+   * Nothing is written until {@link flush}.
+   *
+   * @param messages A client's message, or any number of encoded messages.
+   * @param rest The remaining bytes of the last message, if `messages` has only its header and names.
    */
-  query(sql: string): Promise<(string | null)[][]> {
-    if (this.closeReason.error !== null) return Promise.reject(this.closeReason.error);
-    const rows: (string | null)[][] = [];
-    const mayWaitForSnapshot = this.#mayWaitForSafeSnapshot(sql);
+  exchange(messages: Buffer | MessageRange, handler: ResponseHandler = FOR_CLIENT, ...rest: readonly Buffer[]): void {
+    if (!Buffer.isBuffer(messages)) {
+      const { type, chunk, start, end } = messages;
+      this.#writeBuffer.addRange(chunk, start, end);
+      return this.#expect(type, chunk, start, end, handler, true);
+    }
+    this.#writeBuffer.add(messages);
+    for (const part of rest) this.#writeBuffer.add(part);
+    for (let start = 0, end = 0; start < messages.length; start = end) {
+      end += 1 + messages.readInt32BE(start + 1);
+      this.#expect(messages[start]!, messages, start, end, handler, end >= messages.length);
+    }
+  }
+
+  #expect(type: number, chunk: Buffer, start: number, end: number, handler: ResponseHandler, isLast: boolean): void {
+    const kind = RESPONSE_KINDS[type];
+    if (kind === undefined) return;
+    this.statementCache.onMessageSent(chunk, start, end, handler.isInternal);
+    this.#pendingResponses.expect(kind, handler, isLast);
+  }
+
+  flush(): void {
+    this.#writeBuffer.flush();
+  }
+
+  /**
+   * Sends internal messages that end with a Sync, a Query or a function call. Returns their rows, unless `onMessage`
+   * takes the responses. Rejects with the server's first error, or the error that closed the connection. The promise
+   * settles only at ReadyForQuery, so that {@link status} is up to date.
+   */
+  run(messages: Buffer, onMessage?: ResponseHandler['onMessage']): Promise<Rows> {
     return new Promise((resolve, reject) => {
-      let reason: Error | null = null;
-      const onError = (fields: ErrorFields): void => void (reason = toQueryError(fields));
+      if (this.isLost) return reject(this.closeReason.error);
+      const rows: Rows = [];
+      let error: Error | undefined;
+      const onError = (fields: ErrorFields): void => void (error ??= toQueryError(fields));
       const onDone = (ok: boolean): void =>
-        ok ? resolve(rows) : reject(this.closeReason.error ?? reason ?? new Error(`refused: ${sql}`));
-      // Any simple Query destroys the unnamed statement.
-      this.statementCache.dropUnnamed();
-      this.statementCache.endSyncGroup();
-      this.expectResponse({ kind: 'query', isInternal: true, onDone, onError, rows });
-      this.writeBuffer.add(frontend.encodeQuery(mayWaitForSnapshot ? `${READ_COMMITTED_SQL}; ${sql}` : sql));
-      this.writeBuffer.flush();
+        ok && !error
+          ? resolve(rows)
+          : reject(this.closeReason.error ?? error ?? new Error('the server skipped a query'));
+      this.exchange(messages, { isInternal: true, onDone, onError, ...(onMessage ? { onMessage } : { rows }) });
+      this.flush();
     });
+  }
+
+  /** Runs an internal query, as {@link run} does. */
+  query(sql: string): Promise<Rows> {
+    return this.run(frontend.encodeQuery(this.#mayWaitForSafeSnapshot(sql) ? `${READ_COMMITTED_SQL}; ${sql}` : sql));
+  }
+
+  /** Waits for an answer or the loss of the connection. Returns null if that was already done in this checkout. */
+  checkLiveness(): Promise<void> | null {
+    if (this.#hasSentLivenessCheck) return null;
+    this.#hasSentLivenessCheck = true;
+    return this.query('').then(
+      () => undefined,
+      (error: Error) => (this.isLost ? undefined : Promise.reject(error)),
+    );
   }
 
   /**
@@ -361,8 +503,8 @@ export class BackendConnection implements FrameHandler {
    * a query would block until other serializable transactions have ended.
    */
   #mayWaitForSafeSnapshot(sql: string): boolean {
-    if (this.status !== 'I' || this.pendingResponses.size > 0 || SNAPSHOT_FREE_SQL_PATTERN.test(sql)) return false;
-    return this.parameters.get('default_transaction_read_only') === 'on';
+    if (this.#status !== 'I' || this.#pendingResponses.size > 0 || SNAPSHOT_FREE_SQL_PATTERN.test(sql)) return false;
+    return this.#parameters.get('default_transaction_read_only') === 'on';
   }
 
   /**
@@ -382,14 +524,13 @@ export class BackendConnection implements FrameHandler {
       ]);
       prependedMessageCache.set(sql, messages);
     }
-    this.statementCache.dropUnnamed();
-    this.writeBuffer.add(messages);
-    for (const response of PREPENDED_RESPONSES) this.expectResponse(response);
+    this.exchange(messages, INTERNAL);
   }
 
-  expectResponse(response: PendingResponse): void {
-    this.pendingResponses.expectResponse(response);
-    if (response.kind === 'synthetic') this.#sendSyntheticResponses();
+  /** Answers a Parse that is not sent, in its place among the backend's responses. */
+  answerParse(handler: ResponseHandler): void {
+    this.#pendingResponses.expect('synthetic', handler);
+    this.#sendSyntheticResponses();
   }
 
   /**
@@ -397,9 +538,9 @@ export class BackendConnection implements FrameHandler {
    * arrived. In a failed transaction they are dropped, because the server will report an error instead.
    */
   #sendSyntheticResponses(): void {
-    while (this.pendingResponses.takeSynthetic()) {
-      if (this.status !== 'E')
-        this.owner?.onResponse(
+    while (this.#pendingResponses.takeSynthetic()) {
+      if (this.#status !== 'E')
+        this.#owner.onResponse(
           this,
           'completed',
           BackendMessageType.parseComplete,
@@ -410,9 +551,15 @@ export class BackendConnection implements FrameHandler {
     }
   }
 
+  /** Destroys the connection without notifying the owner. */
+  discard(reason: Error): void {
+    this.#owner = NO_OWNER;
+    this.destroy(reason);
+  }
+
   /** Destroys the connection immediately and notifies the owner. */
   destroy(reason: Error): void {
-    this.closeReason.closedByRouter = true;
+    this.closeReason.recordDestroy();
     this.socket.destroy();
     this.#markLost(reason);
   }
@@ -426,10 +573,10 @@ export class BackendConnection implements FrameHandler {
    *   output received so far then counts as complete.
    */
   destroyAfterGracePeriod(reason: Error, withinMs: number, isServerObsolete: () => boolean): void {
-    if (this.closeReason.error !== null || this.#abandonNow !== null) return;
+    if (this.isLost || this.#abandonNow !== null) return;
     const wasDrained = isReadBufferDrained(this.socket);
     const abandonConnection = (): void => {
-      if (this.closeReason.error !== null || !wasDrained || !isServerObsolete()) return this.destroy(reason);
+      if (this.isLost || !wasDrained || !isServerObsolete()) return this.destroy(reason);
       this.closeReason.treatAsConnectionReset();
       this.socket.destroy();
       this.#markLost(reason);
@@ -441,11 +588,11 @@ export class BackendConnection implements FrameHandler {
 
   /** Closes the connection with a Terminate message. Pending queries reject, but the owner is not notified. */
   end(): void {
-    if (this.closeReason.error !== null) return;
-    this.owner = null;
-    this.closeReason.error = new Error('the connection was ended');
-    this.pendingResponses.failAll();
-    this.onClosed?.();
+    if (this.isLost) return;
+    this.#owner = NO_OWNER;
+    this.closeReason.recordClose(new Error('the connection was ended'));
+    this.#pendingResponses.failAll();
+    this.#pool?.onConnectionClosed(this, false);
     if (this.socket.writable) this.socket.end(frontend.TERMINATE);
     this.socket.resume();
     // Do not keep the socket open if the server never closes its side.
@@ -454,17 +601,17 @@ export class BackendConnection implements FrameHandler {
 
   /** Asks the server to cancel the running statement. Resolves when the server has processed the request. */
   cancel(timeoutMs: number): Promise<void> {
-    const key = this.cancelKey;
+    const key = this.#cancelKey;
     if (key === null) return Promise.resolve();
-    this.pendingCancels += 1;
     // After a timeout the server may still act on the request, so the connection must not be given to another client.
     const onCancelTimeout = (): void => this.destroy(new Error('the server did not take a cancel request in time'));
-    return sendCancelRequest({ address: this.address, tls: this.#tls, key }, timeoutMs, onCancelTimeout).then(() => {
-      this.pendingCancels -= 1;
-      if (this.pendingCancels > 0) return;
-      this.onCancelsDone?.();
-      this.onCancelsDone = null;
-    });
+    const request: Promise<void> = sendCancelRequest(
+      { address: this.address, tls: this.#tls, key },
+      timeoutMs,
+      onCancelTimeout,
+    ).then(() => void this.#pendingCancels.delete(request));
+    this.#pendingCancels.add(request);
+    return request;
   }
 
   onFrame(type: number, chunk: Buffer, start: number, end: number): void {
@@ -472,58 +619,59 @@ export class BackendConnection implements FrameHandler {
     switch (type) {
       case BackendMessageType.parameterStatus: {
         const { name, value } = backend.readParameterStatus(chunk, start, end);
-        this.parameters = updateReportedParameters(this.parameters, [[name, value]]);
+        this.#parameters = updateReportedParameters(this.#parameters, [[name, value]]);
         // Do not forward a change caused by an internal RESET or SET. Those statements switch the connection from one
         // client's settings to another's, and no client must see the intermediate values.
-        if (this.pendingResponses.head?.isInternal !== true) this.owner?.onAsyncMessage(this, type, chunk, start, end);
+        if (this.#pendingResponses.head?.isInternal !== true)
+          this.#owner.onAsyncMessage?.(this, type, chunk, start, end);
         return;
       }
       case BackendMessageType.noticeResponse:
         if (isCrashNotice(chunk.subarray(start, end))) {
-          this.closeReason.receivedCrashNotice = true;
+          this.closeReason.recordCrashNotice();
           recordBackendCrashNotice(this.address);
         }
-        if (shouldForwardNotice(chunk.subarray(start, end), this.pendingResponses.head, this.#lastResponse))
-          this.owner?.onAsyncMessage(this, type, chunk, start, end);
-        else this.pendingResponses.head?.onMessage?.(type, chunk, start, end);
+        if (shouldForwardNotice(chunk.subarray(start, end), this.#pendingResponses.head, this.#lastResponse))
+          this.#owner.onAsyncMessage?.(this, type, chunk, start, end);
+        else this.#pendingResponses.head?.onMessage?.(type, chunk, start, end);
         return;
       case BackendMessageType.notificationResponse:
-        this.owner?.onAsyncMessage(this, type, chunk, start, end);
+        this.#owner.onAsyncMessage?.(this, type, chunk, start, end);
         return;
       case BackendMessageType.errorResponse:
-        if (chunk.subarray(start, end).includes('\0VFATAL\0'))
-          this.closeReason.fatalError = Buffer.from(chunk.subarray(start, end));
+        this.closeReason.recordErrorResponse(chunk.subarray(start, end));
         // If no response is pending, the error is the server's explanation of why it is about to close the connection.
-        if (this.pendingResponses.size === 0) {
-          this.owner?.onAsyncMessage(this, type, chunk, start, end);
+        if (this.#pendingResponses.size === 0) {
+          this.#owner.onAsyncMessage?.(this, type, chunk, start, end);
           return;
         }
         break;
       case BackendMessageType.readyForQuery:
-        this.status = backend.readReadyForQuery(chunk, start);
+        this.#status = backend.readReadyForQuery(chunk, start);
         break;
     }
-    const head = this.pendingResponses.head;
+    const head = this.#pendingResponses.head;
     this.#lastResponse = head;
-    const progress = this.pendingResponses.consume(type);
+    const progress = this.#pendingResponses.consume(type);
+    if (progress === 'ready' && !head?.isInternal && this.#owner.isSession) this.#isAwaitingFirstResponse = false;
     if (head?.isInternal) this.#onInternalResponse(head, progress, type, chunk, start, end);
-    else if (head?.rewrite === undefined) this.owner?.onResponse(this, progress, type, chunk, start, end);
+    else if (head?.rewrite === undefined) this.#owner.onResponse(this, progress, type, chunk, start, end);
     else {
       const frame = head.rewrite(chunk.subarray(start, end));
-      if (frame !== null) this.owner?.onResponse(this, progress, type, frame, 0, frame.length);
+      if (frame !== null) this.#owner.onResponse(this, progress, type, frame, 0, frame.length);
     }
     this.#sendSyntheticResponses();
   }
 
   onFramePart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void {
     // A large row arrives in several parts. It is one message, so the pending responses advance only on the last part.
-    const head = this.pendingResponses.head;
+    const head = this.#pendingResponses.head;
     if (head === undefined) throw new ProtocolError('a row that nothing was sent for');
-    if (head.isInternal && head.rows !== null) return this.#assembleInternalRow(type, chunk.subarray(start, end), last);
+    if (head.isInternal && head.rows) return this.#assembleInternalRow(type, chunk.subarray(start, end), last);
     this.#isMidRow = !last && !head.isInternal;
-    if (last) this.pendingResponses.consume(type);
+    if (last) this.#pendingResponses.consume(type);
     if (head.isInternal) head.onMessage?.(type, chunk, start, end);
-    else this.owner?.onResponse(this, 'partial', type, chunk, start, end);
+    else this.#owner.onResponse(this, 'partial', type, chunk, start, end);
   }
 
   #assembleInternalRow(type: number, part: Buffer, last: boolean): void {
@@ -542,14 +690,14 @@ export class BackendConnection implements FrameHandler {
    * Otherwise the error goes to the client, because the server will skip the client's statement as a result.
    */
   #onInternalResponse(
-    head: PendingResponse,
+    head: ResponseHandler,
     progress: ResponseProgress,
     type: number,
     chunk: Buffer,
     start: number,
     end: number,
   ): void {
-    if (type === BackendMessageType.dataRow && head.rows !== null) {
+    if (type === BackendMessageType.dataRow && head.rows) {
       if (head.rows.length === MAX_INTERNAL_ROWS)
         throw new RangeError(`an internal query returned more than ${MAX_INTERNAL_ROWS} rows`);
       head.rows.push(backend.readDataRow(chunk, start, end));
@@ -557,8 +705,8 @@ export class BackendConnection implements FrameHandler {
       if (head.onError !== undefined) head.onError(readErrorFields(chunk, start, end));
       else if (head.translateError && this.closeReason.fatalError === null)
         for (const frame of head.translateError(chunk.subarray(start, end)))
-          this.owner?.onResponse(this, frame[0] === type ? progress : 'partial', frame[0]!, frame, 0, frame.length);
-      else this.owner?.onResponse(this, progress, type, chunk, start, end);
+          this.#owner.onResponse(this, frame[0] === type ? progress : 'partial', frame[0]!, frame, 0, frame.length);
+      else this.#owner.onResponse(this, progress, type, chunk, start, end);
     } else head.onMessage?.(type, chunk, start, end);
   }
 
@@ -587,31 +735,25 @@ export class BackendConnection implements FrameHandler {
       this.destroy(error as Error);
       return;
     }
-    this.owner?.onChunkEnd(this);
+    this.#owner.onChunkEnd?.(this);
   }
 
   #onClosed(error = new Error('the server closed the connection')): void {
     const fatalError = this.closeReason.fatalError;
     if (this.#isPingingAfterClose) return;
-    if (this.closeReason.error !== null || fatalError === null || this.owner?.isSession !== true)
-      return this.#onUnexpectedClose(error);
+    if (this.isLost || fatalError === null || this.#owner.isSession !== true) return this.#markLost(error, true);
     const terminationScope = classifyFatalError(fatalError);
     if (terminationScope === 'session') return this.#markLost(new SessionEnded(fatalError));
-    if (terminationScope === 'server') return this.#onUnexpectedClose(error);
+    if (terminationScope === 'server') return this.#markLost(error, true);
     this.#isPingingAfterClose = true;
     void serverAcceptsConnections(this.address, this.#tls, this.#timeoutMs).then(isUp =>
-      isUp ? this.#markLost(new SessionEnded(fatalError)) : this.#onUnexpectedClose(error),
+      isUp ? this.#markLost(new SessionEnded(fatalError)) : this.#markLost(error, true),
     );
   }
 
-  #onUnexpectedClose(error: Error): void {
-    this.closedUnexpectedly = true;
-    this.#markLost(error);
-  }
-
-  #markLost(reason: Error): void {
-    if (this.closeReason.error !== null) return;
-    this.closeReason.error = reason;
+  #markLost(reason: Error, isUnexpected = false): void {
+    if (this.isLost) return;
+    this.closeReason.recordClose(reason);
     const isOneOfSeveral = this.closeReason.closedWithoutMessage && recordSilentClose(this.address);
     // A failed login proves no crash, because connections are also refused after a clean shutdown.
     if ((isOneOfSeveral && this.#login === null) || this.closeReason.reportedPostmasterDeath)
@@ -619,8 +761,8 @@ export class BackendConnection implements FrameHandler {
     const login = this.#login;
     this.#login = null;
     login?.done(reason);
-    this.pendingResponses.failAll();
-    this.owner?.onLost(this, reason);
-    this.onClosed?.();
+    this.#pendingResponses.failAll();
+    this.#owner.onLost?.(this, reason);
+    this.#pool?.onConnectionClosed(this, isUnexpected);
   }
 }

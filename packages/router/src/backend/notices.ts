@@ -1,7 +1,7 @@
 // Recognizes the notices that concern the router. A notice is identified by the routine that sent it, which unlike the
 // message text is never translated and cannot be chosen by a client.
 
-import type { PendingResponse } from './pending-responses.ts';
+import type { ResponseHandler } from './pending-responses.ts';
 
 /**
  * Returns true if one of these C functions sent the NoticeResponse or ErrorResponse. No field can contain a zero byte,
@@ -29,8 +29,8 @@ export const isStatementLogMessage = (notice: Buffer): boolean =>
  */
 export function shouldForwardNotice(
   notice: Buffer,
-  nextResponse: PendingResponse | undefined,
-  lastResponse: PendingResponse | undefined,
+  nextResponse: ResponseHandler | undefined,
+  lastResponse: ResponseHandler | undefined,
 ): boolean {
   if (notice.includes('\0Mduration: ') && isStatementLogMessage(notice)) return lastResponse?.isInternal !== true;
   return nextResponse?.isInternal !== true || nextResponse.followsClientMessage === true;

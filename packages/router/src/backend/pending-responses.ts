@@ -1,7 +1,7 @@
 // Matches a backend's responses to the messages that were sent to that backend. The router mixes its own ("internal")
 // messages with the client's, so it must track which message each response belongs to.
 
-import { BackendMessageType, type ErrorFields, ProtocolError } from '@understudy/wire';
+import { BackendMessageType, type ErrorFields, FrontendMessageType, ProtocolError } from '@understudy/wire';
 import { Deque } from './deque.ts';
 
 /**
@@ -24,28 +24,41 @@ export type ResponseKind =
   | 'query'
   | 'function';
 
-/** One outstanding response. Responses arrive strictly in the order in which the messages were sent. */
-export interface PendingResponse {
-  readonly kind: ResponseKind;
+/** By message type. Flush and CopyData have no response. */
+export const RESPONSE_KINDS: Readonly<Record<number, ResponseKind>> = {
+  [FrontendMessageType.parse]: 'parse',
+  [FrontendMessageType.bind]: 'bind',
+  [FrontendMessageType.close]: 'close',
+  [FrontendMessageType.describe]: 'describe',
+  [FrontendMessageType.execute]: 'execute',
+  [FrontendMessageType.sync]: 'sync',
+  [FrontendMessageType.query]: 'query',
+  [FrontendMessageType.functionCall]: 'function',
+  [FrontendMessageType.copyDone]: 'copy-end',
+  [FrontendMessageType.copyFail]: 'copy-end',
+};
+
+/** Says what happens to the responses of one `BackendConnection.exchange`. */
+export interface ResponseHandler {
   /** True for an internal message, whose response is not forwarded to the client. */
-  readonly isInternal: boolean;
+  readonly isInternal?: true;
   /**
    * True if this internal message was sent directly after a client message. Notices that arrive before the internal
    * message's response then still belong to the client's message.
    */
   readonly followsClientMessage?: true;
   /**
-   * Called with true when the response is complete, or with false if the message failed, was skipped after an error, or
-   * the connection was lost. `completedStatements` counts the statements of a simple Query that succeeded.
+   * Called for the last message: with true when its response is complete, or with false if it failed, was skipped after
+   * an error, or the connection was lost. `completedStatements` counts the successful statements of a simple Query.
    */
-  readonly onDone: ((ok: boolean, completedStatements?: number) => void) | null;
+  readonly onDone?: (ok: boolean, completedStatements?: number) => void;
   /**
    * Called before `onDone` if the server never processed the message because an earlier one failed, or if the
    * connection was lost.
    */
   readonly onSkipped?: () => void;
   /** Collects the rows of an internal query. */
-  readonly rows: (string | null)[][] | null;
+  readonly rows?: Rows;
   /** Called with each message of the response to an internal message, and each notice. A large row comes in parts. */
   readonly onMessage?: (type: number, chunk: Buffer, start: number, end: number) => void;
   /**
@@ -58,35 +71,23 @@ export interface PendingResponse {
    */
   readonly translateError?: (error: Buffer) => readonly Buffer[];
   /** Receives the error of an internal message. Without this handler, the error goes to the client. */
-  readonly onError?: (fields: ErrorFields) => void;
+  readonly onError?: ((fields: ErrorFields) => void) | undefined;
 }
 
-const plainClientResponse = (kind: ResponseKind): PendingResponse => ({
-  kind,
-  isInternal: false,
-  onDone: null,
-  rows: null,
-});
+/** Rows in text format. */
+export type Rows = (string | null)[][];
 
-/** Pending responses for plain client messages. They hold no state, so all connections share them. */
-export const SHARED_PENDING_RESPONSE_BY_KIND: Readonly<Record<ResponseKind, PendingResponse>> = {
-  synthetic: plainClientResponse('synthetic'),
-  'copy-end': plainClientResponse('copy-end'),
-  parse: plainClientResponse('parse'),
-  bind: plainClientResponse('bind'),
-  close: plainClientResponse('close'),
-  describe: plainClientResponse('describe'),
-  execute: plainClientResponse('execute'),
-  sync: plainClientResponse('sync'),
-  query: plainClientResponse('query'),
-  function: plainClientResponse('function'),
-};
+/** Passes the responses to the connection's owner. */
+export const FOR_CLIENT: ResponseHandler = {};
+/** Passes only an error to the owner, because the server skips the client's following messages after it. */
+export const INTERNAL: ResponseHandler = { isInternal: true };
 
-/**
- * Used when the statement is already prepared on the backend. The router then skips the Parse and sends ParseComplete
- * to the client itself.
- */
-export const SYNTHETIC_PARSE_COMPLETE: PendingResponse = SHARED_PENDING_RESPONSE_BY_KIND.synthetic;
+/** One outstanding response. Responses arrive strictly in the order in which the messages were sent. */
+interface PendingResponse {
+  readonly kind: ResponseKind;
+  readonly handler: ResponseHandler;
+  readonly onDone: ResponseHandler['onDone'];
+}
 
 /** The effect of one backend message on the queue of pending responses. */
 export type ResponseProgress =
@@ -131,8 +132,8 @@ export class PendingResponses {
     return this.#queue.size;
   }
 
-  get head(): PendingResponse | undefined {
-    return this.#queue.peek();
+  get head(): ResponseHandler | undefined {
+    return this.#queue.peek()?.handler;
   }
 
   /**
@@ -159,7 +160,10 @@ export class PendingResponses {
     return this.#isCopyingIn || (this.#ignoredSyncs > 0 && !this.endsWithReadyForQuery);
   }
 
-  expectResponse(response: PendingResponse): void {
+  /** Records a sent message. `isLast` is false if more messages with the same handler follow. */
+  expect(kind: ResponseKind, handler: ResponseHandler = FOR_CLIENT, isLast = true): void {
+    const response = { kind, handler, onDone: isLast ? handler.onDone : undefined };
+    if (kind === 'copy-end') return this.#endCopy(response);
     if (this.#isCopyingIn && response.kind !== 'synthetic') {
       if (response.kind === 'sync') return response.onDone?.(true);
       // The server treats any other message as an error that ends the COPY.
@@ -171,10 +175,9 @@ export class PendingResponses {
     else this.#queue.push(response);
   }
 
-  /** Records that a new Sync was sent to make up for a Sync that the server ignored during a COPY. */
-  expectReplacementSync(): void {
+  /** Records that the next Sync makes up for one that the server ignored during a COPY. */
+  replaceIgnoredSync(): void {
     if (!this.#isCopyingIn && this.#ignoredSyncs > 0) this.#ignoredSyncs -= 1;
-    this.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
   }
 
   /**
@@ -195,10 +198,10 @@ export class PendingResponses {
   }
 
   /** Records that CopyDone or CopyFail was sent. */
-  recordCopyEnd(): void {
+  #endCopy(marker: PendingResponse): void {
     // Outside a COPY the server ignores CopyDone and CopyFail. But a pending statement may still turn out to be a COPY,
     // so mark the place in the queue where the COPY data would end.
-    if (!this.#isCopyingIn && this.#queue.size > 0) this.#queue.push(SHARED_PENDING_RESPONSE_BY_KIND['copy-end']);
+    if (!this.#isCopyingIn && this.#queue.size > 0) this.#queue.push(marker);
     this.#isCopyingIn = false;
   }
 
@@ -315,7 +318,7 @@ export class PendingResponses {
 }
 
 function notifySkipped(response: PendingResponse): void {
-  response.onSkipped?.();
+  response.handler.onSkipped?.();
   response.onDone?.(false);
 }
 

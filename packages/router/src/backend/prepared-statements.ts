@@ -60,7 +60,13 @@ interface CacheEntry {
   lastUse: number;
 }
 
+interface UnnamedStatement {
+  readonly statement: ClientPreparedStatement;
+  syncGroup: number;
+}
+
 const CONFIRMED = -1;
+const CLOSE_STATEMENT = 'S'.charCodeAt(0);
 
 /**
  * The result of preparing a statement on a backend.
@@ -84,23 +90,28 @@ export class BackendStatementCache {
    * The backend's unnamed statement, and the sync group in which its Parse was sent (CONFIRMED once the backend has
    * accepted it).
    */
-  #unnamed: { readonly statement: ClientPreparedStatement; syncGroup: number } | null = null;
+  #unnamed: UnnamedStatement | null = null;
+  /** The client's statement that the next unnamed Parse creates, if any. */
+  #nextUnnamed: UnnamedStatement | null = null;
   /**
    * True if the transaction may have changed a setting that affects parsing, and the router does not know the new
    * value. No statements are shared until the transaction ends.
    */
-  hasUnknownSettings = false;
+  #hasUnknownSettings = false;
   /**
    * True if names may resolve differently than in other sessions, because the transaction has changed the schema, the
    * search path or the role.
    */
-  mayResolveNamesDifferently = false;
-  /** True if the next Parse must be sent to the backend, even if the router could answer it from its cache. */
-  mustSendNextParse = false;
+  #mayResolveNamesDifferently = false;
+  /**
+   * True after an Execute with a row limit. A suspended portal's changes to rows become visible only when the backend
+   * handles the next Parse (exec_parse_message in postgres.c), so the router must not answer that Parse itself.
+   */
+  #mustSendNextParse = false;
   /** True if the router has answered a statement that would have replaced the backend's unnamed portal. */
-  mustCloseUnnamedPortal = false;
+  #mustCloseUnnamedPortal = false;
   /** True if the session has temporary objects, which can shadow other objects. */
-  hasTempObjects = false;
+  #hasTempObjects = false;
   #statementsToClose: BackendPreparedStatement[] = [];
   #syncGroup = 0;
   #useCounter = 0;
@@ -110,7 +121,40 @@ export class BackendStatementCache {
    * settings, so that the result can be shared.
    */
   get canShareStatements(): boolean {
-    return !this.hasUnknownSettings && !this.mayResolveNamesDifferently && !this.hasTempObjects;
+    return (
+      !this.#hasUnknownSettings &&
+      !this.#mayResolveNamesDifferently &&
+      !this.#hasTempObjects &&
+      !this.#mustSendNextParse
+    );
+  }
+
+  get hasUnknownSettings(): boolean {
+    return this.#hasUnknownSettings;
+  }
+
+  /** Records SQL that changes how the backend reads later statements. */
+  recordChange(change: 'parser-settings' | 'name-resolution' | 'temporary-objects'): void {
+    if (change === 'parser-settings') this.#hasUnknownSettings = true;
+    else if (change === 'name-resolution') this.#mayResolveNamesDifferently = true;
+    else this.#hasTempObjects = true;
+  }
+
+  /** A session with temporary objects keeps its connection, so a released connection has none. */
+  onRelease(): void {
+    this.#hasTempObjects = false;
+  }
+
+  /** Records that the client's unnamed portal has ended without the backend's knowledge. */
+  invalidateUnnamedPortal(): void {
+    this.#mustCloseUnnamedPortal = true;
+  }
+
+  /** Returns true once after {@link invalidateUnnamedPortal}. The caller must then close that portal. */
+  takeInvalidUnnamedPortal(): boolean {
+    const mustClose = this.#mustCloseUnnamedPortal;
+    this.#mustCloseUnnamedPortal = false;
+    return mustClose;
   }
 
   get hasXidQuery(): boolean {
@@ -138,8 +182,8 @@ export class BackendStatementCache {
   }
 
   onTransactionEnd(): void {
-    this.hasUnknownSettings = false;
-    this.mayResolveNamesDifferently = false;
+    this.#hasUnknownSettings = false;
+    this.#mayResolveNamesDifferently = false;
   }
 
   /**
@@ -169,13 +213,13 @@ export class BackendStatementCache {
   }
 
   /**
-   * Records that `statement` is being parsed as the backend's unnamed statement. Call the returned function with the
+   * Records that the next Parse makes `statement` the unnamed statement. Call the returned function with the
    * outcome. If the Parse failed or was skipped, the record is dropped, because the backend may still hold another
    * client's unnamed statement.
    */
   setUnnamed(statement: ClientPreparedStatement): (ok: boolean) => void {
     const unnamed = { statement, syncGroup: this.#syncGroup };
-    this.#unnamed = unnamed;
+    this.#nextUnnamed = unnamed;
     return ok => {
       if (ok) unnamed.syncGroup = CONFIRMED;
       else if (this.#unnamed === unnamed) this.#unnamed = null;
@@ -206,9 +250,29 @@ export class BackendStatementCache {
     this.#unnamed = null;
   }
 
-  /** Starts a new sync group. Call this after sending a Sync, or a message that needs none, such as a simple Query. */
-  endSyncGroup(): void {
-    this.#syncGroup += 1;
+  /** Records the effect of the message at `start`, which is being sent to the backend. */
+  onMessageSent(chunk: Buffer, start: number, end: number, isInternal = false): void {
+    const body = start + FRAME_HEADER_BYTES;
+    switch (chunk[start]) {
+      case FrontendMessageType.parse:
+        if (!isInternal) this.#mustSendNextParse = false;
+        if (chunk[body] === 0) this.#unnamed = this.#nextUnnamed;
+        this.#nextUnnamed = null;
+        return;
+      case FrontendMessageType.close:
+        if (chunk[body] === CLOSE_STATEMENT && chunk[body + 1] === 0) this.dropUnnamed();
+        return;
+      case FrontendMessageType.execute:
+        if (!isInternal) this.#mustSendNextParse = chunk.readInt32BE(end - 4) > 0;
+        return;
+      case FrontendMessageType.query:
+        this.dropUnnamed();
+        this.#syncGroup += 1;
+        return;
+      case FrontendMessageType.sync:
+      case FrontendMessageType.functionCall:
+        this.#syncGroup += 1;
+    }
   }
 
   /**

@@ -3,7 +3,7 @@
 
 import { createHash } from 'node:crypto';
 import { BackendMessageType, FRAME_HEADER_BYTES } from '@understudy/wire';
-import type { PendingResponse } from './pending-responses.ts';
+import type { ResponseHandler } from './pending-responses.ts';
 
 /**
  * The parameter types and result columns that PostgreSQL determines when it parses a statement. They never change
@@ -36,19 +36,17 @@ const NO_PARAMETERS: Buffer = Buffer.alloc(2);
 const BYTES_AFTER_COLUMN_NAME = 18;
 
 /**
- * Returns the PendingResponse for a Describe that the router sends after a Parse. The first argument is the
- * PendingResponse of that Parse. `onDescription` is called once, with null if the Describe failed or was skipped.
+ * Returns the ResponseHandler for a Describe that the router sends after a Parse. The first argument is the
+ * ResponseHandler of that Parse. `onDescription` is called once, with null if the Describe failed or was skipped.
  */
-export function createPendingDescribeResponse(
-  { onError, isInternal }: Pick<PendingResponse, 'onError' | 'isInternal'>,
+export function createDescribeHandler(
+  { onError, isInternal }: ResponseHandler,
   onDescription: (description: StatementDescription | null) => void,
-): PendingResponse {
+): ResponseHandler {
   let parameterTypes = NO_PARAMETERS;
   return {
-    kind: 'describe',
     isInternal: true,
-    rows: null,
-    ...(onError ? { onError } : {}),
+    onError,
     ...(isInternal ? {} : { followsClientMessage: true }),
     onDone: ok => {
       if (!ok) onDescription(null);

@@ -8,7 +8,7 @@
 import { frontend } from '@understudy/wire';
 import type { BackendNetworkPath } from './close-reason.ts';
 import type { BackendConnection } from './connection.ts';
-import type { PendingResponse, ResponseKind } from './pending-responses.ts';
+import { INTERNAL, type ResponseHandler, type Rows } from './pending-responses.ts';
 import { STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 
 /** Returns the transaction's ID, or null if it has none. */
@@ -47,14 +47,6 @@ function encodeQuery(suffix: string, sql: string): EncodedQuery {
   };
 }
 
-const internalResponse = (
-  kind: ResponseKind,
-  onDone: PendingResponse['onDone'] = null,
-  rows: PendingResponse['rows'] = null,
-): PendingResponse => ({ kind, isInternal: true, onDone, rows });
-const BIND_RESPONSE = internalResponse('bind');
-const CLOSE_RESPONSE = internalResponse('close');
-
 /**
  * Queries the ID of the open transaction, ahead of the next messages and with no Sync in between. `onResult` receives
  * the ID (xid8, in decimal), or null if the transaction has written nothing. `onResult` is not called if the query
@@ -69,14 +61,14 @@ export function requestTransactionId(
   onResult: (id: string | null) => void,
 ): void {
   const { statementCache } = connection;
-  if (!statementCache.hasXidQuery) prepare(XID_QUERY, connection, statementCache.beginPreparingXidQuery());
-  connection.writeBuffer.add(
-    delivery === 'flush-immediately' ? XID_QUERY.runInUnnamedPortal : XID_QUERY.runInNamedPortal,
+  if (!statementCache.hasXidQuery)
+    connection.exchange(XID_QUERY.prepare, { isInternal: true, onDone: statementCache.beginPreparingXidQuery() });
+  const flushes = delivery === 'flush-immediately';
+  connection.exchange(
+    flushes ? XID_QUERY.runInUnnamedPortal : XID_QUERY.runInNamedPortal,
+    receiveRow(row => onResult(row?.[0] ?? null)),
   );
-  connection.expectResponse(BIND_RESPONSE);
-  expectRow(connection, row => onResult(row?.[0] ?? null));
-  if (delivery === 'flush-immediately') connection.writeBuffer.add(frontend.FLUSH);
-  else connection.expectResponse(CLOSE_RESPONSE);
+  if (flushes) connection.exchange(frontend.FLUSH);
 }
 
 /**
@@ -87,8 +79,8 @@ export function recordAddressAndServerRunId(
   connection: BackendConnection,
   row: readonly (string | null)[] | undefined,
 ): void {
-  connection.closeReason.networkPath ??= classifyNetworkPath(row, connection);
-  connection.serverRunId = { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };
+  const runId = { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };
+  connection.identifyServer(runId, classifyNetworkPath(row, connection));
 }
 
 /**
@@ -97,27 +89,17 @@ export function recordAddressAndServerRunId(
  */
 export function requestAddressAndServerRunId(connection: BackendConnection): void {
   if (connection.serverRunId !== null) return;
-  prepare(ADDRESS_AND_SERVER_RUN_ID_QUERY, connection);
-  connection.writeBuffer.add(ADDRESS_AND_SERVER_RUN_ID_QUERY.runInNamedPortal);
-  connection.expectResponse(BIND_RESPONSE);
-  expectRow(connection, row => recordAddressAndServerRunId(connection, row));
-  connection.expectResponse(CLOSE_RESPONSE);
-  connection.writeBuffer.add(frontend.FLUSH);
+  connection.exchange(ADDRESS_AND_SERVER_RUN_ID_QUERY.prepare, INTERNAL);
+  connection.exchange(
+    ADDRESS_AND_SERVER_RUN_ID_QUERY.runInNamedPortal,
+    receiveRow(row => recordAddressAndServerRunId(connection, row)),
+  );
+  connection.exchange(frontend.FLUSH);
 }
 
-function prepare(
-  { prepare: messages }: EncodedQuery,
-  connection: BackendConnection,
-  onDone: PendingResponse['onDone'] = null,
-): void {
-  connection.writeBuffer.add(messages);
-  connection.expectResponse(CLOSE_RESPONSE);
-  connection.expectResponse(internalResponse('parse', onDone));
-}
-
-function expectRow(connection: BackendConnection, onResult: (row: (string | null)[] | undefined) => void): void {
-  const rows: (string | null)[][] = [];
-  connection.expectResponse(internalResponse('execute', ok => (ok ? onResult(rows[0]) : undefined), rows));
+function receiveRow(onRow: (row: Rows[number] | undefined) => void): ResponseHandler {
+  const rows: Rows = [];
+  return { isInternal: true, rows, onDone: ok => ok && onRow(rows[0]) };
 }
 
 function classifyNetworkPath(

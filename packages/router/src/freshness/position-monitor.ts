@@ -10,9 +10,10 @@ import {
   type RoutableServer,
   SYSTEM_IDENTIFIER_QUERY,
 } from '@understudy/core/routing';
+import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import { InternalFunctionCall, PreparedInternalQuery } from '../backend/internal-query.ts';
+import { callFunctions, PreparedInternalQuery } from '../backend/internal-query.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
 import { ProbeTransaction } from './probe-transaction.ts';
@@ -46,8 +47,8 @@ const PRIMARY_POSITION_QUERY = positionQuery(
   "pg_catalog.current_setting('default_transaction_isolation')",
 );
 // These OIDs are from pg_proc.dat. PostgreSQL never changes the OID of a released function.
-const CURRENT_SNAPSHOT = new InternalFunctionCall(5061, formatBinarySnapshot);
-const CURRENT_WAL_INSERT_LSN = new InternalFunctionCall(2852, value => value.readBigUInt64BE());
+const CURRENT_SNAPSHOT = frontend.encodeFunctionCall(5061);
+const CURRENT_WAL_INSERT_LSN = frontend.encodeFunctionCall(2852);
 const REPLICA_POSITION_QUERY = positionQuery(
   `pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused', ${START_TIME_SQL}`,
 );
@@ -119,10 +120,9 @@ export class WalPositionMonitor {
     if (backend === null || timeline === null || this.#isClockSampleDue) return this.#probeWithStatement();
     return this.#withTimeout(async connection => {
       // The snapshot must be older than the position.
-      const calls = [CURRENT_SNAPSHOT.enqueue(connection), CURRENT_WAL_INSERT_LSN.enqueue(connection)] as const;
-      connection.writeBuffer.flush();
-      const [snapshot, lsn] = await Promise.all(calls);
-      return { backend, snapshot, position: { timeline, lsn: endOfLastRecord(lsn) } };
+      const [snapshot, lsn] = await callFunctions(connection, CURRENT_SNAPSHOT, CURRENT_WAL_INSERT_LSN);
+      const position = { timeline, lsn: endOfLastRecord(lsn!.readBigUInt64BE()) };
+      return { backend, snapshot: formatBinarySnapshot(snapshot!), position };
     });
   }
 
@@ -155,10 +155,9 @@ export class WalPositionMonitor {
   /** Returns pg_current_snapshot() as text. Rejects if the server does not respond in time. */
   fetchSnapshot(): Promise<string> {
     this.#probeTransaction?.beforeProbe();
-    return this.#withTimeout(connection => {
-      const snapshot = CURRENT_SNAPSHOT.enqueue(connection);
-      connection.writeBuffer.flush();
-      return snapshot;
+    return this.#withTimeout(async connection => {
+      const [snapshot] = await callFunctions(connection, CURRENT_SNAPSHOT);
+      return formatBinarySnapshot(snapshot!);
     });
   }
 

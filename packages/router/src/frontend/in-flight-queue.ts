@@ -16,7 +16,7 @@ import type { BackendConnection, BackendConnectionOwner } from '../backend/conne
 import { Deque } from '../backend/deque.ts';
 import { SessionEnded } from '../backend/errors.ts';
 import { isSentByRoutine } from '../backend/notices.ts';
-import { type ResponseProgress, SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
+import { type ResponseProgress } from '../backend/pending-responses.ts';
 import {
   restoreClientStatementNamesInError,
   restoreClientStatementNamesInNotice,
@@ -237,9 +237,8 @@ export class InFlightQueue implements BackendConnectionOwner {
         // The router sent an extended-protocol command of its own ahead of the request, and that command has failed.
         // The backend now skips every message up to the next Sync, including the client's simple Query, so send a Sync.
         if (from.pendingResponses.size === 0 && entry.request.kind !== 'extended' && !from.isLost) {
-          from.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
-          from.writeBuffer.add(frontend.SYNC);
-          from.writeBuffer.flush();
+          from.exchange(frontend.SYNC);
+          from.flush();
         }
         return;
       case 'ready':
@@ -374,7 +373,6 @@ export class InFlightQueue implements BackendConnectionOwner {
 
   #onReady(entry: InFlightRequest, chunk: Buffer, start: number, end: number): void {
     const { connection } = entry;
-    connection.isAwaitingFirstResponse = false;
     if (entry.willRetry) {
       this.#entries.shift();
       this.#retrying.push(entry.request);

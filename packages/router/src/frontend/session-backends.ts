@@ -4,7 +4,7 @@
 // This file also has the functions that audit a backend. An audit is a query that finds out which session state, such
 // as settings and temporary tables, the backend holds.
 
-import { type OwnerField, type RoutableServer, withoutOwner, withSettingNames } from '@understudy/core/routing';
+import { type OwnerField, type RoutableServer } from '@understudy/core/routing';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
@@ -179,16 +179,14 @@ export class SessionBackends {
 
   #disownOnce(connection: BackendConnection): void {
     for (const [field, connections] of this.#disowned ?? []) {
-      if (!connections.has(connection)) connection.leftovers = withoutOwner(connection.leftovers, field, this);
+      if (!connections.has(connection)) connection.record({ kind: 'disowned', field, session: this });
       connections.add(connection);
     }
   }
 
   #attach(connection: BackendConnection): BackendConnection {
     this.#disownOnce(connection);
-    connection.owner = this.#owner;
-    connection.isAwaitingFirstResponse = true;
-    connection.hasSentLivenessCheck = false;
+    connection.checkOut(this.#owner);
     this.#requestsSinceCheckout = 0;
     if (this.#roleNeedingNewConnection === connection.role) this.#roleNeedingNewConnection = null;
     if (connection.role === 'primary') this.#prefersNewPrimaryConnection = false;
@@ -254,17 +252,14 @@ export class SessionBackends {
     // and DISCARD ALL does not remove their names.
     if (isClean || primary.pendingResponses.size > 0 || state.pins.preventsBackendReuse || state.pins.needsAudit) {
       if (isClean) this.#context.pools.release(primary);
-      else {
-        primary.owner = null;
-        primary.destroy(new Error('the client is gone'));
-      }
+      else primary.discard(new Error('the client is gone'));
     } else void resetAndRelease(primary, this.#context);
   }
 }
 
 /** Resets a connection to its state after login, and returns it to the pool. */
 async function resetAndRelease(connection: BackendConnection, { pools }: SessionContext): Promise<void> {
-  connection.owner = connection.pool;
+  connection.checkIn();
   const timer = setTimeout(
     () => connection.destroy(new Error('the connection could not be cleaned in time')),
     CLEANUP_TIMEOUT_MS,
@@ -274,8 +269,8 @@ async function resetAndRelease(connection: BackendConnection, { pools }: Session
     await connection.query('DISCARD ALL');
     connection.statementCache.forgetAll();
     connection.statementCache.onTransactionEnd();
-    connection.appliedSettings = SettingValueMap.EMPTY;
-    connection.updateLeftovers({ mayHaveUntrackedSettings: false });
+    connection.confirmSettings(SettingValueMap.EMPTY);
+    connection.record({ kind: 'all-discarded' });
     pools.release(connection);
   } catch (error) {
     connection.destroy(error as Error);
@@ -295,10 +290,12 @@ export async function readBackSessionSettings(
   const query = settings.takeReadBackQuery();
   if (query === null) return;
   const [row] = await connection.query(query.sql);
-  connection.appliedSettings = settings.applyReadBack(
-    parseSettingsRow(query.names, row),
-    connection.appliedSettings,
-    connection.loginSettingNames,
+  connection.confirmSettings(
+    settings.applyReadBack(
+      parseSettingsRow(query.names, row),
+      connection.appliedSettings,
+      connection.loginSettingNames,
+    ),
   );
 }
 
@@ -336,13 +333,9 @@ export async function auditSessionSettings(
   // A custom setting that is new on this connection must have been defined by this session.
   for (const name of result.customSettings.keys())
     if (!connection.leftovers.customSettingNames.has(name)) customSettingNames.add(name);
-  connection.leftovers = withSettingNames(connection.leftovers, result.customSettings.keys());
-  connection.appliedSettings = settings.applyAudit(
-    result.settings,
-    result.customSettings,
-    connection.loginSettingNames,
-  );
-  if (result.pins.includes('temporary objects')) connection.statementCache.hasTempObjects = true;
+  connection.record({ kind: 'settings-defined', names: result.customSettings.keys() });
+  connection.confirmSettings(settings.applyAudit(result.settings, result.customSettings, connection.loginSettingNames));
+  if (result.pins.includes('temporary objects')) connection.statementCache.recordChange('temporary-objects');
   // Server-side functions can run DEALLOCATE ALL. They cannot deallocate a single statement, because the router
   // prepares statements under names of its own. The backend therefore has either all of its prepared statements or
   // none.

@@ -11,7 +11,6 @@ import {
   SEVERAL,
   type SessionIdentity,
   withSettingNames,
-  withUse,
 } from '@understudy/core/routing';
 import { runResetStep } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -65,10 +64,9 @@ export async function prepareLaneConnection(
   };
   // Each step removes its own cause, and a new connection is never replaced, so the loop ends.
   for (let connection = checkedOut; ; ) {
-    connection.owner = pool;
     const decision = decideCheckout(connection, session, ANY_LANE_READ, catalog);
     if (decision.kind === 'use') {
-      connection.leftovers = withUse(connection.leftovers, session.identity, settings.searchPathKey);
+      connection.record({ kind: 'used', session: session.identity, searchPathKey: settings.searchPathKey });
       return connection;
     }
     if (decision.kind === 'replace') {

@@ -310,7 +310,7 @@ export class MultiplexedLaneManager {
     const lanes = this.#unflushedLanes;
     this.#unflushedLanes = [];
     this.#batch = null;
-    for (const lane of lanes) lane.connection.writeBuffer.flush();
+    for (const lane of lanes) lane.connection.flush();
   };
 
   /**

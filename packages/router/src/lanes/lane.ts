@@ -128,7 +128,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     this.#sendContext = sendContext;
     this.#onEmpty = onEmpty;
     this.#onClosed = onClosed;
-    connection.owner = this;
+    connection.checkOut(this);
   }
 
   get inFlightCount(): number {
@@ -261,10 +261,6 @@ export class MultiplexedLane implements BackendConnectionOwner {
     const read = this.#reads.peek();
     if (type === BackendMessageType.noticeResponse && read !== undefined) this.#bufferResponse(read, chunk, start, end);
   }
-
-  onChunkEnd(): void {}
-
-  onDrain(): void {}
 
   onLost(): void {
     this.isClosing = true;

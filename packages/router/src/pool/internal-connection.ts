@@ -113,8 +113,7 @@ async function openInternalConnection(
   const onError = ({ severity, message }: ErrorFields): void => {
     if (severity === 'ERROR') connection.destroy(new Error(`could not override the session's defaults: ${message}`));
   };
-  connection.expectResponse({ kind: 'query', isInternal: true, onDone: null, onError, rows: null });
-  connection.writeBuffer.add(frontend.encodeQuery(statements.join('; ')));
-  connection.writeBuffer.flush();
+  connection.exchange(frontend.encodeQuery(statements.join('; ')), { isInternal: true, onError });
+  connection.flush();
   return connection;
 }

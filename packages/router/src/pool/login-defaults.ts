@@ -126,7 +126,7 @@ export class LoginDefaults {
     recordAddressAndServerRunId(connection, connectionInfo);
     const knownDefaults = [this.#original, this.#latest].find(defaults => defaults?.version === version);
     const { values } = knownDefaults ?? (await this.#loadDefaults(connection, version));
-    for (const [name, [, isGiven]] of Object.entries(values)) if (isGiven) connection.loginSettingNames.add(name);
+    for (const [name, [, isGiven]] of Object.entries(values)) if (isGiven) connection.recordLoginDefault(name);
   }
 
   async #loadDefaults(connection: BackendConnection, version: string | null): Promise<VersionedDefaults> {

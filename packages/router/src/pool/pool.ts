@@ -286,12 +286,11 @@ export class BackendPool implements BackendConnectionPool {
 
   /** Returns a connection to the pool, or closes it if it cannot be reused. */
   release(connection: BackendConnection): void {
-    connection.owner = this;
-    connection.isNew = false;
+    connection.checkIn();
     if (connection.isLost) return;
-    if (connection.pendingCancels > 0) {
+    if (connection.pendingCancels.size > 0) {
       // A cancel request in flight must not hit the next client's statement.
-      connection.onCancelsDone = () => this.release(connection);
+      void Promise.all(connection.pendingCancels).then(() => this.release(connection));
       return;
     }
     if (this.key.user.connectionSharing === 'dedicated') {
@@ -317,9 +316,7 @@ export class BackendPool implements BackendConnectionPool {
       connection.end();
       return;
     }
-    connection.statementCache.hasTempObjects = false;
     connection.socket.resume();
-    connection.idleSinceMs = performance.now();
     this.#idle.push(connection);
     this.serveWaiters();
   }
@@ -482,10 +479,9 @@ export class BackendPool implements BackendConnectionPool {
     try {
       const mode = waiter.mode === 'unix-socket' ? 'unix-socket' : 'tcp';
       const connection = await openPooledConnection(this.key, mode, this.#options, this.#waitForReplay, abort.signal);
-      connection.pool = this;
+      connection.joinPool(this);
       this.connections.add(connection);
       this.#reusableConnections.add(connection);
-      connection.onClosed = () => this.#onConnectionClosed(connection);
       if (waiter.isDone || this.#closed) this.release(connection);
       else waiter.fulfill(connection);
     } catch (error) {
@@ -538,11 +534,11 @@ export class BackendPool implements BackendConnectionPool {
     this.closeStaleIdleConnections(Number.POSITIVE_INFINITY);
   }
 
-  #onConnectionClosed(connection: BackendConnection): void {
+  onConnectionClosed(connection: BackendConnection, isUnexpected: boolean): void {
     this.connections.delete(connection);
     const index = this.#idle.indexOf(connection);
     if (index >= 0) this.#idle.splice(index, 1);
-    else if (connection.closedUnexpectedly) for (const pool of this.#budget.pools) pool.invalidateConnections();
+    else if (isUnexpected) for (const pool of this.#budget.pools) pool.invalidateConnections();
     this.#adjustSize(-1);
     // Waiters in any pool of this server may have been blocked by the server's connection limit.
     for (const pool of this.#budget.pools) pool.serveWaiters();
@@ -552,14 +548,4 @@ export class BackendPool implements BackendConnectionPool {
     this.#size += change;
     this.#budget.connectionCount += change;
   }
-
-  // ---- Events of idle connections, which have no session to receive them
-
-  onResponse(from: BackendConnection): void {
-    from.destroy(new Error('an answer that nobody waits for'));
-  }
-  onAsyncMessage(): void {}
-  onChunkEnd(): void {}
-  onDrain(): void {}
-  onLost(): void {}
 }

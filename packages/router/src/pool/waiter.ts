@@ -43,7 +43,6 @@ export class PoolWaiter {
   }
 
   fulfill(connection: BackendConnection): void {
-    connection.owner = null;
     this.#takeResolvers()?.resolve(connection);
   }
 

@@ -122,6 +122,5 @@ function revertUncommittedChannels({ state, backends }: SessionComponents): void
   const { primary } = backends;
   if (!state.pins.revertUncommittedChannels() || primary === null) return;
   backends.detach(primary);
-  primary.owner = null;
-  primary.destroy(new Error('it listens on other channels than its session'));
+  primary.discard(new Error('it listens on other channels than its session'));
 }

@@ -9,7 +9,6 @@ import {
   type TransactionRecoveryDecision,
   type TransactionRecoveryFacts,
 } from '@understudy/core/recovery';
-import { withSettingNames } from '@understudy/core/routing';
 import { isEndOfTransaction, UNSPECIFIED_TRANSACTION_MODES } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { serverLostRollbackError, transactionReplayFailedError } from '../errors.ts';
@@ -220,15 +219,15 @@ export class TransactionRecovery {
     if (transaction.lostOn !== null) context.stats.countRetry('carried-over');
     transaction.connection = connection;
     // Otherwise the client's next fetch would read from the portal of a replayed request, and might seem complete.
-    connection.statementCache.mustCloseUnnamedPortal ||= transaction.unnamedPortal !== 'recorded';
+    if (transaction.unnamedPortal !== 'recorded') connection.statementCache.invalidateUnnamedPortal();
     const effects = transaction.recordedRequests.flatMap(recorded => recorded.request.effects);
     for (const effect of effects)
       if (effect.kind === 'listen' || effect.kind === 'unlisten') state.pins.applyEffect(effect);
     // The recorded requests include rejected ones, which have defined no setting.
     const definedNames = customSettingNamesDefinedBy(effects).filter(name => state.customSettingNames.has(name));
-    connection.leftovers = withSettingNames(connection.leftovers, definedNames);
+    connection.record({ kind: 'settings-defined', names: definedNames });
     if (state.transactionMayHaveWritten)
-      connection.updateLeftovers({ sequenceOwner: transaction.hasReusedSequenceValues ? null : backends });
+      connection.record({ kind: 'sequences-taken', session: transaction.hasReusedSequenceValues ? null : backends });
   }
 
   #holdsSessionState({ role }: BackendConnection): boolean {
@@ -246,7 +245,7 @@ export class TransactionRecovery {
       return void (await connection.query('ROLLBACK').catch((error: Error) => connection.destroy(error)));
     }
     backends.detach(connection);
-    connection.owner = null;
+    connection.checkIn();
     const close = (): void => connection.destroy(new Error('the replay of a transaction has failed'));
     const { opened } = context.replayGate;
     if (opened === null) close();

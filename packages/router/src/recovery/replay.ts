@@ -157,19 +157,18 @@ function replayBatch(
   onDifference: OnDifference,
 ): Promise<ReplayOutcome> {
   return new Promise(resolve => {
-    const { owner } = connection;
-    connection.owner = new ReplayVerifier(recorded, onDifference, outcome => {
-      connection.owner = owner;
-      // Notify the previous owner that the connection is lost.
-      if (outcome.kind === 'lost') owner?.onLost(connection, outcome.cause);
-      resolve(outcome);
-    });
+    const giveBack = connection.lendTo(
+      new ReplayVerifier(recorded, onDifference, outcome => {
+        giveBack();
+        resolve(outcome);
+      }),
+    );
     // Pipeline all requests. If any response differs, the whole transaction is rolled back anyway.
     for (const request of requests) {
       request.progress.sentMessageCount = 0;
       sendRequest(request, connection, sendContext);
     }
-    connection.writeBuffer.flush();
+    connection.flush();
   });
 }
 
@@ -213,10 +212,6 @@ class ReplayVerifier implements BackendConnectionOwner {
     const stops = this.#outcome.kind === 'differs' && this.#onDifference === 'stop';
     if (stops || this.#index === this.#recorded.length) this.#onOutcome(this.#outcome);
   }
-
-  onAsyncMessage(): void {}
-  onChunkEnd(): void {}
-  onDrain(): void {}
 
   onLost(_from: BackendConnection, cause: Error): void {
     this.#onOutcome({ kind: 'lost', cause });

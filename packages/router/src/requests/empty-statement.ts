@@ -5,9 +5,9 @@
 // Source: exec_bind_message and exec_describe_statement_message in src/backend/tcop/postgres.c
 
 import { findStatementEnds, type Statement } from '@understudy/core/sql';
-import { type ErrorFields, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
+import { FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
+import { INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import { EMPTY_STATEMENT_NAME } from '../backend/prepared-statements.ts';
 import type { CachedQueryText } from '../backend/query-text-cache.ts';
 import { listUserDefinedTypes, type StatementDescription } from '../backend/statement-description.ts';
@@ -15,36 +15,41 @@ import type { ClientMessage } from './client-request.ts';
 
 const CLOSE: Buffer = frontend.encodeClose({ kind: 'statement', name: EMPTY_STATEMENT_NAME });
 
-type ErrorHandler = (fields: ErrorFields) => void;
+/** Sends a client's Bind with another statement name. The parameters are not copied. */
+export function sendRenamedBind(
+  { chunk, start, end }: ClientMessage,
+  name: string,
+  connection: BackendConnection,
+  handler?: ResponseHandler,
+): void {
+  const parameters = chunk.subarray(frontend.findBindParametersOffset(chunk, start, end), end);
+  connection.exchange(frontend.encodeRenamedBindPrefix(chunk, start, end, name), handler, parameters);
+}
 
 /**
  * Checks the number and the values of a Bind's parameters, hidden from the client unless that fails. Does nothing for a
  * statement without result columns, or with a user-defined parameter type, whose input code must not run twice.
  */
 export function sendParameterCheck(
-  { statement, chunk, start, end }: ClientMessage,
+  message: ClientMessage,
   connection: BackendConnection,
-  onError?: ErrorHandler,
+  handler: ResponseHandler = INTERNAL,
 ): void {
+  const { statement, chunk, start, end } = message;
   const description = statement?.backendStatement?.description;
   if (!description?.resultColumnsHash || listUserDefinedTypes(description.parameterTypes).length > 0) return;
-  const { writeBuffer } = connection;
   const { portal } = frontend.readBindNames(chunk, start, end);
-  prepareEmptyStatement(description, connection, onError);
-  writeBuffer.add(frontend.encodeRenamedBindPrefix(chunk, start, end, EMPTY_STATEMENT_NAME));
-  writeBuffer.addRange(chunk, frontend.findBindParametersOffset(chunk, start, end), end);
-  writeBuffer.add(frontend.encodeClose({ kind: 'portal', name: portal }));
-  writeBuffer.add(CLOSE);
-  expectHidden(['bind', 'close', 'close'], connection, onError);
+  prepareEmptyStatement(description, connection, handler);
+  sendRenamedBind(message, EMPTY_STATEMENT_NAME, connection, handler);
+  connection.exchange(frontend.encodeClose({ kind: 'portal', name: portal }), handler);
+  connection.exchange(CLOSE, handler);
 }
 
 /** Answers the client's Describe of a statement that has no result columns. */
 export function sendDescribeWithoutColumns(description: StatementDescription, connection: BackendConnection): void {
   prepareEmptyStatement(description, connection);
-  connection.writeBuffer.add(frontend.encodeDescribe({ kind: 'statement', name: EMPTY_STATEMENT_NAME }));
-  connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.describe);
-  connection.writeBuffer.add(CLOSE);
-  expectHidden(['close'], connection);
+  connection.exchange(frontend.encodeDescribe({ kind: 'statement', name: EMPTY_STATEMENT_NAME }));
+  connection.exchange(CLOSE, INTERNAL);
 }
 
 /** Takes the place of a client's DEALLOCATE. The real statement stays on the backend, where other clients share it. */
@@ -77,32 +82,18 @@ export function encodeQueryWithDeallocateSql(
 /** Makes the next `DEALLOCATE_SQL` succeed or fail, depending on whether the client's statement exists. */
 export function prepareForDeallocate(exists: boolean, connection: BackendConnection): void {
   if (exists) return prepareEmptyStatement({ parameterTypes: Buffer.alloc(2) }, connection);
-  connection.writeBuffer.add(CLOSE);
-  expectHidden(['close'], connection);
+  connection.exchange(CLOSE, INTERNAL);
 }
 
 /** An earlier error may have made the backend skip the last Close, so the name is closed first. */
 function prepareEmptyStatement(
   { parameterTypes }: Pick<StatementDescription, 'parameterTypes'>,
   connection: BackendConnection,
-  onError?: ErrorHandler,
+  handler: ResponseHandler = INTERNAL,
 ): void {
-  connection.writeBuffer.add(CLOSE);
-  connection.writeBuffer.add(
+  connection.exchange(CLOSE, handler);
+  connection.exchange(
     frontend.encodeParseWithName(EMPTY_STATEMENT_NAME, Buffer.concat([Buffer.alloc(1), parameterTypes])),
+    handler,
   );
-  expectHidden(['close', 'parse'], connection, onError);
-}
-
-function expectHidden(
-  kinds: readonly ('close' | 'parse' | 'bind')[],
-  connection: BackendConnection,
-  onError?: ErrorHandler,
-): void {
-  for (const kind of kinds)
-    connection.expectResponse({
-      ...SHARED_PENDING_RESPONSE_BY_KIND[kind],
-      isInternal: true,
-      ...(onError && { onError }),
-    });
 }

@@ -5,39 +5,32 @@
 import { findStatementEnds } from '@understudy/core/sql';
 import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { type PendingResponse, SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
+import { INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
 import type { ClientMessage } from './client-request.ts';
 
 const INTERNAL_STATEMENT_NAME = `${STATEMENT_NAME_PREFIX}inserted`;
-const HIDDEN_RESPONSES: readonly PendingResponse[] = (['close', 'parse', 'bind', 'execute', 'close'] as const).map(
-  kind => ({
-    ...SHARED_PENDING_RESPONSE_BY_KIND[kind],
-    isInternal: true,
-  }),
-);
 
 /**
  * Sends an internal command in the middle of an extended-protocol request. The command uses its own statement and
  * portal name, so that the client's unnamed statement and portal survive.
  */
 export function sendInternalExtendedCommand(command: string, connection: BackendConnection): void {
-  connection.writeBuffer.add(frontend.encodeClose({ kind: 'statement', name: INTERNAL_STATEMENT_NAME }));
-  connection.writeBuffer.add(frontend.encodeParse(INTERNAL_STATEMENT_NAME, command));
-  connection.writeBuffer.add(frontend.encodeBind(INTERNAL_STATEMENT_NAME, INTERNAL_STATEMENT_NAME));
-  connection.writeBuffer.add(frontend.encodeExecute(INTERNAL_STATEMENT_NAME));
-  connection.writeBuffer.add(frontend.encodeClose({ kind: 'portal', name: INTERNAL_STATEMENT_NAME }));
-  for (const expected of HIDDEN_RESPONSES) connection.expectResponse(expected);
+  connection.exchange(frontend.encodeClose({ kind: 'statement', name: INTERNAL_STATEMENT_NAME }), INTERNAL);
+  connection.exchange(frontend.encodeParse(INTERNAL_STATEMENT_NAME, command), INTERNAL);
+  connection.exchange(frontend.encodeBind(INTERNAL_STATEMENT_NAME, INTERNAL_STATEMENT_NAME), INTERNAL);
+  connection.exchange(frontend.encodeExecute(INTERNAL_STATEMENT_NAME), INTERNAL);
+  connection.exchange(frontend.encodeClose({ kind: 'portal', name: INTERNAL_STATEMENT_NAME }), INTERNAL);
 }
 
 /**
- * Sends the client's simple Query with the internal commands `commands[i]` added after statement i. The response
- * handler `expected` receives only the responses to the client's statements.
+ * Sends the client's simple Query with the internal commands `commands[i]` added after statement i.
+ * `handler` receives only the responses to the client's statements.
  */
 export function sendQueryWithInternalCommands(
   { chunk, start, end }: ClientMessage,
   commands: readonly (readonly string[])[],
-  expected: PendingResponse,
+  handler: ResponseHandler,
   connection: BackendConnection,
 ): void {
   const text = chunk.subarray(start + FRAME_HEADER_BYTES, end);
@@ -54,7 +47,6 @@ export function sendQueryWithInternalCommands(
     internalCommandLengths.push(0, ...internalCommands.map(({ length }) => length));
     copiedUpTo = statementEnd;
   }
-  connection.writeBuffer.add(buildFrame([...parts, text.subarray(copiedUpTo)]));
 
   let [completedCommands, completedClientStatements, addedCharacters] = [0, 0, 0];
   const rewrite = (frame: Buffer): Buffer | null => {
@@ -66,7 +58,10 @@ export function sendQueryWithInternalCommands(
     completedClientStatements += 1;
     return frame;
   };
-  connection.expectResponse({ ...expected, rewrite, onDone: ok => expected.onDone?.(ok, completedClientStatements) });
+  connection.exchange(buildFrame([...parts, text.subarray(copiedUpTo)]), {
+    rewrite,
+    onDone: ok => handler.onDone?.(ok, completedClientStatements),
+  });
 }
 
 /**

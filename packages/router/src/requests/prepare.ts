@@ -14,11 +14,7 @@ import type { Statement, StatementCacheEntry } from '@understudy/core/sql';
 import { type ErrorFields, encodeErrorResponse, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { toQueryError } from '../backend/errors.ts';
-import {
-  type PendingResponse,
-  SHARED_PENDING_RESPONSE_BY_KIND,
-  SYNTHETIC_PARSE_COMPLETE,
-} from '../backend/pending-responses.ts';
+import { FOR_CLIENT, INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import {
   type ClientPreparedStatement,
   EMPTY_STATEMENT_NAME,
@@ -30,7 +26,7 @@ import {
   type QueryTextCache,
   STATEMENT_NAME_PREFIX,
 } from '../backend/query-text-cache.ts';
-import { createPendingDescribeResponse, type StatementDescription } from '../backend/statement-description.ts';
+import { createDescribeHandler, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
 import { sendParameterCheck, withDeallocateSql } from './empty-statement.ts';
 import { beginsByEndingUnnamedPortal } from './portals.ts';
@@ -42,8 +38,6 @@ export interface RequestOnConnection {
   readonly connection: BackendConnection;
   readonly textCache: QueryTextCache;
 }
-
-export const INTERNAL_CLOSE_RESPONSE: PendingResponse = { ...SHARED_PENDING_RESPONSE_BY_KIND.close, isInternal: true };
 
 /**
  * PostgreSQL's error for a statement whose result columns have changed since it was parsed. Drivers recognize it by the
@@ -92,13 +86,9 @@ export function sendParse(
   nameChange?.reportOutcome(true, 0);
   // After an error, the backend skips the remaining messages of a request, so any message but the first may be skipped.
   const mayBeSkipped = nameChange !== null && request.messages[0] !== message;
-  const skipHandler = mayBeSkipped ? { onSkipped: () => nameChange.reportOutcome(false, 0) } : null;
+  const handler = mayBeSkipped ? { onSkipped: () => nameChange.reportOutcome(false, 0) } : FOR_CLIENT;
   const canUseSharedCache =
-    connection.status !== 'E' &&
-    statementCache.canShareStatements &&
-    !statementCache.mustSendNextParse &&
-    textCache.isReusable(text);
-  statementCache.mustSendNextParse = false;
+    connection.status !== 'E' && statementCache.canShareStatements && textCache.isReusable(text);
   const atMs = performance.now();
   if (
     canUseSharedCache &&
@@ -116,17 +106,10 @@ export function sendParse(
       statement.state = 'accepted';
       statement.parsedFromCache = true;
       textCache.counts.reused += 1;
-      connection.expectResponse(
-        skipHandler === null ? SYNTHETIC_PARSE_COMPLETE : { ...SYNTHETIC_PARSE_COMPLETE, ...skipHandler },
-      );
-      return;
+      return connection.answerParse(handler);
     }
   }
   textCache.counts.sent += 1;
-  const parseResponse =
-    skipHandler === null
-      ? SHARED_PENDING_RESPONSE_BY_KIND.parse
-      : { ...SHARED_PENDING_RESPONSE_BY_KIND.parse, ...skipHandler };
   statement.parsedFromCache = false;
   statement.state = 'pending';
   const parserSettingsKey = connection.appliedSettings.parserSettingsKey;
@@ -146,13 +129,11 @@ export function sendParse(
   if (predicted !== null && !statementCache.has(predicted)) {
     const recordOutcome = statementCache.add(predicted);
     statement.backendStatement = predicted;
-    closeBackendStatement(predicted, connection);
-    connection.writeBuffer.add(
-      frontend.encodeParseWithName(predicted.backendStatementName, text.textAndParameterTypes),
-    );
-    expectParseAndSendDescribe(
+    connection.exchange(predicted.closeMessage, INTERNAL);
+    parseAndDescribe(
       text.classification,
-      parseResponse,
+      frontend.encodeParseWithName(predicted.backendStatementName, text.textAndParameterTypes),
+      handler,
       predicted.describeMessage,
       connection,
       description => {
@@ -166,9 +147,8 @@ export function sendParse(
   }
   const recordOutcome = statementCache.setUnnamed(statement);
   statement.backendStatement = null;
-  if (statement.clientName === '') connection.writeBuffer.addRange(message.chunk, message.start, message.end);
-  else connection.writeBuffer.add(frontend.encodeParseWithName('', text.textAndParameterTypes));
-  expectParseAndSendDescribe(text.classification, parseResponse, DESCRIBE_UNNAMED, connection, description => {
+  const parse = statement.clientName === '' ? message : frontend.encodeParseWithName('', text.textAndParameterTypes);
+  parseAndDescribe(text.classification, parse, handler, DESCRIBE_UNNAMED, connection, description => {
     if (description === null) markRejected(statement);
     else recordDescription(description);
     recordOutcome(description !== null);
@@ -207,32 +187,21 @@ function markRejected(statement: ClientPreparedStatement): void {
 }
 
 /**
- * Registers the responses to a Parse that was just sent, and adds a hidden Describe where needed. `onDescription`
- * receives the statement's description, or null if the Parse failed.
+ * Sends a Parse, and a hidden Describe where needed. `onDescription` receives the statement's description,
+ * or null if the Parse failed.
  */
-function expectParseAndSendDescribe(
+function parseAndDescribe(
   classification: StatementCacheEntry,
-  parseResponse: PendingResponse,
+  parse: Buffer | ClientMessage,
+  handler: ResponseHandler,
   describe: Buffer,
   connection: BackendConnection,
   onDescription: (description: StatementDescription | null) => void,
 ): void {
-  if (!classification.parsed.statements.some(needsParseAnalysis)) {
-    connection.expectResponse({ ...parseResponse, onDone: ok => onDescription(ok ? EMPTY_DESCRIPTION : null) });
-    return;
-  }
-  connection.expectResponse(parseResponse);
-  connection.writeBuffer.add(describe);
-  connection.expectResponse(createPendingDescribeResponse(parseResponse, onDescription));
-}
-
-/**
- * Closes the statement on the backend. Called before preparing the statement, because an earlier attempt may have left
- * the name in use.
- */
-function closeBackendStatement(statement: BackendPreparedStatement, connection: BackendConnection): void {
-  connection.writeBuffer.add(statement.closeMessage);
-  connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
+  if (!classification.parsed.statements.some(needsParseAnalysis))
+    return connection.exchange(parse, { ...handler, onDone: ok => onDescription(ok ? EMPTY_DESCRIPTION : null) });
+  connection.exchange(parse, handler);
+  connection.exchange(describe, createDescribeHandler(handler, onDescription));
 }
 
 /** Returns true if the backend has the statement, under a name or as its unnamed statement. */
@@ -254,12 +223,12 @@ export function ensurePrepared(
   if (backendStatement !== null) return ensurePreparedWithName(message, statement, target).backendStatementName;
   // The client parsed this statement earlier in the request, as the backend's unnamed statement. A later Parse has
   // replaced the unnamed statement, so parse the text again.
-  connection.writeBuffer.add(frontend.encodeParseWithName('', statement.text.textAndParameterTypes));
-  connection.expectResponse({ ...INTERNAL_PARSE_RESPONSE, onDone: connection.statementCache.setUnnamed(statement) });
+  connection.exchange(frontend.encodeParseWithName('', statement.text.textAndParameterTypes), {
+    isInternal: true,
+    onDone: connection.statementCache.setUnnamed(statement),
+  });
   return '';
 }
-
-export const INTERNAL_PARSE_RESPONSE: PendingResponse = { ...SHARED_PENDING_RESPONSE_BY_KIND.parse, isInternal: true };
 
 /** Like {@link ensurePrepared}, but always uses a named statement. */
 function ensurePreparedWithName(
@@ -270,7 +239,7 @@ function ensurePreparedWithName(
   const backendStatement = resolveBackendStatement(statement, connection, textCache);
   if (connection.statementCache.has(backendStatement)) return backendStatement;
   const translateError = (error: Buffer) => toRevalidationResponse(message, error);
-  prepareOnBackend(backendStatement, { ...INTERNAL_PARSE_RESPONSE, translateError }, connection, outcome => {
+  prepareOnBackend(backendStatement, { isInternal: true, translateError }, connection, outcome => {
     if (outcome === 'mismatched') request.progress.resultTypeChanged = true;
   });
   return backendStatement;
@@ -310,16 +279,17 @@ function resolveBackendStatement(
  */
 function prepareOnBackend(
   statement: BackendPreparedStatement,
-  parseResponse: PendingResponse,
+  handler: ResponseHandler,
   connection: BackendConnection,
   onOutcome: (outcome: PrepareOutcome) => void,
 ): void {
   const recordOutcome = connection.statementCache.add(statement);
-  closeBackendStatement(statement, connection);
-  connection.writeBuffer.add(statement.parseMessage);
-  expectParseAndSendDescribe(
+  // An earlier attempt may have left the name in use.
+  connection.exchange(statement.closeMessage, INTERNAL);
+  parseAndDescribe(
     statement.text.classification,
-    parseResponse,
+    statement.parseMessage,
+    handler,
     statement.describeMessage,
     connection,
     description => {
@@ -346,7 +316,7 @@ export function sendParseForDeallocate(
     connection.appliedSettings.parserSettingsKey,
     EMPTY_DESCRIPTION,
   );
-  prepareOnBackend(statement.backendStatement, SHARED_PENDING_RESPONSE_BY_KIND.parse, connection, outcome => {
+  prepareOnBackend(statement.backendStatement, FOR_CLIENT, connection, outcome => {
     statement.state = outcome === 'prepared' ? 'accepted' : 'refused';
   });
 }
@@ -402,28 +372,24 @@ export async function prepareAndFindInvalidStatement(
   let rejection = null as ErrorFields | null;
   let firstInvalid = null as { readonly statement: ClientPreparedStatement; readonly outcome: PrepareOutcome } | null;
   const onError = (fields: ErrorFields) => (rejection = toRevalidationError(fields));
-  const parseResponse = { ...INTERNAL_PARSE_RESPONSE, onError };
-  await new Promise<void>((resolve, reject) => {
-    // The error of a later Bind must not overtake the responses to the messages before it.
-    if (first?.type === FrontendMessageType.bind && first.statement !== null && statements.includes(first.statement)) {
-      const name = first.statement.clientName;
-      sendParameterCheck(first, connection, fields => {
+  // The error of a later Bind must not overtake the responses to the messages before it.
+  if (first?.type === FrontendMessageType.bind && first.statement !== null && statements.includes(first.statement)) {
+    const name = first.statement.clientName;
+    sendParameterCheck(first, connection, {
+      isInternal: true,
+      onError: fields => {
         rejection = { ...fields, message: fields.message.replace(`"${EMPTY_STATEMENT_NAME}"`, () => `"${name}"`) };
-      });
-    }
-    for (const statement of statements) {
-      const backendStatement = resolveBackendStatement(statement, connection, textCache);
-      if (connection.statementCache.has(backendStatement)) continue;
-      prepareOnBackend(backendStatement, parseResponse, connection, outcome => {
-        if (outcome !== 'prepared') firstInvalid ??= { statement, outcome };
-      });
-    }
-    const onDone = (ok: boolean): void => (ok ? resolve() : reject(new Error('the connection was lost')));
-    connection.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND.sync, isInternal: true, onDone });
-    connection.statementCache.endSyncGroup();
-    connection.writeBuffer.add(frontend.SYNC);
-    connection.writeBuffer.flush();
-  });
+      },
+    });
+  }
+  for (const statement of statements) {
+    const backendStatement = resolveBackendStatement(statement, connection, textCache);
+    if (connection.statementCache.has(backendStatement)) continue;
+    prepareOnBackend(backendStatement, { isInternal: true, onError }, connection, outcome => {
+      if (outcome !== 'prepared') firstInvalid ??= { statement, outcome };
+    });
+  }
+  await connection.run(frontend.SYNC);
   if (usesSavepoint) await endSavepoint(connection);
   if (firstInvalid === null) return null;
   const error = firstInvalid.outcome === 'mismatched' || rejection === null ? RESULT_TYPE_CHANGED_ERROR : rejection;
@@ -464,8 +430,7 @@ export const REFUSED_MESSAGE_TYPE = -1;
  * later ones. The client receives `response`, which ends with an error, instead of the backend's syntax error.
  */
 export function sendFailingParse(response: readonly Buffer[], connection: BackendConnection): void {
-  connection.writeBuffer.add(FAILING_PARSE);
-  connection.expectResponse({ ...INTERNAL_PARSE_RESPONSE, translateError: () => response });
+  connection.exchange(FAILING_PARSE, { isInternal: true, translateError: () => response });
 }
 
 /** Deliberately invalid SQL. The wording is for readers of the server log. */

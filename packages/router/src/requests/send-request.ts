@@ -1,6 +1,5 @@
 // Writes a request's protocol messages to a backend connection. It translates the client's statement names to the
-// backend's, and registers the expected response to each message, so that internal messages stay hidden from the
-// client.
+// backend's.
 
 import {
   isParserSetting,
@@ -11,7 +10,7 @@ import {
 } from '@understudy/core/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { type PendingResponse, SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
+import { FOR_CLIENT, INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import {
   type ClientPreparedStatement,
   escapeReservedStatementName,
@@ -30,13 +29,11 @@ import {
   prepareForDeallocate,
   sendDescribeWithoutColumns,
   sendParameterCheck,
+  sendRenamedBind,
 } from './empty-statement.ts';
 import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
-import { getRowLimit } from './portals.ts';
 import {
   ensurePrepared,
-  INTERNAL_CLOSE_RESPONSE,
-  INTERNAL_PARSE_RESPONSE,
   isPrepared,
   REFUSED_MESSAGE_TYPE,
   type RequestOnConnection,
@@ -54,8 +51,8 @@ export interface SendContext {
 }
 
 /**
- * Writes the request's unsent messages to a backend, using the backend's names for prepared statements, and registers
- * the expected responses. Statements that the backend lacks are prepared first.
+ * Writes the request's unsent messages to a backend, using the backend's names for prepared statements.
+ * Statements that the backend lacks are prepared first.
  *
  * `beforeSync` may add internal messages just before the Sync. If `beforeSync` is given, a simple Query is converted to
  * the extended protocol, because the Query would otherwise commit before the internal messages run. Such a Query must
@@ -67,12 +64,13 @@ export function sendRequest(
   context: SendContext,
   beforeSync: (() => void) | null = null,
 ): void {
-  closeEvictedStatements(connection, context.maxServerStatements);
-  if (connection.statementCache.mustCloseUnnamedPortal) closeUnnamedPortal(connection);
+  for (const { closeMessage } of connection.statementCache.takeStatementsToClose(context.maxServerStatements))
+    connection.exchange(closeMessage, INTERNAL);
+  if (connection.statementCache.takeInvalidUnnamedPortal()) connection.exchange(CLOSE_UNNAMED_PORTAL, INTERNAL);
   if (request.progress.sentMessageCount === 0) request.progress.resultTypeChanged = false;
   if (request.progress.invalidStatement?.connection !== connection) request.progress.invalidStatement = null;
   updateConnectionFlags(request, connection);
-  if (mayCacheClientSpecificPlans(request, context.catalogLookup)) connection.updateLeftovers({ hasStalePlans: true });
+  if (mayCacheClientSpecificPlans(request, context.catalogLookup)) connection.record({ kind: 'plans-became-stale' });
   if (getSideEffectsOfCalledCode(request) !== 'nothing') connection.statementCache.forgetXidQuery();
   const target: RequestOnConnection = { request, connection, textCache: context.textCache };
   if (beforeSync !== null && request.kind === 'query') {
@@ -115,14 +113,14 @@ function updateConnectionFlags({ effects, statements }: ClientRequest, connectio
   const { statementCache } = connection;
   for (const effect of effects) {
     if (changesParsing(effect)) {
-      statementCache.hasUnknownSettings = true;
-      connection.updateLeftovers({ hasStalePlans: true });
+      statementCache.recordChange('parser-settings');
+      connection.record({ kind: 'plans-became-stale' });
     }
-    if (changesRole(effect)) connection.updateLeftovers({ hasStalePlans: true });
-    if (changesNameResolution(effect)) statementCache.mayResolveNamesDifferently = true;
-    if (effect.kind === 'temporary-object') statementCache.hasTempObjects = true;
+    if (changesRole(effect)) connection.record({ kind: 'plans-became-stale' });
+    if (changesNameResolution(effect)) statementCache.recordChange('name-resolution');
+    if (effect.kind === 'temporary-object') statementCache.recordChange('temporary-objects');
   }
-  for (const { reason } of statements) if (reason.code === 'ddl') statementCache.mayResolveNamesDifferently = true;
+  for (const { reason } of statements) if (reason.code === 'ddl') statementCache.recordChange('name-resolution');
 }
 
 /** Returns true if names in SQL may resolve to other objects after this effect. */
@@ -172,17 +170,8 @@ function sendMessage(message: ClientMessage, target: RequestOnConnection): void 
   switch (message.type) {
     case FrontendMessageType.query:
       return sendQuery(message, target);
-    case FrontendMessageType.functionCall:
-      connection.statementCache.endSyncGroup();
-      return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.function);
-    case FrontendMessageType.sync:
-      connection.statementCache.endSyncGroup();
-      return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.sync);
     case FrontendMessageType.flush:
-      if (!target.request.hasNextPart) return forwardUnchanged(message, connection, null);
-      connection.statementCache.endSyncGroup();
-      connection.writeBuffer.add(frontend.SYNC);
-      return connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
+      return connection.exchange(target.request.hasNextPart ? frontend.SYNC : message);
     case FrontendMessageType.execute:
       return sendExecute(message, target);
     case FrontendMessageType.parse:
@@ -195,22 +184,9 @@ function sendMessage(message: ClientMessage, target: RequestOnConnection): void 
       return sendClose(message, connection);
     case REFUSED_MESSAGE_TYPE:
       return sendFailingParse([message.chunk], connection);
-    case FrontendMessageType.copyDone:
-    case FrontendMessageType.copyFail:
-      connection.pendingResponses.recordCopyEnd();
-      return forwardUnchanged(message, connection, null);
     default:
-      return forwardUnchanged(message, connection, null);
+      return connection.exchange(message);
   }
-}
-
-function forwardUnchanged(
-  message: ClientMessage,
-  connection: BackendConnection,
-  expected: PendingResponse | null,
-): void {
-  connection.writeBuffer.addRange(message.chunk, message.start, message.end);
-  if (expected !== null) connection.expectResponse(expected);
 }
 
 function sendExecute(message: ClientMessage, target: RequestOnConnection): void {
@@ -218,11 +194,7 @@ function sendExecute(message: ClientMessage, target: RequestOnConnection): void 
   const { request, connection } = target;
   if (statement !== null && statement.deallocates !== null)
     prepareForDeallocate(message.nameChange !== null, connection);
-  // A row limit may suspend the portal. The portal's changes to rows then become visible only when the backend handles
-  // the next Parse (exec_parse_message in postgres.c). The router must therefore send the next Parse, even if the
-  // backend has already prepared that statement.
-  connection.statementCache.mustSendNextParse = getRowLimit(message) > 0;
-  forwardUnchanged(message, connection, withNameChangeCallback(SHARED_PENDING_RESPONSE_BY_KIND.execute, message));
+  connection.exchange(message, createNameChangeHandler(message));
   // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare their statements
   // again.
   if (statement !== null && containsDeallocateAll(statement.classification)) connection.statementCache.forgetAll();
@@ -232,19 +204,19 @@ function sendExecute(message: ClientMessage, target: RequestOnConnection): void 
 }
 
 /**
- * Returns `expected` with a callback that confirms or reverts the message's change to the client's prepared statement
+ * Returns a handler that confirms or reverts the message's change to the client's prepared statement
  * names. For example, a DEALLOCATE or Close that fails or is skipped must not remove the name.
  */
-function withNameChangeCallback(expected: PendingResponse, { nameChange }: ClientMessage): PendingResponse {
+function createNameChangeHandler({ nameChange }: ClientMessage): ResponseHandler {
   return nameChange === null
-    ? expected
-    : { ...expected, onDone: (ok, completedCount = 0) => nameChange.reportOutcome(ok, completedCount) };
+    ? FOR_CLIENT
+    : { onDone: (ok, completedCount = 0) => nameChange.reportOutcome(ok, completedCount) };
 }
 
 function sendParseMessage(message: ClientMessage, target: RequestOnConnection): void {
   const { statement } = message;
   const { connection } = target;
-  if (statement === null) return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.parse);
+  if (statement === null) return connection.exchange(message);
   const { conflictsWith, deallocates } = statement;
   if (conflictsWith === null || conflictsWith.state === 'refused') {
     if (deallocates === null) sendParse(message, statement, target);
@@ -259,12 +231,14 @@ function sendParseMessage(message: ClientMessage, target: RequestOnConnection): 
     connection.appliedSettings.parserSettingsKey,
   );
   const recordOutcome = connection.statementCache.add(statement.backendStatement);
-  connection.writeBuffer.add(frontend.encodeParse(statement.backendStatement.backendStatementName, ''));
-  connection.expectResponse({ ...INTERNAL_PARSE_RESPONSE, onDone: ok => recordOutcome(ok ? 'mismatched' : 'absent') });
-  connection.writeBuffer.add(
+  connection.exchange(frontend.encodeParse(statement.backendStatement.backendStatementName, ''), {
+    isInternal: true,
+    onDone: ok => recordOutcome(ok ? 'mismatched' : 'absent'),
+  });
+  connection.exchange(
     frontend.encodeParseWithName(statement.backendStatement.backendStatementName, statement.text.textAndParameterTypes),
+    { onDone: () => (statement.state = 'refused') },
   );
-  connection.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND.parse, onDone: () => (statement.state = 'refused') });
 }
 
 /**
@@ -276,24 +250,15 @@ function sendAsExtended(
   connection: BackendConnection,
   beforeSync: () => void,
 ): void {
-  connection.statementCache.dropUnnamed();
-  connection.writeBuffer.add(frontend.encodeUnnamedParsePrefix(end - start - FRAME_HEADER_BYTES));
-  connection.writeBuffer.addRange(chunk, start + FRAME_HEADER_BYTES, end);
-  connection.writeBuffer.add(RUN_UNNAMED_STATEMENT);
-  for (const kind of ['parse', 'bind', 'describe', 'execute'] as const)
-    connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND[kind]);
+  const text = chunk.subarray(start + FRAME_HEADER_BYTES, end);
+  connection.exchange(frontend.encodeUnnamedParsePrefix(text.length), FOR_CLIENT, text, NO_PARAMETER_TYPES);
+  connection.exchange(RUN_UNNAMED_STATEMENT);
   beforeSync();
-  connection.statementCache.endSyncGroup();
-  connection.writeBuffer.add(frontend.SYNC);
-  connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
+  connection.exchange(frontend.SYNC);
 }
 
-/**
- * The bytes that `sendAsExtended` writes after the query text: the Parse message's empty list of parameter types, then
- * Bind, Describe and Execute.
- */
-const RUN_UNNAMED_STATEMENT: Buffer = Buffer.concat([
-  Buffer.alloc(2),
+const NO_PARAMETER_TYPES = Buffer.alloc(2);
+const RUN_UNNAMED_STATEMENT = Buffer.concat([
   frontend.encodeBind('', ''),
   frontend.encodeDescribe({ kind: 'portal', name: '' }),
   frontend.encodeExecute(),
@@ -306,10 +271,7 @@ const RUN_UNNAMED_STATEMENT: Buffer = Buffer.concat([
 function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
   const { request, connection } = target;
   const deallocatedStatement = message.statement;
-  // A simple Query drops the unnamed statement.
-  connection.statementCache.dropUnnamed();
-  connection.statementCache.endSyncGroup();
-  const expected = withNameChangeCallback(SHARED_PENDING_RESPONSE_BY_KIND.query, message);
+  const handler = createNameChangeHandler(message);
   // A Query is always the last message of its request, so the Query's text is the last of `executedTexts`.
   const { statements = [], effects = [] } = request.executedTexts.at(-1)?.parsed ?? {};
   if (request.progress.internalCommands !== null) {
@@ -318,12 +280,11 @@ function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
     const commands = statements.map(request.progress.internalCommands);
     const isLoneDiscard = statements.length === 1 && effects[0]?.kind === 'discard';
     if (commands.some(({ length }) => length > 0) && !isLoneDiscard)
-      return sendQueryWithInternalCommands(message, commands, expected, connection);
+      return sendQueryWithInternalCommands(message, commands, handler, connection);
   }
-  if (deallocatedStatement === null) return forwardUnchanged(message, connection, expected);
+  if (deallocatedStatement === null) return connection.exchange(message, handler);
   prepareForDeallocate(true, connection);
-  connection.writeBuffer.add(encodeQueryWithDeallocateSql(message, statements));
-  connection.expectResponse(expected);
+  connection.exchange(encodeQueryWithDeallocateSql(message, statements), handler);
 }
 
 /**
@@ -338,9 +299,8 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
   const { connection } = target;
   if (isMissingStatement(statement)) {
     const { statement: name } = frontend.readBindNames(message.chunk, message.start, message.end);
-    if (name === '') closeUnnamed(connection);
-    if (name === '' || escapeReservedStatementName(name) === name)
-      return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.bind);
+    if (name === '') connection.exchange(CLOSE_UNNAMED, INTERNAL);
+    if (name === '' || escapeReservedStatementName(name) === name) return connection.exchange(message);
     sendRenamedBind(message, escapeReservedStatementName(name), connection);
     return;
   }
@@ -351,21 +311,14 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
       connection,
     );
   const name = ensurePrepared(message, statement, target);
-  if (name === statement.clientName) forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.bind);
+  if (name === statement.clientName) connection.exchange(message);
   else sendRenamedBind(message, name, connection);
-}
-
-function sendRenamedBind(message: ClientMessage, name: string, connection: BackendConnection): void {
-  const { chunk, start, end } = message;
-  connection.writeBuffer.add(frontend.encodeRenamedBindPrefix(chunk, start, end, name));
-  connection.writeBuffer.addRange(chunk, frontend.findBindParametersOffset(chunk, start, end), end);
-  connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.bind);
 }
 
 function sendDescribe(message: ClientMessage, target: RequestOnConnection): void {
   const { statement } = message;
   const { connection } = target;
-  if (message.targetsPortal) return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.describe);
+  if (message.targetsPortal) return connection.exchange(message);
   if (isMissingStatement(statement)) return sendDescribeOrCloseOfMissingStatement(message, connection);
   if (statement === target.request.progress.invalidStatement?.statement)
     return sendFailingParse(
@@ -377,43 +330,23 @@ function sendDescribe(message: ClientMessage, target: RequestOnConnection): void
   const isWrite = statement.classification.parsed.statements[0]?.kind === 'write';
   if (isWrite && description?.resultColumnsHash === '' && !isPrepared(statement, connection))
     return sendDescribeWithoutColumns(description, connection);
-  connection.writeBuffer.add(
-    frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(message, statement, target) }),
-  );
-  connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.describe);
+  connection.exchange(frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(message, statement, target) }));
 }
 
 /**
  * Closes the backend's unnamed statement. Used when a client refers to the unnamed statement without having prepared
  * it. The client must then get an error instead of running a statement that another client left on the backend.
  */
-function closeUnnamed(connection: BackendConnection): void {
-  connection.statementCache.dropUnnamed();
-  connection.writeBuffer.add(CLOSE_UNNAMED);
-  connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
-}
-
 const CLOSE_UNNAMED: Buffer = frontend.encodeClose({ kind: 'statement', name: '' });
-
-function closeUnnamedPortal(connection: BackendConnection): void {
-  connection.statementCache.mustCloseUnnamedPortal = false;
-  connection.writeBuffer.add(CLOSE_UNNAMED_PORTAL);
-  connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
-}
 
 const CLOSE_UNNAMED_PORTAL: Buffer = frontend.encodeClose({ kind: 'portal', name: '' });
 
 function sendDescribeOrCloseOfMissingStatement(message: ClientMessage, connection: BackendConnection): void {
   const { name } = frontend.readDescribeOrCloseTarget(message.chunk, message.start, message.end);
-  if (name === '') closeUnnamed(connection);
+  if (name === '') connection.exchange(CLOSE_UNNAMED, INTERNAL);
   const target = { kind: 'statement', name: escapeReservedStatementName(name) } as const;
-  if (message.type === FrontendMessageType.describe) connection.writeBuffer.add(frontend.encodeDescribe(target));
-  else connection.writeBuffer.add(frontend.encodeClose(target));
-  connection.expectResponse(
-    message.type === FrontendMessageType.describe
-      ? SHARED_PENDING_RESPONSE_BY_KIND.describe
-      : SHARED_PENDING_RESPONSE_BY_KIND.close,
-  );
+  const encode = message.type === FrontendMessageType.describe ? frontend.encodeDescribe : frontend.encodeClose;
+  connection.exchange(encode(target));
 }
 
 /**
@@ -421,15 +354,7 @@ function sendDescribeOrCloseOfMissingStatement(message: ClientMessage, connectio
  * backend gets a no-op Close instead, and keeps the statement until the statement cache evicts it.
  */
 function sendClose(message: ClientMessage, connection: BackendConnection): void {
-  if (message.targetsPortal) return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.close);
+  if (message.targetsPortal) return connection.exchange(message);
   if (message.statement === null) return sendDescribeOrCloseOfMissingStatement(message, connection);
-  connection.writeBuffer.add(NOOP_CLOSE_MESSAGE);
-  connection.expectResponse(withNameChangeCallback(SHARED_PENDING_RESPONSE_BY_KIND.close, message));
-}
-
-function closeEvictedStatements(connection: BackendConnection, limit: number): void {
-  for (const { closeMessage } of connection.statementCache.takeStatementsToClose(limit)) {
-    connection.writeBuffer.add(closeMessage);
-    connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
-  }
+  connection.exchange(NOOP_CLOSE_MESSAGE, createNameChangeHandler(message));
 }

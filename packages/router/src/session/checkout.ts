@@ -109,8 +109,7 @@ export class SessionCheckout {
     if (connection.appliedSettings === SettingValueMap.EMPTY) throw error;
     backends.detach(connection);
     state.recordBackendStateLost();
-    connection.owner = null;
-    connection.destroy(error);
+    connection.discard(error);
   }
 
   /**

@@ -3,9 +3,10 @@
 
 import { type RouteReason, routeReason } from '@understudy/core/routing';
 import { OUTPUT_SETTINGS } from '@understudy/core/sql';
-import { BackendMessageType, backend, type ErrorFields, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
+import { BackendMessageType, backend, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { StatementRefused, toQueryError } from '../backend/errors.ts';
+import { StatementRefused } from '../backend/errors.ts';
+import { type ResponseHandler } from '../backend/pending-responses.ts';
 import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import { cursorClosedWarning } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -193,23 +194,8 @@ function runDeclaration(
   connection: BackendConnection,
   declaration: Buffer,
   sql: string,
-  onMessage: (type: number, chunk: Buffer, start: number, end: number) => void = () => undefined,
-): Promise<void> {
-  const { closeReason, statementCache, writeBuffer } = connection;
-  if (closeReason.error !== null) return Promise.reject(closeReason.error);
-  return new Promise((resolve, reject) => {
-    let error: Error | null = null;
-    const onError = (fields: ErrorFields): void => void (error ??= toQueryError(fields));
-    const onDone = (): void => {
-      error = closeReason.error ?? error;
-      return error === null ? resolve() : reject(error);
-    };
-    const response = { isInternal: true, rows: null, onDone: null, onError, onMessage };
-    statementCache.dropUnnamed();
-    statementCache.endSyncGroup();
-    for (const kind of ['parse', 'bind', 'execute', 'sync'] as const) connection.expectResponse({ ...response, kind });
-    connection.expectResponse({ ...response, kind: 'query', onDone });
-    writeBuffer.add(Buffer.concat([declaration, frontend.encodeExecute(), frontend.SYNC, frontend.encodeQuery(sql)]));
-    writeBuffer.flush();
-  });
+  onMessage?: ResponseHandler['onMessage'],
+): Promise<unknown> {
+  const messages = [declaration, frontend.encodeExecute(), frontend.SYNC, frontend.encodeQuery(sql)];
+  return connection.run(Buffer.concat(messages), onMessage);
 }

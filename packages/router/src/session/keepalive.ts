@@ -7,7 +7,6 @@
 
 import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 
 /** A timeout may end a session this much later than on a single server, and a shorter one may end a busy session. */
@@ -51,13 +50,9 @@ export class BackendKeepalive {
   #sendSync(connection: BackendConnection): void {
     if (connection.isLost) return;
     // A connection with a pending response cannot return to its pool, so the session must look at it again.
-    const onDone = (): void => void setImmediate(() => this.#resume());
-    // Only a FATAL error can precede the response, and the loss of the connection reports it.
-    const onError = (): void => undefined;
-    connection.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND.sync, isInternal: true, onDone, onError });
-    connection.statementCache.endSyncGroup();
-    connection.writeBuffer.add(frontend.SYNC);
-    connection.writeBuffer.flush();
+    // The loss of the connection is reported to its owner.
+    const resume = (): void => void setImmediate(() => this.#resume());
+    connection.run(frontend.SYNC).then(resume, resume);
   }
 
   #resume(): void {

@@ -37,7 +37,7 @@ function applyCommand(
   const { transaction } = state;
   if (transaction !== null) {
     transaction.recordPlainRead(request);
-    if (transaction.connection !== null) transaction.connection.statementCache.mustCloseUnnamedPortal = true;
+    transaction.connection?.statementCache.invalidateUnnamedPortal();
   }
   if (command !== 'DISCARD ALL' && command !== 'RESET' && command !== 'asyncpg-reset') return [];
   state.routerSettingScopes.applyStatements(request.statements, false, false);

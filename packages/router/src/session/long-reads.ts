@@ -124,7 +124,6 @@ export class LongReadMonitor {
     if (!pool.canSpareForLane) return;
     const connection = await pool.acquire().connection.catch(() => null);
     if (connection === null) return;
-    connection.owner = connection.pool;
     const { transaction, settings } = session.components.state;
     try {
       await applySettings(

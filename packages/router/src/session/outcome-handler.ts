@@ -3,7 +3,7 @@
 // `SessionAuditor`, and a lost connection to `recoverFromConnectionLoss`.
 
 import { performance } from 'node:perf_hooks';
-import { routeReason, withSettingNames } from '@understudy/core/routing';
+import { routeReason } from '@understudy/core/routing';
 import type { SessionEffect, SideEffectLevel } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -84,11 +84,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
     freshness.onReadFinished(connection.member, durationMs);
     stats.recordResponseTime(connection.member, durationMs);
     for (const name of customSettingNamesDefinedBy(getAttemptedSessionEffects(entry))) {
-      connection.leftovers = withSettingNames(connection.leftovers, [name]);
+      connection.record({ kind: 'settings-defined', names: [name] });
       state.customSettingNames.add(name);
     }
     const sideEffects = getSideEffectsOfCalledCode(request);
-    if (sideEffects !== 'nothing') connection.updateLeftovers({ mayHaveUntrackedSettings: true });
+    if (sideEffects !== 'nothing') connection.record({ kind: 'untracked-code-ran' });
     if (sideEffects !== 'nothing' || request.effects.length > 0)
       state.settings.markPossiblyAtServerDefault(
         findSettingsPossiblyAtServerDefault(
@@ -119,7 +119,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     // The transaction may run DDL on the primary later, and then roll back to a savepoint that it has set here.
     if (inTransaction) this.#schemaChanges.onCompleted(entry, status);
     if (inTransaction && state.applyReplicaCompletion(entry, status) === 'dirty')
-      connection.updateLeftovers({ mayHaveUntrackedSettings: true });
+      connection.record({ kind: 'untracked-code-ran' });
     if (request.effects.some(({ kind }) => kind === 'reset-all'))
       this.#components.backends.disownLeftovers('lastSession');
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'replica');

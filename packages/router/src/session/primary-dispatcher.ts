@@ -103,13 +103,8 @@ export class PrimaryDispatcher {
    * pool. Returns null if no check is needed.
    */
   #checkLiveness(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
-    if (connection.hasSentLivenessCheck || this.#components.state.hasBackendTransaction) return null;
-    if (!mayCommitWithUnknownXid(request)) return null;
-    connection.hasSentLivenessCheck = true;
-    return connection.query('').then(
-      () => undefined,
-      (error: Error) => (connection.isLost ? undefined : Promise.reject(error)),
-    );
+    const isNeeded = !this.#components.state.hasBackendTransaction && mayCommitWithUnknownXid(request);
+    return isNeeded ? connection.checkLiveness() : null;
   }
 
   async #acquire(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {

@@ -3,7 +3,7 @@
 // transaction ID.
 
 import { performance } from 'node:perf_hooks';
-import { getStandbyClusterSource, type RouteReason, recordDuration, withUse } from '@understudy/core/routing';
+import { getStandbyClusterSource, type RouteReason, recordDuration } from '@understudy/core/routing';
 import { frontend, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
@@ -136,7 +136,7 @@ export class RequestSender {
       recordRoute(request, { member: connection.member, reason });
       makeWayForDatabaseCommands(this.#components, request);
     }
-    connection.leftovers = withUse(connection.leftovers, backends, state.settings.current.searchPathKey);
+    connection.record({ kind: 'used', session: backends, searchPathKey: state.settings.current.searchPathKey });
     if (
       connection.role === 'primary' &&
       (mayWrite(request) || mayWriteDespiteClassification(request)) &&
@@ -144,7 +144,7 @@ export class RequestSender {
       // The previous owner's values have not been discarded in a failed transaction.
       !isConfinedToFailedTransaction(request, inFlight.last?.statusBefore ?? 'I')
     )
-      connection.updateLeftovers({ sequenceOwner: backends });
+      connection.record({ kind: 'sequences-taken', session: backends });
     if (connection.role === 'primary')
       state.unloggedData.record(request, classifier, catalog, state.transactionHasWritten);
     backends.countRequest();
@@ -162,7 +162,7 @@ export class RequestSender {
       autocommitToTrack &&
         (() => requestTransactionId(connection, 'flush-immediately', id => (autocommitToTrack.xid = id))),
     );
-    connection.writeBuffer.flush();
+    connection.flush();
     return 'dispatched';
   }
 
@@ -261,9 +261,8 @@ export class RequestSender {
       this.#loop.processQueue();
       this.#loop.flushClient();
     };
-    entry.connection.expectResponse({ kind: 'sync', isInternal: true, onDone, rows: null });
-    entry.connection.writeBuffer.add(frontend.SYNC);
-    entry.connection.writeBuffer.flush();
+    entry.connection.exchange(frontend.SYNC, { isInternal: true, onDone });
+    entry.connection.flush();
     return 'blocked';
   }
 }

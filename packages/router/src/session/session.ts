@@ -216,7 +216,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#failOnUnexpectedError(error);
       return;
     }
-    this.#components.backends.forEach(connection => connection.writeBuffer.flush());
+    this.#components.backends.forEach(connection => connection.flush());
     this.flushClient();
     this.#updateBackpressure();
   }
@@ -257,8 +257,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       // statement.
       queue.enqueue(appendMessage(queued, message));
     } else if (entry !== undefined && !entry.connection.isLost) {
-      if (message.type !== FrontendMessageType.copyData) entry.connection.pendingResponses.recordCopyEnd();
-      entry.connection.writeBuffer.addRange(message.chunk, message.start, message.end);
+      entry.connection.exchange(message);
       if (entry.statusBefore !== 'I') retainCopyDataForReplay(entry.request, message);
     }
     // Otherwise nothing is running. Like PostgreSQL, ignore the rest of a failed COPY.
@@ -270,8 +269,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (entry === undefined || queue.size > 0 || entry.connection.isLost) return false;
     const { pendingResponses } = entry.connection;
     if (!pendingResponses.isCopyingIn && pendingResponses.endsWithReadyForQuery) return false;
-    entry.connection.writeBuffer.addRange(message.chunk, message.start, message.end);
-    pendingResponses.expectReplacementSync();
+    pendingResponses.replaceIgnoredSync();
+    entry.connection.exchange(message);
     return true;
   }
 
@@ -441,8 +440,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
         // state.
         state.pins.clear();
         backends.detach(primary);
-        primary.owner = null;
-        primary.destroy(new Error('the session left state on its connection'));
+        primary.discard(new Error('the session left state on its connection'));
         return true;
     }
   }
@@ -508,7 +506,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { isFormerLost, primary } = this.#components.context.topologyTracker.topology;
     // If the former primary's machine is lost, no more data will arrive. Let the event loop read the data that has
     // already arrived, and then close the connection.
-    if (isFormerLost && primary.kind === 'open' && connection.closeReason.networkPath !== 'same-machine')
+    if (isFormerLost && primary.kind === 'open' && !connection.closeReason.isOnSameMachine)
       setImmediate(() => setImmediate(() => connection.isLost || connection.destroy(cause)));
     connection.destroyAfterGracePeriod(
       cause,
@@ -623,8 +621,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#components.context.freshness.onReadAbandoned(connection.member);
       // Close the connection even if all responses have arrived. A request without its Sync is an open implicit
       // transaction, which the next client's Sync would commit.
-      connection.owner = null;
-      connection.destroy(new Error('the client is gone'));
+      connection.discard(new Error('the client is gone'));
       this.#components.backends.detach(connection);
     }
     this.#components.client.flush();

@@ -3,7 +3,14 @@
 
 import { TRANSACTION_TIMEOUT_VERSION } from '@understudy/core/cluster';
 import { rewriteToAcceptOffset, type SessionEffect } from '@understudy/core/sql';
-import { type ErrorFields, FRAME_HEADER_BYTES, FrontendMessageType, frontend, readErrorFields } from '@understudy/wire';
+import {
+  BackendMessageType,
+  type ErrorFields,
+  FRAME_HEADER_BYTES,
+  FrontendMessageType,
+  frontend,
+  readErrorFields,
+} from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { SessionEnded } from '../backend/errors.ts';
 import type { ResponseProgress } from '../backend/pending-responses.ts';
@@ -44,22 +51,18 @@ export class ShadowQuery implements BackendConnectionOwner {
   constructor(connection: BackendConnection, messages: readonly Buffer[], observer: ShadowQueryObserver) {
     this.#connection = connection;
     this.#observer = observer;
-    connection.owner = this;
-    connection.statementCache.dropUnnamed();
-    connection.statementCache.endSyncGroup();
-    for (const message of messages) connection.writeBuffer.add(message);
+    connection.checkOut(this);
     this.started = new Promise(resolve => {
-      connection.expectResponse({ kind: 'parse', isInternal: true, onDone: null, rows: null });
-      connection.expectResponse({ kind: 'bind', isInternal: true, onDone: () => resolve(), rows: null });
-      connection.expectResponse({ kind: 'execute', isInternal: true, onDone: null, rows: null });
+      connection.exchange(Buffer.concat(messages), {
+        isInternal: true,
+        onMessage: type => type === BackendMessageType.bindComplete && resolve(),
+        onDone: ok => {
+          resolve();
+          if (ok) this.#releaseConnection();
+        },
+      });
     });
-    connection.expectResponse({
-      kind: 'sync',
-      isInternal: true,
-      onDone: ok => (ok ? this.#releaseConnection() : undefined),
-      rows: null,
-    });
-    connection.writeBuffer.flush();
+    connection.flush();
   }
 
   /** Cancels the shadow query after the real read has completed. */
@@ -107,10 +110,6 @@ export class ShadowQuery implements BackendConnectionOwner {
     this.#isFinished = true;
     if (!wasFinished && cause instanceof SessionEnded) this.#observer.onTerminate(readErrorFields(cause.fatalError));
   }
-
-  onAsyncMessage(): void {}
-  onChunkEnd(): void {}
-  onDrain(): void {}
 }
 
 /**

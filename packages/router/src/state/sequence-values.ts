@@ -7,11 +7,9 @@ import { rewriteInsertWithGeneratedValues } from '@understudy/core/sql';
 import { BackendMessageType, backend, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import { SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
 import type { CachedQueryText } from '../backend/query-text-cache.ts';
 import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
-import { INTERNAL_PARSE_RESPONSE } from '../requests/prepare.ts';
 import { changesNameResolution } from '../requests/send-request.ts';
 import type { RecordedRequest } from './open-transaction.ts';
 
@@ -151,31 +149,17 @@ function getParseBody({
 }
 
 /** Returns the source table and attribute number of each result column. */
-function describeColumns(
+async function describeColumns(
   { textAndParameterTypes }: Pick<CachedQueryText, 'textAndParameterTypes'>,
   connection: BackendConnection,
 ): Promise<readonly backend.ResultColumn[]> {
-  return new Promise((resolve, reject) => {
-    let columns: readonly backend.ResultColumn[] = [];
-    const onError = (): void => undefined;
-    connection.statementCache.dropUnnamed();
-    connection.writeBuffer.add(frontend.encodeParseWithName('', textAndParameterTypes));
-    connection.expectResponse({ ...INTERNAL_PARSE_RESPONSE, onError });
-    connection.writeBuffer.add(frontend.encodeDescribe({ kind: 'statement', name: '' }));
-    connection.expectResponse({
-      ...SHARED_PENDING_RESPONSE_BY_KIND.describe,
-      isInternal: true,
-      onError,
-      onMessage: (type, chunk, start, end) => {
-        if (type === BackendMessageType.rowDescription) columns = backend.readRowDescription(chunk, start, end);
-      },
-    });
-    const onDone = (ok: boolean): void => (ok ? resolve(columns) : reject(new Error('the connection was lost')));
-    connection.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND.sync, isInternal: true, onDone });
-    connection.statementCache.endSyncGroup();
-    connection.writeBuffer.add(frontend.SYNC);
-    connection.writeBuffer.flush();
+  let columns: readonly backend.ResultColumn[] = [];
+  const parse = frontend.encodeParseWithName('', textAndParameterTypes);
+  const describe = frontend.encodeDescribe({ kind: 'statement', name: '' });
+  await connection.run(Buffer.concat([parse, describe, frontend.SYNC]), (type, chunk, start, end) => {
+    if (type === BackendMessageType.rowDescription) columns = backend.readRowDescription(chunk, start, end);
   });
+  return columns;
 }
 
 /**

@@ -118,7 +118,7 @@ export class ServerRolePoller implements BackendConnectionOwner {
       connection.end();
       throw new Error('the watch has ended');
     }
-    connection.owner = this;
+    connection.checkOut(this);
     // Another server may have taken over the address.
     this.#systemIdentifier = null;
     this.#timeline = 0;

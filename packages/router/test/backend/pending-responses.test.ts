@@ -1,15 +1,11 @@
 import { ProtocolError } from '@understudy/wire';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import {
-  PendingResponses,
-  type ResponseKind,
-  SHARED_PENDING_RESPONSE_BY_KIND,
-} from '../../src/backend/pending-responses.ts';
+import { PendingResponses, type ResponseKind } from '../../src/backend/pending-responses.ts';
 
 function expecting(...kinds: readonly ResponseKind[]): PendingResponses {
   const pending = new PendingResponses();
-  for (const kind of kinds) pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND[kind]);
+  for (const kind of kinds) pending.expect(kind);
   return pending;
 }
 
@@ -36,10 +32,10 @@ describe('PendingResponses', () => {
     const settled: [string, boolean][] = [];
     const pending = new PendingResponses();
     for (const kind of ['parse', 'bind', 'execute'] as const)
-      pending.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND[kind], onDone: ok => settled.push([kind, ok]) });
-    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
-    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.bind);
-    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
+      pending.expect(kind, { onDone: ok => settled.push([kind, ok]) });
+    pending.expect('sync');
+    pending.expect('bind');
+    pending.expect('sync');
     expect(take(pending, '1EZ')).toEqual(['completed', 'failed', 'ready']);
     expect(settled).toEqual([
       ['parse', true],
@@ -53,11 +49,10 @@ describe('PendingResponses', () => {
     const settled: boolean[] = [];
     const pending = expecting('parse');
     expect(take(pending, 'E')).toEqual(['failed']);
-    for (const kind of ['bind', 'query', 'execute'] as const)
-      pending.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND[kind], onDone: ok => settled.push(ok) });
+    for (const kind of ['bind', 'query', 'execute'] as const) pending.expect(kind, { onDone: ok => settled.push(ok) });
     expect([pending.size, settled]).toEqual([0, [false, false, false]]);
-    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
-    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.parse);
+    pending.expect('sync');
+    pending.expect('parse');
     expect(take(pending, 'Z1')).toEqual(['ready', 'completed']);
   });
 
@@ -85,7 +80,7 @@ describe('PendingResponses', () => {
     const pending = expecting('query');
     take(pending, 'G');
     expect(pending.isCopyingIn).toBe(true);
-    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
+    pending.expect('sync');
     expect(pending.size).toBe(1);
     take(pending, 'CZ');
     expect([pending.size, pending.isCopyingIn]).toEqual([0, false]);
@@ -96,8 +91,8 @@ describe('PendingResponses', () => {
     letter => {
       const pending = expecting('execute', 'sync');
       take(pending, 'G');
-      pending.recordCopyEnd();
-      pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
+      pending.expect('copy-end');
+      pending.expect('sync');
       take(pending, `${letter}Z`);
       expect(pending.size).toBe(0);
     },
@@ -107,7 +102,7 @@ describe('PendingResponses', () => {
     const pending = expecting('execute', 'sync');
     take(pending, 'GE');
     expect(pending.size).toBe(0);
-    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
+    pending.expect('sync');
     expect(take(pending, 'Z')).toEqual(['ready']);
   });
 
@@ -140,8 +135,7 @@ describe('PendingResponses', () => {
     ['a statement among the data ends the COPY, and is not run', ['query'], 'G', ['query'], 'EZ', 0],
   ] as const)('%s', (_name, first, begin, later, end, ignored) => {
     const pending = new PendingResponses();
-    const send = (kind: ResponseKind): void =>
-      kind === 'copy-end' ? pending.recordCopyEnd() : pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND[kind]);
+    const send = (kind: ResponseKind): void => pending.expect(kind);
     first.forEach(send);
     take(pending, begin);
     later.forEach(send);

@@ -58,6 +58,8 @@ const withRunHistory = (request: ClientRequest, ms = 1, bytes = 100): ClientRequ
 const canMultiplex = (request: ClientRequest, settings: SettingValueMap): boolean =>
   isStatelessRead(request, settings) && isQuickAndSmall(request);
 
+const send = (cache: BackendStatementCache, message: Buffer): void => cache.onMessageSent(message, 0, message.length);
+
 describe('which reads can be multiplexed', () => {
   it('accepts a plain read that has been fast and small', () => {
     const request = requestOf(...extended('select id from a where id = 1'));
@@ -198,7 +200,7 @@ describe('BackendStatementCache', () => {
     const cache = new BackendStatementCache();
     const settled = cache.add(statement('select 1'));
     expect(cache.has(statement('select 1'))).toBe(true);
-    cache.endSyncGroup();
+    send(cache, frontend.SYNC);
     expect(cache.has(statement('select 1'))).toBe(false);
     settled('prepared');
     expect(cache.has(statement('select 1'))).toBe(true);
@@ -207,7 +209,7 @@ describe('BackendStatementCache', () => {
   it('a failure of an older attempt does not undo a newer one', () => {
     const cache = new BackendStatementCache();
     const first = cache.add(statement('select 1'));
-    cache.endSyncGroup();
+    send(cache, frontend.SYNC);
     const second = cache.add(statement('select 1'));
     first('absent');
     second('prepared');
@@ -225,14 +227,16 @@ describe('BackendStatementCache', () => {
     const cache = new BackendStatementCache();
     const mine = { clientName: '' } as ClientPreparedStatement;
     const settled = cache.setUnnamed(mine);
+    send(cache, frontend.encodeParse('', 'select 1'));
     expect(cache.hasUnnamed(mine)).toBe(true);
-    cache.endSyncGroup();
+    send(cache, frontend.SYNC);
     expect(cache.hasUnnamed(mine)).toBe(false);
     settled(false);
     cache.setUnnamed(mine)(true);
-    cache.endSyncGroup();
+    send(cache, frontend.encodeParse('', 'select 1'));
+    send(cache, frontend.SYNC);
     expect(cache.hasUnnamed(mine)).toBe(true);
-    cache.dropUnnamed();
+    send(cache, frontend.encodeParse('', 'begin'));
     expect(cache.hasUnnamed(mine)).toBe(false);
   });
 

@@ -67,7 +67,7 @@ const ENDED_SESSION: SessionIdentity = { hasEnded: true };
 export type OwnerField = 'lastSession' | 'sequenceOwner';
 
 /** Returns the leftovers with `session` replaced in this field by a session that has ended. */
-export function withoutOwner(
+function withoutOwner(
   leftovers: ConnectionLeftovers,
   field: OwnerField,
   session: SessionIdentity,
@@ -79,4 +79,40 @@ export function withoutOwner(
 export function withSettingNames(leftovers: ConnectionLeftovers, names: Iterable<string>): ConnectionLeftovers {
   const customNames = [...names].filter(name => name.includes('.'));
   return { ...leftovers, customSettingNames: new Set([...leftovers.customSettingNames, ...customNames]) };
+}
+
+/** Something that has happened on a backend and changes its leftovers. */
+export type LeftoverEvent =
+  | { readonly kind: 'used'; readonly session: SessionIdentity; readonly searchPathKey: string }
+  | { readonly kind: 'settings-defined'; readonly names: Iterable<string> }
+  | { readonly kind: 'disowned'; readonly session: SessionIdentity; readonly field: OwnerField }
+  | { readonly kind: 'sequences-taken'; readonly session: SessionIdentity | null }
+  /** A checkout has run the `ResetStep` of this name for `session`. */
+  | { readonly kind: 'reset-settings' | 'discard-plans'; readonly session: SessionIdentity }
+  | { readonly kind: 'untracked-code-ran' | 'plans-became-stale' | 'stale-plans-discarded' | 'all-discarded' };
+
+/** Returns the leftovers after the event. */
+export function applyLeftoverEvent(leftovers: ConnectionLeftovers, event: LeftoverEvent): ConnectionLeftovers {
+  switch (event.kind) {
+    case 'used':
+      return withUse(leftovers, event.session, event.searchPathKey);
+    case 'settings-defined':
+      return withSettingNames(leftovers, event.names);
+    case 'disowned':
+      return withoutOwner(leftovers, event.field, event.session);
+    case 'sequences-taken':
+      return { ...leftovers, sequenceOwner: event.session };
+    case 'reset-settings':
+      return { ...leftovers, hasStalePlans: false, mayHaveUntrackedSettings: false, lastSession: event.session };
+    case 'discard-plans':
+      return { ...leftovers, hasStalePlans: false, mayHavePlans: false, lastSession: event.session };
+    case 'untracked-code-ran':
+      return { ...leftovers, mayHaveUntrackedSettings: true };
+    case 'plans-became-stale':
+      return { ...leftovers, hasStalePlans: true };
+    case 'stale-plans-discarded':
+      return { ...leftovers, hasStalePlans: false };
+    case 'all-discarded':
+      return { ...leftovers, mayHaveUntrackedSettings: false };
+  }
 }
