@@ -91,6 +91,8 @@ export class TwinRun {
       for (const session of this.#sessions.keys()) this.#disconnect(session);
       this.#job?.plain.disconnect();
       this.#job?.router.disconnect();
+      for (const step of scenario.steps)
+        if (step.kind === 'default') await this.#servers.setDefault(step.level, step.name, null);
     }
   }
 
@@ -105,6 +107,9 @@ export class TwinRun {
       case 'cut':
         await this.#whenSettled();
         await this.#servers.endServerConnections('idle');
+        return null;
+      case 'default':
+        await this.#servers.setDefault(step.level, step.name, step.value);
         return null;
       case 'past':
         await this.#writeDirectly(step.sql);

@@ -10,6 +10,7 @@
 //     - hold                                     pauses replay on the replicas
 //     - release                                  resumes replay
 //     - cut                                      terminates the router's idle backend connections
+//     - default cluster work_mem 8MB             sets a default of the `cluster` or the `database` for this scenario
 //
 // `§` stands for a number unique to the run, so that a script can be repeated. `¤` stands for a small number, for names
 // that persist on backend connections. `£` stands for the last exported snapshot.
@@ -47,6 +48,7 @@ export type Step =
   | { readonly kind: 'say'; readonly session: string; readonly messages: readonly Message[] }
   /** `cut` terminates the router's idle backend connections, as an administrator might. */
   | { readonly kind: 'hold' | 'release' | 'cut' }
+  | { readonly kind: 'default'; readonly level: string; readonly name: string; readonly value: string }
   /** A write sent directly to the primary. */
   | { readonly kind: 'past'; readonly sql: string };
 
@@ -162,6 +164,8 @@ export function printStep(step: Step): string {
       return `${step.session} leave`;
     case 'say':
       return `${step.session} ${step.messages.map(printMessage).join(' | ')}`;
+    case 'default':
+      return `- default ${step.level} ${step.name} ${step.value}`;
     case 'past':
       return `- past ${step.sql}`;
     default:
@@ -171,6 +175,7 @@ export function printStep(step: Step): string {
 
 function parseStep(line: string): Step {
   const [session = '', verb = '', ...rest] = line.split(' ');
+  if (verb === 'default') return { kind: verb, level: rest[0]!, name: rest[1]!, value: rest.slice(2).join(' ') };
   if (session === '-')
     return verb === 'past' ? { kind: 'past', sql: rest.join(' ') } : { kind: verb as 'hold' | 'release' | 'cut' };
   if (verb === 'leave') return { kind: 'leave', session };

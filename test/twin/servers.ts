@@ -140,6 +140,28 @@ export class TwinServers {
     return Number(rows.find(({ name }) => name === 'retries.moved')?.value ?? 0);
   }
 
+  /** Sets a default of the `database` or the `cluster` on both sides. A null value removes it. */
+  async setDefault(level: string, name: string, value: string | null): Promise<void> {
+    const change = value === null ? `reset ${name}` : `set ${name} = '${value}'`;
+    const admins = [this.#plainAdmin!, ...this.#adminClients];
+    if (level === 'database') {
+      for (const admin of admins.slice(0, 2)) await admin.query(`alter database ${this.#database} ${change}`);
+      return;
+    }
+    await Promise.all(
+      admins.map(async admin => {
+        const loadTime = async (): Promise<string> =>
+          (await admin.query('select pg_conf_load_time()::text as at')).rows[0].at;
+        const before = await loadTime();
+        // The new default must not apply to this connection.
+        await admin.query(`set ${name} from current`);
+        await admin.query(`alter system ${change}`);
+        await admin.query('select pg_reload_conf()');
+        await until('the reload', async () => (await loadTime()) !== before);
+      }),
+    );
+  }
+
   /** Replaces the test database with a new one on both sides. */
   async recreateDatabase(): Promise<void> {
     this.#database = `twin_${Date.now()}`;

@@ -12,6 +12,7 @@ import { findAllowedDifference, findAllowedDifferences } from './may-differ.ts';
 import { type Difference, parseScenario, printScenario, type Scenario } from './scenario.ts';
 import { ISOLATED_SCRIPT_FILES, readScripts, SCRIPT_FILES } from './scripts.ts';
 import { TwinServers } from './servers.ts';
+import { SETTING_LEVEL_SCENARIOS } from './setting-levels.ts';
 import { shrinkScenario } from './shrink.ts';
 import { Twin } from './twin.ts';
 
@@ -176,6 +177,13 @@ b Q select * from t§`;
     expect(scripts.flatMap(({ name }, i) => (differences[i] === null ? [] : [{ name, ...differences[i] }]))).toEqual(
       [],
     );
+  });
+
+  it('respond identically at whichever level a setting is set', async () => {
+    const differences = await twin.runAll(SETTING_LEVEL_SCENARIOS.map(({ scenario }) => scenario));
+    expect(
+      SETTING_LEVEL_SCENARIOS.flatMap(({ name }, i) => (differences[i] === null ? [] : [{ name, ...differences[i] }])),
+    ).toEqual([]);
   });
 
   // When one of these fails because the router was fixed, remove "(open)" from the script's heading.

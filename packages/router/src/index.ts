@@ -52,8 +52,6 @@ export {
   type LoginSettingsResult,
   resolveLoginSettings,
 } from './state/router-settings.ts';
-export { SessionSettings } from './state/session-settings.ts';
-export { SessionState } from './state/session-state.ts';
 export { markSettingsNeededAtLogin, parseStartupSettings } from './state/startup-settings.ts';
 export { RouterCounters } from './stats/counters.ts';
 export { formatInterruptedWorkCounts } from './stats/interrupted-work.ts';

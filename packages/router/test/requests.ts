@@ -1,8 +1,11 @@
-// Builds classified client requests for unit tests.
+// Builds classified client requests and sessions for unit tests.
 
 import { SqlClassifier } from '@understudy/core/sql';
+import { SettingValueMap } from '../src/backend/settings-set.ts';
 import { loadSqlParser } from '../src/catalog/sql-parser.ts';
 import { addSqlTextToRequest, type ClientRequest, createRequest } from '../src/requests/client-request.ts';
+import { SessionSettings } from '../src/state/session-settings.ts';
+import { createSessionState, type SessionState } from '../src/state/session-state.ts';
 
 export const classifier: SqlClassifier = new SqlClassifier({ parser: await loadSqlParser() });
 
@@ -12,4 +15,15 @@ export function requestFromSql(...texts: readonly string[]): ClientRequest {
   for (const text of texts) addSqlTextToRequest(request, classifier.classifyText(text), true);
   request.complete = true;
   return request;
+}
+
+type Values = Readonly<Record<string, string | null>>;
+
+/** Returns a new session with these settings of its own, and these `defaults` of its role, database or cluster. */
+export function createSession(settings: Values = {}, defaults: Values = {}): SessionState {
+  const allDefaults: Values = { default_transaction_isolation: 'read committed', ...defaults };
+  return createSessionState(
+    { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 },
+    new SessionSettings(SettingValueMap.EMPTY.with(Object.entries(settings)), 'app', name => allDefaults[name] ?? null),
+  );
 }

@@ -1,7 +1,7 @@
 // Implements `Pool.explain`: computes the route of a statement without running it.
 
 import { describeRouteReason } from '@understudy/core/routing';
-import { explainRoute, SettingValueMap } from '@understudy/router';
+import { explainRoute } from '@understudy/router';
 import type { Explanation } from '../route.ts';
 import type { SharedRouter } from './shared-router.ts';
 
@@ -9,12 +9,12 @@ import type { SharedRouter } from './shared-router.ts';
 export async function explainStatement(sharedRouter: SharedRouter, text: string): Promise<Explanation> {
   const { context } = await sharedRouter.start();
   const { consistency, maxLagMs } = sharedRouter.config;
-  const { database, identity } = sharedRouter.user;
+  const { database, identity, defaults } = sharedRouter.user;
   const session = {
     caches: context.databases.get(database, identity),
     user: identity.user,
     routerSettings: { route: 'auto', consistency, continuity: 'on', maxLagMs },
-    settings: SettingValueMap.EMPTY,
+    defaults,
   } as const;
   const { destination, servers, reason, parsed } = await explainRoute(context, session, text, 'autocommit');
   return {

@@ -30,8 +30,7 @@ export function countAndPublishRoute(
   router.countsByReason.set(reason.code, (router.countsByReason.get(reason.code) ?? 0) + 1);
   if (!server) return null;
   const { host, port } = server;
-  const waitedMs =
-    request.progress.replicaWaitStartMs === 0 ? 0 : performance.now() - request.progress.replicaWaitStartMs;
+  const waitedMs = request.progress.readWait?.getTotalMs(performance.now()) ?? 0;
   const info: RouteInfo = {
     role,
     server: member,

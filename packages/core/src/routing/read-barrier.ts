@@ -36,25 +36,41 @@ export interface ReadRoutingOptions {
 export const isBarrierPending = ({ floor, probeId }: ReadBarrier, probes: ProbeCounters): boolean =>
   floor === null && !isProbeAnswered(probes, probeId);
 
-/** The time that one read has spent waiting for a fresh replica. Times are on the monotonic clock. */
-export interface ReadWait {
-  /** When the read first looked for a fresh replica, or 0 if it has not yet. */
-  replicaWaitStartMs: number;
-  /** The probe whose answer the read is waiting for. */
-  awaitedProbeId: number | null;
+/** The wait of one read for a replica that has reached its barrier. Times are on the monotonic clock. */
+export class ReadWait {
+  readonly barrier: ReadBarrier;
+  #startedAtMs: number | null = null;
+  #awaitedProbeId: number | null = null;
   /** The part of the wait that ended with the answer to a probe. */
-  probeWaitMs: number;
-}
+  #probeWaitMs = 0;
 
-/**
- * Returns the milliseconds that count against a read's `freshWaitMs`, and updates `wait`. The count starts with the
- * first call. It starts again once the awaited probe is answered, because only then is the read's floor known.
- */
-export function countReadWaitMs(wait: ReadWait, probes: ProbeCounters, nowMs: number): number {
-  if (wait.replicaWaitStartMs === 0) wait.replicaWaitStartMs = nowMs;
-  if (wait.awaitedProbeId !== null && isProbeAnswered(probes, wait.awaitedProbeId)) {
-    wait.awaitedProbeId = null;
-    wait.probeWaitMs = nowMs - wait.replicaWaitStartMs;
+  constructor(barrier: ReadBarrier) {
+    this.barrier = barrier;
   }
-  return nowMs - wait.replicaWaitStartMs - wait.probeWaitMs;
+
+  get isAwaitingProbe(): boolean {
+    return this.#awaitedProbeId !== null;
+  }
+
+  awaitProbe(probeId: number): void {
+    this.#awaitedProbeId = probeId;
+  }
+
+  /** Returns the milliseconds since the read first looked for a fresh replica, or 0 if it has not. */
+  getTotalMs(nowMs: number): number {
+    return nowMs - (this.#startedAtMs ?? nowMs);
+  }
+
+  /**
+   * Returns the milliseconds that count against the read's `freshWaitMs`. The count starts with the first call. It
+   * starts again once the awaited probe is answered, because only then is the read's floor known.
+   */
+  countMs(probes: ProbeCounters, nowMs: number): number {
+    this.#startedAtMs ??= nowMs;
+    if (this.#awaitedProbeId !== null && isProbeAnswered(probes, this.#awaitedProbeId)) {
+      this.#awaitedProbeId = null;
+      this.#probeWaitMs = this.getTotalMs(nowMs);
+    }
+    return this.getTotalMs(nowMs) - this.#probeWaitMs;
+  }
 }

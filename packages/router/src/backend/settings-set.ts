@@ -1,6 +1,6 @@
 // An immutable set of session settings, and the SQL that changes a backend from one set to another.
 
-import { getDefaultTransactionModes, isParserSetting, isRoleSetting } from '@understudy/core/sql';
+import { isParserSetting, isRoleSetting } from '@understudy/core/sql';
 
 /**
  * Settings that determine how names are resolved. If one of these settings changes, PostgreSQL resolves the names in a
@@ -27,11 +27,7 @@ export class SettingValueMap {
    * into a prepared statement or its plan, so a statement can be shared only between sessions with the same key.
    */
   readonly parserSettingsKey: string;
-  /**
-   * True if `client_min_messages` is low enough for the client to receive the server's log messages. Those messages
-   * would reveal how the router rewrote the client's protocol messages.
-   */
-  readonly receivesLogMessages: boolean;
+
   /**
    * Like `signature`, but covers only the parser settings, the role and the search path. The same SQL text, when parsed
    * afresh, has the same meaning in all sessions with the same key.
@@ -41,17 +37,16 @@ export class SettingValueMap {
    * Like `signature`, but covers only the search path and the role, because the path can refer to the role's schema.
    */
   readonly searchPathKey: string;
-  readonly defaultTransactionModes: ReturnType<typeof getDefaultTransactionModes>;
 
   private constructor(values: ReadonlyMap<string, string>, signature: string) {
     this.values = values;
     this.signature = signature;
-    this.defaultTransactionModes = getDefaultTransactionModes(values);
+
     this.parserSettingsKey = computeSignature(
       [...values].filter(([name]) => isParserSetting(name) || isRoleSetting(name)),
     );
     this.searchPathKey = computeSignature([...values].filter(([name]) => NAME_RESOLUTION_SETTINGS.has(name)));
-    this.receivesLogMessages = /^(?:log|debug)/i.test(values.get('client_min_messages') ?? '');
+
     this.nameResolutionKey = computeSignature(
       [...values].filter(([name]) => isParserSetting(name) || NAME_RESOLUTION_SETTINGS.has(name)),
     );

@@ -14,7 +14,6 @@ import {
   type ConsistencyLevel,
   chooseServer,
   computeFreshnessRequirement,
-  countReadWaitMs,
   createHistogram,
   getStandbyClusterSource,
   type Histogram,
@@ -179,9 +178,9 @@ export class FreshnessTracker {
     return isWorking ? Math.max(timeoutMs, this.#options.connectTimeoutMs) : timeoutMs;
   }
 
-  /** See {@link countReadWaitMs}. */
+  /** See {@link ReadWait.countMs}. */
   countWaitMs(wait: ReadWait): number {
-    return countReadWaitMs(wait, this.#positions.probes, performance.now());
+    return wait.countMs(this.#positions.probes, performance.now());
   }
 
   /** True if replica `id`, which is already running other reads of the session, is also fresh enough for this read. */

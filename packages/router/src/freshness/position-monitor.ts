@@ -10,12 +10,14 @@ import {
   type RoutableServer,
   SYSTEM_IDENTIFIER_QUERY,
 } from '@understudy/core/routing';
+import { ROUTING_SETTING_NAMES } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { callFunctions, PreparedInternalQuery } from '../backend/internal-query.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
+import { ROLE_SETTINGS_SQL } from '../pool/login-defaults.ts';
 import { ProbeTransaction } from './probe-transaction.ts';
 
 /**
@@ -44,8 +46,14 @@ export const START_TIME_SQL = "EXTRACT('epoch' FROM pg_catalog.pg_postmaster_sta
 const PRIMARY_POSITION_QUERY = positionQuery(
   'pg_catalog.pg_backend_pid(), pg_catalog.pg_current_snapshot(), pg_catalog.pg_current_wal_insert_lsn()',
   'pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn())',
-  "pg_catalog.current_setting('default_transaction_isolation')",
+  'pg_catalog.pg_conf_load_time()',
 );
+/**
+ * `reset_val` is unaffected by the SET commands of an internal connection, and follows a reload. A value for the
+ * router's own role or database hides the cluster's, so such a setting is left out.
+ */
+const CONFIGURED_SETTINGS_SQL = `SELECT name, reset_val FROM pg_settings WHERE name = ANY ('{${ROUTING_SETTING_NAMES}}')
+  AND name NOT IN (SELECT split_part(unnest(setconfig), '=', 1) FROM (${ROLE_SETTINGS_SQL}) AS own)`;
 // These OIDs are from pg_proc.dat. PostgreSQL never changes the OID of a released function.
 const CURRENT_SNAPSHOT = frontend.encodeFunctionCall(5061);
 const CURRENT_WAL_INSERT_LSN = frontend.encodeFunctionCall(2852);
@@ -70,9 +78,10 @@ export interface ReplayStatus {
 export class WalPositionMonitor {
   readonly server: RoutableServer;
   readonly clock: ClockOffsetEstimator = new ClockOffsetEstimator();
-  /** The primary's default_transaction_isolation, as of a recent probe. Null before the first. */
-  configuredIsolation: string | null = null;
-  readonly #role: 'primary' | 'replica';
+  /** The primary's values of `ROUTING_SETTING_NAMES`, as of a recent probe. Null before the first. */
+  configuredSettings: Readonly<Record<string, string>> | null = null;
+  #configLoadTime = '';
+
   readonly #options: RouterOptions;
   #connection: BackendConnection | null = null;
   /** Counts the connections so far. Process IDs alone do not identify a backend, because they are reused. */
@@ -95,9 +104,9 @@ export class WalPositionMonitor {
   #lastQueryAtMs = 0;
   #watchdog: NodeJS.Timeout | null = null;
 
-  constructor(server: RoutableServer, options: RouterOptions, role: 'primary' | 'replica') {
+  constructor(server: RoutableServer, options: RouterOptions) {
     this.server = server;
-    this.#role = role;
+
     this.#options = options;
   }
 
@@ -129,10 +138,13 @@ export class WalPositionMonitor {
   /** Costs the primary more than two function calls, but also identifies the backend, its timeline and its clock. */
   async #probeWithStatement(): Promise<PrimaryObservation> {
     if (this.#timeline === null) this.#lastClockSampleAtMs = Number.NEGATIVE_INFINITY;
-    const [pid, snapshot, lsn, walFile, isolation] = (await this.#queryPosition(PRIMARY_POSITION_QUERY)) ?? [];
+    const [pid, snapshot, lsn, walFile, loadTime] = (await this.#queryPosition(PRIMARY_POSITION_QUERY)) ?? [];
     // A WAL segment name starts with the timeline, as eight hexadecimal digits.
     if (walFile) this.#timeline = Number.parseInt(walFile.slice(0, 8), 16);
-    if (isolation) this.configuredIsolation = isolation;
+    if (loadTime && loadTime !== this.#configLoadTime) {
+      this.configuredSettings = Object.fromEntries(await this.query(CONFIGURED_SETTINGS_SQL));
+      this.#configLoadTime = loadTime;
+    }
     if (!snapshot || !lsn || this.#timeline === null) throw new Error('no position');
     const position = { timeline: this.#timeline, lsn: endOfLastRecord(parseLsn(lsn)) };
     const backend = this.#identifyBackend(pid);
@@ -276,10 +288,7 @@ export class WalPositionMonitor {
 
   async #connect(): Promise<BackendConnection> {
     try {
-      const connection = await connectAsRouterRole(this.server, this.#options, {
-        member: this.server.id,
-        keepsDefaultIsolation: this.#role === 'primary',
-      });
+      const connection = await connectAsRouterRole(this.server, this.#options, { member: this.server.id });
       connection.socket.once('close', () => {
         if (this.#connection === connection) this.#connection = null;
         this.#timeline = null;

@@ -90,7 +90,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   /** The highest position that a read has needed and found on no replica, since the topology last changed. */
   #neededLsn: Lsn = 0n;
   #stopped = false;
-  #formerIsolation: string | null = null;
+  #formerSettings: Readonly<Record<string, string>> = {};
   /**
    * The cluster's system identifier from pg_control, in decimal, or null until a primary has reported it. A session
    * token carries a session's floor to another connection. The token includes this identifier, so that a token from
@@ -135,9 +135,9 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     return (this.#primaryProber?.server.id === id ? this.#primaryProber : this.#pollers.get(id))?.monitor ?? null;
   }
 
-  /** The default_transaction_isolation in the configuration of the primary, or of the last one. Null if unknown. */
-  get configuredIsolation(): string | null {
-    return this.#primaryProber?.monitor.configuredIsolation ?? this.#formerIsolation;
+  /** The known values of `ROUTING_SETTING_NAMES` in the configuration of the primary, or of the last one. */
+  get configuredSettings(): Readonly<Record<string, string>> {
+    return this.#primaryProber?.monitor.configuredSettings ?? this.#formerSettings;
   }
 
   get probes(): ProbeCounters {
@@ -210,7 +210,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     const server = topology.primary.kind === 'absent' ? null : topology.primary.server;
     const prober = this.#primaryProber;
     if (prober === null || server === null || !isSameServer(prober.server, server) || prober.term !== topology.term) {
-      this.#formerIsolation = this.configuredIsolation;
+      this.#formerSettings = this.configuredSettings;
       prober?.end();
       this.#primaryProber = server === null ? null : new PrimaryProber(server, topology.term, this.#options, this);
     }

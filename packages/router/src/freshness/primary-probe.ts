@@ -76,7 +76,7 @@ export class PrimaryProber {
   constructor(server: RoutableServer, term: number, options: RouterOptions, owner: PrimaryProberOwner) {
     this.server = server;
     this.term = term;
-    this.monitor = new WalPositionMonitor(server, options, 'primary');
+    this.monitor = new WalPositionMonitor(server, options);
     this.flushTrigger = new WalFlushTrigger(this.monitor, () => owner.lsnToFlush);
     this.#owner = owner;
   }

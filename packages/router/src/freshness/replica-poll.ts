@@ -48,7 +48,7 @@ export class ReplicaPoller {
 
   constructor(state: ReplicaState, options: RouterOptions, owner: ReplicaPollerOwner) {
     this.state = state;
-    this.monitor = new WalPositionMonitor(state.server, options, 'replica');
+    this.monitor = new WalPositionMonitor(state.server, options);
     this.#owner = owner;
   }
 

@@ -3,7 +3,13 @@
 // backends serve it.
 
 import { canScanSqlBytes } from '@understudy/core/sql';
-import { BackendMessageType, backend, FRAME_HEADER_BYTES, readErrorFields } from '@understudy/wire';
+import {
+  BackendMessageType,
+  backend,
+  FRAME_HEADER_BYTES,
+  readErrorFields,
+  type TransactionStatus,
+} from '@understudy/wire';
 import {
   NO_REPORTED_PARAMETERS,
   type ReportedParameters,
@@ -55,6 +61,16 @@ export class ClientStream {
 
   add(bytes: Buffer): void {
     this.addRange(bytes, 0, bytes.length);
+  }
+
+  /** Adds the whole response to a read that ran in autocommit mode, with the client's status in its ReadyForQuery. */
+  addResponse(buffers: readonly Buffer[], status: TransactionStatus): void {
+    const ready = backend.READY_FOR_QUERY[status];
+    const last = buffers[buffers.length - 1]!;
+    for (let i = 0; i < buffers.length - 1; i++) this.add(buffers[i]!);
+    if (last[last.length - 1] === ready[ready.length - 1]) return this.add(last);
+    this.addRange(last, 0, last.length - ready.length);
+    this.add(ready);
   }
 
   /** Keeps the output from now on. If it exceeds `maxBytes`, stops recording and calls `onOverflow`. */

@@ -22,10 +22,10 @@ import {
   restoreClientStatementNamesInNotice,
 } from '../backend/prepared-statements.ts';
 import { commitNotReplicatedError } from '../errors.ts';
-import { type ClientRequest, mayCommitInternally } from '../requests/client-request.ts';
-import { markForReparse, RESULT_TYPE_CHANGED_FRAME } from '../requests/prepare.ts';
+import { type ClientRequest, mayCommitInternally, predictTransactionStatus } from '../requests/client-request.ts';
+import { RESULT_TYPE_CHANGED_FRAME, usedCachedParse } from '../requests/prepare.ts';
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
-import { setSkipped } from '../requests/request-state.ts';
+import type { AttemptOutcome } from '../requests/request-progress.ts';
 import {
   hasReadFailedOnMissingTable,
   type InFlightRequest,
@@ -50,9 +50,6 @@ export const LONG_READ_THRESHOLD_MS = 1_000;
  */
 export const RESERVED_NAME_SQLSTATE = '42602';
 
-/** A request that has failed on this many servers is not retried. */
-export const MAX_REQUEST_ATTEMPTS = 3;
-
 /** For a request that commits, up to this many bytes of the response are withheld until the commit is confirmed. */
 const MAX_WITHHELD_BYTES = 64 * 1024;
 /** A paged read with a longer response runs on the primary, where the response need not be withheld. */
@@ -75,9 +72,9 @@ export interface InFlightObserver {
   /** The ReadyForQuery has been queued for the client, so more requests may be sent. */
   onReadyForQueryForwarded(entry: InFlightRequest, status: TransactionStatus): void;
   /** A replica rejected a request that the primary may accept. */
-  onReplicaRefusal(entry: InFlightRequest, cause: ErrorFields): void;
+  onReplicaRefusal(entry: InFlightRequest, cause: ErrorFields): AttemptOutcome;
   /** A replica's response to a paged read is discarded for a retry; see `InFlightRequest.leadingPortal`. */
-  onRowLimitExceeded(entry: InFlightRequest): void;
+  onRowLimitExceeded(entry: InFlightRequest): AttemptOutcome;
   /** A request failed because of state that earlier clients left on the connection. The request will be retried. */
   onDirtyConnection(entry: InFlightRequest): void;
   /** The responses to these requests were discarded. The requests must be retried in this order. */
@@ -110,25 +107,8 @@ export interface InFlightObserver {
   flushClient(): void;
 }
 
-const noop = (): void => undefined;
-/** Placeholder until `setObserver` is called. No request is in flight before that. */
-const NOOP_OBSERVER: InFlightObserver = {
-  onCommitSeen: noop,
-  onNotification: () => 'forwardNotification',
-  onResponseComplete: noop,
-  onReadyForQueryForwarded: noop,
-  onReplicaRefusal: noop,
-  onRowLimitExceeded: noop,
-  onDirtyConnection: noop,
-  onRetry: noop,
-  onConnectionLost: noop,
-  onSessionEnded: noop,
-  onBackendDrained: noop,
-  hasStateOn: () => true,
-  hasCustomSetting: () => false,
-  getSettingsResetByRequest: () => new Map(),
-  flushClient: noop,
-};
+/** This file's view of an in-flight request. */
+type Entry = { -readonly [Field in keyof InFlightRequest]: InFlightRequest[Field] };
 
 /** Messages of the extended protocol that a client does not expect in response to a simple Query. */
 const EXTENDED_ONLY_MESSAGES: ReadonlySet<number> = new Set([
@@ -148,9 +128,10 @@ function mayHaveStartedExecuting({ withheldMessages }: InFlightRequest): boolean
 /** A session's in-flight requests, in the order sent. At any time they are all on the same connection. */
 export class InFlightQueue implements BackendConnectionOwner {
   readonly isSession = true;
-  #observer: InFlightObserver = NOOP_OBSERVER;
+  /** Set before the session gets its first connection. */
+  #observer!: InFlightObserver;
   readonly #client: ClientStream;
-  readonly #entries = new Deque<InFlightRequest>();
+  readonly #entries = new Deque<Entry>();
   /** Requests whose responses were discarded. They are retried together once no request is in flight. */
   #retrying: ClientRequest[] = [];
   /** Returns true if the open transaction has written anything, not counting the requests now in flight. */
@@ -183,6 +164,17 @@ export class InFlightQueue implements BackendConnectionOwner {
 
   push(entry: InFlightRequest): void {
     this.#entries.push(entry);
+  }
+
+  /** Call this before further messages of the last request are sent. */
+  extendLast(): void {
+    const entry = this.#entries.last()!;
+    entry.statusAfter = predictTransactionStatus(entry.request, entry.statusBefore);
+  }
+
+  /** Records that the remaining messages of the last request go to another server. */
+  splitLast(): void {
+    this.#entries.last()!.isSplit = true;
   }
 
   /**
@@ -247,14 +239,12 @@ export class InFlightQueue implements BackendConnectionOwner {
     }
   }
 
-  #forward(entry: InFlightRequest, type: number, chunk: Buffer, start: number, end: number): void {
+  #forward(entry: Entry, type: number, chunk: Buffer, start: number, end: number): void {
     if (entry.willRetry || entry.replacementError !== null) return;
     entry.bytes += end - start;
     const isPaged = entry.leadingPortal === 'paged';
-    if (isPaged && (entry.wasSuspended || entry.bytes > MAX_PAGED_READ_BYTES)) {
-      this.#observer.onRowLimitExceeded(entry);
-      return this.#markForRetry();
-    }
+    if (isPaged && (entry.wasSuspended || entry.bytes > MAX_PAGED_READ_BYTES))
+      return this.#markForRetry(this.#observer.onRowLimitExceeded(entry));
     if (entry.withheldMessages !== null) {
       if (isPreResultMessage(type) || isPaged || (entry.commit !== null && entry.bytes <= MAX_WITHHELD_BYTES)) {
         entry.withheldMessages.push(chunk.subarray(start, end));
@@ -267,7 +257,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     this.#client.addRange(chunk, start, end);
   }
 
-  #addToDigest(entry: InFlightRequest, chunk: Buffer, start: number, end: number): void {
+  #addToDigest(entry: Entry, chunk: Buffer, start: number, end: number): void {
     if (entry.digest === null) return;
     entry.digest.add(chunk, start, end);
     if (entry.digest.bytes > MAX_DIGESTED_RESPONSE_BYTES) entry.digest = null;
@@ -277,7 +267,7 @@ export class InFlightQueue implements BackendConnectionOwner {
   }
 
   /** Sends the withheld messages to the client. After this the request cannot be retried. */
-  #sendWithheld(entry: InFlightRequest): void {
+  #sendWithheld(entry: Entry): void {
     if (entry.withheldMessages === null) return;
     for (const message of entry.withheldMessages) {
       if (message[0] === BackendMessageType.parameterStatus) {
@@ -291,34 +281,27 @@ export class InFlightQueue implements BackendConnectionOwner {
     entry.withheldMessages = null;
   }
 
-  #onError(entry: InFlightRequest, chunk: Buffer, start: number, end: number): void {
+  #onError(entry: Entry, chunk: Buffer, start: number, end: number): void {
     const fields = readErrorFields(chunk, start, end);
     // The server is crashing, possibly in the middle of a commit. The statement's outcome is unknown, so it does not
     // count as failed.
     if (fields.severity === 'PANIC') return;
     entry.failed = true;
     if (entry.willRetry || entry.replacementError !== null) return;
-    const mayRetry = entry.withheldMessages !== null && entry.request.progress.attempts < MAX_REQUEST_ATTEMPTS;
+    const mayRetry = entry.withheldMessages !== null && !entry.request.progress.isOutOfAttempts;
     const isOutsideTransaction =
       entry.statusBefore === 'I' && (entry.connection.role === 'replica' || this.#entries.size === 1);
-    if (mayRetry && isOutsideTransaction && !mayHaveStartedExecuting(entry) && markForReparse(entry.request)) {
-      this.#markForRetry();
-      return;
-    }
-    if (entry.connection.role === 'replica' && mayRetry && isReplicaSpecificError(fields)) {
-      entry.request.progress.mustReparse = true;
-      this.#observer.onReplicaRefusal(entry, fields);
-      this.#markForRetry();
-      return;
-    }
+    if (mayRetry && isOutsideTransaction && !mayHaveStartedExecuting(entry) && usedCachedParse(entry.request))
+      return this.#markForRetry({ kind: 'failed' });
+    if (entry.connection.role === 'replica' && mayRetry && isReplicaSpecificError(fields))
+      return this.#markForRetry(this.#observer.onReplicaRefusal(entry, fields));
     if (
       fields.code === RESERVED_NAME_SQLSTATE &&
       !entry.connection.isNew &&
       this.#canRetryOnAnotherPrimaryConnection(entry)
     ) {
       this.#observer.onDirtyConnection(entry);
-      this.#markForRetry();
-      return;
+      return this.#markForRetry({ kind: 'failed' });
     }
     if (fields.severity === 'FATAL') {
       // The request counts as aborted only if nothing can have been committed. A commit is possible if a statement has
@@ -363,15 +346,19 @@ export class InFlightQueue implements BackendConnectionOwner {
     );
   }
 
-  /** Marks all in-flight requests for a retry. The retry starts once the backend has responded to all of them. */
-  #markForRetry(): void {
+  /**
+   * Records the outcome of the first request, and marks all in-flight requests for a retry. The retry starts once the
+   * backend has responded to all of them.
+   */
+  #markForRetry(outcome: AttemptOutcome): void {
+    this.#entries.peek()?.request.progress.recordAttempt(outcome);
     for (const other of this.#entries) {
       other.willRetry = true;
       other.withheldMessages = null;
     }
   }
 
-  #onReady(entry: InFlightRequest, chunk: Buffer, start: number, end: number): void {
+  #onReady(entry: Entry, chunk: Buffer, start: number, end: number): void {
     const { connection } = entry;
     if (entry.willRetry) {
       this.#entries.shift();
@@ -393,7 +380,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     if (entry.replacementError !== null) this.#client.add(entry.replacementError.toErrorResponse());
     const resetSettings = this.#observer.getSettingsResetByRequest(entry);
     if (resetSettings.size > 0) this.#client.sendResetParameters(new Set(resetSettings.keys()));
-    if (entry.request.hasNextPart) setSkipped(entry.request, entry.failed || entry.replacementError !== null);
+    if (entry.request.hasNextPart) entry.request.progress.setSkipped(entry.failed || entry.replacementError !== null);
     else if (entry.isStandalone) this.#client.add(backend.READY_FOR_QUERY[entry.failed ? 'E' : 'T']);
     else {
       if (connection.status === 'I') this.#client.flushNotifications();
@@ -468,7 +455,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     }
   }
 
-  #forwardParameterStatus(entry: InFlightRequest | undefined, chunk: Buffer, start: number, end: number): void {
+  #forwardParameterStatus(entry: Entry | undefined, chunk: Buffer, start: number, end: number): void {
     const { name, value } = backend.readParameterStatus(chunk, start, end);
     // After a RESET the backend reports its own default, but the client expects the value from its startup message.
     // `#onReady` sends that value instead.
@@ -477,7 +464,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       this.#client.forwardParameter(chunk, start, end);
   }
 
-  #forwardNotice(entry: InFlightRequest | undefined, chunk: Buffer, start: number, end: number): void {
+  #forwardNotice(entry: Entry | undefined, chunk: Buffer, start: number, end: number): void {
     const removedSetting = parseRemovedSettingWarning(chunk, start, end);
     if (removedSetting !== null && !this.#observer.hasCustomSetting(removedSetting)) return;
     const withClientNames =
@@ -550,7 +537,7 @@ export class InFlightQueue implements BackendConnectionOwner {
  * through the extended protocol, which describes the columns up front. For a simple Query, PostgreSQL describes them
  * only after the write has run to completion (FillPortalStore in pquery.c).
  */
-function dropRowDescriptionOfFailedWrite(entry: InFlightRequest): void {
+function dropRowDescriptionOfFailedWrite(entry: Entry): void {
   if (entry.hasCompletedStatement || entry.withheldMessages === null || entry.request.statements[0]?.kind !== 'write')
     return;
   entry.withheldMessages = entry.withheldMessages.filter(message => message[0] !== BackendMessageType.rowDescription);

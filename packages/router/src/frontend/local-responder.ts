@@ -22,8 +22,7 @@ import {
   isImmediateResult,
   type LocalStatementResult,
 } from '../requests/local-response.ts';
-import { isSkipped, setSkipped } from '../requests/request-state.ts';
-import { applyDeferredTransactionControl, isDeferredTransactionControl } from '../state/deferred-control.ts';
+import { isDeferredTransactionControl } from '../state/deferred-control.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
 import { runRouterCommands } from './router-commands.ts';
@@ -58,17 +57,17 @@ export class LocalResponder {
    * - null, in which case the caller calls this method again
    */
   respond(request: ClientRequest): Promise<readonly LocalStatementResult[] | RouterFailure | null> | null {
-    if (isSkipped(request)) {
+    if (request.progress.isSkipped) {
       // The rest of a failed request is skipped up to its Sync.
       this.#sendReadyForQuery(request, this.#state.status);
       skipUnsentMessages(request);
-      request.progress.sentMessageCount = request.messages.length;
+      request.progress.markSent(request.messages.length);
       return null;
     }
     // Handle BEGIN before reporting lost session state. Drivers do not wait for the response to BEGIN, so if BEGIN
     // failed, the statements pipelined behind it would run in autocommit mode.
     if (isDeferredTransactionControl(this.#state, request)) {
-      this.sendResults(request, [commandTagResult(applyDeferredTransactionControl(this.#state, request))]);
+      this.sendResults(request, [commandTagResult(this.#state.applyDeferredControl(request))]);
       return null;
     }
     if (this.#state.hasUnresolvedLoss) {
@@ -116,7 +115,7 @@ export class LocalResponder {
     // If the request has no Sync yet, its remaining messages may be meant for a backend. Reset the request, so that
     // those messages are routed as a new request.
     if (!request.complete) clearRequest(request);
-    request.progress.sentMessageCount = request.messages.length;
+    request.progress.markSent(request.messages.length);
   }
 
   /**
@@ -140,7 +139,7 @@ export class LocalResponder {
     const connection = transaction?.connection ?? null;
     const keepsTransaction =
       connection === null
-        ? transaction?.lostOn === null && !hasUnresolvedLoss
+        ? transaction?.loss === null && !hasUnresolvedLoss
         : connection.status === 'E' && !connection.isLost;
     if (!keepsTransaction || request.progress.sentMessageCount > 0 || getCommitOrRollback(request) !== null)
       return this.fail(request, failure);
@@ -153,7 +152,7 @@ export class LocalResponder {
    */
   fail(request: ClientRequest, failure: RouterFailure): void {
     // The client is not waiting for a response, so its next request gets the error.
-    if (request.state.kind === 'replay-trigger') return this.#state.abandonTransaction(failure);
+    if (request.progress.state.kind === 'replay-trigger') return this.#state.abandonTransaction(failure);
     const { status } = this.#state;
     const endKind =
       status !== 'I' && request.complete && request.progress.sentMessageCount === 0
@@ -175,13 +174,13 @@ export class LocalResponder {
     status: TransactionStatus,
     backendParameters: ReportedParameters | null = null,
   ): void {
-    this.#state.status = status;
+    this.#state.recordErrorSent(status);
     this.#client.add(failure.toErrorResponse());
     if (backendParameters !== null) this.#client.syncParameters(backendParameters);
     this.#sendReadyForQuery(request, status);
-    setSkipped(request, !request.complete || request.hasNextPart);
+    request.progress.setSkipped(!request.complete || request.hasNextPart);
     skipUnsentMessages(request);
-    request.progress.sentMessageCount = request.messages.length;
+    request.progress.markSent(request.messages.length);
   }
 
   #sendReadyForQuery({ complete, hasNextPart }: ClientRequest, status: TransactionStatus): void {

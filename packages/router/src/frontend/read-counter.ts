@@ -17,10 +17,17 @@ import {
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
-import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
+import type { ClientMessage } from '../requests/client-request.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { RouterCounters } from '../stats/counters.ts';
+
+/** A server's response. The optional fields tell how far a failed request with several statements has run. */
+export interface CountedResponse
+  extends Pick<InFlightRequest, 'request' | 'reason' | 'failed'>,
+    Partial<Pick<InFlightRequest, 'statusBefore' | 'commandCompleteCount' | 'bindCompleteCount'>> {
+  readonly connection: Pick<BackendConnection, 'member' | 'role'>;
+}
 
 export class SessionReadCounter {
   readonly #stats: RouterCounters;
@@ -36,26 +43,23 @@ export class SessionReadCounter {
   }
 
   /**
-   * Counts the reads in `messages`, which belong to the entry's request. Call this before the session's state is
+   * Counts the reads in `messages`, which belong to the response's request. Call this before the session's state is
    * updated with the response. A read that fails counts, but the statements that the server then skips do not.
    */
-  countResponse(entry: InFlightRequest, messages: readonly ClientMessage[] = entry.request.messages): void {
-    const { request, connection, reason, failed } = entry;
-    if (!failed) return this.count(request, connection, reason, messages);
-    const started = request.kind === 'query' ? entry.commandCompleteCount + 1 : entry.bindCompleteCount;
-    if (entry.statusBefore !== 'E') this.count(request, connection, reason, messages, started);
-  }
-
-  /** Counts the reads among the first `limit` statements of a request that ran on `connection` for `reason`. */
-  count(
-    request: ClientRequest,
-    connection: BackendConnection,
-    reason: RouteReason,
-    messages: readonly ClientMessage[] = request.messages,
-    limit: number = Number.POSITIVE_INFINITY,
-  ): void {
+  count(response: CountedResponse, messages: readonly ClientMessage[] = response.request.messages): void {
+    const {
+      request,
+      connection,
+      reason,
+      failed,
+      statusBefore,
+      commandCompleteCount = 0,
+      bindCompleteCount = 1,
+    } = response;
+    if (failed && statusBefore === 'E') return;
     this.#hasWritten &&= this.#state.transactionHasWritten;
-    let remaining = limit;
+    const started = request.kind === 'query' ? commandCompleteCount + 1 : bindCompleteCount;
+    let remaining = failed ? started : Number.POSITIVE_INFINITY;
     // Bind counts instead of Execute, which a client repeats to fetch more rows. The request's list of statements would
     // not do, because it omits the repetitions in a batch.
     for (const { type, statement } of messages) {
@@ -67,7 +71,12 @@ export class SessionReadCounter {
     }
   }
 
-  #countStatement(text: StatementCacheEntry, index: number, from: BackendConnection, reason: RouteReason): void {
+  #countStatement(
+    text: StatementCacheEntry,
+    index: number,
+    from: CountedResponse['connection'],
+    reason: RouteReason,
+  ): void {
     const statement = text.parsed.statements[index]!;
     if (from.role === 'primary')
       this.#hasWritten = !isEndOfTransaction(statement) && (this.#hasWritten || isKnownToWrite(statement));

@@ -14,19 +14,20 @@ import {
 } from '../errors.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { MAX_REQUEST_ATTEMPTS } from './in-flight-queue.ts';
 import type { SessionComponents } from './session-components.ts';
+
+type Components = SessionComponents<'context' | 'queue' | 'inFlight' | 'backends' | 'responder'>;
 
 /** Tracks what the request at the head of a session's queue is waiting for. */
 export class RequestWaiter {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #onResume: () => void;
   #isWaiting = false;
   /** Aborts the current wait when the client cancels. Null if the wait cannot be cancelled. */
   #cancel: (() => void) | null = null;
 
   /** `onResume` is called when a wait ends, so that the session evaluates its queue again. */
-  constructor(components: SessionComponents, onResume: () => void) {
+  constructor(components: Components, onResume: () => void) {
     this.#components = components;
     this.#onResume = onResume;
   }
@@ -43,16 +44,11 @@ export class RequestWaiter {
   blockOn(work: Promise<void>): 'blocked' {
     this.#isWaiting = true;
     const onFailure = (error: unknown): void => {
-      const { queue, responder } = this.#components;
-      const { head } = queue;
+      const { head } = this.#components.queue;
       if (head === undefined) return;
-      if (error instanceof StatementRefused) {
-        responder.failStatement(head, new RouterFailure(error.fields));
-        return queue.markDispatched(head);
-      }
-      head.progress.connectFailures += 1;
-      if (head.progress.connectFailures >= MAX_REQUEST_ATTEMPTS)
-        this.fail(head, noServerAvailableError((error as Error).message));
+      if (error instanceof StatementRefused) return this.failStatement(head, new RouterFailure(error.fields));
+      head.progress.recordAttempt({ kind: 'no-connection' });
+      if (head.progress.isOutOfConnectAttempts) this.fail(head, noServerAvailableError((error as Error).message));
     };
     void work.catch(onFailure).finally(() => {
       this.#isWaiting = false;
@@ -76,18 +72,24 @@ export class RequestWaiter {
     });
     let cancellation: Promise<void> | undefined;
     const cancel = (): void => {
-      cancellation ??= this.cancelStatement(request);
+      cancellation ??= this.abortStatement(request, queryCanceledError());
       abort();
     };
     return this.blockOn(this.awaitOrInterruptOnCancel(doneOrAborted, cancel).then(() => cancellation));
   }
 
-  /** Fails the request with 57014 if it is still at the head of the queue. No request may be in flight. */
-  async cancelStatement(request: ClientRequest): Promise<void> {
+  /** Like {@link failStatement}, but first fails the transaction on its backend. No request may be in flight. */
+  async abortStatement(request: ClientRequest, failure: RouterFailure): Promise<void> {
+    const { queue, responder } = this.#components;
+    if (queue.head === request) await responder.abortBackendTransaction(request);
+    this.failStatement(request, failure);
+  }
+
+  /** Fails the request if it is still at the head of the queue. Its transaction keeps its savepoints if possible. */
+  failStatement(request: ClientRequest, failure: RouterFailure): void {
     const { queue, responder } = this.#components;
     if (queue.head !== request) return;
-    await responder.abortBackendTransaction(request);
-    responder.failStatement(request, queryCanceledError());
+    responder.failStatement(request, failure);
     queue.markDispatched(request);
   }
 
@@ -115,7 +117,7 @@ export class RequestWaiter {
       stats.holdFailures.full += 1;
       return this.fail(request, tooManyWaitingForPrimaryError());
     }
-    if (request.progress.primaryWaitStartMs === 0) request.progress.primaryWaitStartMs = performance.now();
+    request.progress.beginHold(performance.now());
     const topologyWait = topologyTracker.waitForNextTopology(Math.min(remainingMs, maxWaitMs));
     await this.awaitOrFailOnCancel(request, topologyWait.finished, topologyWait.cancel);
   }
@@ -137,11 +139,8 @@ export class RequestWaiter {
    */
   awaitOrFailOnCancel<T>(request: ClientRequest, work: Promise<T>, abort: () => void): Promise<T> {
     return this.awaitOrInterruptOnCancel(work, () => {
-      const { queue, responder } = this.#components;
       abort();
-      if (queue.head !== request) return;
-      responder.failStatement(request, queryCanceledError());
-      queue.markDispatched(request);
+      this.failStatement(request, queryCanceledError());
     });
   }
 

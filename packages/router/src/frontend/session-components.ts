@@ -20,7 +20,7 @@ import type { SessionContext } from './session-context.ts';
 export type RouteListener = (request: ClientRequest, route: LastRoute) => void;
 
 /** The objects that make up one client's session. */
-export interface SessionComponents {
+export interface AllComponents {
   readonly context: SessionContext;
   readonly database: string;
   readonly classifier: SqlClassifier;
@@ -38,6 +38,9 @@ export interface SessionComponents {
   readonly recordRoute: RouteListener;
 }
 
+/** The objects that one part of a session needs. Each part names its own, and cannot reach the others. */
+export type SessionComponents<Name extends keyof AllComponents> = Pick<AllComponents, Name>;
+
 /**
  * The session's main loop, as seen by the session's components. They call the loop after every event that may let the
  * session make progress.
@@ -48,6 +51,8 @@ export interface SessionLoop {
   processQueue(): void;
   /** Flushes output to the client, and pauses the backends on backpressure. */
   flushClient(): void;
+  /** Processes the queue and flushes the output, after a wait has ended. */
+  resume(): void;
   /** Sends this error and ends the session. */
   fail(failure: RouterFailure): void;
   end(): void;

@@ -1,4 +1,4 @@
-// Decides which reads may share an execution, and whether two of them are identical.
+// Decides whether two reads are identical, so that they can share an execution.
 
 import type { MemberId } from '@understudy/core/cluster';
 import type { ConsistencyLevel } from '@understudy/core/routing';
@@ -22,25 +22,6 @@ export interface ReadIdentity {
   readonly lastReplicaId: MemberId | null;
 }
 
-/**
- * Returns true if a request that passes `isStatelessRead` may share an execution. It must run one statement once in the
- * unnamed portal, and the statement's result must be repeatable and not known to be large.
- */
-export function isShareableRead({ kind, messages, texts: [text], progress }: ClientRequest): boolean {
-  if (text === undefined || !text.parsed.isShareable || progress.mustReparse || progress.usedStaleCatalog) return false;
-  if (text.runStats.meanResponseBytes > MAX_SHARED_RESPONSE_BYTES / 2) return false;
-  if (kind === 'query') return true;
-  const { type: firstType, statement } = messages[0] as ClientMessage;
-  if (firstType !== FrontendMessageType.parse && statement?.backendStatement == null) return false;
-  let bindCount = 0;
-  for (let i = 0; i < messages.length - 1; i++) {
-    const { type, chunk, start, statement: other } = messages[i] as ClientMessage;
-    if (other !== statement) return false;
-    if (type === FrontendMessageType.bind && (++bindCount > 1 || chunk[start + FRAME_HEADER_BYTES] !== 0)) return false;
-  }
-  return bindCount === 1;
-}
-
 /** Returns an FNV-1a hash of the text, parameters and formats. Identical reads have the same hash. */
 export function hashRead({ messages }: ClientRequest): number {
   let hash = messages[0]?.statement?.text.hash ?? 0;
@@ -53,7 +34,7 @@ export function hashRead({ messages }: ClientRequest): number {
   return hash >>> 2;
 }
 
-/** Returns true if one response is right for both reads. Both must pass {@link isShareableRead}. */
+/** Returns true if one response is right for both reads. `chooseTransport` must allow both to share. */
 export function areIdenticalReads(a: ReadIdentity, b: ReadIdentity): boolean {
   const [ours, theirs] = [a.request.messages, b.request.messages];
   return (

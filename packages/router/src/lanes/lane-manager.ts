@@ -1,5 +1,4 @@
-// Manages a router's lanes (backend connections on which the reads of many clients are multiplexed), and decides which
-// reads may use them.
+// Manages a router's lanes (backend connections on which the reads of many clients are multiplexed).
 //
 // Clients can share a backend only if they cannot observe the sharing. Lanes are therefore grouped by server, user,
 // database and settings, and accept only plain reads whose earlier executions were quick and returned little data. A
@@ -9,7 +8,6 @@ import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
 import type { StatementCacheEntry } from '@understudy/core/sql';
-import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { RouterFailure } from '../errors.ts';
@@ -30,17 +28,9 @@ const READS_IN_FLIGHT_BEFORE_NEW_LANE = 64;
 /** An idle lane goes back to the pool after this time. */
 const LANE_IDLE_TIMEOUT_MS = 1_000;
 const SWEEP_INTERVAL_MS = 25;
-/**
- * A statement may be multiplexed once it has run this many times, and its mean duration and response size are within
- * the limits below.
- */
-const MIN_RUNS_BEFORE_MULTIPLEXING = 3;
-const MAX_MEAN_DURATION_MS = 5;
+
 /** Number of CPU cores that a server is assumed to have. Used by {@link estimateDurationOnIdleServerMs}. */
 const ASSUMED_CORES = 2;
-const MAX_MEAN_RESPONSE_BYTES = 16 * 1024;
-const MAX_REQUEST_BYTES = 8 * 1024;
-const MAX_REQUEST_MESSAGES = 8;
 
 interface LaneGroup {
   readonly lanes: MultiplexedLane[];
@@ -105,85 +95,6 @@ interface PendingLane {
 export type MultiplexedLaneOpenResult = 'open' | 'cancelled' | 'failed';
 
 /**
- * A session that sets one of these timeouts uses no lane, because the server would not count the time that a read
- * spends queued behind other clients' reads.
- */
-const TIMEOUT_SETTINGS = ['statement_timeout', 'transaction_timeout'] as const;
-
-/**
- * Returns true for one complete, plain read, executed once, that neither needs nor leaves state on its connection. It
- * may use a lane if it also passes {@link isQuickAndSmall}.
- */
-export function isStatelessRead(request: ClientRequest, settings: SettingValueMap): boolean {
-  if (
-    !request.complete ||
-    request.hasNextPart ||
-    request.progress.needsDedicatedConnection ||
-    request.progress.sentMessageCount > 0 ||
-    request.bytes > MAX_REQUEST_BYTES ||
-    request.messages.length > MAX_REQUEST_MESSAGES
-  )
-    return false;
-  if (
-    request.statements.length !== 1 ||
-    request.effects.length > 0 ||
-    request.runsUnknownSql ||
-    request.destination !== 'replica'
-  )
-    return false;
-  for (const statement of request.texts)
-    if (!statement.parsed.isMultiplexable || readsConnectionAddress(statement)) return false;
-  for (const name of TIMEOUT_SETTINGS) if (settings.values.has(name)) return false;
-  // A client that receives server log messages would see the router's internal names for prepared statements in them.
-  if (settings.receivesLogMessages) return false;
-  return request.kind === 'query' || (request.kind === 'extended' && request.messages.every(isStatelessMessage));
-}
-
-/** Returns true if the earlier executions of the request's statements were quick and returned little data. */
-export const isQuickAndSmall = ({ texts }: ClientRequest): boolean => texts.every(hasBeenQuickAndSmall);
-
-function hasBeenQuickAndSmall({ runStats }: StatementCacheEntry): boolean {
-  return (
-    runStats.runCount >= MIN_RUNS_BEFORE_MULTIPLEXING &&
-    runStats.meanDurationMs <= MAX_MEAN_DURATION_MS &&
-    runStats.meanResponseBytes <= MAX_MEAN_RESPONSE_BYTES &&
-    !runStats.failedAsReadOnly
-  );
-}
-
-/**
- * Returns true if the statement queries the connection's network address. A lane may use a Unix socket, which has no
- * such address.
- */
-function readsConnectionAddress({ parsed }: StatementCacheEntry): boolean {
-  for (const { name } of parsed.functions)
-    if (name.startsWith('inet_server_') || name.startsWith('inet_client_')) return true;
-  return false;
-}
-
-/** Returns true for messages that belong to a single read and leave no state on the connection. */
-function isStatelessMessage({ type, statement, chunk, end }: ClientRequest['messages'][number]): boolean {
-  switch (type) {
-    case FrontendMessageType.parse:
-    case FrontendMessageType.bind:
-    case FrontendMessageType.describe:
-      return (
-        statement !== null &&
-        statement.state !== 'refused' &&
-        statement.conflictsWith === null &&
-        statement.deallocates === null
-      );
-    case FrontendMessageType.execute:
-      // The last four bytes are the row limit. Zero fetches all rows.
-      return statement !== null && chunk.readInt32BE(end - 4) === 0;
-    case FrontendMessageType.sync:
-      return true;
-    default:
-      return false;
-  }
-}
-
-/**
  * Estimates how long a statement would have taken on an otherwise idle server. Under load, a statement mostly waits for
  * a CPU. Without this correction, quick statements would look too slow for a lane, and would stay on dedicated
  * connections, which add to the load.
@@ -237,7 +148,6 @@ export class MultiplexedLaneManager {
    * Returns null if no lane has capacity and none is being opened.
    */
   send(submission: MultiplexedReadSubmission): MultiplexedLaneRead | Promise<MultiplexedLaneOpenResult> | null {
-    if (this.#options.lanes === 'off') return null;
     const group = this.#findGroup(submission);
     const now = performance.now();
     const batchTarget = this.#batch !== null && batchHasCapacity(this.#batch) ? this.#batch.lane : null;

@@ -17,7 +17,7 @@ import { Deque } from '../backend/deque.ts';
 import type { ResponseProgress } from '../backend/pending-responses.ts';
 import { restoreClientStatementNamesInError } from '../backend/prepared-statements.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { markForReparse, RESULT_TYPE_CHANGED_ERROR } from '../requests/prepare.ts';
+import { RESULT_TYPE_CHANGED_ERROR, usedCachedParse } from '../requests/prepare.ts';
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import { type SendContext, sendRequest } from '../requests/send-request.ts';
 
@@ -226,7 +226,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     const fields = readErrorFields(chunk, start, end);
     // The server is closing the connection. `onLost` handles the consequences.
     if (fields.severity === 'FATAL' || fields.severity === 'PANIC') return;
-    if (markForReparse(read.request)) return evict(read, this.connection, 'anew');
+    if (usedCachedParse(read.request)) return evict(read, this.connection, 'anew');
     if (isReplicaSpecificError(fields)) {
       read.replicaError = fields;
       return;

@@ -22,8 +22,6 @@ interface ConnectAttempt {
   /** The server ID to record on the connection. */
   readonly member?: string;
   readonly signal?: AbortSignal;
-  /** True to keep the server's default_transaction_isolation, in order to read it. Only a primary allows that. */
-  readonly keepsDefaultIsolation?: boolean;
 }
 
 /**
@@ -81,7 +79,7 @@ async function openInternalConnection(
   address: ServerAddress,
   { user, database, credential }: LoginTarget,
   { serverTls, connect = null, connectTimeoutMs }: InternalConnectOptions,
-  { member = '', signal, keepsDefaultIsolation }: ConnectAttempt,
+  { member = '', signal }: ConnectAttempt,
 ): Promise<BackendConnection> {
   const connection = await BackendConnection.open({
     address,
@@ -107,9 +105,9 @@ async function openInternalConnection(
   // The names depend on the server's version, so they cannot go into the startup message. The caller's first query is
   // pipelined behind these statements, and reports their failure or a lost connection.
   const major = Number.parseInt(connection.parameters.get('server_version') ?? '0', 10);
-  const statements = Object.entries(getInternalSessionSettings(major))
-    .filter(([name]) => !(keepsDefaultIsolation && name === 'default_transaction_isolation'))
-    .map(([name, value]) => `SET ${name} = '${value}'`);
+  const statements = Object.entries(getInternalSessionSettings(major)).map(
+    ([name, value]) => `SET ${name} = '${value}'`,
+  );
   const onError = ({ severity, message }: ErrorFields): void => {
     if (severity === 'ERROR') connection.destroy(new Error(`could not override the session's defaults: ${message}`));
   };

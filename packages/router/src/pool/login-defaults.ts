@@ -9,7 +9,7 @@ import { ADDRESS_AND_SERVER_RUN_ID_COLUMNS, recordAddressAndServerRunId } from '
 const DATABASE_OID_SQL =
   '(SELECT d.oid FROM pg_catalog.pg_database AS d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database())';
 /** Selects the ALTER ROLE … SET and ALTER DATABASE … SET entries that apply to this login. */
-const ROLE_SETTINGS_SQL = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
+export const ROLE_SETTINGS_SQL: string = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
   WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, ${DATABASE_OID_SQL}])
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
 /**
@@ -27,17 +27,17 @@ const DEFAULTS_VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json
  *   several entries, the last one wins.
  * - Settings of an extension that is not loaded yet are excluded, because they may be superuser-only.
  */
-const DEFAULT_VALUES_SQL = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given, is_custom) ORDER BY of_role, of_database) FROM (
-  SELECT pg_catalog.lower(s.name), s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[]), false, false, false
+const DEFAULT_VALUES_SQL = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given, is_custom, is_from_client) ORDER BY of_role, of_database) FROM (
+  SELECT pg_catalog.lower(s.name), s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[]), false, s.source OPERATOR(pg_catalog.=) 'client', false, false
     FROM pg_catalog.pg_settings AS s
     WHERE s.context OPERATOR(pg_catalog.=) 'user' AND s.name !~ '^(transaction_(isolation|read_only|deferrable)$|role$|seed$|session_authorization$)'
-  UNION ALL SELECT 'role', r, r OPERATOR(pg_catalog.<>) 'none', false, false, false FROM pg_catalog.current_setting('role') AS r
-  UNION ALL SELECT n, pg_catalog.substr(c, pg_catalog.length(n) OPERATOR(pg_catalog.+) 2), true, true, s.setrole OPERATOR(pg_catalog.<>) 0, s.setdatabase OPERATOR(pg_catalog.<>) 0
+  UNION ALL SELECT 'role', r, r OPERATOR(pg_catalog.<>) 'none', false, false, false, false FROM pg_catalog.current_setting('role') AS r
+  UNION ALL SELECT n, pg_catalog.substr(c, pg_catalog.length(n) OPERATOR(pg_catalog.+) 2), true, true, false, s.setrole OPERATOR(pg_catalog.<>) 0, s.setdatabase OPERATOR(pg_catalog.<>) 0
     FROM (${ROLE_SETTINGS_SQL}) AS s, pg_catalog.unnest(s.setconfig) AS c, pg_catalog.lower(pg_catalog.split_part(c, '=', 1) COLLATE pg_catalog."C") AS n
     WHERE n OPERATOR(pg_catalog.~~) '%.%' AND n OPERATOR(pg_catalog.!~~) 'understudy.%'
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_settings AS listed WHERE pg_catalog.lower(listed.name) OPERATOR(pg_catalog.=) n)
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_extension AS e WHERE e.extname OPERATOR(pg_catalog.=) pg_catalog.split_part(n, '.', 1))
-  ) AS found (name, value, is_given, is_custom, of_role, of_database)`;
+  ) AS found (name, value, is_given, is_custom, is_from_client, of_role, of_database)`;
 
 /** Thrown when the database name that a client logged in to now refers to a different database. */
 export class DatabaseReplacedError extends LoginRefused {
@@ -52,9 +52,11 @@ export class DatabaseReplacedError extends LoginRefused {
 
 /**
  * Default values by setting name. `isGiven` is true if the value comes from ALTER ROLE or ALTER DATABASE. `isCustom` is
- * true for a custom setting, which pg_settings does not list.
+ * true for a custom setting, which pg_settings does not list. `isFromClient` is true for a startup parameter.
  */
-type DefaultValues = Readonly<Record<string, readonly [value: string | null, isGiven: boolean, isCustom?: boolean]>>;
+type DefaultValues = Readonly<
+  Record<string, readonly [value: string | null, isGiven: boolean, isCustom?: boolean, isFromClient?: boolean]>
+>;
 
 interface VersionedDefaults {
   readonly version: string | null;
@@ -99,13 +101,13 @@ export class LoginDefaults {
   }
 
   /**
-   * Returns the default of a setting for this user's clients: the value from ALTER ROLE or ALTER DATABASE, or else
-   * `configured`, the server's current one. Returns null if no connection could read the defaults.
+   * Returns the default of a setting for this user's clients, or null if no connection could read it. `configured` is
+   * the cluster's current value, if that is known. It applies unless the login, the role or the database has its own.
    */
-  getValue(name: string, configured: string | null): string | null {
+  getValue(name: string, configured: string | undefined): string | null {
     const found = this.#original?.values[name];
     if (found === undefined) return null;
-    return found[1] ? found[0] : configured;
+    return found[1] || found[3] ? found[0] : (configured ?? found[0]);
   }
 
   /**

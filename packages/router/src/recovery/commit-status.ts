@@ -36,7 +36,7 @@ const unknownStatus = (reason: string): CommitStatus => ({ kind: 'unknown', reas
  */
 export async function resolveCommitStatus(
   commit: LostCommit,
-  { context, backends }: SessionComponents,
+  { context, backends }: SessionComponents<'context' | 'backends'>,
   deadlineAtMs: number,
 ): Promise<CommitStatus> {
   const { xid } = commit;
@@ -70,7 +70,7 @@ async function queryCommitStatusOnPrimary(
   commit: InDoubtCommit,
   mode: 'query-status' | 'check-same-primary',
   topology: Topology,
-  { backends }: Pick<SessionComponents, 'backends'>,
+  { backends }: SessionComponents<'backends'>,
 ): Promise<CommitStatus | null> {
   const { term, primary } = topology;
   if (primary.kind !== 'open') return null;

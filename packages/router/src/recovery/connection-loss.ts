@@ -14,12 +14,13 @@ import { SessionEnded } from '../backend/errors.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { type ClientRequest, isCommit } from '../requests/client-request.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
-import { recordLostAttempt } from '../requests/request-state.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { describeLostRequests } from './describe-requests.ts';
 import { toRouterFailure } from './failures.ts';
-import { markTransactionLost } from './replay-trigger.ts';
+import { joinReplayGateIfLocked } from './replay-trigger.ts';
 import { findUnnoticedWrites } from './unnoticed-writes.ts';
+
+type Components = SessionComponents<'context' | 'classifier' | 'catalog' | 'state' | 'queue' | 'responder'>;
 
 /** A lost connection, with the work that was on it. */
 export interface ConnectionLoss {
@@ -35,11 +36,7 @@ export interface ConnectionLoss {
 }
 
 /** Queues the lost requests again or fails them, and keeps or drops the open transaction. May end the session. */
-export function recoverFromConnectionLoss(
-  components: SessionComponents,
-  loop: SessionLoop,
-  loss: ConnectionLoss,
-): void {
+export function recoverFromConnectionLoss(components: Components, loop: SessionLoop, loss: ConnectionLoss): void {
   const { context, state } = components;
   const { from, lost } = loss;
   if (state.transaction?.connection === from) findUnnoticedWrites(components);
@@ -51,11 +48,10 @@ export function recoverFromConnectionLoss(
   }
   for (const { request } of lost) {
     context.freshness.onReadFailed(from.member, 'started');
-    recordLostAttempt(request, from.member, performance.now());
+    request.progress.recordAttempt({ kind: 'lost', member: from.member, atMs: performance.now() });
   }
   const transaction = state.transaction?.connection === from ? state.transaction : null;
-  const hasLostCommit = lost.some(({ request }) => request.statements.some(isCommit));
-  if (transaction !== null) transaction.hasUntrackedCommit = hasLostCommit && !state.transactionMayHaveWritten;
+
   switch (decision.kind) {
     case 'replay':
       if (transaction !== null) state.pins.revertUncommittedChannels();
@@ -63,13 +59,12 @@ export function recoverFromConnectionLoss(
       return requeueWithDoubts(components, loss, decision.doubts);
     case 'check-commit-status':
       state.recordConnectionLost(from, true);
-      if (transaction !== null) transaction.unauditedRequests = [...loss.unauditedRequests];
       return requeueWithDoubts(components, loss, decision.doubts);
     case 'abandon': {
       const isUnknown = decision.requests.some(each => each.kind === 'fail' && each.error === 'outcome-unknown');
       if (isUnknown || transaction !== null) context.stats.countRetry(isUnknown ? 'commit-unknown' : 'given-up');
       if (transaction !== null) {
-        if (hasLostCommit) state.pins.recordTransactionEnd('unknown');
+        if (hasLostCommit(loss)) state.pins.recordTransactionEnd('unknown');
         state.pins.revertUncommittedChannels();
       }
       state.recordConnectionLost(from, lost.length > 0, decision.reason);
@@ -81,8 +76,11 @@ export function recoverFromConnectionLoss(
   }
 }
 
+const hasLostCommit = ({ lost }: ConnectionLoss): boolean =>
+  lost.some(({ request }) => request.statements.some(isCommit));
+
 function describeLoss(
-  { state }: SessionComponents,
+  { state }: SessionComponents<'state'>,
   { from, lost, cause, hasLostSettings }: ConnectionLoss,
 ): ConnectionLossFacts {
   const { transaction, pins } = state;
@@ -105,15 +103,23 @@ function describeLoss(
   };
 }
 
-function requeueWithDoubts(components: SessionComponents, loss: ConnectionLoss, doubts: readonly RequestDoubt[]): void {
+function requeueWithDoubts(components: Components, loss: ConnectionLoss, doubts: readonly RequestDoubt[]): void {
   const { from, lost, retrying } = loss;
-  if (components.state.transaction?.connection === from) markTransactionLost(components, from);
+  const { state } = components;
+  if (state.transaction?.connection === from) {
+    state.transaction.becomeLost({
+      run: { term: from.term, startedAtMs: from.serverRunId?.startedAtMs ?? null },
+      hasUntrackedCommit: hasLostCommit(loss) && !state.transactionMayHaveWritten,
+      unauditedRequests: [...loss.unauditedRequests],
+    });
+    joinReplayGateIfLocked(components);
+  }
   lost.forEach((entry, i) => markForRecovery(entry, doubts[i] ?? 'none', i === 0));
   components.queue.requeue([...retrying, ...lost.map(({ request }) => request)]);
 }
 
 function retryOrFail(
-  { context, state, queue, responder }: SessionComponents,
+  { context, state, queue, responder }: SessionComponents<'context' | 'state' | 'queue' | 'responder'>,
   { lost, retrying }: ConnectionLoss,
   decisions: readonly (Retry | RecoveryFailure)[],
 ): void {
@@ -140,17 +146,14 @@ function retryOrFail(
 /** `wasRunning` is true for the first request in flight. The backend had not started the later ones. */
 function markForRecovery(entry: InFlightRequest, doubt: RequestDoubt, wasRunning: boolean): void {
   const { request, connection } = entry;
-  if (request.state.kind !== 'retrying') return;
+
   const { address: server, role, term, closeReason } = connection;
-  request.state = {
-    kind: 'in-doubt',
-    loss: request.state.loss,
-    doubt: doubt === 'commit' ? { kind: doubt, commit: toLostCommit(entry) } : { kind: doubt },
-    silentClose:
-      wasRunning && closeReason.closedWithoutMessage
-        ? { server, atMs: performance.now(), primaryTerm: role === 'primary' ? term : null }
-        : null,
-  };
+  request.progress.raiseDoubt(
+    doubt === 'commit' ? { kind: doubt, commit: toLostCommit(entry) } : { kind: doubt },
+    wasRunning && closeReason.closedWithoutMessage
+      ? { server, atMs: performance.now(), primaryTerm: role === 'primary' ? term : null }
+      : null,
+  );
 }
 
 function toLostCommit({ connection, commit, withheldMessages, withheldCommandComplete }: InFlightRequest): LostCommit {

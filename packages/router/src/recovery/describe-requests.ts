@@ -2,7 +2,6 @@
 
 import type { LostRequestFacts } from '@understudy/core/recovery';
 import { isEndOfTransaction } from '@understudy/core/sql';
-import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import {
   type ClientRequest,
   findSessionSetupServer,
@@ -38,7 +37,7 @@ export function describeLostRequests(
       control: describeControl(request),
       isComplete: request.complete,
       isSplit,
-      isOutOfAttempts: request.progress.attempts >= MAX_REQUEST_ATTEMPTS,
+      isOutOfAttempts: request.progress.isOutOfAttempts,
       isReplicaRead:
         (request.kind !== 'function' && request.destination === 'replica' && request.complete) ||
         findSessionSetupServer(request) !== null,

@@ -17,7 +17,7 @@ const CATALOG_POLL_MS = 200;
  * requests, and the queued ones that the lost server may have run: `head` and those behind it in its transaction.
  */
 export async function findExternalEffect(
-  { classifier, catalog, state, queue }: SessionComponents,
+  { classifier, catalog, state, queue }: SessionComponents<'classifier' | 'catalog' | 'state' | 'queue'>,
   head: ClientRequest,
   deadlineAtMs: number,
 ): Promise<string | null> {
@@ -42,7 +42,7 @@ export async function findExternalEffect(
 }
 
 /** Waits until the router has a cached copy of the database's catalog, or until the deadline passes. */
-export async function awaitCatalog({ catalog }: SessionComponents, deadlineAtMs: number): Promise<void> {
+export async function awaitCatalog({ catalog }: SessionComponents<'catalog'>, deadlineAtMs: number): Promise<void> {
   while (catalog.lookup.snapshot === null && performance.now() < deadlineAtMs) {
     catalog.recordUse([]);
     await catalog.waitForLoad(CATALOG_POLL_MS);
@@ -50,5 +50,5 @@ export async function awaitCatalog({ catalog }: SessionComponents, deadlineAtMs:
 }
 
 /** Returns the time (monotonic clock) until which recovery may wait for the request: as long as for a primary. */
-export const getRecoveryDeadlineMs = ({ context }: SessionComponents, request: ClientRequest): number =>
+export const getRecoveryDeadlineMs = ({ context }: SessionComponents<'context'>, request: ClientRequest): number =>
   request.arrivedAtMs + context.options.holdTimeoutMs;

@@ -9,15 +9,17 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { quoteAsciiIdentifier } from '../backend/settings-set.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 
+type Components = SessionComponents<'context' | 'state' | 'backends'>;
+
 const XMAX_SQL = 'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())';
 
 /** Hands over the LISTEN of one session. */
 export class ListenerHandover {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   /** The connection has delivered the notifications of all transactions below `belowXid`. Null outside a switchover. */
   #delivered: { readonly connection: BackendConnection; readonly belowXid: string } | null = null;
 
-  constructor(components: SessionComponents) {
+  constructor(components: Components) {
     this.#components = components;
   }
 

@@ -4,7 +4,6 @@
 import { decideRecovery, type RequestRecoveryDecision, type RequestRecoveryFacts } from '@understudy/core/recovery';
 import { backend } from '@understudy/wire';
 import { didBackendCrash } from '../backend/crash-detection.ts';
-import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
@@ -16,18 +15,22 @@ import { findExternalEffect, getRecoveryDeadlineMs } from './external-effects.ts
 import { toRouterFailure } from './failures.ts';
 import { lostRequestMayHaveWritten, mayHaveChangedSessionState } from './reclassify-lost-requests.ts';
 
+type Components = SessionComponents<
+  'context' | 'classifier' | 'catalog' | 'client' | 'state' | 'queue' | 'backends' | 'responder'
+>;
+
 type Findings = RequestRecoveryFacts['findings'];
 type Check = Extract<RequestRecoveryDecision, { kind: 'check' }>;
 
 /** Recovers the request at the head of the session's queue. Call this only while nothing is in flight. */
 export async function recoverLostRequest(
-  components: SessionComponents,
+  components: Components,
   waiter: RequestWaiter,
   request: ClientRequest,
   recovery: RequestInDoubt,
 ): Promise<void> {
   const { context, state, queue } = components;
-  const { doubt, loss } = recovery;
+  const { doubt } = recovery;
   const findings: Findings = {};
   const decide = (): RequestRecoveryDecision => decideRecovery(describe(components, request, recovery, findings));
   let decision = decide();
@@ -35,7 +38,7 @@ export async function recoverLostRequest(
     Object.assign(findings, await check(components, request, recovery, decision));
   if (queue.head !== request) return;
   if (decision.kind === 'committed' && doubt.kind === 'commit') return acknowledge(components, request, doubt.commit);
-  request.state = { kind: 'retrying', loss };
+  request.progress.resolveDoubt();
   if (doubt.kind === 'commit' || doubt.kind === 'rolled-back') {
     const isUnknown = decision.kind === 'fail' && decision.error === 'outcome-unknown';
     const failure = isUnknown ? 'commit-unknown' : 'given-up';
@@ -49,8 +52,8 @@ export async function recoverLostRequest(
 }
 
 function describe(
-  { state, catalog }: SessionComponents,
-  { progress: { attempts } }: ClientRequest,
+  { state, catalog }: SessionComponents<'state' | 'catalog'>,
+  { progress: { isOutOfAttempts } }: ClientRequest,
   { doubt, silentClose }: RequestInDoubt,
   findings: Findings,
 ): RequestRecoveryFacts {
@@ -63,14 +66,14 @@ function describe(
     },
     doubt: doubt.kind,
     mayHaveCrashedBackend: silentClose !== null,
-    isOutOfAttempts: attempts >= MAX_REQUEST_ATTEMPTS,
+    isOutOfAttempts,
     mayHaveForeignTables: catalog.lookup.snapshot?.hasForeignTables !== false,
     findings,
   };
 }
 
 async function check(
-  components: SessionComponents,
+  components: Components,
   request: ClientRequest,
   { doubt, silentClose }: RequestInDoubt,
   { subject }: Check,
@@ -90,7 +93,7 @@ async function check(
 }
 
 function didCrash(
-  { context: { topologyTracker } }: SessionComponents,
+  { context: { topologyTracker } }: Components,
   { server, atMs, primaryTerm }: NonNullable<RequestInDoubt['silentClose']>,
 ): Promise<boolean> {
   const isPrimaryReplaced = (): boolean => {
@@ -101,9 +104,9 @@ function didCrash(
 }
 
 /** Sends the client the response that the lost server would have sent for its commit. */
-async function acknowledge(components: SessionComponents, request: ClientRequest, commit: LostCommit): Promise<void> {
+async function acknowledge(components: Components, request: ClientRequest, commit: LostCommit): Promise<void> {
   const { context, state, client, responder, queue } = components;
-  const requests = [...(state.transaction?.unauditedRequests ?? []), request];
+  const requests = [...(state.transaction?.loss?.unauditedRequests ?? []), request];
   const mayHaveChangedState = await mayHaveChangedSessionState(requests, components);
   context.stats.countRetry('commit-committed');
   context.freshness.recordCommit(state.consistencyState);
@@ -118,7 +121,7 @@ async function acknowledge(components: SessionComponents, request: ClientRequest
  * Reverts the LISTEN and UNLISTEN commands that did not commit. If there were any, closes the connection that was used
  * to query the commit status, because that connection listens on the wrong channels.
  */
-function revertUncommittedChannels({ state, backends }: SessionComponents): void {
+function revertUncommittedChannels({ state, backends }: SessionComponents<'state' | 'backends'>): void {
   const { primary } = backends;
   if (!state.pins.revertUncommittedChannels() || primary === null) return;
   backends.detach(primary);

@@ -9,10 +9,9 @@ import {
   type TransactionRecoveryDecision,
   type TransactionRecoveryFacts,
 } from '@understudy/core/recovery';
-import { isEndOfTransaction, UNSPECIFIED_TRANSACTION_MODES } from '@understudy/core/sql';
+import { isEndOfTransaction } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { serverLostRollbackError, transactionReplayFailedError } from '../errors.ts';
-import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import {
@@ -23,7 +22,7 @@ import {
 } from '../requests/client-request.ts';
 import { customSettingNamesDefinedBy } from '../state/checkout-facts.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
-import { OpenTransaction } from '../state/open-transaction.ts';
+import type { OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
 import { awaitCatalog, findExternalEffect, getRecoveryDeadlineMs } from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
@@ -32,6 +31,10 @@ import { readLocksAfterReplay } from './replay-locks.ts';
 import { isRollbackWaitingForReplay, joinReplayGateIfLocked, mustRetakeLocks } from './replay-trigger.ts';
 import { findUnnoticedWrites } from './unnoticed-writes.ts';
 
+type Components = SessionComponents<
+  'context' | 'classifier' | 'catalog' | 'sendContext' | 'state' | 'queue' | 'backends' | 'responder'
+>;
+
 /** Other work may be waiting for the replay, so a wait for the catalog must notice a new primary soon. */
 const CATALOG_POLL_MS = 20;
 
@@ -39,10 +42,10 @@ type Findings = TransactionRecoveryFacts['findings'];
 
 /** Recovers the open transaction of one session. */
 export class TransactionRecovery {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #waiter: RequestWaiter;
 
-  constructor(components: SessionComponents, waiter: RequestWaiter) {
+  constructor(components: Components, waiter: RequestWaiter) {
     this.#components = components;
     this.#waiter = waiter;
   }
@@ -72,8 +75,7 @@ export class TransactionRecovery {
       return 'dispatched';
     }
     if (decision.kind !== 'end') return null;
-    if (decision.outcome === 'commit')
-      state.transaction = new OpenTransaction(UNSPECIFIED_TRANSACTION_MODES, transaction.hints);
+    if (decision.outcome === 'commit') state.forgetTransactionWork();
     else if (state.status === 'E') state.markFailureReported('E');
     else if (!isDeferredTransactionControl(state, request))
       state.abandonTransaction(serverLostRollbackError('its client rolled it back'));
@@ -144,7 +146,7 @@ export class TransactionRecovery {
       mayHaveChanges: state.transactionMayHaveChanges,
       mayHaveHeldLocks: mustRetakeLocks(state),
       hasWritten: state.transactionHasWritten,
-      hasUntrackedCommit: transaction.hasUntrackedCommit && transaction.lostOn !== null,
+      hasUntrackedCommit: transaction.loss?.hasUntrackedCommit === true,
       findings,
     });
   }
@@ -190,10 +192,8 @@ export class TransactionRecovery {
         return { kind: 'failed', reason: `statement ${outcome.index + 1} has another answer there${statement}` };
       }
       case 'lost':
-        request.progress.connectFailures += 1;
-        return request.progress.connectFailures < MAX_REQUEST_ATTEMPTS
-          ? null
-          : { kind: 'failed', reason: outcome.cause.message };
+        request.progress.recordAttempt({ kind: 'no-connection' });
+        return request.progress.isOutOfConnectAttempts ? { kind: 'failed', reason: outcome.cause.message } : null;
     }
   }
 
@@ -216,8 +216,8 @@ export class TransactionRecovery {
 
   #resume(transaction: OpenTransaction, connection: BackendConnection): void {
     const { context, state, backends } = this.#components;
-    if (transaction.lostOn !== null) context.stats.countRetry('carried-over');
-    transaction.connection = connection;
+    if (transaction.loss !== null) context.stats.countRetry('carried-over');
+    transaction.becomeOpen(connection);
     // Otherwise the client's next fetch would read from the portal of a replayed request, and might seem complete.
     if (transaction.unnamedPortal !== 'recorded') connection.statementCache.invalidateUnnamedPortal();
     const effects = transaction.recordedRequests.flatMap(recorded => recorded.request.effects);

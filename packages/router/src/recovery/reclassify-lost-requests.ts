@@ -15,7 +15,7 @@ import {
 
 const CATALOG_POLL_MS = 200;
 
-type CatalogComponents = Pick<SessionComponents, 'classifier' | 'catalog' | 'context'>;
+type CatalogComponents = SessionComponents<'classifier' | 'catalog' | 'context'>;
 
 /** Resolves to true if any of these completed requests may have changed session state. */
 export const mayHaveChangedSessionState = (
@@ -54,7 +54,7 @@ async function anyMatchesWithCurrentCatalog(
   for (;;) {
     for (const request of requests) {
       reclassifyRequest(request, classifier);
-      request.progress.usedStaleCatalog = catalog.isStale;
+      request.progress.recordCatalogState({ isStale: catalog.isStale });
     }
     const matches = requests.filter(predicate);
     if (matches.length === 0) return false;

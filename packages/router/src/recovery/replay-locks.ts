@@ -35,14 +35,14 @@ export async function readLocksAfterReplay(
 
 async function findFirstXidAfterLoss(
   { topologyTracker }: SessionContext,
-  { lostOn }: OpenTransaction,
+  { loss }: OpenTransaction,
   { term, serverRunId }: BackendConnection,
 ): Promise<string | null> {
-  if (lostOn === null) return null;
-  const hasRestarted = term === lostOn.term && serverRunId?.startedAtMs !== lostOn.startedAtMs;
+  if (loss === null) return null;
+  const hasRestarted = term === loss.run.term && serverRunId?.startedAtMs !== loss.run.startedAtMs;
   const deadlineAtMs = performance.now() + (hasRestarted ? RESTART_REPORT_TIMEOUT_MS : 0);
   for (;;) {
-    const xid = topologyTracker.xidBoundaries.findFirstXidAfter(lostOn, topologyTracker.topology);
+    const xid = topologyTracker.xidBoundaries.findFirstXidAfter(loss.run, topologyTracker.topology);
     const remainingMs = deadlineAtMs - performance.now();
     if (xid !== null || remainingMs <= 0) return xid;
     await topologyTracker.waitForNextTopology(remainingMs).finished;

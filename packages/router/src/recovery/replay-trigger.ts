@@ -4,20 +4,13 @@
 import { performance } from 'node:perf_hooks';
 import { routeReason } from '@understudy/core/routing';
 import { FrontendMessageType, frontend } from '@understudy/wire';
-import type { BackendConnection } from '../backend/connection.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest, createRequest, getCommitOrRollback } from '../requests/client-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 
-/** Records that the open transaction has lost this connection and is kept for a replay. */
-export function markTransactionLost(components: SessionComponents, from: BackendConnection): void {
-  components.state.transaction?.markLost({ term: from.term, startedAtMs: from.serverRunId?.startedAtMs ?? null });
-  joinReplayGateIfLocked(components);
-}
-
 /** Makes the router's other work wait for the replay of the lost transaction, if that may have held locks. */
-export function joinReplayGateIfLocked({ context, state }: SessionComponents): void {
-  const run = state.transaction?.lostOn;
+export function joinReplayGateIfLocked({ context, state }: SessionComponents<'context' | 'state'>): void {
+  const run = state.transaction?.loss?.run;
   if (run && mustRetakeLocks(state)) context.replayGate.join(state, run);
 }
 
@@ -25,8 +18,7 @@ export function joinReplayGateIfLocked({ context, state }: SessionComponents): v
 export function mustRetakeLocks(state: SessionState): boolean {
   const { transaction } = state;
   return (
-    transaction !== null &&
-    transaction.lostOn !== null &&
+    transaction?.place.kind === 'lost' &&
     transaction.recordedRequests.length > 0 &&
     state.transactionMayHaveWritten &&
     !state.hasUnresolvedLoss
@@ -37,9 +29,9 @@ export function mustRetakeLocks(state: SessionState): boolean {
  * Call this when the session's queue is empty. If a replay is due, queues an empty request and returns it. That request
  * is routed and gets a connection like a client's, which starts the replay.
  */
-export function queueReplayTrigger({ state, queue }: SessionComponents): ClientRequest | undefined {
+export function queueReplayTrigger({ state, queue }: SessionComponents<'state' | 'queue'>): ClientRequest | undefined {
   if (!mustRetakeLocks(state)) return undefined;
-  const request = createRequest('query', performance.now());
+  const request = createRequest('query', performance.now(), { kind: 'replay-trigger' });
   const chunk = frontend.encodeQuery('');
   const type = FrontendMessageType.query;
   request.messages.push({
@@ -51,15 +43,14 @@ export function queueReplayTrigger({ state, queue }: SessionComponents): ClientR
     targetsPortal: false,
     nameChange: null,
   });
-  request.progress.primaryReason = routeReason('in-transaction');
-  request.state = { kind: 'replay-trigger' };
+  request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('in-transaction') });
   queue.enqueue(request);
   return request;
 }
 
 /** Returns true if the client's next request is a ROLLBACK, and is waiting only for a replay that the router began. */
-export function isRollbackWaitingForReplay({ queue }: SessionComponents): boolean {
+export function isRollbackWaitingForReplay({ queue }: SessionComponents<'queue'>): boolean {
   const { head, last } = queue;
-  if (head?.state.kind !== 'replay-trigger' || queue.size !== 2) return false;
+  if (head?.progress.state.kind !== 'replay-trigger' || queue.size !== 2) return false;
   return last !== undefined && last.complete && getCommitOrRollback(last) === 'rollback';
 }

@@ -66,7 +66,7 @@ export async function replayTransaction(
   let rewritten: ReadonlyMap<RecordedRequest, RewrittenInsert> = new Map();
   try {
     if (sequenceMode === 'reuse') rewritten = await rewriteInsertsToReuseSequenceValues(recordedRequests, connection);
-    transaction.hasReusedSequenceValues = rewritten.size > 0;
+    transaction.recordReplay({ reusesSequenceValues: rewritten.size > 0 });
     if (transaction.modes !== null) {
       prependBeginToNextRequest(transaction, connection);
       const mayChangeModes = recordedRequests.some(({ request }) => request.statements.some(setsTransactionModes));
@@ -165,7 +165,7 @@ function replayBatch(
     );
     // Pipeline all requests. If any response differs, the whole transaction is rolled back anyway.
     for (const request of requests) {
-      request.progress.sentMessageCount = 0;
+      request.progress.markSent(0);
       sendRequest(request, connection, sendContext);
     }
     connection.flush();

@@ -16,17 +16,21 @@ import type { SessionLoss } from '../state/session-loss.ts';
 import { ListenerHandover } from './listener-handover.ts';
 import { mayHaveChangedSessionState } from './reclassify-lost-requests.ts';
 
+type Components = SessionComponents<
+  'context' | 'classifier' | 'catalog' | 'client' | 'state' | 'queue' | 'inFlight' | 'backends'
+>;
+
 const CATALOG_POLL_MS = 200;
 
 /** Acts on the {@link SessionLoss} of one session. */
 export class SessionLossHandler {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #waiter: RequestWaiter;
   readonly #loop: SessionLoop;
   #isVerifying = false;
   readonly listenerHandover: ListenerHandover;
 
-  constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
+  constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
@@ -45,7 +49,7 @@ export class SessionLossHandler {
     const decision = decideOnLostSessionState(this.#gatherFacts(loss));
     switch (decision.kind) {
       case 'continue':
-        state.loss = null;
+        state.clearLoss();
         return true;
       case 'verify':
         if (this.#isVerifying) return false;
@@ -54,8 +58,7 @@ export class SessionLossHandler {
           .catch(() => void (loss.ranStatefulCode = true))
           .then(() => {
             this.#isVerifying = false;
-            this.#loop.processQueue();
-            this.#loop.flushClient();
+            this.#loop.resume();
           });
         return false;
       case 'repeat-settings':
@@ -63,7 +66,7 @@ export class SessionLossHandler {
         this.#repeatSettings(loss.settingRequests ?? []);
         return true;
       case 'resolve-commit':
-        state.lostState = decision.lost;
+        state.confirmLoss(decision.lost);
         return true;
       case 'close':
         context.stats.countRetry('session-closed');
@@ -171,7 +174,7 @@ export class SessionLossHandler {
   /** Queues the requests again, so that they wait for a primary like any others. The client has had their responses. */
   #repeatSettings(requests: readonly ClientRequest[]): void {
     const { state, queue, client } = this.#components;
-    state.loss = null;
+    state.clearLoss();
     client.discardResponses(requests.length, () => state.recordSettingsLost());
     queue.requeue(requests);
   }

@@ -5,19 +5,31 @@ import type { BackendConnection } from '../backend/connection.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { isSkipped } from '../requests/request-state.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { recoverLostRequest } from './lost-request.ts';
 import { TransactionRecovery } from './lost-transaction.ts';
 import { mustRetakeLocks } from './replay-trigger.ts';
 
+type Components = SessionComponents<
+  | 'context'
+  | 'classifier'
+  | 'catalog'
+  | 'sendContext'
+  | 'client'
+  | 'state'
+  | 'queue'
+  | 'inFlight'
+  | 'backends'
+  | 'responder'
+>;
+
 /** Recovers the request at the head of one session's queue. */
 export class SessionRecovery {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #waiter: RequestWaiter;
   readonly #transactionRecovery: TransactionRecovery;
 
-  constructor(components: SessionComponents, waiter: RequestWaiter) {
+  constructor(components: Components, waiter: RequestWaiter) {
     this.#components = components;
     this.#waiter = waiter;
     this.#transactionRecovery = new TransactionRecovery(components, waiter);
@@ -26,16 +38,16 @@ export class SessionRecovery {
   /** Returns null if the request can be routed, `blocked` if it must wait, and `dispatched` if it is finished. */
   intercept(request: ClientRequest): 'dispatched' | 'blocked' | null {
     const { context, state, queue, inFlight } = this.#components;
-    const recovery = request.state;
+    const recovery = request.progress.state;
     if (recovery.kind === 'in-doubt')
       return inFlight.size > 0
         ? 'blocked'
         : this.#waiter.blockOn(recoverLostRequest(this.#components, this.#waiter, request, recovery));
     // A request of the client starts the replay just as well.
     if (recovery.kind === 'replay-trigger' && (queue.size > 1 || !mustRetakeLocks(state))) return 'dispatched';
-    if (request.progress.sentMessageCount > 0 || isSkipped(request)) return null;
+    if (request.progress.sentMessageCount > 0 || request.progress.isSkipped) return null;
     const { transaction } = state;
-    const isTransactionLost = transaction !== null && transaction.lostOn !== null && !state.hasUnresolvedLoss;
+    const isTransactionLost = transaction?.place.kind === 'lost' && !state.hasUnresolvedLoss;
     const result = isTransactionLost ? this.#transactionRecovery.decideWithoutServer(request, transaction) : null;
     if (result !== null) return result;
     const { opened } = context.replayGate;

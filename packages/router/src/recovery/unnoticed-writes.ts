@@ -12,23 +12,26 @@ import type { SessionState } from '../state/session-state.ts';
 export function recordLeadingPrimaryRead(state: SessionState, request: ClientRequest): void {
   const { transaction } = state;
   if (transaction === null || state.transactionHasWritten || !request.statements.some(takesSnapshot)) return;
-  const generation = transaction.leadingPrimaryReads?.generation ?? request.classifierGeneration;
-  transaction.leadingPrimaryReads = { generation, lastAtMs: performance.now() };
+  transaction.recordLeadingPrimaryRead(request.classifierGeneration, performance.now());
 }
 
 /**
  * Marks the open transaction as having written if the cached catalog shows that one of its reads may write. Returns
  * `unverified` if that catalog is older than the reads. The caller must then call again after the next poll.
  */
-export function findUnnoticedWrites({ state, classifier, catalog }: SessionComponents): 'verified' | 'unverified' {
+export function findUnnoticedWrites({
+  state,
+  classifier,
+  catalog,
+}: SessionComponents<'state' | 'classifier' | 'catalog'>): 'verified' | 'unverified' {
   const { transaction } = state;
   if (!transaction?.leadingPrimaryReads) return 'verified';
   const { generation, lastAtMs } = transaction.leadingPrimaryReads;
   // Without a record, any change of the catalog may concern the reads.
-  state.transactionHasWritten ||= transaction.replayDisabledReason !== null && generation !== classifier.generation;
+  if (transaction.replayDisabledReason !== null && generation !== classifier.generation) state.recordUnnoticedWrite();
   for (const { request } of transaction.recordedRequests) {
     reclassifyRequest(request, classifier);
-    state.transactionHasWritten ||= mayWrite(request);
+    if (mayWrite(request)) state.recordUnnoticedWrite();
   }
   return catalog.confirmChangesUntil(lastAtMs) ? 'verified' : 'unverified';
 }

@@ -24,7 +24,7 @@ import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import { isLargeObjectCall } from './large-objects.ts';
 import { createRequestProgress, type RequestProgress } from './request-progress.ts';
-import { READY, type RequestState } from './request-state.ts';
+import { type RequestState } from './request-state.ts';
 import type { StatementNameChange } from './statement-names.ts';
 
 /** One client message, as a range of the chunk in which it arrived. */
@@ -53,12 +53,11 @@ export interface ClientMessage {
  * is in a transaction on a replica.
  */
 export interface ClientRequest extends Immutable<RequestContent> {
-  state: RequestState;
   readonly progress: RequestProgress;
 }
 
 /** A request whose content can be changed. Only the code that reads or classifies a client's messages has this view. */
-export type RequestBuilder = RequestContent & Pick<ClientRequest, 'state' | 'progress'>;
+export type RequestBuilder = RequestContent & Pick<ClientRequest, 'progress'>;
 
 /** Gives the functions of this file access to a request's content. */
 const edit = (request: ClientRequest): RequestBuilder => request as RequestBuilder;
@@ -104,7 +103,7 @@ interface RequestContent {
   isTruncated: boolean;
 }
 
-export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number): RequestBuilder {
+export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number, state?: RequestState): RequestBuilder {
   return {
     kind,
     messages: [],
@@ -120,8 +119,7 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number):
     runsUnknownSql: false,
     arrivedAtMs,
     isTruncated: false,
-    state: READY,
-    progress: createRequestProgress(),
+    progress: createRequestProgress(state),
   };
 }
 
@@ -202,7 +200,7 @@ export function freeSentMessagesOfOversizedBatch(request: ClientRequest): readon
   if (request.bytes <= MAX_RETAINED_BYTES) return [];
   const freed = edit(request).messages.splice(1, request.progress.sentMessageCount - 1);
   edit(request).isTruncated = true;
-  request.progress.sentMessageCount = 1;
+  request.progress.markSent(1);
   return freed;
 }
 
@@ -210,15 +208,15 @@ export function freeSentMessagesOfOversizedBatch(request: ClientRequest): readon
 export function removeSentMessages(request: ClientRequest): readonly ClientMessage[] {
   const removed = edit(request).messages.splice(0, request.progress.sentMessageCount);
   for (const { start, end } of removed) edit(request).bytes -= end - start;
-  request.progress.sentMessageCount = 0;
+  request.progress.markSent(0);
   return removed;
 }
 
 /** Empties a request whose messages the router has answered, so that its remaining messages are routed afresh. */
 export function clearRequest(request: ClientRequest): void {
-  const { queuedBytes } = request.progress;
+  const queuedBytes = -request.progress.countQueuedBytes(0);
   Object.assign(request, createRequest(request.kind, request.arrivedAtMs));
-  request.progress.queuedBytes = queuedBytes;
+  request.progress.countQueuedBytes(queuedBytes);
 }
 
 /** Appends a message that the client has sent, and returns the request. */
@@ -477,7 +475,7 @@ export function retainCopyDataForReplay(clientRequest: ClientRequest, message: C
     request.kind !== 'query' || request.statements.length !== 1 || request.bytes > MAX_RETAINED_BYTES;
   if (!request.isTruncated) request.messages.push(message);
   else if (request.kind === 'query') request.messages.length = 1;
-  request.progress.sentMessageCount = request.messages.length;
+  request.progress.markSent(request.messages.length);
 }
 
 const MAX_RETAINED_BYTES = 1024 * 1024;

@@ -30,6 +30,7 @@ import { createDescribeHandler, type StatementDescription } from '../backend/sta
 import type { ClientMessage, ClientRequest } from './client-request.ts';
 import { sendParameterCheck, withDeallocateSql } from './empty-statement.ts';
 import { beginsByEndingUnnamedPortal } from './portals.ts';
+import type { InvalidStatement } from './request-progress.ts';
 import { listMessagesBeforeError, toRevalidationError, toRevalidationResponse } from './revalidation-error.ts';
 
 /** A request and the connection on which it is being sent. */
@@ -90,12 +91,7 @@ export function sendParse(
   const canUseSharedCache =
     connection.status !== 'E' && statementCache.canShareStatements && textCache.isReusable(text);
   const atMs = performance.now();
-  if (
-    canUseSharedCache &&
-    statement.clientName === '' &&
-    !request.progress.mustReparse &&
-    !connection.appliedSettings.receivesLogMessages
-  ) {
+  if (canUseSharedCache && statement.clientName === '' && !request.progress.mustReparse) {
     const recentParse = textCache.findRecentParse(text, connection.nameResolutionKey, atMs);
     if (
       recentParse !== null &&
@@ -121,8 +117,7 @@ export function sendParse(
     return (statement.backendStatement = textCache.recordParse(text, description, parserSettingsKey, parseContext));
   };
   const usesSharedStatement =
-    canUseSharedCache &&
-    (statement.clientName !== '' || (isWorthPreparing(text) && !connection.appliedSettings.receivesLogMessages));
+    canUseSharedCache && (statement.clientName !== '' || (isWorthPreparing(text) && !request.progress.mustReparse));
   const predicted = usesSharedStatement
     ? textCache.predictStatement(text, parserSettingsKey, connection.nameResolutionKey)
     : null;
@@ -163,22 +158,10 @@ function canRetryTransparently(request: ClientRequest): boolean {
   return request.complete && !request.progress.inTransaction;
 }
 
-/**
- * Marks a failed request so that a retry sends its Parse messages to the backend instead of answering them from the
- * cache. Returns true if this call marked the request. Returns false if the request was already marked, or if none of
- * its Parse messages was answered from the cache.
- */
-export function markForReparse(request: ClientRequest): boolean {
-  if (
-    request.progress.mustReparse ||
-    !request.messages.some(
-      ({ type, statement }) => type === FrontendMessageType.parse && statement?.parsedFromCache === true,
-    )
-  )
-    return false;
-  request.progress.mustReparse = true;
-  return true;
-}
+/** Returns true if the request relied on a cached Parse result, and so may succeed when a backend parses it. */
+export const usedCachedParse = ({ progress, messages }: ClientRequest): boolean =>
+  !progress.mustReparse &&
+  messages.some(({ type, statement }) => type === FrontendMessageType.parse && statement?.parsedFromCache === true);
 
 const DESCRIBE_UNNAMED: Buffer = frontend.encodeDescribe({ kind: 'statement', name: '' });
 
@@ -240,7 +223,7 @@ function ensurePreparedWithName(
   if (connection.statementCache.has(backendStatement)) return backendStatement;
   const translateError = (error: Buffer) => toRevalidationResponse(message, error);
   prepareOnBackend(backendStatement, { isInternal: true, translateError }, connection, outcome => {
-    if (outcome === 'mismatched') request.progress.resultTypeChanged = true;
+    if (outcome === 'mismatched') request.progress.recordResultTypeChange();
   });
   return backendStatement;
 }
@@ -363,7 +346,7 @@ export async function prepareAndFindInvalidStatement(
   isInTransaction: boolean,
   textCache: QueryTextCache,
   sendToClient: (message: Buffer) => void,
-): Promise<ClientRequest['progress']['invalidStatement']> {
+): Promise<InvalidStatement | null> {
   const [first] = request.messages;
   // The commands for a savepoint end the unnamed portal, so the request must not need that.
   const usesSavepoint =

@@ -1,107 +1,262 @@
-// The router's own record of a request: how much of it was sent, how long it has waited, and what its attempts showed.
+// The router's own record of a request: its state, how much of it was sent, how long it has waited, and what its
+// attempts showed. Other files see a read-only view, and report events through its methods.
 
-import type { ReadBarrier, ReadWait, RouteReason } from '@understudy/core/routing';
+import { type ReadBarrier, ReadWait, type RouteReason } from '@understudy/core/routing';
 import type { Statement } from '@understudy/core/sql';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
+import type { RequestInDoubt, RequestState } from './request-state.ts';
 
-/** Counters, times and findings that the decisions about a request take as input. They outlast its changes of state. */
-export interface RequestProgress extends ReadWait {
-  /** Number of messages already sent to a backend. */
-  sentMessageCount: number;
-  /** Bytes of this request that count toward the size of the session's queue. */
-  queuedBytes: number;
-  /**
-   * Number of times that the request was sent to a server. If one server failure causes several lost attempts, they
-   * count as one.
-   */
-  attempts: number;
-  /** Number of failed attempts to get a connection for the request. */
-  connectFailures: number;
-  /** Why the request must go to the primary from now on. Null if a replica is still allowed. */
-  primaryReason: RouteReason | null;
-  /**
-   * The request must not use a lane (a connection that multiplexes the reads of many sessions). Set after an attempt to
-   * use a lane did not succeed.
-   */
-  needsDedicatedConnection: boolean;
-  /** Number of groups of identical reads that the request has entered; see `SharedReads`. */
-  sharedReadGroupCount: number;
-  /**
-   * The request ran while the catalog cache was stale, so its classification is unreliable and it may have had any
-   * effect.
-   */
-  usedStaleCatalog: boolean;
-  /** The session has temporary objects, but the request is a read that cannot observe them or any other pin. */
-  avoidsTemporaryObjects: boolean;
-  /**
-   * The read barrier, which defines the commits that a read must see. Null until the request is first routed as a read.
-   */
-  barrier: ReadBarrier | null;
-  /**
-   * The length of `messages` when `barrier` was last reset. A request that is sent in parts uses it to detect new
-   * messages, which need a new barrier.
-   */
-  barrierMessageCount: number;
-  /** When the request began to wait for a primary. 0 if it is not waiting. */
-  primaryWaitStartMs: number;
-  /** The request has already waited once for the catalog, and does not wait again. */
-  hasWaitedForCatalog: boolean;
-  /**
-   * The request is DDL, and has already waited once while the router protected the reads running on replicas. The
-   * router protects those reads by taking their locks on the primary.
-   */
-  hasWaitedForReplicaReads: boolean;
-  /**
-   * Given one of the request's statements, returns the SQL commands that the router itself runs right after that
-   * statement. Null if the request needs no such commands.
-   */
-  internalCommands: ((statement: Statement) => readonly string[]) | null;
-  /** The request was sent inside a transaction, where a failed statement cannot be retried. */
-  inTransaction: boolean;
-  /**
-   * The backend must parse the SQL texts even if it already has them prepared, because their meaning may have just
-   * changed.
-   */
-  mustReparse: boolean;
-  /**
-   * On the backend that received the request, one of the statements has result columns that differ from those described
-   * to the client.
-   */
-  resultTypeChanged: boolean;
-  /**
-   * The first prepared statement that can no longer run as described to the client, with its error. Determined just
-   * before the request is sent.
-   */
-  invalidStatement: {
-    readonly statement: ClientPreparedStatement;
-    readonly error: Buffer;
-    readonly connection: object;
-  } | null;
+/** A request is not retried after this many attempts, or this many failures to get a connection. */
+const MAX_REQUEST_ATTEMPTS = 3;
+/** A read that has waited in vain for this many identical reads runs alone. */
+const MAX_SHARING_FAILURES = 2;
+/**
+ * When a server fails, each of its connections is lost separately, so a retry may hit another dead connection. Losses
+ * on the same server within this time count as one failure.
+ */
+const SAME_FAILURE_WINDOW_MS = 1000;
+
+/** Why an attempt to serve a request has ended without a response for the client. It need not have been sent. */
+export type AttemptOutcome =
+  /** A replica cannot serve the request. */
+  | { readonly kind: 'needs-primary'; readonly reason: RouteReason }
+  /** The request has failed, possibly because of a cached Parse result or of what other clients left on the backend. */
+  | { readonly kind: 'failed' }
+  /** The connection was lost at `atMs` (monotonic clock). */
+  | { readonly kind: 'lost'; readonly member: string; readonly atMs: number }
+  /** The response is unusable through no fault of the request: its replica was behind, or an earlier request failed. */
+  | { readonly kind: 'discarded' }
+  /** No lane could take the read, or keep it. */
+  | { readonly kind: 'no-lane' }
+  /** The identical read that this one waited for has no response for it. */
+  | { readonly kind: 'not-shared'; readonly mayShareAgain: boolean }
+  | { readonly kind: 'no-connection' };
+
+/** A prepared statement that can no longer run on `connection` as it was described to the client. */
+export interface InvalidStatement {
+  readonly statement: ClientPreparedStatement;
+  readonly error: Buffer;
+  readonly connection: object;
 }
 
-export function createRequestProgress(): RequestProgress {
-  return {
-    sentMessageCount: 0,
-    queuedBytes: 0,
-    attempts: 0,
-    connectFailures: 0,
-    primaryReason: null,
-    needsDedicatedConnection: false,
-    sharedReadGroupCount: 0,
-    usedStaleCatalog: false,
-    avoidsTemporaryObjects: false,
-    barrier: null,
-    barrierMessageCount: 0,
-    replicaWaitStartMs: 0,
-    awaitedProbeId: null,
-    probeWaitMs: 0,
-    primaryWaitStartMs: 0,
-    hasWaitedForCatalog: false,
-    hasWaitedForReplicaReads: false,
-    internalCommands: null,
-    inTransaction: false,
-    mustReparse: false,
-    resultTypeChanged: false,
-    invalidStatement: null,
-  };
+/** Returns the SQL commands that the router itself runs right after one of the request's statements. */
+export type InternalCommands = (statement: Statement) => readonly string[];
+
+const READY: RequestState = { kind: 'ready' };
+
+class Progress {
+  state: RequestState;
+  /** Number of messages that were sent to a backend or answered by the router. */
+  sentMessageCount = 0;
+  /** The request was routed while the catalog cache was stale, so it may have any effect. */
+  usedStaleCatalog = false;
+  /** Null until the request is routed as a read. */
+  readWait: ReadWait | null = null;
+  #readWaitBytes = 0;
+  #queuedBytes = 0;
+  #heldSinceMs: number | null = null;
+  #pastWaits: readonly string[] | null = null;
+
+  // ---- The latest attempt
+
+  /** How the request is being served. Null before that, and after an outcome. */
+  #transport: 'dedicated' | 'lane' | 'shared' | null = null;
+  /** The request was sent inside a backend's transaction, where a failed statement cannot be retried. */
+  inTransaction = false;
+  internalCommands: InternalCommands | null = null;
+  /** Found just before the request is sent. */
+  invalidStatement: InvalidStatement | null = null;
+  /** The backend has found that a statement's result columns differ from those described to the client. */
+  resultTypeChanged = false;
+
+  // ---- Derived from the outcomes of earlier attempts
+
+  /** Why the request must go to the primary. Null if a replica is still allowed. */
+  primaryReason: RouteReason | null = null;
+  needsDedicatedConnection = false;
+  /** The backend must get the client's unnamed Parse messages even if it has their texts prepared. */
+  mustReparse = false;
+  #failures = 0;
+  #connectFailures = 0;
+  #sharingFailures = 0;
+
+  constructor(state: RequestState) {
+    this.state = state;
+  }
+
+  /** The attempts that have failed on a server, plus the one that is running. */
+  get attempts(): number {
+    return this.#failures + (this.#transport === null ? 0 : 1);
+  }
+
+  /** Attempts are limited because a request that is running each time a server fails may be causing the failures. */
+  get isOutOfAttempts(): boolean {
+    return this.attempts >= MAX_REQUEST_ATTEMPTS;
+  }
+
+  get isOutOfConnectAttempts(): boolean {
+    return this.#connectFailures >= MAX_REQUEST_ATTEMPTS;
+  }
+
+  get mayShare(): boolean {
+    return this.attempts === 0 && this.#sharingFailures < MAX_SHARING_FAILURES;
+  }
+
+  get isSkipped(): boolean {
+    return this.state.kind === 'skipped';
+  }
+
+  /** True if the queue counts some of the request's messages. */
+  get isQueued(): boolean {
+    return this.#queuedBytes > 0;
+  }
+
+  beginAttempt(transport: 'dedicated' | 'lane' | 'shared', inTransaction: boolean = false): void {
+    this.#transport = transport;
+    this.inTransaction = inTransaction;
+  }
+
+  recordAttempt(outcome: AttemptOutcome): void {
+    const transport = this.#transport;
+    this.#transport = null;
+    this.needsDedicatedConnection ||=
+      outcome.kind === 'no-lane' || (transport === 'lane' && outcome.kind !== 'discarded');
+    switch (outcome.kind) {
+      case 'needs-primary':
+        this.primaryReason = outcome.reason;
+        this.mustReparse ||= transport !== null;
+        break;
+      case 'failed':
+        this.mustReparse = true;
+        break;
+      case 'lost': {
+        const previous = this.state.kind === 'retrying' ? this.state.loss : null;
+        if (previous?.member === outcome.member && outcome.atMs - previous.atMs < SAME_FAILURE_WINDOW_MS) return;
+        if (!this.isSkipped) this.state = { kind: 'retrying', loss: outcome };
+        break;
+      }
+      case 'no-connection':
+        this.#connectFailures += 1;
+        break;
+      case 'not-shared':
+        this.#sharingFailures += outcome.mayShareAgain ? 1 : MAX_SHARING_FAILURES;
+        return;
+      case 'discarded':
+      case 'no-lane':
+        return;
+    }
+    if (transport !== null) this.#failures += 1;
+  }
+
+  // ---- Changes of state
+
+  /** Records whether the request has failed before its Sync, so that its remaining messages must be skipped. */
+  setSkipped(skips: boolean): void {
+    if (skips) this.state = { kind: 'skipped' };
+    else if (this.isSkipped) this.state = READY;
+  }
+
+  /** Records a cancel request while an earlier part is running. */
+  cancelAfterPart(): void {
+    if (this.state.kind === 'after-part') this.state = { ...this.state, isCanceled: true };
+  }
+
+  /** Call this when the earlier part has completed. Returns `canceled` if the caller must fail the request. */
+  leavePreviousPart(): 'canceled' | 'continue' {
+    if (this.state.kind !== 'after-part') return 'continue';
+    const { previousPart, isCanceled } = this.state;
+    this.state = previousPart.isSkipped ? { kind: 'skipped' } : READY;
+    return isCanceled && !this.isSkipped ? 'canceled' : 'continue';
+  }
+
+  /** Keeps a lost request from being sent again until {@link resolveDoubt}. */
+  raiseDoubt(doubt: RequestInDoubt['doubt'], silentClose: RequestInDoubt['silentClose']): void {
+    if (this.state.kind === 'retrying') this.state = { kind: 'in-doubt', loss: this.state.loss, doubt, silentClose };
+  }
+
+  resolveDoubt(): void {
+    if (this.state.kind === 'in-doubt') this.state = { kind: 'retrying', loss: this.state.loss };
+  }
+
+  // ---- Sending
+
+  recordCatalogState({ isStale }: { readonly isStale: boolean }): void {
+    this.usedStaleCatalog = isStale;
+  }
+
+  requireReparse(): void {
+    this.mustReparse = true;
+  }
+
+  addInternalCommands(commands: InternalCommands | null): void {
+    this.internalCommands = commands;
+  }
+
+  recordValidation(invalidStatement: InvalidStatement | null): void {
+    this.invalidStatement = invalidStatement;
+  }
+
+  recordResultTypeChange(): void {
+    this.resultTypeChanged = true;
+  }
+
+  /** Call this before messages are written to `connection`. It drops what was found out about other backends. */
+  beginSending(connection: object): void {
+    if (this.sentMessageCount === 0) this.resultTypeChanged = false;
+    if (this.invalidStatement?.connection !== connection) this.invalidStatement = null;
+  }
+
+  /** Records that the first `count` messages need not be sent. With 0, the whole request will be sent again. */
+  markSent(count: number): void {
+    this.sentMessageCount = count;
+    this.invalidStatement = null;
+  }
+
+  /** Records how many of the request's bytes wait in the session's queue, and returns the change. */
+  countQueuedBytes(bytes: number): number {
+    const change = bytes - this.#queuedBytes;
+    this.#queuedBytes = bytes;
+    return change;
+  }
+
+  // ---- Waiting
+
+  /**
+   * Returns the wait for a replica that has every commit from before the request's first `bytes` arrived. Messages that
+   * arrive later get a new barrier.
+   */
+  beginRead(bytes: number, createBarrier: () => ReadBarrier): ReadWait {
+    if (bytes !== this.#readWaitBytes) this.restartRead();
+    this.#readWaitBytes = bytes;
+    return (this.readWait ??= new ReadWait(createBarrier()));
+  }
+
+  /** Makes the read see the commits until now as well. */
+  restartRead(): void {
+    this.readWait = null;
+  }
+
+  /** Returns true the first time that it is called for `subject`, so that the request waits only once for that. */
+  claimWait(subject: 'catalog' | 'replica-reads'): boolean {
+    if (this.#pastWaits?.includes(subject)) return false;
+    this.#pastWaits = [...(this.#pastWaits ?? []), subject];
+    return true;
+  }
+
+  /** Records that the request waits for a primary. */
+  beginHold(nowMs: number): void {
+    this.#heldSinceMs ??= nowMs;
+  }
+
+  /** Returns when the wait for a primary began, or null if the request has not waited since the last call. */
+  endHold(): number | null {
+    const sinceMs = this.#heldSinceMs;
+    this.#heldSinceMs = null;
+    return sinceMs;
+  }
 }
+
+/** Everything about a request that changes while the router serves it. */
+export type RequestProgress = Readonly<Progress>;
+
+export const createRequestProgress = (state: RequestState = READY): RequestProgress => new Progress(state);

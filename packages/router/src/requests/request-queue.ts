@@ -39,7 +39,7 @@ export class RequestQueue {
    */
   enqueue(request: ClientRequest): void {
     if (this.#requests.last() !== request) this.#requests.push(request);
-    this.#setQueuedBytes(request, request.bytes);
+    this.#bytes += request.progress.countQueuedBytes(request.bytes);
   }
 
   /**
@@ -47,7 +47,7 @@ export class RequestQueue {
    * complete request leaves the queue.
    */
   markDispatched(request: ClientRequest): void {
-    this.#setQueuedBytes(request, 0);
+    this.#bytes += request.progress.countQueuedBytes(0);
     if (request.complete && this.#requests.peek() === request) this.#requests.shift();
   }
 
@@ -57,9 +57,8 @@ export class RequestQueue {
    */
   cancelQueryParts(): void {
     for (const request of this.#requests) {
-      const { kind, state, statements, hasNextPart } = request;
-      if (kind === 'query' && state.kind === 'after-part' && !statements.some(isEndOfTransaction))
-        request.state = { ...state, isCanceled: true };
+      const { kind, progress, statements, hasNextPart } = request;
+      if (kind === 'query' && !statements.some(isEndOfTransaction)) progress.cancelAfterPart();
       if (!hasNextPart) return;
     }
   }
@@ -67,14 +66,9 @@ export class RequestQueue {
   /** Puts requests back at the front of the queue for a retry. */
   requeue(requests: readonly ClientRequest[]): void {
     for (const request of requests) {
-      request.progress.sentMessageCount = 0;
-      this.#setQueuedBytes(request, request.bytes);
+      request.progress.markSent(0);
+      this.#bytes += request.progress.countQueuedBytes(request.bytes);
     }
     this.#requests.unshiftAll(requests);
-  }
-
-  #setQueuedBytes(request: ClientRequest, bytes: number): void {
-    this.#bytes += bytes - request.progress.queuedBytes;
-    request.progress.queuedBytes = bytes;
   }
 }

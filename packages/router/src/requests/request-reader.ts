@@ -77,7 +77,7 @@ export interface RequestReceiver {
   /** Returns false if a parameter of this user-defined type runs no code that the query's classification lacks. */
   mayParameterTypeAddEffects(typeOid: number, query: ParsedQuery): boolean;
   /** Called when deferred messages may have become processable for a reason other than a completed request. */
-  onMayResume(): void;
+  resume(): void;
   nowMs(): number;
 }
 
@@ -241,7 +241,7 @@ export class RequestReader implements FrameHandler {
     this.#isWaitingForParser = true;
     void replacement.then(() => {
       this.#isWaitingForParser = false;
-      this.#receiver.onMayResume();
+      this.#receiver.resume();
     });
     return true;
   }
@@ -287,9 +287,9 @@ export class RequestReader implements FrameHandler {
   #addQueryParts(parts: readonly string[]): void {
     let previousPart: RequestBuilder | null = null;
     for (const [i, text] of parts.entries()) {
-      const request = this.#getOrCreateOpenRequest('query');
+      const request: RequestBuilder =
+        previousPart === null ? this.#getOrCreateOpenRequest('query') : this.#createNextPart(previousPart);
       request.hasNextPart = i < parts.length - 1;
-      if (previousPart !== null) request.state = { kind: 'after-part', previousPart };
       const query = frontend.encodeQuery(text);
       this.#addQuery(request, this.#classifier.classifyText(text), query, 0, query.length);
       previousPart = request;
@@ -519,7 +519,7 @@ export class RequestReader implements FrameHandler {
    */
   #splitOffBeginBeforeQuery(): void {
     const request = this.#openRequest;
-    if (request?.state.kind !== 'ready' || !request.messages.every(hasValidStatementName)) return;
+    if (request?.progress.state.kind !== 'ready' || !request.messages.every(hasValidStatementName)) return;
     if (this.#receiver.getStatusIfOffPrimary(request) !== 'I') return;
     this.#splitOffBegin();
     if (request.hasNextPart) this.#openRequest = null;
@@ -529,10 +529,11 @@ export class RequestReader implements FrameHandler {
   #endPart(request: RequestBuilder): void {
     request.hasNextPart = true;
     request.complete = true;
-    this.#openRequest = {
-      ...createRequest('extended', this.#receiver.nowMs()),
-      state: { kind: 'after-part', previousPart: request },
-    };
+    this.#openRequest = this.#createNextPart(request);
+  }
+
+  #createNextPart({ kind, progress }: RequestBuilder): RequestBuilder {
+    return createRequest(kind, this.#receiver.nowMs(), { kind: 'after-part', previousPart: progress });
   }
 
   /**
@@ -599,7 +600,7 @@ function isLoneBegin({ texts, messages, progress, runsUnknownSql }: RequestBuild
   return (
     texts.every(text => getSoleTransactionControl(text.parsed)?.kind === 'begin') &&
     !runsUnknownSql &&
-    progress.queuedBytes === 0 &&
+    !progress.isQueued &&
     progress.sentMessageCount === 0 &&
     messages.at(-1)?.type === FrontendMessageType.execute
   );

@@ -34,7 +34,7 @@ export type RequestState =
   /** An earlier part was split off; see `hasNextPart`. If that part fails, this request is skipped. */
   | {
       readonly kind: 'after-part';
-      readonly previousPart: { readonly state: RequestState };
+      readonly previousPart: { readonly isSkipped: boolean };
       /** True if the client has sent a cancel request, which may have come too late for the earlier part. */
       readonly isCanceled?: true;
     }
@@ -48,34 +48,3 @@ export type RequestState =
    * request is never sent or answered.
    */
   | { readonly kind: 'replay-trigger' };
-
-export const READY: RequestState = { kind: 'ready' };
-const SKIPPED: RequestState = { kind: 'skipped' };
-
-export const isSkipped = ({ state }: { readonly state: RequestState }): boolean => state.kind === 'skipped';
-
-/** Records whether the request's remaining messages must be skipped. */
-export function setSkipped(request: { state: RequestState }, skips: boolean): void {
-  if (skips) request.state = SKIPPED;
-  else if (isSkipped(request)) request.state = READY;
-}
-
-/**
- * When a server fails, each of its connections is lost separately, so a retry may hit another dead connection. Losses
- * on the same server within this time count as one failure.
- */
-const SAME_FAILURE_WINDOW_MS = 1000;
-
-/**
- * Records that the request's connection was lost. A repeated loss in the same server failure does not count as an
- * attempt. Attempts are limited because a request that is running each time a server fails may be causing the failures.
- */
-export function recordLostAttempt(
-  request: { state: RequestState; readonly progress: { attempts: number } },
-  member: string,
-  nowMs: number,
-): void {
-  const previous = request.state.kind === 'retrying' ? request.state.loss : null;
-  if (previous?.member === member && nowMs - previous.atMs < SAME_FAILURE_WINDOW_MS) request.progress.attempts -= 1;
-  else if (!isSkipped(request)) request.state = { kind: 'retrying', loss: { member, atMs: nowMs } };
-}

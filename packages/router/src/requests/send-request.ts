@@ -67,23 +67,21 @@ export function sendRequest(
   for (const { closeMessage } of connection.statementCache.takeStatementsToClose(context.maxServerStatements))
     connection.exchange(closeMessage, INTERNAL);
   if (connection.statementCache.takeInvalidUnnamedPortal()) connection.exchange(CLOSE_UNNAMED_PORTAL, INTERNAL);
-  if (request.progress.sentMessageCount === 0) request.progress.resultTypeChanged = false;
-  if (request.progress.invalidStatement?.connection !== connection) request.progress.invalidStatement = null;
+  request.progress.beginSending(connection);
   updateConnectionFlags(request, connection);
   if (mayCacheClientSpecificPlans(request, context.catalogLookup)) connection.record({ kind: 'plans-became-stale' });
   if (getSideEffectsOfCalledCode(request) !== 'nothing') connection.statementCache.forgetXidQuery();
   const target: RequestOnConnection = { request, connection, textCache: context.textCache };
   if (beforeSync !== null && request.kind === 'query') {
     sendAsExtended(request.messages[0] as ClientMessage, connection, beforeSync);
-    request.progress.sentMessageCount = 1;
+    request.progress.markSent(1);
     return;
   }
   for (let i = request.progress.sentMessageCount; i < request.messages.length; i++) {
     if (beforeSync !== null && i === request.messages.length - 1) beforeSync();
     sendMessage(request.messages[i] as ClientMessage, target);
   }
-  request.progress.sentMessageCount = request.messages.length;
-  request.progress.invalidStatement = null;
+  request.progress.markSent(request.messages.length);
   // After DEALLOCATE ALL or DISCARD ALL, forget the backend's prepared statements as soon as the command is sent.
   // Requests pipelined behind the command will then prepare their statements again.
   if (request.effects.length > 0 && request.texts.some(containsDeallocateAll)) connection.statementCache.forgetAll();

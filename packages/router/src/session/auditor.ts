@@ -14,12 +14,14 @@ import type { ConnectionLoss } from '../recovery/connection-loss.ts';
 import { type ClientRequest, getUnresolvedCatalogNames } from '../requests/client-request.ts';
 import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
 
+type Components = SessionComponents<'catalog' | 'state' | 'backends'>;
+
 /** A transaction that calls this many functions that the cached catalog lacks pins its session. */
 const MAX_UNKNOWN_FUNCTIONS = 1_000;
 
 /** Tracks which of a session's requests still need an audit, and runs the audits. */
 export class SessionAuditor {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #waiter: RequestWaiter;
   readonly #loop: SessionLoop;
   /** True while the primary is being queried for the session state that a finished transaction left. */
@@ -41,7 +43,7 @@ export class SessionAuditor {
   /** The functions that were missing from the cached catalog when the session called them, since the last audit. */
   readonly #unknownFunctionNames = new Set<string>();
 
-  constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
+  constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
@@ -159,7 +161,7 @@ export class SessionAuditor {
       state.recordUnauditedRequests(unaudited);
       if (needsReadBack) state.recordReadBackLost();
       if (!wasRefused) return;
-      state.settingsRejectedByReplicas = state.settings.current;
+      state.settings.recordRefusalByReplica();
       connection.destroy(error);
     }
   }

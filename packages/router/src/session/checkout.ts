@@ -19,6 +19,8 @@ import { describeRequestForCheckout, describeSessionForCheckout } from '../state
 import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
 import { getSetTransactionBeforeFirstQuery } from './transaction-modes.ts';
 
+type Components = SessionComponents<'catalog' | 'state' | 'backends'>;
+
 /** Stands for the requests that may follow on a connection. They may observe anything. */
 const ANY_REQUEST: CheckoutRequest = {
   runsQueries: true,
@@ -33,9 +35,9 @@ const ANY_REQUEST: CheckoutRequest = {
 
 /** Makes a session's checked-out connections fit for its requests. */
 export class SessionCheckout {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
 
-  constructor(components: SessionComponents) {
+  constructor(components: Components) {
     this.#components = components;
   }
 
@@ -118,8 +120,11 @@ export class SessionCheckout {
    */
   #onReplicaRefusedSettings(request: ClientRequest, connection: BackendConnection, error: Error): void {
     const { state } = this.#components;
-    request.progress.primaryReason = routeReason('settings-refused', `${connection.member}: ${error.message}`);
-    if (connection.appliedSettings === SettingValueMap.EMPTY) state.settingsRejectedByReplicas = state.settings.current;
+    request.progress.recordAttempt({
+      kind: 'needs-primary',
+      reason: routeReason('settings-refused', `${connection.member}: ${error.message}`),
+    });
+    if (connection.appliedSettings === SettingValueMap.EMPTY) state.settings.recordRefusalByReplica();
     else connection.destroy(error);
   }
 

@@ -23,7 +23,7 @@ const DML_REASONS: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 
  * request commits nothing, or if its commit cannot be tracked.
  */
 export function createPendingCommit(
-  { context, state, inFlight, catalog }: SessionComponents,
+  { context, state, inFlight, catalog }: SessionComponents<'context' | 'state' | 'inFlight' | 'catalog'>,
   request: ClientRequest,
   connection: BackendConnection,
   statusBefore: TransactionStatus,
@@ -45,9 +45,16 @@ export function createPendingCommit(
     control?.kind === 'commit' &&
     !control.chain
   ) {
+    const place = state.transaction?.place;
     const mayWriteAtCommit = state.pins.has('cursors with hold');
     return state.transactionMayHaveWritten
-      ? { xid: state.transaction?.id ?? undefined, idQueryTiming: 'before-commit', term, timeline, mayWriteAtCommit }
+      ? {
+          xid: (place?.kind === 'on-primary' && place.id) || undefined,
+          idQueryTiming: 'before-commit',
+          term,
+          timeline,
+          mayWriteAtCommit,
+        }
       : null;
   }
   // If the previous in-flight request is a tracked commit, no transaction will be open after it, even if the backend
@@ -61,7 +68,7 @@ export function createPendingCommit(
   // result for them.
   const canConvertToExtended =
     isSingleWriteWithoutParameters(request) &&
-    !connection.appliedSettings.receivesLogMessages &&
+    !state.settings.receivesLogMessages &&
     !catalog.isStale &&
     !request.texts.some(({ parsed }) => parsed.mayBeRewritten) &&
     !mayCallStatementTimestamp(request, catalog.lookup.snapshot);
@@ -78,19 +85,19 @@ export function createPendingCommit(
  *   long before the commit.
  */
 export function requestTransactionIdIfNeeded(
-  { state, inFlight }: SessionComponents,
+  { state, inFlight }: SessionComponents<'state' | 'inFlight'>,
   request: ClientRequest,
   connection: BackendConnection,
   commit: PendingCommit | null,
 ): void {
   const { transaction, routerSettings } = state;
   if (commit !== null) {
-    if (commit.xid === undefined) requestTransactionId(connection, 'flush-immediately', id => (commit.xid = id));
+    if (commit.xid === undefined) requestCommitId(commit, connection);
     return;
   }
   if (
-    transaction === null ||
-    transaction.isIdRequested ||
+    transaction?.place.kind !== 'on-primary' ||
+    transaction.place.id !== undefined ||
     !state.transactionHasWritten ||
     routerSettings.continuity === 'off'
   )
@@ -100,10 +107,12 @@ export function requestTransactionIdIfNeeded(
   // early. Therefore send the ID query only before a statement that takes a snapshot anyway.
   const [first] = request.statements;
   if (first === undefined || !isQueryOrDml(first)) return;
-  transaction.isIdRequested = true;
-  requestTransactionId(connection, 'with-next-response', id => {
-    if (transaction.connection === connection) transaction.id = id;
-  });
+  requestTransactionId(connection, 'with-next-response', transaction.awaitId());
+}
+
+/** Has the backend send the transaction's ID before it starts to commit. */
+export function requestCommitId(commit: PendingCommit, connection: BackendConnection): void {
+  requestTransactionId(connection, 'flush-immediately', xid => Object.assign(commit, { xid }));
 }
 
 /**

@@ -9,12 +9,17 @@ import { StatementRefused } from '../backend/errors.ts';
 import { type ResponseHandler } from '../backend/pending-responses.ts';
 import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import { cursorClosedWarning } from '../errors.ts';
+import { completeRequest } from '../frontend/completion.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { commandTagResult } from '../requests/local-response.ts';
 import { advanceCursor, type BufferedCursor, type CursorResult } from '../state/buffered-cursors.ts';
 import { type CursorCommand, findBufferableCursor } from '../state/cursor-commands.ts';
+
+type Components = SessionComponents<
+  'context' | 'client' | 'state' | 'queue' | 'inFlight' | 'responder' | 'readCounter' | 'recordRoute'
+>;
 
 /** A larger cursor is declared on the primary, after a server has computed this many of its rows in vain. */
 const MAX_ROWS = 10_000;
@@ -24,7 +29,7 @@ const OBJECT_IDENTIFIER_TYPES: ReadonlySet<number> = new Set([
   24, 1008, 2202, 2203, 2204, 2205, 2206, 2207, 2208, 2209, 2210, 2211, 3734, 3735, 3769, 3770, 4191, 4192,
 ]);
 
-export function runCursorCommand(components: SessionComponents, request: ClientRequest, command: CursorCommand): void {
+export function runCursorCommand(components: Components, request: ClientRequest, command: CursorCommand): void {
   const { state, responder } = components;
   const { cursor } = command;
   const isExecuted = request.statements.length > 0;
@@ -42,10 +47,10 @@ export function runCursorCommand(components: SessionComponents, request: ClientR
 
 /** The work on cursors that precedes or replaces the sending of a request. */
 export class CursorBuffering {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #waiter: RequestWaiter;
 
-  constructor(components: SessionComponents, waiter: RequestWaiter) {
+  constructor(components: Components, waiter: RequestWaiter) {
     this.#components = components;
     this.#waiter = waiter;
   }
@@ -69,8 +74,9 @@ export class CursorBuffering {
     connection: BackendConnection,
     reason: RouteReason,
   ): Promise<void> {
-    const { context, state, responder, queue, readCounter, recordRoute } = this.#components;
+    const { context, state, responder, queue, recordRoute } = this.#components;
     const declaration = encodeDeclaration(request);
+    const sentAtMs = performance.now();
     const reading = Promise.all([
       connection.query('BEGIN READ ONLY'),
       readCursor(connection, name, declaration, state.cursors.freeBytes - declaration.length),
@@ -84,13 +90,17 @@ export class CursorBuffering {
       if (!(error instanceof StatementRefused) || error.fields.code === QUERY_CANCELED) throw error;
     }
     const result = outcome.status === 'fulfilled' ? outcome.value[1] : null;
-    if (result === null) return void (request.progress.primaryReason = routeReason('cursor'));
+    if (result === null)
+      return request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('cursor') });
     if (queue.head !== request) return;
     state.cursors.add({ name, declaration, settings: state.settings.current, position: 0, ...result });
-    if (connection.role === 'primary') context.freshness.recordPrimaryRead(state.consistencyState);
-    else context.freshness.recordReplicaRead(connection.member, state.consistencyState);
     recordRoute(request, { member: connection.member, reason });
-    readCounter.count(request, connection, reason);
+    context.freshness.onReadStarted(connection.member);
+    completeRequest(
+      this.#components,
+      { request, connection, reason, failed: false, isStandalone: false },
+      { sentAtMs, bytes: 0, serviceMs: 0 },
+    );
     responder.sendResults(request, [commandTagResult('DECLARE CURSOR')]);
     queue.markDispatched(request);
   }

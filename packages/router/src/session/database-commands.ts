@@ -6,6 +6,8 @@ import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 
+type Components = SessionComponents<'context' | 'database' | 'inFlight' | 'backends'>;
+
 /**
  * The server refuses a command at once, but waits five seconds for other sessions to leave (CountOtherDBBackends in
  * procarray.c). A command that is still running after this time has therefore passed the privilege checks.
@@ -13,7 +15,7 @@ import type { ClientRequest } from '../requests/client-request.ts';
 const REFUSAL_TIMEOUT_MS = 1_000;
 
 /** Call this when a request is about to be sent. */
-export function makeWayForDatabaseCommands(components: SessionComponents, request: ClientRequest): void {
+export function makeWayForDatabaseCommands(components: Components, request: ClientRequest): void {
   for (const { reason } of request.statements) {
     if (reason.code !== 'whole-database') continue;
     const { context, database, backends, inFlight } = components;

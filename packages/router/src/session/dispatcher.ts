@@ -9,7 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { getStandbyClusterSource, routeReason } from '@understudy/core/routing';
 import type { Statement } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
-import { diskFullError, RouterFailure } from '../errors.ts';
+import { diskFullError, queryCanceledError, RouterFailure } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { SessionRecovery } from '../recovery/session-recovery.ts';
@@ -20,27 +20,42 @@ import {
   isSyntacticallyRead,
   reclassifyRequest,
 } from '../requests/client-request.ts';
-import { isSkipped, READY } from '../requests/request-state.ts';
+import type { SessionAuditor } from './auditor.ts';
 import { SessionCheckout } from './checkout.ts';
 import { runCursorCommand } from './cursor-buffering.ts';
 import { BackendKeepalive } from './keepalive.ts';
 import { runLocalCommand } from './local-commands.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
-import type { RequestOutcomeHandler } from './outcome-handler.ts';
 import { PipelineGate } from './pipelining.ts';
 import { PrimaryDispatcher } from './primary-dispatcher.ts';
 import { ReadDispatcher } from './read-dispatcher.ts';
 import { ReplicaTransactionDispatcher } from './replica-transaction.ts';
 import { type DispatchResult, RequestSender } from './request-sender.ts';
-import { decideRoute, type Route, type RouteContext } from './route.ts';
+import { decideRoute, type RouteContext } from './route.ts';
 import type { SharedReader } from './shared-read.ts';
+
+type Components = SessionComponents<
+  | 'context'
+  | 'database'
+  | 'classifier'
+  | 'catalog'
+  | 'sendContext'
+  | 'client'
+  | 'state'
+  | 'queue'
+  | 'inFlight'
+  | 'backends'
+  | 'responder'
+  | 'readCounter'
+  | 'recordRoute'
+>;
 
 const isDdlMaintenanceOrLock = ({ reason }: Statement): boolean =>
   reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
 
 /** Dispatches the request at the head of a session's queue. */
 export class RequestDispatcher {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #waiter: RequestWaiter;
   readonly #recovery: SessionRecovery;
   readonly #checkout: SessionCheckout;
@@ -52,11 +67,11 @@ export class RequestDispatcher {
   readonly #pipelineGate = new PipelineGate();
 
   constructor(
-    components: SessionComponents,
+    components: Components,
     waiter: RequestWaiter,
     multiplexedReader: MultiplexedReader,
     sharedReader: SharedReader,
-    outcomeHandler: RequestOutcomeHandler,
+    auditor: SessionAuditor,
     loop: SessionLoop,
   ) {
     this.#components = components;
@@ -75,69 +90,51 @@ export class RequestDispatcher {
       sharedReader,
       this.#primary,
     );
-    this.#replicaTransaction = new ReplicaTransactionDispatcher(components, waiter, this.#sender, outcomeHandler);
+    this.#replicaTransaction = new ReplicaTransactionDispatcher(components, waiter, this.#sender, auditor);
   }
 
+  /** The path of a request. Each step either passes the request on, finishes it, or makes it wait. */
   dispatch(request: ClientRequest): DispatchResult {
-    const { classifier, state, inFlight, backends } = this.#components;
-    if (request.state.kind === 'after-part') {
-      if (inFlight.size > 0) return 'blocked';
-      const { previousPart, isCanceled } = request.state;
-      request.state = isSkipped(previousPart) ? previousPart.state : READY;
-      if (isCanceled && !isSkipped(request)) return this.#waiter.blockOn(this.#waiter.cancelStatement(request));
-    }
-    if (request.progress.sentMessageCount === 0) {
+    const { context, classifier, state, inFlight, backends, responder } = this.#components;
+    const { progress } = request;
+    const previous = inFlight.last;
+
+    // 1. A later part of a client's request runs only if the earlier part has succeeded.
+    if (progress.state.kind === 'after-part' && previous !== undefined) return 'blocked';
+    if (progress.leavePreviousPart() === 'canceled')
+      return this.#waiter.blockOn(this.#waiter.abortStatement(request, queryCanceledError()));
+
+    // 2. The catalog and the session's defaults may have changed since the request arrived.
+    if (progress.sentMessageCount === 0) {
       state.settings.preserveLoginDefaults(backends.user.defaults.overrides);
       reclassifyRequest(request, classifier);
-      request.progress.mustReparse ||= state.mustReparse(performance.now());
+      if (state.mustReparse(performance.now()) || state.settings.receivesLogMessages) progress.requireReparse();
     }
+
+    // 3. Whatever was lost with a server is recovered first.
     const recoveryResult = this.#recovery.intercept(request);
     if (recoveryResult !== null) return recoveryResult;
-    const previous = inFlight.last;
-    if (request.progress.sentMessageCount === 0) {
+
+    // 4. A new request waits for the earlier responses and the definitions that its route depends on.
+    if (progress.sentMessageCount === 0) {
       if (previous?.connection.pendingResponses.needsInputToFinishCopy === true)
         return this.#sender.send(request, previous.connection, routeReason('behind-copy'));
       if (this.#pipelineGate.mustWait(request, previous, state.settings)) return 'blocked';
-      const catalogWait = isSkipped(request) ? null : this.#loadCatalogNamesAndWaitIfRead(request);
+      const catalogWait = progress.isSkipped ? null : this.#loadCatalogNamesAndWaitIfRead(request);
       if (catalogWait !== null) return this.#waiter.blockOnCancellable(request, catalogWait);
       if (previous === undefined) this.#checkout.switchLoginSettingsIfRequestMayReset(request);
       else if (!this.#checkout.canPipeline(request, previous.connection, previous.statusAfter)) return 'blocked';
     }
-    return this.#follow(decideRoute(request, state, this.#getRouteContext(request)), request);
-  }
 
-  /** The connection on which a transaction will be open after the in-flight requests, or null. */
-  get #transactionConnection(): BackendConnection | null {
-    const { state, inFlight } = this.#components;
-    if (this.#sender.predictedStatus === 'I') return null;
-    return inFlight.last?.connection ?? state.transaction?.connection ?? null;
-  }
-
-  #getRouteContext(request: ClientRequest): RouteContext {
-    const { context, inFlight, backends } = this.#components;
-    const { topology } = context.topologyTracker;
-    const dependsOnTime = request.texts.some(text => text.parsed.dependsOnTime);
-    return {
-      hasInFlight: inFlight.size > 0,
-      status: this.#sender.predictedStatus,
-      transactionServerRole: this.#transactionConnection?.role ?? null,
-      hasDedicatedBackend: backends.user.connectionSharing === 'dedicated' || context.options.poolMode === 'session',
-      clusterMode: getStandbyClusterSource(topology) === null ? 'read-write' : 'standby',
-      fullPrimary: topology.isFull && topology.primary.kind === 'open' ? topology.primary.server.id : null,
-      clockWaitMs: dependsOnTime ? request.arrivedAtMs + context.positions.maxReplicaClockLagMs - performance.now() : 0,
-      maxWaitMs: context.options.freshWaitMs,
-      readsInTransactions: context.options.readsInTransactions,
-    };
-  }
-
-  #follow(route: Route, request: ClientRequest): DispatchResult {
+    // 5. The router answers the request, or sends it. A server's response ends in `completeRequest`.
+    const route = decideRoute(request, state, this.#getRouteContext(request));
     if (route.kind !== 'primary' && route.kind !== 'continue') this.#keepalive.onRequestElsewhere();
     switch (route.kind) {
       case 'await':
         return 'blocked';
       case 'delay':
         // The read must see only the commits from before it arrived, so its barrier precedes the delay.
-        request.progress.barrier ??= this.#components.context.freshness.createBarrier();
+        progress.beginRead(request.bytes, () => context.freshness.createBarrier());
         return this.#waiter.blockOnCancellable(request, sleep(route.ms));
       case 'continue':
         return this.#replicaTransaction.dispatchContinuation(request);
@@ -150,7 +147,7 @@ export class RequestDispatcher {
         runCursorCommand(this.#components, request, route.command);
         return 'dispatched';
       case 'disk-full':
-        this.#components.responder.fail(request, diskFullError(route.member));
+        responder.fail(request, diskFullError(route.member));
         return 'dispatched';
       case 'transaction-replica':
         return this.#replicaTransaction.dispatchInTransaction(request, this.#transactionConnection!);
@@ -169,6 +166,31 @@ export class RequestDispatcher {
     }
   }
 
+  /** The connection on which a transaction will be open after the in-flight requests, or null. */
+  get #transactionConnection(): BackendConnection | null {
+    const { state, inFlight } = this.#components;
+    if (this.#sender.predictedStatus === 'I') return null;
+    return inFlight.last?.connection ?? state.transaction?.connection ?? null;
+  }
+
+  #getRouteContext(request: ClientRequest): RouteContext {
+    const { context, inFlight, backends } = this.#components;
+    const { topology } = context.topologyTracker;
+    const dependsOnTime = request.texts.some(text => text.parsed.dependsOnTime);
+    return {
+      hasInFlight: inFlight.size > 0,
+      status: this.#sender.predictedStatus,
+      transactionServerRole: this.#transactionConnection?.role ?? null,
+      hasDedicatedBackend: backends.user.connectionSharing === 'dedicated' || context.options.poolMode === 'session',
+      avoidsTemporaryObjects: this.#avoidsTemporaryObjects(request),
+      clusterMode: getStandbyClusterSource(topology) === null ? 'read-write' : 'standby',
+      fullPrimary: topology.isFull && topology.primary.kind === 'open' ? topology.primary.server.id : null,
+      clockWaitMs: dependsOnTime ? request.arrivedAtMs + context.positions.maxReplicaClockLagMs - performance.now() : 0,
+      maxWaitMs: context.options.freshWaitMs,
+      readsInTransactions: context.options.readsInTransactions,
+    };
+  }
+
   /**
    * Starts a catalog lookup for the function and relation names in the request that are not cached. A read or a
    * DECLARE waits up to `freshWaitMs` for that lookup, or for a catalog refresh after DDL. If the catalog is still not
@@ -178,17 +200,15 @@ export class RequestDispatcher {
     const { context, catalog, inFlight } = this.#components;
     const names = getUnresolvedCatalogNames(request);
     const isLoading = catalog.recordUse(names);
-    request.progress.usedStaleCatalog = catalog.isStale && !isOnlySetOrShow(request);
-    request.progress.avoidsTemporaryObjects = this.#avoidsTemporaryObjects(request);
+    request.progress.recordCatalogState({ isStale: catalog.isStale && !isOnlySetOrShow(request) });
     if (
       !isLoading ||
-      request.progress.hasWaitedForCatalog ||
       inFlight.size > 0 ||
       this.#transactionConnection !== null ||
-      !(isSyntacticallyRead(request) || request.effects.some(({ kind }) => kind === 'declare-cursor'))
+      !(isSyntacticallyRead(request) || request.effects.some(({ kind }) => kind === 'declare-cursor')) ||
+      !request.progress.claimWait('catalog')
     )
       return null;
-    request.progress.hasWaitedForCatalog = true;
     const waitMs = catalog.getReadWaitMs(context.options.freshWaitMs);
     return waitMs > 0 ? catalog.waitForLoad(waitMs) : null;
   }
@@ -208,12 +228,11 @@ export class RequestDispatcher {
   #protectReplicaReadsFromDdl(request: ClientRequest): Promise<void> | null {
     const { context, inFlight } = this.#components;
     if (
-      request.progress.hasWaitedForReplicaReads ||
       inFlight.size > 0 ||
-      !request.statements.some(isDdlMaintenanceOrLock)
+      !request.statements.some(isDdlMaintenanceOrLock) ||
+      !request.progress.claimWait('replica-reads')
     )
       return null;
-    request.progress.hasWaitedForReplicaReads = true;
     return context.longReads.protectReadsFromDdl();
   }
 

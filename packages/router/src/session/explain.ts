@@ -6,15 +6,16 @@ import {
   type ConsistencyLevel,
   createSessionConsistencyState,
   getStandbyClusterSource,
-  type ReadWait,
+  ReadWait,
   type RouteDecision,
   type RouteReason,
   routeReason,
 } from '@understudy/core/routing';
 import type { ParsedQuery } from '@understudy/core/sql';
-import type { SettingValueMap } from '../backend/settings-set.ts';
+import { SettingValueMap } from '../backend/settings-set.ts';
 import type { DatabaseCaches } from '../catalog/database-registry.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
+import type { LoginDefaults } from '../pool/login-defaults.ts';
 import {
   addSqlTextToRequest,
   type ClientRequest,
@@ -22,11 +23,10 @@ import {
   getUnresolvedCatalogNames,
   reclassifyRequest,
 } from '../requests/client-request.ts';
-import { applyDeferredTransactionControl } from '../state/deferred-control.ts';
 import type { RouterSettings } from '../state/router-settings.ts';
 import { SessionSettings } from '../state/session-settings.ts';
-import { SessionState } from '../state/session-state.ts';
-import { decideRoute, getDestinationReason } from './route.ts';
+import { createSessionState } from '../state/session-state.ts';
+import { decideRoute, getDestinationReason, IDLE_ROUTE_CONTEXT } from './route.ts';
 
 /** How long an explanation waits for the catalog. It then gives the route that applies until the catalog is read. */
 const CATALOG_TIMEOUT_MS = 2_000;
@@ -36,7 +36,8 @@ export interface ExplainedSession {
   readonly caches: DatabaseCaches;
   readonly user: string;
   readonly routerSettings: RouterSettings;
-  readonly settings: SettingValueMap;
+  /** The settings of the role and the database. */
+  readonly defaults: Pick<LoginDefaults, 'getValue'>;
 }
 
 export interface ExplainedRoute {
@@ -51,28 +52,27 @@ export interface ExplainedRoute {
 /** Returns the route of `sql` as the session's first statement, by itself or after a plain BEGIN. */
 export async function explainRoute(
   context: SessionContext,
-  { caches, user, routerSettings, settings }: ExplainedSession,
+  { caches, user, routerSettings, defaults }: ExplainedSession,
   sql: string,
   scope: 'autocommit' | 'transaction',
 ): Promise<ExplainedRoute> {
-  const state = new SessionState(
+  const state = createSessionState(
     routerSettings,
-    new SessionSettings(settings, user),
-    () => context.positions.configuredIsolation,
+    new SessionSettings(SettingValueMap.EMPTY, user, name =>
+      defaults.getValue(name, context.positions.configuredSettings[name]),
+    ),
   );
-  if (scope === 'transaction') applyDeferredTransactionControl(state, await classify(caches, 'BEGIN'));
+  if (scope === 'transaction') state.applyDeferredControl(await classify(caches, 'BEGIN'));
   const request = await classify(caches, sql);
   const { parsed } = request.texts[0]!;
   const { topology } = context.topologyTracker;
   const primary = topology.primary.kind === 'open' ? topology.primary.server.id : null;
   const isStandby = getStandbyClusterSource(topology) !== null;
   const route = decideRoute(request, state, {
-    hasInFlight: false,
+    ...IDLE_ROUTE_CONTEXT,
     status: state.status,
-    transactionServerRole: null,
     hasDedicatedBackend: context.options.poolMode === 'session',
     clusterMode: isStandby ? 'standby' : 'read-write',
-    fullPrimary: null,
     // A delay that the router would accept does not change the route.
     clockWaitMs:
       parsed.dependsOnTime && context.positions.maxReplicaClockLagMs > context.options.freshWaitMs ? Infinity : 0,
@@ -115,7 +115,7 @@ async function classify({ classifier, catalog }: DatabaseCaches, sql: string): P
     await catalog.waitForLoad(deadlineMs - performance.now());
     reclassifyRequest(request, classifier);
   }
-  request.progress.usedStaleCatalog = catalog.isStale;
+  request.progress.recordCatalogState({ isStale: catalog.isStale });
   return request;
 }
 
@@ -126,7 +126,7 @@ async function explainRead(
 ): Promise<Omit<ExplainedRoute, 'parsed'>> {
   const barrier = freshness.createBarrier();
   const consistencyState = createSessionConsistencyState();
-  const wait: ReadWait = { replicaWaitStartMs: 0, awaitedProbeId: null, probeWaitMs: 0 };
+  const wait = new ReadWait(barrier);
   const chooseServer = (): RouteDecision =>
     freshness.routeRead(
       { preference, level, batchReplicaId: null, waitedMs: freshness.countWaitMs(wait) },
@@ -135,7 +135,7 @@ async function explainRead(
     );
   let choice = chooseServer();
   while (choice.kind === 'wait-probe' || choice.kind === 'wait-replay') {
-    if (choice.kind === 'wait-probe') wait.awaitedProbeId = choice.probeId;
+    if (choice.kind === 'wait-probe') wait.awaitProbe(choice.probeId);
     await freshness.waitToRetry(choice);
     choice = chooseServer();
   }

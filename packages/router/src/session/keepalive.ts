@@ -9,17 +9,19 @@ import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 
+type Components = SessionComponents<'state' | 'queue' | 'inFlight' | 'backends'>;
+
 /** A timeout may end a session this much later than on a single server, and a shorter one may end a busy session. */
 const INTERVAL_MS = 100;
 
 /** Sends the Syncs of one session. */
 export class BackendKeepalive {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #loop: SessionLoop;
   readonly #isReadingOnLane: () => boolean;
   #isScheduled = false;
 
-  constructor(components: SessionComponents, loop: SessionLoop, isReadingOnLane: () => boolean) {
+  constructor(components: Components, loop: SessionLoop, isReadingOnLane: () => boolean) {
     this.#components = components;
     this.#loop = loop;
     this.#isReadingOnLane = isReadingOnLane;
@@ -51,12 +53,7 @@ export class BackendKeepalive {
     if (connection.isLost) return;
     // A connection with a pending response cannot return to its pool, so the session must look at it again.
     // The loss of the connection is reported to its owner.
-    const resume = (): void => void setImmediate(() => this.#resume());
+    const resume = (): void => void setImmediate(() => this.#loop.resume());
     connection.run(frontend.SYNC).then(resume, resume);
-  }
-
-  #resume(): void {
-    this.#loop.processQueue();
-    this.#loop.flushClient();
   }
 }

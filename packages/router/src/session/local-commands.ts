@@ -8,6 +8,8 @@ import type { ClientRequest } from '../requests/client-request.ts';
 import { commandTagResult } from '../requests/local-response.ts';
 import type { LocalCommand } from '../state/local-commands.ts';
 
+type Components = SessionComponents<'state' | 'backends' | 'responder'>;
+
 /** The type `void`, from pg_type.dat. */
 const VOID_TYPE = { oid: 2278, size: 4 };
 const ASYNCPG_RESET_RESULTS = [
@@ -20,7 +22,7 @@ const ASYNCPG_RESET_RESULTS = [
 ];
 
 /** Applies the command to the session, unless the request only prepares it, and sends the response. */
-export function runLocalCommand(components: SessionComponents, request: ClientRequest, command: LocalCommand): void {
+export function runLocalCommand(components: Components, request: ClientRequest, command: LocalCommand): void {
   if (components.state.status === 'E' && command !== '')
     return components.responder.sendError(request, inFailedTransactionError(), 'E');
   const resetNames = request.statements.length === 0 ? [] : applyCommand(components, request, command);
@@ -30,7 +32,7 @@ export function runLocalCommand(components: SessionComponents, request: ClientRe
 
 /** Returns the names of the settings that have returned to their values at login. */
 function applyCommand(
-  { state, backends }: SessionComponents,
+  { state, backends }: SessionComponents<'state' | 'backends'>,
   request: ClientRequest,
   command: LocalCommand,
 ): readonly string[] {

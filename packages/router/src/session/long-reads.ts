@@ -18,7 +18,7 @@ import {
 
 /** The parts of a session that the monitor needs. */
 export interface LongReadMonitorSession {
-  readonly components: Pick<SessionComponents, 'inFlight' | 'backends' | 'state'>;
+  readonly components: SessionComponents<'inFlight' | 'backends' | 'state'>;
   cancel(): Promise<void>;
   fail(failure: RouterFailure): void;
 }

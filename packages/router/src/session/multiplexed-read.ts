@@ -8,22 +8,24 @@
 // again.
 
 import { performance } from 'node:perf_hooks';
-import { decideCheckout, type RoutableServer, type RouteReason } from '@understudy/core/routing';
+import { type RoutableServer, type RouteReason } from '@understudy/core/routing';
 import type { ErrorFields } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SpeculativeReplicaRead } from '../freshness/speculative-reads.ts';
+import { completeRequest } from '../frontend/completion.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { MultiplexedLaneRead, MultiplexedReadListener, ReadEvictionReason } from '../lanes/lane.ts';
-import { describeLaneForCheckout } from '../lanes/lane-checkout.ts';
-import { isStatelessRead, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
+import { type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { recordLostAttempt } from '../requests/request-state.ts';
-import { mayCacheClientSpecificPlans } from '../requests/send-request.ts';
-import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
-import { toStatementSample } from '../state/in-flight-request.ts';
-import { rerouteAfterReplicaRefusal } from './replica-refusal.ts';
+import type { AttemptOutcome } from '../requests/request-progress.ts';
+import { learnFromReplicaRefusal } from './replica-refusal.ts';
+import type { DispatchResult } from './request-sender.ts';
+
+type Components = SessionComponents<
+  'context' | 'classifier' | 'sendContext' | 'client' | 'state' | 'queue' | 'backends' | 'readCounter' | 'recordRoute'
+>;
 
 /** After a client has pipelined a request, it is treated as a pipelining client for this many further requests. */
 const PIPELINING_WINDOW_REQUESTS = 64;
@@ -32,18 +34,15 @@ const ASSUMED_OVERSIZED_RESPONSE_BYTES = 1024 * 1024;
 
 /** Sends a session's quick reads on lanes, one at a time. */
 export class MultiplexedReader implements MultiplexedReadListener {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #waiter: RequestWaiter;
   readonly #loop: SessionLoop;
   #read: MultiplexedLaneRead | null = null;
   #speculativeRead: SpeculativeReplicaRead | null = null;
-  /**
-   * The number of further requests for which the client counts as pipelining. No lane is used while this is above zero,
-   * because a dedicated connection serves a pipeline better.
-   */
+  /** The number of further requests for which the client counts as pipelining. */
   #pipeliningCountdown = 0;
 
-  constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
+  constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
@@ -62,29 +61,14 @@ export class MultiplexedReader implements MultiplexedReadListener {
     else if (this.#pipeliningCountdown > 0) this.#pipeliningCountdown -= 1;
   }
 
-  /**
-   * Returns true if the request has the same response on any connection with the session's settings, as lanes and
-   * shared reads require. In a transaction, only a standalone read has.
-   */
-  isStateless(request: ClientRequest): boolean {
-    const { state, catalog, backends } = this.#components;
-    const settings = state.settings.current;
-    if (this.#pipeliningCountdown !== 0 || !isStatelessRead(request, settings)) return false;
-    if (state.status !== 'I' && !state.canRunStandalone(request)) return false;
-    if (mayCacheClientSpecificPlans(request, catalog.lookup)) return false;
-    const decision = decideCheckout(
-      describeLaneForCheckout(settings),
-      describeSessionForCheckout(state, backends),
-      describeRequestForCheckout(request, state, true),
-      catalog.lookup.snapshot,
-    );
-    return decision.kind === 'use';
+  /** True if the client has recently sent a request before the previous one had completed. */
+  get isClientPipelining(): boolean {
+    return this.#pipeliningCountdown > 0;
   }
 
   /**
-   * Sends the read on a lane, or returns `no-capacity` if no lane can take it. Returns a promise if a lane is still
-   * being opened; the caller must dispatch the request again when the promise resolves. With `speculativeRead`, the
-   * response is withheld until the replica is known to have been fresh enough.
+   * Sends the read on a lane, or blocks until one has been opened. Returns null if no lane can take the read. With
+   * `speculativeRead`, the response is withheld until the replica is known to have been fresh enough.
    */
   send(
     request: ClientRequest,
@@ -92,7 +76,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     role: ServerRole,
     reason: RouteReason,
     speculativeRead: SpeculativeReplicaRead | null = null,
-  ): 'sent' | 'no-capacity' | Promise<void> {
+  ): DispatchResult | null {
     const { context, state, backends, sendContext, recordRoute } = this.#components;
     const { term } = context.topologyTracker.topology;
     const settings = state.settings.current;
@@ -106,15 +90,15 @@ export class MultiplexedReader implements MultiplexedReadListener {
       settings,
       sendContext,
     });
-    if (result === null) return 'no-capacity';
-    if (result instanceof Promise) return this.#awaitLane(request, server, result);
+    if (result === null) return null;
+    if (result instanceof Promise) return this.#waiter.blockOn(this.#awaitLane(request, server, result));
     this.#read = result;
     this.#speculativeRead = speculativeRead;
     if (speculativeRead !== null) context.speculativeReads.requestValidationProbe(speculativeRead);
     context.freshness.onReadStarted(server.id);
-    request.progress.attempts += 1;
+    request.progress.beginAttempt('lane');
     recordRoute(request, { member: server.id, reason });
-    return 'sent';
+    return 'dispatched';
   }
 
   /** Waits for a lane that is being opened. If the lane does not open, the read uses a dedicated connection. */
@@ -129,10 +113,10 @@ export class MultiplexedReader implements MultiplexedReadListener {
     });
     const outcome = await this.#waiter.awaitOrFailOnCancel(request, Promise.race([opening, cancelled]), cancel);
     if (outcome === 'open') return;
-    request.progress.needsDedicatedConnection = true;
+    request.progress.recordAttempt({ kind: 'no-lane' });
     if (outcome !== 'failed') return;
     this.#components.context.freshness.onReadFailed(server.id, 'not-started');
-    request.progress.connectFailures += 1;
+    request.progress.recordAttempt({ kind: 'no-connection' });
   }
 
   /**
@@ -168,73 +152,45 @@ export class MultiplexedReader implements MultiplexedReadListener {
    */
   #retryStaleRead(read: MultiplexedLaneRead, from: BackendConnection): void {
     this.#components.context.stats.countRetry('stale');
-    this.#components.context.freshness.onReadAbandoned(from.member);
-    read.request.progress.attempts -= 1;
-    this.#requeue(read);
+    this.#retry(read, from, { kind: 'discarded' });
   }
 
   #deliver(read: MultiplexedLaneRead, connection: BackendConnection, serviceMs: number): void {
     const { context, client, state } = this.#components;
-    const { stats, statementSampler, freshness } = context;
+    const { request, failed, sentAtMs, bytes } = read;
     this.#read = null;
-    const now = performance.now();
-    if (statementSampler.active) {
-      const { request, sentAtMs } = read;
-      statementSampler.record(
-        toStatementSample({ request, connection, reason: state.lastRoute!.reason, sentAtMs }, now),
-      );
-    }
-    this.#components.readCounter.count(read.request, connection, state.lastRoute!.reason);
-    stats.laneReads += 1;
-    const tookMs = now - read.sentAtMs;
-    freshness.onReadFinished(connection.member, tookMs);
-    stats.recordResponseTime(connection.member, tookMs);
-    if (connection.role === 'replica') freshness.recordReplicaRead(connection.member, state.consistencyState);
-    else freshness.recordPrimaryRead(state.consistencyState);
-    const [text] = read.request.texts;
-    if (text !== undefined) recordStatementRunStats(text, serviceMs, read.bytes);
-    if (state.status !== 'I') {
-      state.applyStandaloneRead(read.request, read.failed);
-      // The response ends with the transaction status of its ReadyForQuery.
-      const last = read.responseBuffers.at(-1) as Buffer;
-      last[last.length - 1] = state.status.charCodeAt(0);
-    }
-    for (const buffer of read.responseBuffers) client.add(buffer);
-    this.#loop.processQueue();
-    this.#loop.flushClient();
+    context.stats.laneReads += 1;
+    const completion = {
+      request,
+      connection,
+      reason: state.lastRoute!.reason,
+      failed,
+      isStandalone: state.status !== 'I',
+    };
+    completeRequest(this.#components, completion, { sentAtMs, bytes, serviceMs });
+    client.addResponse(read.responseBuffers, state.status);
+    this.#loop.resume();
   }
 
   onLaneRefusal(read: MultiplexedLaneRead, from: BackendConnection, cause: ErrorFields): void {
-    this.#components.context.freshness.onReadAbandoned(from.member);
-    rerouteAfterReplicaRefusal(this.#components, read.request, from, cause);
-    this.#retryOnDedicatedConnection(read);
+    this.#retry(read, from, learnFromReplicaRefusal(this.#components, read.request, from, cause));
   }
 
   onLaneEviction(read: MultiplexedLaneRead, from: BackendConnection, reason: ReadEvictionReason): void {
-    const { stats, freshness } = this.#components.context;
-    stats.countRetry(`lane-${reason}`);
-    if (reason === 'lost') {
-      freshness.onReadFailed(from.member, 'started');
-      recordLostAttempt(read.request, from.member, performance.now());
-    } else {
-      freshness.onReadAbandoned(from.member);
-      read.request.progress.attempts -= 1;
-    }
-    const [text] = read.request.texts;
-    if (reason === 'too-large' && text !== undefined)
-      recordStatementRunStats(text, 0, ASSUMED_OVERSIZED_RESPONSE_BYTES);
-    this.#retryOnDedicatedConnection(read);
+    this.#components.context.stats.countRetry(`lane-${reason}`);
+    if (reason === 'lost')
+      return this.#retry(read, from, { kind: 'lost', member: from.member, atMs: performance.now() });
+    if (reason === 'too-large') recordStatementRunStats(read.request.texts[0]!, 0, ASSUMED_OVERSIZED_RESPONSE_BYTES);
+    this.#retry(read, from, { kind: reason === 'anew' ? 'failed' : 'no-lane' });
   }
 
-  #retryOnDedicatedConnection(read: MultiplexedLaneRead): void {
-    read.request.progress.needsDedicatedConnection = true;
-    this.#requeue(read);
-  }
-
-  #requeue(read: MultiplexedLaneRead): void {
+  #retry(read: MultiplexedLaneRead, { member }: BackendConnection, outcome: AttemptOutcome): void {
+    const { freshness } = this.#components.context;
+    if (outcome.kind === 'lost') freshness.onReadFailed(member, 'started');
+    else freshness.onReadAbandoned(member);
+    read.request.progress.recordAttempt(outcome);
     this.#read = null;
     this.#components.queue.requeue([read.request]);
-    this.#loop.processQueue();
-    this.#loop.flushClient();
+    this.#loop.resume();
   }
 }

@@ -8,10 +8,11 @@ import type { SessionEffect, SideEffectLevel } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
+import { completeRequest } from '../frontend/completion.ts';
 import type { InFlightObserver } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
-import { estimateDurationOnIdleServerMs, recordStatementRunStats } from '../lanes/lane-manager.ts';
+import { estimateDurationOnIdleServerMs } from '../lanes/lane-manager.ts';
 import { recoverFromConnectionLoss } from '../recovery/connection-loss.ts';
 import { recordLeadingPrimaryRead } from '../recovery/unnoticed-writes.ts';
 import {
@@ -21,13 +22,13 @@ import {
   invalidateClassification,
   isCommit,
   isOnlySetOrShow,
-  mayWrite,
   onlyFetchesFromPortals,
   runsUserCode,
 } from '../requests/client-request.ts';
+import type { AttemptOutcome } from '../requests/request-progress.ts';
 import { getAttemptedSessionEffects, getCommittedDiscardEffects } from '../state/applied-effects.ts';
 import { customSettingNamesDefinedBy, readsSequenceState } from '../state/checkout-facts.ts';
-import { type InFlightRequest, toStatementSample } from '../state/in-flight-request.ts';
+import { type InFlightRequest } from '../state/in-flight-request.ts';
 import {
   findSettingResetsStillInEffect,
   findSettingsPossiblyAtServerDefault,
@@ -35,15 +36,29 @@ import {
   type StartupSettingResets,
 } from '../state/resets.ts';
 import { SessionAuditor } from './auditor.ts';
-import { rerouteAfterReplicaRefusal } from './replica-refusal.ts';
+import { learnFromReplicaRefusal } from './replica-refusal.ts';
 import { SchemaChangeTracker } from './schema-changes.ts';
+
+type Components = SessionComponents<
+  | 'context'
+  | 'database'
+  | 'classifier'
+  | 'catalog'
+  | 'sendContext'
+  | 'state'
+  | 'queue'
+  | 'inFlight'
+  | 'backends'
+  | 'responder'
+  | 'readCounter'
+>;
 
 /**
  * Applies the results of in-flight requests to the session and to the state that all sessions share, such as the
  * statistics and the tracker of replica freshness.
  */
 export class RequestOutcomeHandler implements InFlightObserver {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #loop: SessionLoop;
   readonly auditor: SessionAuditor;
   /** True if the requests being retried need a connection that no client has used. */
@@ -55,7 +70,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   lostConnectionCount = 0;
   readonly #schemaChanges: SchemaChangeTracker;
 
-  constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
+  constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
     this.auditor = new SessionAuditor(components, waiter, loop);
     this.#loop = loop;
@@ -74,15 +89,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 
   onResponseComplete(entry: InFlightRequest, status: TransactionStatus): void {
-    const { context, state } = this.#components;
-    const { stats, statementSampler, freshness } = context;
-    const { request, connection } = entry;
-    const now = performance.now();
-    if (statementSampler.active) statementSampler.record(toStatementSample(entry, now));
-    this.#components.readCounter.countResponse(entry);
-    const durationMs = now - entry.sentAtMs;
-    freshness.onReadFinished(connection.member, durationMs);
-    stats.recordResponseTime(connection.member, durationMs);
+    const { state } = this.#components;
+    const { request, connection, sentAtMs, bytes } = entry;
+    const serviceMs = estimateDurationOnIdleServerMs(performance.now() - sentAtMs, connection.pool?.busyCount ?? 1);
+    completeRequest(this.#components, entry, { sentAtMs, bytes, serviceMs });
     for (const name of customSettingNamesDefinedBy(getAttemptedSessionEffects(entry))) {
       connection.record({ kind: 'settings-defined', names: [name] });
       state.customSettingNames.add(name);
@@ -97,21 +107,18 @@ export class RequestOutcomeHandler implements InFlightObserver {
           state.settings.startupSettings,
         ),
       );
-    if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, durationMs, sideEffects);
-    else this.#onCompletedOnPrimary(entry, status, durationMs, sideEffects);
+    if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, sideEffects);
+    else this.#onCompletedOnPrimary(entry, status, sideEffects);
   }
 
   #onCompletedOnReplica(
     entry: InFlightRequest,
     status: TransactionStatus,
-    durationMs: number,
+
     sideEffects: SideEffectLevel,
   ): void {
-    const { context, state } = this.#components;
+    const { state } = this.#components;
     const { request, connection } = entry;
-    recordDurationAndResponseSize(entry, durationMs);
-    context.freshness.recordReplicaRead(connection.member, state.consistencyState);
-    if (entry.isStandalone) state.applyStandaloneRead(request, entry.failed);
     const inTransaction =
       entry.statusBefore !== 'I' ||
       status !== 'I' ||
@@ -128,14 +135,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
   #onCompletedOnPrimary(
     entry: InFlightRequest,
     status: TransactionStatus,
-    durationMs: number,
+
     sideEffects: SideEffectLevel,
   ): void {
     const { context, state, sendContext } = this.#components;
-    const { stats, freshness } = context;
     const { request } = entry;
-    if (mayWrite(request)) stats.writes += 1;
-    else recordDurationAndResponseSize(entry, durationMs);
     if (!entry.wasSuspended && !entry.failed && !onlyFetchesFromPortals(request))
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
     this.#schemaChanges.onCompleted(entry, status);
@@ -145,8 +149,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
       state.recordPossibleDdl(performance.now());
       sendContext.textCache.invalidateParseResults();
     }
-    if (state.applyPrimaryCompletion(entry, status, sideEffects)) freshness.recordCommit(state.consistencyState);
-    else if (status === 'I' && !isOnlySetOrShow(request)) freshness.recordPrimaryRead(state.consistencyState);
+    if (state.applyPrimaryCompletion(entry, status, sideEffects))
+      context.freshness.recordCommit(state.consistencyState);
     recordLeadingPrimaryRead(state, request);
   }
 
@@ -164,14 +168,14 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#loop.processQueue();
   }
 
-  onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): void {
-    rerouteAfterReplicaRefusal(this.#components, request, connection, cause);
+  onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): AttemptOutcome {
+    return learnFromReplicaRefusal(this.#components, request, connection, cause);
   }
 
-  onRowLimitExceeded({ request }: InFlightRequest): void {
+  onRowLimitExceeded({ request }: InFlightRequest): AttemptOutcome {
     this.#components.context.stats.countRetry('moved');
-    request.progress.primaryReason = routeReason('transaction-portal');
     for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = true;
+    return { kind: 'needs-primary', reason: routeReason('transaction-portal') };
   }
 
   /**
@@ -187,11 +191,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
   onRetry(requests: readonly ClientRequest[], from: BackendConnection): void {
     const { context, state, queue, backends } = this.#components;
     for (let i = 0; i < requests.length; i++) context.freshness.onReadAbandoned(from.member);
-    if (state.transaction?.connection === from) state.transaction.connection = null;
+    if (state.transaction?.connection === from) state.transaction.becomeDetached();
     // Only the first request failed, so this attempt does not count against the later requests. The later requests are
     // classified again, because they may use a statement that the failure has revealed to be a write.
     for (const laterRequest of requests.slice(1)) {
-      laterRequest.progress.attempts -= 1;
+      laterRequest.progress.recordAttempt({ kind: 'discarded' });
       invalidateClassification(laterRequest);
     }
     queue.requeue(requests);
@@ -213,8 +217,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (this.#loop.ended) return;
     const unaudited = this.auditor.onConnectionLost(lost.length > 0 || state.transaction?.connection === from);
     recoverFromConnectionLoss(this.#components, this.#loop, { from, lost, retrying, cause, ...unaudited });
-    this.#loop.processQueue();
-    this.#loop.flushClient();
+    this.#loop.resume();
   }
 
   onSessionEnded(): void {
@@ -264,13 +267,3 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
 const discardsSequenceState = (effect: SessionEffect): boolean =>
   effect.kind === 'discard' && (effect.target === 'all' || effect.target === 'sequences');
-
-/**
- * Records the duration and response size of a single-statement request. These measurements decide whether the statement
- * may later be multiplexed with other clients' reads on one connection.
- */
-function recordDurationAndResponseSize({ request, connection, bytes }: InFlightRequest, durationMs: number): void {
-  const [text] = request.texts;
-  if (text !== undefined && request.statements.length === 1)
-    recordStatementRunStats(text, estimateDurationOnIdleServerMs(durationMs, connection.pool?.busyCount ?? 1), bytes);
-}

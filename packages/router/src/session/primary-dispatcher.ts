@@ -15,16 +15,18 @@ import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionCheckout } from './checkout.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 
+type Components = SessionComponents<'context' | 'client' | 'state' | 'inFlight' | 'backends' | 'responder'>;
+
 /** Gets the session a connection to the primary, and sends requests on it. */
 export class PrimaryDispatcher {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #waiter: RequestWaiter;
   readonly #loop: SessionLoop;
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
 
   constructor(
-    components: SessionComponents,
+    components: Components,
     waiter: RequestWaiter,
     loop: SessionLoop,
     checkout: SessionCheckout,
@@ -45,12 +47,14 @@ export class PrimaryDispatcher {
     const { topology } = context.topologyTracker;
     const { term, primary } = topology;
     const { transaction } = state;
-    if (transaction !== null) transaction.primaryReason ??= reason;
-    if (transaction !== null && transaction.unconfirmedReplicas.size > 0 && primary.kind === 'open')
+    transaction?.recordRouteToPrimary(reason);
+    if (transaction !== null && transaction.unconfirmedReplicas.length > 0 && primary.kind === 'open')
       return this.#waiter.blockOnCancellable(request, this.#confirmReplicaReads(request, transaction));
     if (transaction?.reasonToRefuseWrites && !isPlainReadRequest(request) && !isPlainEndRequest(request))
       return last === undefined
-        ? this.#waiter.blockOn(this.#refuse(request, transaction.reasonToRefuseWrites))
+        ? this.#waiter.blockOn(
+            this.#waiter.abortStatement(request, transactionReplayFailedError(transaction.reasonToRefuseWrites)),
+          )
         : 'blocked';
     let connection = backends.primary;
     if (connection === null && last === undefined && primary.kind === 'open')
@@ -77,23 +81,14 @@ export class PrimaryDispatcher {
     for (const replica of transaction.unconfirmedReplicas) {
       const outcome = await commitVisibility.confirm(replica, request.arrivedAtMs + options.holdTimeoutMs);
       if (outcome.kind === 'no-primary') return;
-      if (outcome.kind === 'failed') transaction.reasonToRefuseWrites ??= outcome.reason;
-      transaction.unconfirmedReplicas.delete(replica);
+      transaction.recordConfirmation(replica, outcome.kind === 'failed' ? outcome.reason : null);
     }
-  }
-
-  async #refuse(request: ClientRequest, reason: string): Promise<void> {
-    const { responder, queue } = this.#components;
-    await responder.abortBackendTransaction(request);
-    if (queue.head !== request) return;
-    responder.failStatement(request, transactionReplayFailedError(reason));
-    queue.markDispatched(request);
   }
 
   #prepareAndSend(request: ClientRequest, connection: BackendConnection, reason: RouteReason): DispatchResult {
     const preparation = this.#checkout.prepare(request, connection) ?? this.#checkLiveness(request, connection);
     if (preparation !== null) return this.#waiter.blockOn(preparation);
-    if (!this.#sender.needsReplay(request)) this.#components.client.syncParameters(connection.parameters);
+    if (!this.#components.state.needsReplay) this.#components.client.syncParameters(connection.parameters);
     return this.#sender.send(request, connection, reason);
   }
 

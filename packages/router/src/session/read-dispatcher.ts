@@ -19,17 +19,18 @@ import {
   RouterFailure,
   standbyClusterWriteError,
 } from '../errors.ts';
-import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import { isQuickAndSmall } from '../lanes/lane-manager.ts';
-import { CheckoutSuperseded, ReplicaLacksRoleChangesError, type ServerRole } from '../pool/open-connection.ts';
+import { CheckoutSuperseded, ReplicaLacksRoleChangesError } from '../pool/open-connection.ts';
 import { type ClientRequest, findSessionSetupServer } from '../requests/client-request.ts';
+import { chooseTransport } from '../state/transport.ts';
 import type { SessionCheckout } from './checkout.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
 import type { PrimaryDispatcher } from './primary-dispatcher.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 import type { SharedReader } from './shared-read.ts';
+
+type Components = SessionComponents<'context' | 'sendContext' | 'state' | 'inFlight' | 'backends' | 'responder'>;
 
 const FRESH_REPLICA = routeReason('fresh-replica');
 
@@ -38,7 +39,7 @@ const isOnlyLiterals = ({ complete, texts }: ClientRequest): boolean =>
 
 /** Dispatches the reads that may run on any server that is fresh enough. */
 export class ReadDispatcher {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #waiter: RequestWaiter;
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
@@ -47,7 +48,7 @@ export class ReadDispatcher {
   readonly #primary: PrimaryDispatcher;
 
   constructor(
-    components: SessionComponents,
+    components: Components,
     waiter: RequestWaiter,
     checkout: SessionCheckout,
     sender: RequestSender,
@@ -65,82 +66,78 @@ export class ReadDispatcher {
   }
 
   dispatch(request: ClientRequest, level: ConsistencyLevel): DispatchResult {
-    const { context, state, backends, inFlight } = this.#components;
+    const { context, state, backends, inFlight, sendContext } = this.#components;
     const { freshness } = context;
     const { routerSettings, consistencyState, settings } = state;
     const last = inFlight.last;
     // No commit can change the answer to a pool's ping, so a ping causes no probe. In a transaction it may take the
     // snapshot for later reads.
     const isPing = state.status === 'I' && last === undefined && isOnlyLiterals(request);
-    request.progress.barrier ??= isPing ? freshness.createBarrier('this-router') : freshness.createBarrier();
+    const wait = request.progress.beginRead(request.bytes, () =>
+      freshness.createBarrier(isPing ? 'this-router' : undefined),
+    );
+    const { barrier } = wait;
     if (last !== undefined) {
       const canPipeline =
         last.connection.role === 'replica' &&
         !last.isSplit &&
         last.connection.appliedSettings.equals(settings.current) &&
-        freshness.canPipelineOn(last.connection.member, level, request.progress.barrier, consistencyState);
+        freshness.canPipelineOn(last.connection.member, level, barrier, consistencyState);
       if (canPipeline) return this.#sender.send(request, last.connection, FRESH_REPLICA);
       const isBarrierPending =
-        level.kind === 'strong' &&
-        last.connection.role === 'replica' &&
-        freshness.isBarrierPending(request.progress.barrier);
-      return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(request.progress.barrier)) : 'blocked';
+        level.kind === 'strong' && last.connection.role === 'replica' && freshness.isBarrierPending(barrier);
+      return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(barrier)) : 'blocked';
     }
-    const isStateless = this.#multiplexedReader.isStateless(request);
-    if (isStateless && this.#sharedReader.enter(request, level) === 'wait') return 'blocked';
+    const transport = chooseTransport(request, state, {
+      allowsLanes: context.options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining,
+      hasSharedLogin: backends.user.connectionSharing === 'shared',
+      identity: backends,
+      sendContext,
+    });
+    if (transport.mayShare && this.#sharedReader.enter(request, level) === 'wait') return 'blocked';
     const { replica } = backends;
-    if (
-      replica !== null &&
-      freshness.canPipelineOn(replica.member, level, request.progress.barrier, consistencyState)
-    ) {
+    if (replica !== null && freshness.canPipelineOn(replica.member, level, barrier, consistencyState)) {
       return this.#sendOnReplicaConnection(request, replica, FRESH_REPLICA);
     }
     if (replica !== null) backends.release(replica);
-    const canUseLane = isStateless && isQuickAndSmall(request);
+    const lanes = transport.connection === 'lane' ? this.#multiplexedReader : null;
     const batchReplicaId =
-      this.#sharedReader.followersReplicaId ??
-      (canUseLane ? context.lanes.getBatchServer(backends.user, settings.current) : null);
+      this.#sharedReader.followersReplicaId ?? (lanes && context.lanes.getBatchServer(backends.user, settings.current));
     const routeQuery = {
       preference: routerSettings.route,
       level,
-      waitedMs: freshness.countWaitMs(request.progress),
+      waitedMs: freshness.countWaitMs(wait),
       batchReplicaId,
     };
     // A read whose probe went unanswered does not speculate again. While probes fail, it would do so forever.
     const speculation =
-      canUseLane && request.progress.awaitedProbeId === null
-        ? context.speculativeReads.plan(routeQuery, request.progress.barrier, consistencyState)
-        : null;
-    if (speculation !== null) {
-      const sendResult = this.#multiplexedReader.send(
-        request,
-        speculation.server,
-        'replica',
-        FRESH_REPLICA,
-        speculation,
-      );
-      if (sendResult === 'sent') {
-        request.progress.awaitedProbeId = speculation.barrier.probeId;
-        return 'dispatched';
-      }
-      if (sendResult !== 'no-capacity') return this.#waiter.blockOn(sendResult);
+      lanes && !wait.isAwaitingProbe && context.speculativeReads.plan(routeQuery, barrier, consistencyState);
+    if (speculation) {
+      const result = lanes.send(request, speculation.server, 'replica', FRESH_REPLICA, speculation);
+      if (result === 'dispatched') wait.awaitProbe(speculation.barrier.probeId);
+      if (result !== null) return result;
     }
-    return this.#applyRouteDecision(
-      request,
-      freshness.routeRead(routeQuery, request.progress.barrier, consistencyState),
-    );
-  }
 
-  #applyRouteDecision(request: ClientRequest, decision: RouteDecision): DispatchResult {
+    const decision = freshness.routeRead(routeQuery, barrier, consistencyState);
+    const reason = routeReason(decision.reason);
     switch (decision.kind) {
-      case 'primary':
-        return this.#readOnPrimary(request, decision.server, routeReason(decision.reason));
-      case 'replica':
-        return this.#sendToReplica(request, decision.replica.server, routeReason(decision.reason));
+      case 'primary': {
+        // A read in a transaction opens that transaction, because the primary would commit any write that the
+        // classification has missed.
+        const mayUseLane = backends.primary === null && state.status === 'I';
+        return (
+          (mayUseLane && lanes?.send(request, decision.server, 'primary', reason)) ||
+          this.#primary.dispatch(request, reason)
+        );
+      }
+      case 'replica': {
+        const { server } = decision.replica;
+        return lanes?.send(request, server, 'replica', reason) ?? this.#sendToReplica(request, server, reason);
+      }
       case 'wait-probe':
       case 'wait-replay':
-        if (decision.kind === 'wait-probe') request.progress.awaitedProbeId = decision.probeId;
-        return this.#waiter.blockOnCancellable(request, this.#components.context.freshness.waitToRetry(decision));
+        if (decision.kind === 'wait-probe') wait.awaitProbe(decision.probeId);
+        return this.#waiter.blockOnCancellable(request, freshness.waitToRetry(decision));
       case 'hold':
       case 'error':
         return this.#dispatchWithoutReplica(request, decision);
@@ -171,41 +168,10 @@ export class ReadDispatcher {
       : noServerAvailableError(describeRouteReason(routeReason(reason)));
   }
 
-  /**
-   * Sends a read to the primary although it was eligible for a replica. An autocommit read may use a lane. A read in a
-   * transaction opens that transaction, because the primary would commit any write that the classification has missed.
-   */
-  #readOnPrimary(request: ClientRequest, server: RoutableServer, reason: RouteReason): DispatchResult {
-    const { state, backends } = this.#components;
-    const laneResult =
-      backends.primary === null && state.status === 'I'
-        ? this.#trySendToLane(request, server, 'primary', reason)
-        : null;
-    return laneResult ?? this.#primary.dispatch(request, reason);
-  }
-
-  /** Sends the read on a lane. Returns null if the read needs a dedicated connection. */
-  #trySendToLane(
-    request: ClientRequest,
-    server: RoutableServer,
-    role: ServerRole,
-    reason: RouteReason,
-  ): DispatchResult | null {
-    const sendResult =
-      isQuickAndSmall(request) && this.#multiplexedReader.isStateless(request)
-        ? this.#multiplexedReader.send(request, server, role, reason)
-        : 'no-capacity';
-    if (sendResult === 'no-capacity') return null;
-    if (sendResult !== 'sent') return this.#waiter.blockOn(sendResult);
-    this.#sender.recordPrimaryWaitTime(request);
-    return 'dispatched';
-  }
-
   #sendToReplica(request: ClientRequest, server: RoutableServer, reason: RouteReason): DispatchResult {
     const { context, state, backends } = this.#components;
     const { term } = context.topologyTracker.topology;
-    const laneResult = this.#trySendToLane(request, server, 'replica', reason);
-    if (laneResult !== null) return laneResult;
+
     const connection = backends.tryAcquire(server, 'replica', term, state.settings.current, this.#checkout.isSuitable);
     return connection === null
       ? this.#waiter.blockOn(this.#acquireReplica(request, server, term))
@@ -222,17 +188,17 @@ export class ReadDispatcher {
       await this.#waiter.waitForConnection(request, server, 'replica', term);
     } catch (error) {
       if (error instanceof ReplicaLacksRoleChangesError)
-        request.progress.primaryReason = routeReason('replica-lacks-role', server.id);
+        request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('replica-lacks-role', server.id) });
       if (error instanceof CheckoutSuperseded) return;
       if (error instanceof RouterFailure) return this.#waiter.fail(request, error);
       this.#components.context.freshness.onReadFailed(server.id, 'not-started');
-      request.progress.connectFailures += 1;
-      const shouldGiveUp = request.progress.connectFailures >= MAX_REQUEST_ATTEMPTS || error instanceof LoginRefused;
+      request.progress.recordAttempt({ kind: 'no-connection' });
+      const shouldGiveUp = request.progress.isOutOfConnectAttempts || error instanceof LoginRefused;
       if (shouldGiveUp)
-        request.progress.primaryReason = routeReason(
-          'replica-unreachable',
-          `${server.id}: ${(error as Error).message}`,
-        );
+        request.progress.recordAttempt({
+          kind: 'needs-primary',
+          reason: routeReason('replica-unreachable', `${server.id}: ${(error as Error).message}`),
+        });
     }
   }
 }

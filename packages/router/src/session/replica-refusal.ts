@@ -6,6 +6,7 @@ import type { ErrorFields } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest, classifyAsWrite } from '../requests/client-request.ts';
+import type { AttemptOutcome } from '../requests/request-progress.ts';
 
 const ROUTINE_FIELD = 0x52;
 /** The routines that report "cannot use serializable mode in a hot standby" (predicate.c, and guc.c for variable.c). */
@@ -15,21 +16,22 @@ const SERIALIZABLE_REFUSAL_ROUTINES: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Redirects the request to the primary, and remembers what the error reveals: that the statement writes, or that
+ * Returns the outcome of the attempt, and remembers what the error reveals: that the statement writes, or that
  * replicas reject the session's settings.
  */
-export function rerouteAfterReplicaRefusal(
-  { context, classifier, state }: SessionComponents,
+export function learnFromReplicaRefusal(
+  { context, classifier, state }: SessionComponents<'context' | 'classifier' | 'state'>,
   request: ClientRequest,
   from: BackendConnection,
   cause: ErrorFields,
-): void {
+): AttemptOutcome {
   context.stats.countRetry(cause.code);
-  request.progress.primaryReason = routeReason('replica-refused', `${from.member}: ${cause.message}`);
+
   if (cause.code === '25006') {
     for (const text of request.texts) classifier.recordReadOnlyError(text);
     classifyAsWrite(request);
   }
   if (cause.code === '0A000' && SERIALIZABLE_REFUSAL_ROUTINES.has(cause.others?.get(ROUTINE_FIELD) ?? ''))
-    state.settingsRejectedByReplicas = state.settings.current;
+    state.settings.recordRefusalByReplica();
+  return { kind: 'needs-primary', reason: routeReason('replica-refused', `${from.member}: ${cause.message}`) };
 }

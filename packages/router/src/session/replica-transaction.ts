@@ -12,28 +12,25 @@ import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest, onlyFetchesFromPortals, referencedStatements } from '../requests/client-request.ts';
 import { mayFetchFromPortalLater } from '../requests/portals.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
-import type { RequestOutcomeHandler } from './outcome-handler.ts';
+import type { SessionAuditor } from './auditor.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 import { canRunInReplicaTransaction, getConsistencyLevel } from './route.ts';
 import { isPrimary } from './unlisted-replica.ts';
 
+type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'responder'>;
+
 /** Dispatches requests whose transaction, or whose earlier messages, are already on a backend. */
 export class ReplicaTransactionDispatcher {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #waiter: RequestWaiter;
   readonly #sender: RequestSender;
-  readonly #outcomeHandler: RequestOutcomeHandler;
+  readonly #auditor: SessionAuditor;
 
-  constructor(
-    components: SessionComponents,
-    waiter: RequestWaiter,
-    sender: RequestSender,
-    outcomeHandler: RequestOutcomeHandler,
-  ) {
+  constructor(components: Components, waiter: RequestWaiter, sender: RequestSender, auditor: SessionAuditor) {
     this.#components = components;
     this.#waiter = waiter;
     this.#sender = sender;
-    this.#outcomeHandler = outcomeHandler;
+    this.#auditor = auditor;
   }
 
   /**
@@ -73,13 +70,7 @@ export class ReplicaTransactionDispatcher {
       !request.messages.slice(request.progress.sentMessageCount).some(({ type }) => type === FrontendMessageType.bind)
     )
       return this.#sender.sendContinuation(request);
-    if (request.progress.barrierMessageCount !== request.messages.length)
-      Object.assign(request.progress, {
-        barrierMessageCount: request.messages.length,
-        barrier: null,
-        replicaWaitStartMs: 0,
-        probeWaitMs: 0,
-      });
+
     if (entry.statusBefore !== 'I') return this.#continueInTransaction(request, entry);
     if (request.destination !== 'replica' || this.#isReplicaFreshEnough(request, entry.connection))
       return this.#sender.sendContinuation(request);
@@ -123,7 +114,7 @@ export class ReplicaTransactionDispatcher {
     const { context, state, responder } = this.#components;
     const { transaction } = state;
     if (transaction === null || transaction.replayDisabledReason !== null) {
-      state.mustStartTransactionsOnPrimary = true;
+      state.recordStuckTransaction();
       responder.fail(
         request,
         transactionReplayFailedError(
@@ -132,10 +123,10 @@ export class ReplicaTransactionDispatcher {
       );
       return 'dispatched';
     }
-    transaction.connection = null;
-    request.progress.primaryReason ??= reason;
+    transaction.becomeDetached();
+    request.progress.recordAttempt({ kind: 'needs-primary', reason });
     context.stats.countRetry('moved');
-    this.#outcomeHandler.auditor.rollBackAbandonedTransaction(from);
+    this.#auditor.rollBackAbandonedTransaction(from);
     return 'blocked';
   }
 
@@ -156,11 +147,11 @@ export class ReplicaTransactionDispatcher {
   #isReplicaFreshEnough(request: ClientRequest, connection: BackendConnection): boolean {
     const { context, state } = this.#components;
     if (getStandbyClusterSource(context.topologyTracker.topology) !== null) return true;
-    request.progress.barrier ??= context.freshness.createBarrier();
+    const { barrier } = request.progress.beginRead(request.bytes, () => context.freshness.createBarrier());
     return context.freshness.canPipelineOn(
       connection.member,
       getConsistencyLevel(request, state, 'read-write'),
-      request.progress.barrier,
+      barrier,
       state.consistencyState,
     );
   }
@@ -172,10 +163,10 @@ export class ReplicaTransactionDispatcher {
    */
   #waitForWalReplay(request: ClientRequest, connection: BackendConnection, timeoutMs: number): DispatchResult | null {
     const { freshness, topologyTracker } = this.#components.context;
-    const { progress } = request;
+    const wait = request.progress.readWait;
     if (isPrimary(topologyTracker.topology, connection.member)) return null;
-    if (progress.barrier === null || freshness.countWaitMs(progress) >= timeoutMs) return null;
-    if (freshness.isBarrierPending(progress.barrier)) progress.awaitedProbeId = progress.barrier.probeId;
-    return this.#waiter.blockOnCancellable(request, freshness.waitForProbeOrReplay(progress.barrier));
+    if (wait === null || freshness.countWaitMs(wait) >= timeoutMs) return null;
+    if (freshness.isBarrierPending(wait.barrier)) wait.awaitProbe(wait.barrier.probeId);
+    return this.#waiter.blockOnCancellable(request, freshness.waitForProbeOrReplay(wait.barrier));
   }
 }

@@ -3,12 +3,12 @@
 // transaction ID.
 
 import { performance } from 'node:perf_hooks';
-import { getStandbyClusterSource, type RouteReason, recordDuration } from '@understudy/core/routing';
+import { getStandbyClusterSource, type RouteReason } from '@understudy/core/routing';
 import { frontend, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
-import { requestAddressAndServerRunId, requestTransactionId } from '../backend/transaction-id.ts';
+import { requestAddressAndServerRunId } from '../backend/transaction-id.ts';
 import { RouterFailure, readInterruptedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
@@ -21,23 +21,37 @@ import {
   mayWrite,
   mayWriteDespiteClassification,
   mustRunBeforeFirstSnapshot,
-  predictTransactionStatus,
   removeSentMessages,
 } from '../requests/client-request.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
 import { describeOpenPortals } from '../requests/portals.ts';
 import { findStatementsNeedingColumnCheck, prepareAndFindInvalidStatement } from '../requests/prepare.ts';
-import { isSkipped, setSkipped } from '../requests/request-state.ts';
 import { sendRequest } from '../requests/send-request.ts';
 import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
-import { createPendingCommit, requestTransactionIdIfNeeded } from './commit-tracking.ts';
+import { createPendingCommit, requestCommitId, requestTransactionIdIfNeeded } from './commit-tracking.ts';
 import { CursorBuffering } from './cursor-buffering.ts';
 import { makeWayForDatabaseCommands } from './database-commands.ts';
 import { getDestinationReason } from './route.ts';
 import { noticeStatisticsOfOneServer } from './statistics-notice.ts';
 import { getSetTransactionBeforeFirstQuery, takeSkippedSnapshot } from './transaction-modes.ts';
+
+type Components = SessionComponents<
+  | 'context'
+  | 'database'
+  | 'classifier'
+  | 'catalog'
+  | 'sendContext'
+  | 'client'
+  | 'state'
+  | 'queue'
+  | 'inFlight'
+  | 'backends'
+  | 'responder'
+  | 'readCounter'
+  | 'recordRoute'
+>;
 
 /**
  * `dispatched` if the request at the head of the queue was sent to a backend or answered by the router, `blocked` if it
@@ -47,13 +61,13 @@ export type DispatchResult = 'dispatched' | 'blocked';
 
 /** Sends requests on their chosen connections, together with any internal commands that must precede them. */
 export class RequestSender {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #waiter: RequestWaiter;
   readonly #loop: SessionLoop;
   readonly #recovery: SessionRecovery;
   readonly #cursors: CursorBuffering;
 
-  constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop, recovery: SessionRecovery) {
+  constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop, recovery: SessionRecovery) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
@@ -66,76 +80,68 @@ export class RequestSender {
     return this.#components.inFlight.last?.statusAfter ?? this.#components.state.status;
   }
 
-  /**
-   * Returns true if the open transaction ran, or failed, on a backend that it no longer has. The transaction must then
-   * be replayed before this request is sent.
-   */
-  needsReplay(request: ClientRequest): boolean {
-    const { transaction, status } = this.#components.state;
-    return (
-      transaction?.connection === null &&
-      (transaction.recordedRequests.length > 0 || request.progress.attempts > 0 || status === 'E')
-    );
+  /** Sends the messages that have arrived of a new request. Returns `blocked` if other work must finish first. */
+  send(request: ClientRequest, connection: BackendConnection, reason: RouteReason): DispatchResult {
+    const { context, client, recordRoute, state, inFlight } = this.#components;
+    if (this.#cursors.intercept(request, connection, reason) !== null) return 'blocked';
+    const { transaction } = state;
+    if (transaction !== null && state.needsReplay)
+      return this.#waiter.blockOn(this.#recovery.replayOnConnection(request, transaction, connection));
+
+    const leadingRead = connection.role === 'replica' ? state.classifyRead(request) : null;
+    const isStandalone = leadingRead === 'standalone';
+    const mustBegin = !isStandalone && transaction?.place.kind === 'deferred';
+    const statusBefore = isStandalone ? 'I' : this.predictedStatus;
+    if (
+      connection.status !== 'E' &&
+      !connection.pendingResponses.needsInputToFinishCopy &&
+      (statusBefore !== 'I' || !isReadWithoutPrepareOrClose(request))
+    ) {
+      // The BEGIN that precedes the request replaces the backend's unnamed statement.
+      if (mustBegin) connection.statementCache.dropUnnamed();
+      const toValidate = findStatementsNeedingColumnCheck(request, connection);
+      if (toValidate.length > 0) {
+        if (inFlight.size > 0) return 'blocked';
+        // If validation rejects a statement, the error must abort the client's transaction, so open the transaction
+        // first. The exception is a request that sets transaction modes: validation takes a snapshot, after which
+        // PostgreSQL would reject the new modes.
+        if (mustBegin && !mustRunBeforeFirstSnapshot(request)) beginTransactionOn(transaction, connection, request);
+        return this.#waiter.blockOn(this.#validateStatements(request, toValidate, connection));
+      }
+    }
+    if (mustBegin) beginTransactionOn(transaction, connection, request);
+    else if (inFlight.size === 0) takeSkippedSnapshot(request, state, connection);
+
+    const commit = createPendingCommit(this.#components, request, connection, statusBefore);
+    if (commit !== null) requestAddressAndServerRunId(connection);
+    if (statusBefore === 'T' && connection.role === 'primary')
+      requestTransactionIdIfNeeded(this.#components, request, connection, commit);
+    if (request.kind === 'query' && request.hasNextPart && !isStandalone) client.deferParameters();
+    if (connection.role === 'primary') noticeStatisticsOfOneServer(this.#components, request, connection.member);
+
+    const isRetryable =
+      statusBefore === 'I'
+        ? connection.role === 'replica' || request.kind === 'extended'
+        : transaction?.replayDisabledReason === null;
+    const mayRetry = isRetryable && request.complete && request.bytes <= context.options.maxRetryBytes;
+    // The transactions of a standby cluster never move to a primary.
+    const mayLeavePortal =
+      leadingRead === 'limited' &&
+      statusBefore !== 'I' &&
+      getStandbyClusterSource(context.topologyTracker.topology) === null;
+    const leadingPortal = mayLeavePortal ? describeOpenPortals(request) : null;
+    const plan = { request, connection, statusBefore, reason, commit, isStandalone, leadingPortal, mayRetry };
+    inFlight.push(createInFlightRequest(plan, performance.now()));
+    context.freshness.onReadStarted(connection.member);
+    request.progress.beginAttempt('dedicated', statusBefore !== 'I');
+    recordRoute(request, { member: connection.member, reason });
+    makeWayForDatabaseCommands(this.#components, request);
+    return this.#write(request, connection, commit);
   }
 
-  /**
-   * Sends the request. If the request is already partly sent, sends the messages that have arrived since. Returns
-   * `blocked` if a replay or a validation must finish first.
-   */
-  send(request: ClientRequest, connection: BackendConnection, reason: RouteReason): DispatchResult {
-    const { context, sendContext, recordRoute, state, backends, inFlight, classifier, catalog } = this.#components;
-    let commit: PendingCommit | null = null;
-    if (request.progress.sentMessageCount === 0) {
-      if (this.#cursors.intercept(request, connection, reason) !== null) return 'blocked';
-      const { transaction } = state;
-      const isStandalone = connection.role === 'replica' && state.canRunStandalone(request);
-      const isTransactionWithoutBackend = !isStandalone && transaction?.connection === null;
-      if (isTransactionWithoutBackend && this.needsReplay(request))
-        return this.#waiter.blockOn(this.#recovery.replayOnConnection(request, transaction, connection));
-      const statusBefore = isStandalone ? 'I' : this.predictedStatus;
-      if (
-        connection.status !== 'E' &&
-        !connection.pendingResponses.needsInputToFinishCopy &&
-        (statusBefore !== 'I' || !isReadWithoutPrepareOrClose(request))
-      ) {
-        // The BEGIN that precedes the request replaces the backend's unnamed statement.
-        if (isTransactionWithoutBackend) connection.statementCache.dropUnnamed();
-        const toValidate = findStatementsNeedingColumnCheck(request, connection);
-        if (toValidate.length > 0 && inFlight.size > 0) return 'blocked';
-        if (toValidate.length > 0) {
-          // If validation rejects a statement, the error must abort the client's transaction, so open the transaction
-          // first. The exception is a request that sets transaction modes: validation takes a snapshot, after which
-          // PostgreSQL would reject the new modes.
-          if (isTransactionWithoutBackend && !mustRunBeforeFirstSnapshot(request))
-            beginTransactionOn(transaction, connection, request);
-          return this.#waiter.blockOn(this.#validateStatements(request, toValidate, connection));
-        }
-      }
-      if (isTransactionWithoutBackend) beginTransactionOn(transaction, connection, request);
-      else if (inFlight.size === 0) takeSkippedSnapshot(request, state, connection);
-      request.progress.inTransaction = statusBefore !== 'I';
-      this.recordPrimaryWaitTime(request);
-      const isRetryable =
-        statusBefore === 'I'
-          ? connection.role === 'replica' || request.kind === 'extended'
-          : transaction !== null && transaction.replayDisabledReason === null;
-      const retry =
-        isRetryable && request.complete && request.bytes <= context.options.maxRetryBytes ? 'may-retry' : 'no-retry';
-      commit = createPendingCommit(this.#components, request, connection, statusBefore);
-      if (commit !== null) requestAddressAndServerRunId(connection);
-      if (statusBefore === 'T' && connection.role === 'primary')
-        requestTransactionIdIfNeeded(this.#components, request, connection, commit);
-      const entry = createInFlightRequest(request, connection, statusBefore, retry, performance.now(), reason, commit);
-      entry.isStandalone = isStandalone;
-      if (request.kind === 'query' && request.hasNextPart && !isStandalone) this.#components.client.deferParameters();
-      this.#markLeadingPortal(entry);
-      if (connection.role === 'primary') noticeStatisticsOfOneServer(this.#components, request, connection.member);
-      inFlight.push(entry);
-      context.freshness.onReadStarted(connection.member);
-      request.progress.attempts += 1;
-      recordRoute(request, { member: connection.member, reason });
-      makeWayForDatabaseCommands(this.#components, request);
-    }
+  /** Writes the request's unsent messages. */
+  #write(request: ClientRequest, connection: BackendConnection, commit: PendingCommit | null): DispatchResult {
+    const { sendContext, state, backends, inFlight, classifier, catalog } = this.#components;
     connection.record({ kind: 'used', session: backends, searchPathKey: state.settings.current.searchPathKey });
     if (
       connection.role === 'primary' &&
@@ -149,31 +155,13 @@ export class RequestSender {
       state.unloggedData.record(request, classifier, catalog, state.transactionHasWritten);
     backends.countRequest();
     if (!backends.usesLoginSettings(state.settings.startupSettings))
-      request.progress.internalCommands = createStartupSettingsRestorer(
-        request,
-        this.predictedStatus,
-        state.settings.startupSettings,
+      request.progress.addInternalCommands(
+        createStartupSettingsRestorer(request, this.predictedStatus, state.settings.startupSettings),
       );
-    const autocommitToTrack = commit?.idQueryTiming === 'after-statement' ? commit : null;
-    sendRequest(
-      request,
-      connection,
-      sendContext,
-      autocommitToTrack &&
-        (() => requestTransactionId(connection, 'flush-immediately', id => (autocommitToTrack.xid = id))),
-    );
+    const beforeSync = commit?.idQueryTiming === 'after-statement' ? () => requestCommitId(commit, connection) : null;
+    sendRequest(request, connection, sendContext, beforeSync);
     connection.flush();
     return 'dispatched';
-  }
-
-  #markLeadingPortal(entry: InFlightRequest): void {
-    const { context, state } = this.#components;
-    const { request, connection, statusBefore } = entry;
-    if (connection.role !== 'replica' || statusBefore === 'I' || !state.isLimitedLeadingRead(request)) return;
-    // The transactions of a standby cluster never move to a primary.
-    if (getStandbyClusterSource(context.topologyTracker.topology) !== null) return;
-    entry.leadingPortal = describeOpenPortals(request) === 'paged' ? 'paged' : 'unnamed';
-    if (entry.leadingPortal === 'paged') entry.withheldMessages ??= [];
   }
 
   /**
@@ -188,14 +176,13 @@ export class RequestSender {
     const { client, context, responder, queue, sendContext, state } = this.#components;
     // A replay could not repeat the error, but it does not repeat a leading read anyway.
     const recordFailure = (): void => {
-      const isLeading = state.isLeadingRead(request) || state.isLimitedLeadingRead(request);
-      if (connection.role === 'primary' || !isLeading)
+      if (connection.role === 'primary' || state.classifyRead(request) === null)
         state.transaction?.disableReplay('a statement of it could not be prepared');
     };
     try {
       const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
       if (setTransactionSql !== null && setTransactionSql !== '') await connection.query(setTransactionSql);
-      request.progress.invalidStatement = await this.#waiter.awaitOrInterruptOnCancel(
+      const invalidStatement = await this.#waiter.awaitOrInterruptOnCancel(
         prepareAndFindInvalidStatement(
           request,
           statements,
@@ -206,7 +193,8 @@ export class RequestSender {
         ),
         () => void connection.cancel(context.options.connectTimeoutMs),
       );
-      if (request.progress.invalidStatement !== null) recordFailure();
+      request.progress.recordValidation(invalidStatement);
+      if (invalidStatement !== null) recordFailure();
     } catch (error) {
       if (connection.isLost) return;
       if (!(error instanceof StatementRefused) || connection.status !== 'E') throw error;
@@ -215,13 +203,6 @@ export class RequestSender {
       responder.sendError(request, new RouterFailure(error.fields), 'E', connection.parameters);
       queue.markDispatched(request);
     }
-  }
-
-  /** Records how long the request waited for a primary. Does nothing if the request did not wait. */
-  recordPrimaryWaitTime(request: ClientRequest): void {
-    if (request.progress.primaryWaitStartMs === 0) return;
-    recordDuration(this.#components.context.stats.holds, performance.now() - request.progress.primaryWaitStartMs);
-    request.progress.primaryWaitStartMs = 0;
   }
 
   /** Sends further messages of a request that has already started on a backend. */
@@ -236,9 +217,9 @@ export class RequestSender {
     )
       return this.splitRequest(request, entry, getDestinationReason(request));
     if (entry.responseStarted && entry.connection.role === 'primary')
-      this.#components.readCounter.countResponse(entry, freeSentMessagesOfOversizedBatch(request));
-    entry.statusAfter = predictTransactionStatus(request, entry.statusBefore);
-    return this.send(request, entry.connection, entry.reason);
+      this.#components.readCounter.count(entry, freeSentMessagesOfOversizedBatch(request));
+    this.#components.inFlight.extendLast();
+    return this.#write(request, entry.connection, null);
   }
 
   /**
@@ -247,19 +228,18 @@ export class RequestSender {
    * and the client receives their responses in order.
    */
   splitRequest(request: ClientRequest, entry: InFlightRequest, reason: RouteReason): DispatchResult {
-    entry.isSplit = true;
+    this.#components.inFlight.splitLast();
     const sentMessages = removeSentMessages(request);
-    request.progress.primaryReason = reason;
+    request.progress.recordAttempt({ kind: 'needs-primary', reason });
     const onDone = (ok: boolean): void => {
       if (this.#loop.ended) return;
       this.#components.inFlight.dropHead();
-      this.#components.readCounter.countResponse(entry, sentMessages);
+      this.#components.readCounter.count(entry, sentMessages);
       this.#components.context.freshness.onReadAbandoned(entry.connection.member);
       if (entry.connection.isMidRow) return this.#loop.end();
-      setSkipped(request, entry.failed && !entry.connection.closeReason.fatalError);
-      if (!ok && !isSkipped(request)) this.#waiter.fail(request, readInterruptedError());
-      this.#loop.processQueue();
-      this.#loop.flushClient();
+      request.progress.setSkipped(entry.failed && !entry.connection.closeReason.fatalError);
+      if (!ok && !request.progress.isSkipped) this.#waiter.fail(request, readInterruptedError());
+      this.#loop.resume();
     };
     entry.connection.exchange(frontend.SYNC, { isInternal: true, onDone });
     entry.connection.flush();
@@ -285,5 +265,5 @@ function beginTransactionOn(
   // After the transaction's standalone reads, SET TRANSACTION must fail as it does after any query.
   if (transaction.hasRunQuery && !SNAPSHOT_TAKING_REASONS.has(statements[0]?.reason.code ?? ''))
     connection.prependStatement('SELECT WHERE false');
-  transaction.connection = connection;
+  transaction.becomeOpen(connection);
 }

@@ -11,7 +11,7 @@ import {
   routeReason,
   STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
-import { isChained, isReplicaSafeInTransaction, needsDiskSpace } from '@understudy/core/sql';
+import { behavesAsReadCommitted, isChained, isReplicaSafeInTransaction, needsDiskSpace } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import {
   type ClientRequest,
@@ -28,7 +28,6 @@ import {
   mayUseTransactionTime,
 } from '../requests/leading-requests.ts';
 import { describeOpenPortals, mayFetchFromPortalLater } from '../requests/portals.ts';
-import { isSkipped } from '../requests/request-state.ts';
 import { type CursorCommand, findBufferableCursor, findCursorCommand } from '../state/cursor-commands.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
 import { findLocalCommand, type LocalCommand } from '../state/local-commands.ts';
@@ -72,6 +71,8 @@ export interface RouteContext {
   readonly transactionServerRole: 'primary' | 'replica' | null;
   /** True if the session keeps one backend until it ends: in pool mode `session`, or because of a login trigger. */
   readonly hasDedicatedBackend: boolean;
+  /** True if the session has temporary objects, but the request cannot observe them or any other pin. */
+  readonly avoidsTemporaryObjects: boolean;
   /** Whether the cluster accepts writes, or is a standby of another cluster. */
   readonly clusterMode: 'read-write' | 'standby';
   /** The primary, if it accepts requests but its disk is full. */
@@ -93,6 +94,7 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
   status: 'I',
   transactionServerRole: null,
   hasDedicatedBackend: false,
+  avoidsTemporaryObjects: false,
   clusterMode: 'read-write',
   fullPrimary: null,
   clockWaitMs: 0,
@@ -103,9 +105,9 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
 /** Returns the next step for a request. The checks are in order of precedence. */
 export function decideRoute(request: ClientRequest, state: SessionState, context: RouteContext): Route {
   const { hasInFlight, status, transactionServerRole } = context;
-  if (request.progress.sentMessageCount > 0 && !isSkipped(request)) return { kind: 'continue' };
+  if (request.progress.sentMessageCount > 0 && !request.progress.isSkipped) return { kind: 'continue' };
   if (
-    isSkipped(request) ||
+    request.progress.isSkipped ||
     state.hasUnresolvedLoss ||
     request.texts.some(text => text.parsed.destination === 'router')
   ) {
@@ -142,7 +144,7 @@ function routeOutsideTransaction(request: ClientRequest, state: SessionState, co
   // transaction-wide snapshot.
   if (
     !request.complete &&
-    (state.defaultsToTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
+    (!behavesAsReadCommitted(state.isolation) || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
   )
     return { kind: 'primary', reason: routeReason('incomplete-request') };
   if (request.destination === 'replica' || findBufferableCursor(request, state) !== null)
@@ -175,14 +177,11 @@ function findReasonToUsePrimary(
   if (request.progress.primaryReason !== null) return request.progress.primaryReason;
   if (state.routerSettings.route === 'primary') return routeReason('asked-for-primary');
   if (state.cursors.findUsedBy(request).length > 0) return routeReason('cursor');
-  const settings = state.settings.current;
-  // The default of the role, database or cluster counts too, unless the transaction overrides it or no primary exists.
-  const usesLoginDefault = context.clusterMode !== 'standby' && (state.transaction?.isolation ?? null) === null;
-  const isolation = usesLoginDefault ? state.defaultIsolation : settings.values.get('default_transaction_isolation');
-  if (isolation === 'serializable') return routeReason('serializable-default');
-  if (state.settingsRejectedByReplicas === settings) return routeReason('settings-refused');
-  if (state.pins.requiresReadsOnPrimary && !request.progress.avoidsTemporaryObjects)
-    return routeReason('session-pinned');
+  // A standby cluster has no primary, so its replicas report the error.
+  if (state.isolation === 'serializable' && context.clusterMode !== 'standby')
+    return routeReason('serializable-default');
+  if (!state.settings.canApplyOnReplica) return routeReason('settings-refused');
+  if (state.pins.requiresReadsOnPrimary && !context.avoidsTemporaryObjects) return routeReason('session-pinned');
   return null;
 }
 
@@ -218,7 +217,7 @@ function routeInTransaction(request: ClientRequest, state: SessionState, context
     transaction === null ||
     transaction.modes === null ||
     clusterMode === 'standby' ||
-    state.mayRunOnReplica(transaction, clusterMode)
+    state.isReadOnlyForReplica(clusterMode)
   )
     return routeInReadOnlyTransaction(request, state, context);
   const reason =
@@ -266,7 +265,7 @@ function findReasonNotToLead(request: ClientRequest, state: SessionState): Route
 
 /** A paged read with rows left runs twice, so a statement that has had more rows than its limit skips the replica. */
 function mayLeadWithRowLimit(request: ClientRequest, state: SessionState): boolean {
-  if (!state.isLimitedLeadingRead(request)) return false;
+  if (state.classifyRead(request) !== 'limited') return false;
   return (
     describeOpenPortals(request) !== 'paged' || request.executedTexts.every(text => !text.runStats.exceedsRowLimit)
   );
@@ -297,7 +296,7 @@ function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState,
   if (!canRunOnReplica) return { kind: 'primary', reason: reasonOfRequest() };
   const mayBeginOnReplica =
     transaction.recordedRequests.every(({ request: recordedRequest }) => canRunInReplicaTransaction(recordedRequest)) &&
-    state.mayRunOnReplica(transaction, clusterMode);
+    state.isReadOnlyForReplica(clusterMode);
   if (!mayBeginOnReplica) return { kind: 'primary', reason: routeReason('in-transaction') };
   const reason = findReasonToUsePrimary(request, state, context);
   return reason === null ? routeRead(request, state, context) : { kind: 'primary', reason };

@@ -9,14 +9,16 @@ import { mayFetchFromPortalLater } from '../requests/portals.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { afterDatabaseCommand } from './database-commands.ts';
 
+type Components = SessionComponents<'context' | 'database' | 'catalog'>;
+
 const COMMITTED: DdlOutcome = { kind: 'committed', change: 'any' };
 
 /** Reports the schema changes of one session. */
 export class SchemaChangeTracker {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   readonly #pending = new PendingDdl();
 
-  constructor(components: SessionComponents) {
+  constructor(components: Components) {
     this.#components = components;
   }
 

@@ -2,7 +2,7 @@
 // the dispatcher send them in order. The session also handles cancellation, topology changes and backpressure.
 
 import { performance } from 'node:perf_hooks';
-import { describeRouteReason, type SessionConsistencyState } from '@understudy/core/routing';
+import { describeRouteReason, recordDuration, type SessionConsistencyState } from '@understudy/core/routing';
 import type { ParsedQuery } from '@understudy/core/sql';
 import { backend, FrameScanner, FrontendMessageType, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -17,7 +17,7 @@ import { SessionReadCounter } from '../frontend/read-counter.ts';
 import { RequestWaiter } from '../frontend/request-waiter.ts';
 import { setConsistencyToken } from '../frontend/router-commands.ts';
 import { SessionBackends } from '../frontend/session-backends.ts';
-import type { RouteListener, SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+import type { AllComponents, RouteListener, SessionLoop } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
 import { getInitialParameterStatus } from '../frontend/session-startup.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
@@ -33,7 +33,7 @@ import { RequestQueue } from '../requests/request-queue.ts';
 import { RequestReader, type RequestReceiver } from '../requests/request-reader.ts';
 import type { RouterSettings } from '../state/router-settings.ts';
 import { SessionSettings } from '../state/session-settings.ts';
-import { SessionState } from '../state/session-state.ts';
+import { createSessionState } from '../state/session-state.ts';
 import { RequestDispatcher } from './dispatcher.ts';
 import type { LongReadMonitorSession } from './long-reads.ts';
 import { MultiplexedReader } from './multiplexed-read.ts';
@@ -82,7 +82,7 @@ export interface SessionOptions {
  */
 export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts, LongReadMonitorSession {
   readonly #socket: ClientSocket;
-  readonly #components: SessionComponents;
+  readonly #components: AllComponents;
   readonly #scanner: FrameScanner;
   readonly #reader: RequestReader;
   /**
@@ -111,8 +111,11 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const caches = databases.get(database, user.identity);
     const { classifier, queryTexts, catalog } = caches;
     const client = new ClientStream(socket);
-    const state = new SessionState(routerSettings, new SessionSettings(settings, user.identity.user), () =>
-      user.defaults.getValue('default_transaction_isolation', context.positions.configuredIsolation),
+    const state = createSessionState(
+      routerSettings,
+      new SessionSettings(settings, user.identity.user, name =>
+        user.defaults.getValue(name, context.positions.configuredSettings[name]),
+      ),
     );
     const inFlight = new InFlightQueue(client, () => state.transactionHasWritten);
     this.#socket = socket;
@@ -140,16 +143,18 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       responder: new LocalResponder(context, state, client, user),
       readCounter: new SessionReadCounter(context.stats, state, user),
       recordRoute: (request, route) => {
-        state.lastRoute = route;
+        state.recordRoute(route);
+        const heldSinceMs = request.progress.endHold();
+        if (heldSinceMs !== null) recordDuration(context.stats.holds, performance.now() - heldSinceMs);
         if (request.destination === 'replica' && state.isTransactionWritable) {
           const replica = context.positions.getReplicaRun(route.member);
-          if (replica !== null) state.transaction?.unconfirmedReplicas.add(replica);
+          if (replica !== null) state.transaction?.recordReplicaRead(replica);
         }
         onRoute?.(request, route);
         this.#sharedReader.onSent(request, route);
       },
     };
-    this.#waiter = new RequestWaiter(this.#components, () => this.#resume());
+    this.#waiter = new RequestWaiter(this.#components, () => this.resume());
     this.#multiplexedReader = new MultiplexedReader(this.#components, this.#waiter, this);
     this.#sharedReader = new SharedReader(this.#components, this);
     this.#outcomeHandler = new RequestOutcomeHandler(this.#components, this.#waiter, this);
@@ -161,7 +166,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#waiter,
       this.#multiplexedReader,
       this.#sharedReader,
-      this.#outcomeHandler,
+      this.#outcomeHandler.auditor,
       this,
     );
     this.#reader = new RequestReader(
@@ -309,10 +314,6 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return this.#components.client.canScanSql(chunk, start, end);
   }
 
-  onMayResume(): void {
-    this.#resume();
-  }
-
   nowMs(): number {
     return performance.now();
   }
@@ -347,8 +348,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (queue.head !== request && inFlight.head?.request !== request) this.#sharedReader.finish();
   }
 
-  /** Continues after a wait has ended. */
-  #resume(): void {
+  resume(): void {
     this.processQueue();
     this.flushClient();
   }
@@ -403,7 +403,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     );
     if (connectionToRollBack) return this.#outcomeHandler.auditor.rollBackAbandonedTransaction(connectionToRollBack);
     if (replica !== null && replica.isIdle) backends.release(replica);
-    else if (state.canLeaveReplica)
+    else if (state.isTransactionOnReplica && state.isTransactionMovable)
       (this.#idleTimer ??= setTimeout(() => this.#leaveReplica(), REPLICA_IDLE_TIMEOUT_MS).unref()).refresh();
     if (primary !== null && primary.isIdle && !state.hasBackendTransaction && !this.#keepOrDiscardPrimary(primary))
       backends.release(primary);
@@ -412,12 +412,13 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   /** Rolls back the transaction of an idle client on its replica. The client's next request replays it. */
   #leaveReplica(): void {
     const { context, state } = this.#components;
-    if (this.#ended || this.activity === 'active' || this.#waiter.isWaiting || !state.canLeaveReplica) return;
-    const transaction = state.transaction!;
+    if (this.#ended || this.activity === 'active' || this.#waiter.isWaiting) return;
+    const { transaction } = state;
+    if (transaction?.place.kind !== 'on-replica' || !state.isTransactionMovable) return;
     // Leaving ends a suspended portal, so such a transaction stays until reads find the replica's replay stalled.
-    const progress = context.positions.getServerState(transaction.connection!.member)?.replayProgress;
+    const progress = context.positions.getServerState(transaction.place.connection.member)?.replayProgress;
     if (transaction.unnamedPortal === 'suspended' && progress?.bytesPerMs !== 0) return void this.#idleTimer?.refresh();
-    transaction.connection = null;
+    transaction.becomeDetached();
     this.processQueue();
   }
 
@@ -450,7 +451,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const remainingMs = this.#components.state.sequenceHold.getRemainingMs(performance.now());
     if (remainingMs === 0) return false;
     clearTimeout(this.#sequenceHoldTimer);
-    this.#sequenceHoldTimer = setTimeout(() => this.#resume(), remainingMs).unref();
+    this.#sequenceHoldTimer = setTimeout(() => this.resume(), remainingMs).unref();
     return true;
   }
 
@@ -486,7 +487,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   onPrimaryStopped(kind: 'planned' | 'unplanned'): void {
     this.#lossHandler.onPrimaryStopped(kind);
-    if (this.#components.state.loss !== null) this.#resume();
+    if (this.#components.state.loss !== null) this.resume();
   }
 
   /**
@@ -532,7 +533,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     );
   }
 
-  get components(): SessionComponents {
+  get components(): AllComponents {
     return this.#components;
   }
 
@@ -561,7 +562,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * at least those positions. Used when one connection serves several logical sessions.
    */
   setConsistencyState(consistencyState: SessionConsistencyState): void {
-    this.#components.state.consistencyState = consistencyState;
+    this.#components.state.adoptConsistencyState(consistencyState);
   }
 
   /**
@@ -589,13 +590,12 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { context, responder, inFlight, queue, state } = this.#components;
     context.stats.cancels += 1;
     queue.cancelQueryParts();
-    if (this.#sharedReader.cancel()) return this.#resume();
+    if (this.#sharedReader.cancel()) return this.resume();
     const multiplexedRequest = this.#multiplexedReader.abandon();
     if (multiplexedRequest !== null) {
       // Do not cancel on the server, because the lane may be running another client's read by now.
       responder.sendError(multiplexedRequest, queryCanceledError(), state.markStatementFailed());
-      this.processQueue();
-      this.flushClient();
+      this.resume();
     } else if (this.#waiter.cancel()) this.flushClient();
     else await inFlight.head?.connection.cancel(context.options.connectTimeoutMs);
   }
@@ -645,7 +645,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   #onClientDrained(): void {
     this.#components.backends.forEach(connection => connection.socket.resume());
-    this.#resume();
+    this.resume();
   }
 
   /**

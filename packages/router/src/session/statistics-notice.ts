@@ -7,7 +7,7 @@ import type { ClientRequest } from '../requests/client-request.ts';
 
 /** Sends the notice if the request, which is about to go to the primary for the first time, reads the statistics. */
 export function noticeStatisticsOfOneServer(
-  { context, client, state, inFlight }: SessionComponents,
+  { context, client, state, inFlight }: SessionComponents<'context' | 'client' | 'state' | 'inFlight'>,
   { statements, progress }: ClientRequest,
   member: MemberId,
 ): void {
@@ -16,7 +16,7 @@ export function noticeStatisticsOfOneServer(
   );
   // A notice in the middle of an earlier response would be attributed to that request.
   if (!readsStatistics || progress.attempts > 0 || inFlight.size > 0) return;
-  const minimumLevel = state.settings.current.values.get('client_min_messages')?.toLowerCase();
+  const minimumLevel = state.settings.getEffectiveValue('client_min_messages');
   if (context.topologyTracker.topology.replicas.length === 0 || minimumLevel === 'warning' || minimumLevel === 'error')
     return;
   client.add(

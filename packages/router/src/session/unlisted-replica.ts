@@ -5,6 +5,8 @@ import type { Topology } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 
+type Components = SessionComponents<'context' | 'inFlight' | 'backends'>;
+
 /** A replica that stays out of the topology for this long may never finish its response. */
 const UNLISTED_TIMEOUT_MS = 5_000;
 
@@ -13,12 +15,12 @@ const UNLISTED_TIMEOUT_MS = 5_000;
  * a response, so such a connection stays open until its requests have completed.
  */
 export class UnlistedReplicaHandler {
-  readonly #components: SessionComponents;
+  readonly #components: Components;
   /** The connection that stays open although its server is not a replica. */
   #finishing: BackendConnection | null = null;
   #timer: NodeJS.Timeout | null = null;
 
-  constructor(components: SessionComponents) {
+  constructor(components: Components) {
     this.#components = components;
   }
 

@@ -38,7 +38,7 @@ export function findBufferableCursor(request: ClientRequest, state: SessionState
     state.routerSettings.route !== 'primary' &&
     !state.pins.isPinned &&
     !state.mayHaveUnauditedState &&
-    !state.settings.current.receivesLogMessages &&
+    !state.settings.receivesLogMessages &&
     state.cursors.freeBytes > request.bytes &&
     state.cursors.get(effect.name) === null;
   return isPlainDeclare && mayBuffer && !progress.usedStaleCatalog && progress.primaryReason?.code !== 'cursor'

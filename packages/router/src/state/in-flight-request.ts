@@ -7,11 +7,11 @@ import type { BackendConnection } from '../backend/connection.ts';
 import type { RouterFailure } from '../errors.ts';
 import { type ClientRequest, isCommit, mayWrite, predictTransactionStatus } from '../requests/client-request.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
-import type { CompletedStatement } from '../stats/statement-sampler.ts';
+import type { OpenPortals } from '../requests/portals.ts';
 import { ResponseDigest } from './response-digest.ts';
 import { mayReturnSequenceValues } from './sequence-values.ts';
 
-/** A request that a backend is working on. */
+/** A request that a backend is working on. Only `InFlightQueue` changes it. */
 export interface InFlightRequest {
   readonly request: ClientRequest;
   readonly connection: BackendConnection;
@@ -21,64 +21,64 @@ export interface InFlightRequest {
   /** Transaction status before the request. */
   readonly statusBefore: TransactionStatus;
   /** Expected transaction status after the request, if nothing fails. */
-  statusAfter: TransactionStatus;
+  readonly statusAfter: TransactionStatus;
   /**
    * Response messages withheld from the client while the request could still be retried. Null when messages are no
    * longer withheld.
    */
-  withheldMessages: Buffer[] | null;
+  readonly withheldMessages: Buffer[] | null;
   /** An error that the client receives instead of the rest of the response. */
-  replacementError: RouterFailure | null;
+  readonly replacementError: RouterFailure | null;
   /** True if the request will be retried. The response to this attempt is then discarded. */
-  willRetry: boolean;
+  readonly willRetry: boolean;
   /** Part of the response has been sent to the client. */
-  responseStarted: boolean;
+  readonly responseStarted: boolean;
   /** True if the response contains an error. A PANIC does not count, because it leaves the outcome unknown. */
-  failed: boolean;
+  readonly failed: boolean;
   /** True for a read before its transaction's first write that never ran, because it names a missing table. */
-  isReadOfMissingTable: boolean;
+  readonly isReadOfMissingTable: boolean;
   /** Size of the response so far. */
-  bytes: number;
+  readonly bytes: number;
   /**
    * Checksum of the response, for comparison in a transaction replay. Null for an autocommit request, or if the
    * response is too large.
    */
-  digest: ResponseDigest | null;
+  readonly digest: ResponseDigest | null;
   /**
    * Rows returned by an INSERT in a transaction, which contain the generated sequence values. Null if they are not
    * needed or too large.
    */
-  returnedRows: Buffer[] | null;
+  readonly returnedRows: Buffer[] | null;
   /** True once at least one statement of the request has completed. That statement may already have committed. */
-  hasCompletedStatement: boolean;
+  readonly hasCompletedStatement: boolean;
   /** Number of BindComplete messages received. */
-  bindCompleteCount: number;
+  readonly bindCompleteCount: number;
   /** Number of CommandComplete messages received. */
-  commandCompleteCount: number;
+  readonly commandCompleteCount: number;
   /**
    * The CommandComplete of a simple Query that was converted to the extended protocol. The router withholds this
    * message until the commit, because the sender of a simple Query treats CommandComplete as proof of the commit.
    */
-  withheldCommandComplete: Buffer | null;
+  readonly withheldCommandComplete: Buffer | null;
   /** True if the backend sent a FATAL error before any statement of the request could have committed. */
-  abortedByFatal: boolean;
+  readonly abortedByFatal: boolean;
   /**
    * True if the request began with reads on a replica and its remaining messages go to the primary. The router ends the
    * replica's part with a Sync of its own.
    */
-  isSplit: boolean;
+  readonly isSplit: boolean;
   /**
    * True for a standalone read: the client is in a transaction, but the replica runs the read in autocommit mode.
    * `statusBefore` and `statusAfter` are then those of the backend.
    */
-  isStandalone: boolean;
+  readonly isStandalone: boolean;
   /**
    * Set for a leading read with a row limit on a replica; see `OpenPortals`. The response of a `paged` read is
    * withheld, and discarded if rows are left, because the client will fetch those and may write in between.
    */
-  leadingPortal: 'unnamed' | 'paged' | null;
+  readonly leadingPortal: OpenPortals | null;
   /** True if the response contains PortalSuspended. */
-  wasSuspended: boolean;
+  readonly wasSuspended: boolean;
   /**
    * Set if the request ends in a commit whose outcome the router can look up if the connection is lost. In that case
    * the router withholds a short response until all of it has arrived.
@@ -86,14 +86,15 @@ export interface InFlightRequest {
   readonly commit: PendingCommit | null;
 }
 
+/** What the sender has decided about a request. */
+type SendPlan = Pick<
+  InFlightRequest,
+  'request' | 'connection' | 'statusBefore' | 'reason' | 'commit' | 'isStandalone' | 'leadingPortal'
+> & { readonly mayRetry: boolean };
+
 export function createInFlightRequest(
-  request: ClientRequest,
-  connection: BackendConnection,
-  statusBefore: TransactionStatus,
-  retryMode: 'may-retry' | 'no-retry',
+  { request, connection, statusBefore, reason, commit, isStandalone, leadingPortal, mayRetry }: SendPlan,
   sentAtMs: number,
-  reason: RouteReason,
-  commit: PendingCommit | null = null,
 ): InFlightRequest {
   const statusAfter = predictTransactionStatus(request, statusBefore);
   const isAutocommit = statusBefore === 'I' && statusAfter === 'I';
@@ -104,7 +105,7 @@ export function createInFlightRequest(
     reason,
     statusBefore,
     statusAfter,
-    withheldMessages: retryMode === 'may-retry' || commit !== null ? [] : null,
+    withheldMessages: mayRetry || leadingPortal === 'paged' || commit !== null ? [] : null,
     replacementError: null,
     willRetry: false,
     responseStarted: false,
@@ -119,8 +120,8 @@ export function createInFlightRequest(
     withheldCommandComplete: null,
     abortedByFatal: false,
     isSplit: false,
-    isStandalone: false,
-    leadingPortal: null,
+    isStandalone,
+    leadingPortal,
     wasSuspended: false,
     commit,
   };
@@ -160,24 +161,6 @@ export function mayHaveCommitted(
   if (connection.role !== 'primary' || (statusAfter !== 'I' && !request.statements.some(isCommit))) return false;
   return mayWrite(request) || (statusBefore !== 'I' && wroteBefore);
 }
-
-/** Describes a completed request for the statement statistics. */
-export function toStatementSample(
-  { request, connection, reason, sentAtMs }: Pick<InFlightRequest, 'request' | 'connection' | 'reason' | 'sentAtMs'>,
-  nowMs: number,
-): CompletedStatement {
-  return {
-    fingerprint: request.texts[0]?.fingerprint ?? EMPTY_FINGERPRINT,
-    kind: request.destination === 'replica' ? 'read' : mayWrite(request) ? 'write' : 'other',
-    member: connection.member,
-    reason,
-    waitMs: Math.max(0, sentAtMs - request.arrivedAtMs),
-    runMs: nowMs - sentAtMs,
-    endedAtMs: performance.timeOrigin + nowMs,
-  };
-}
-
-const EMPTY_FINGERPRINT: Uint8Array = new Uint8Array();
 
 const UNDEFINED_TABLE = '42P01';
 const [POSITION_FIELD, CONTEXT_FIELD] = [0x50, 0x57];

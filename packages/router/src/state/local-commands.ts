@@ -30,7 +30,7 @@ export function findLocalCommand(
 ): LocalCommand | null {
   const statements = request.texts[0]?.parsed.statements ?? [];
   const command = statements.length > 1 ? findPoolReset(request) : toLocalCommand(statements[0]);
-  if (command === null || state.settings.current.receivesLogMessages || !isSingleExecution(request)) return null;
+  if (command === null || state.settings.receivesLogMessages || !isSingleExecution(request)) return null;
   if (state.status === 'E') return request.kind === 'query' ? command : null;
   const mayHaveBackendState = hasDedicatedBackend || state.mayHaveUnauditedState;
   switch (command) {

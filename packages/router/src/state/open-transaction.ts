@@ -46,17 +46,40 @@ export interface RecordedRequest {
   readonly ranInFailedTransaction: boolean;
 }
 
+/** What is known about the loss of a transaction's connection. */
+interface TransactionLoss {
+  readonly run: LostServerRun;
+  /** True if the COMMIT was in flight, and the transaction seemed to have only read. */
+  readonly hasUntrackedCommit: boolean;
+  /** The requests that may have changed session state, and whose changes were not read back from the backend. */
+  readonly unauditedRequests: readonly ClientRequest[];
+}
+
 /**
- * A client's open transaction. The router defers BEGIN until a statement needs a transaction on a server. The
- * transaction can move to another server as long as all its requests are recorded, except for plain reads at READ
- * COMMITTED.
+ * Where a transaction is. Only the `become…` methods change that:
+ *
+ *     deferred, detached, lost --becomeOpen-----> on-replica, on-primary
+ *     on-replica, on-primary ----becomeDetached-> detached, or deferred if it has left nothing there
+ *     on-replica, on-primary ----becomeLost-----> lost
  */
-export class OpenTransaction {
+type TransactionPlace =
+  /** A BEGIN on any server opens the transaction. Until then, its plain reads can run in autocommit mode. */
+  | { readonly kind: 'deferred' }
+  | { readonly kind: 'on-replica'; readonly connection: BackendConnection }
+  /** `id` is the xid8 in decimal. It is undefined until the router asks for it, and then null until there is one. */
+  | { readonly kind: 'on-primary'; readonly connection: BackendConnection; readonly id?: string | null }
+  /** The router has taken the transaction off its server. A replay opens it again. */
+  | { readonly kind: 'detached' }
+  /** `decideRecovery` decides whether a replay may open the transaction again. */
+  | { readonly kind: 'lost'; readonly loss: TransactionLoss };
+
+class Transaction {
+  place: TransactionPlace = { kind: 'deferred' };
   /**
    * The modes that the client declared. Null if BEGIN arrived in the same request as other statements; that request is
    * then the first recorded request.
    */
-  #modes: TransactionModes | null;
+  modes: TransactionModes | null;
   /** Routing hints from the SQL text that began the transaction. */
   readonly hints: RoutingHints;
   /**
@@ -64,15 +87,17 @@ export class OpenTransaction {
    * the modes set by BEGIN or SET TRANSACTION when the transaction fails, but keeps the inherited modes.
    */
   readonly inheritedModes: TransactionModes | null;
-  #connection: BackendConnection | null = null;
-  #lostOn: LostServerRun | null = null;
-  #hasBeenOnPrimary = false;
-  #hasRunQuery = false;
-  #isolationOverride: TransactionModes['isolation'] = null;
-  readonly #recordedRequests: RecordedRequest[] = [];
-  #recordedBytes = 0;
-  #replayDisabledReason: string | null = null;
-  #hasOnlySetup = true;
+  /** True if the transaction has run on a primary, where it may have had non-transactional effects. */
+  hasBeenOnPrimary = false;
+  /** True if the transaction has run a query, and so has taken a snapshot. SET, SHOW and the like do not count. */
+  hasRunQuery = false;
+  /** Why the transaction cannot be replayed, or null if it can. */
+  replayDisabledReason: string | null = null;
+  /**
+   * True if all that the transaction has left on a server is a few savepoints and settings. It can then leave that
+   * server at any time, and a replay restores it exactly.
+   */
+  hasOnlySetup = true;
   /**
    * The state of the unnamed portal. `recorded` means that a recorded request bound it, so a replay restores it.
    * `suspended` and `finished` mean that a leading read bound it on a replica, so a replay does not.
@@ -81,119 +106,108 @@ export class OpenTransaction {
   /** Why the transaction went to the primary. Null before that. */
   primaryReason: RouteReason | null = null;
   /** The replicas that have shown this transaction rows which the primary may not show yet; see `CommitVisibility`. */
-  readonly unconfirmedReplicas: Set<ReplicaRun> = new Set();
+  unconfirmedReplicas: readonly ReplicaRun[] = [];
   /** Why the transaction must not write: it may have read a commit that the primary lacks. Null if it may. */
   reasonToRefuseWrites: string | null = null;
-  /** Transaction ID on the current backend (xid8, in decimal). Null if the backend has not reported one. */
-  id: string | null = null;
-  /** True if the router has sent the current backend a query for the transaction ID. */
-  isIdRequested = false;
   /**
    * True if a replay reused sequence values that another server generated. currval() on the current backend does not
    * return those values.
    */
   hasReusedSequenceValues = false;
   /**
-   * Requests of this transaction that may have changed session state, and whose changes the router has not read back
-   * from the backend. Set only if the connection was lost during the commit.
-   */
-  unauditedRequests: readonly ClientRequest[] = [];
-  /**
    * Set if reads ran on a primary before the first write: the classifier's generation for the first of them, and the
    * time at which the last one completed (monotonic clock). See `recovery/unnoticed-writes.ts`.
    */
   leadingPrimaryReads: { readonly generation: number; readonly lastAtMs: number } | null = null;
-  /** True if the COMMIT was in flight when the connection was lost, and the transaction seemed to have only read. */
-  hasUntrackedCommit = false;
+  #isolationOverride: TransactionModes['isolation'] = null;
+  readonly #recordedRequests: RecordedRequest[] = [];
+  #recordedBytes = 0;
 
-  constructor(
-    modes: TransactionModes | null,
-    hints: RoutingHints,
-    inheritedModes: TransactionModes | null = UNSPECIFIED_TRANSACTION_MODES,
-  ) {
-    this.#modes = modes;
+  constructor(modes: TransactionModes | null, hints: RoutingHints, inheritedModes: TransactionModes | null) {
+    this.modes = modes;
     this.hints = hints;
     this.inheritedModes = inheritedModes;
   }
 
-  /** The connection on which the transaction is open. Null while the transaction is not open on any backend. */
+  becomeOpen(connection: BackendConnection): void {
+    if (connection === this.connection) return;
+    this.place = { kind: connection.role === 'primary' ? 'on-primary' : 'on-replica', connection };
+    this.hasBeenOnPrimary ||= connection.role === 'primary';
+  }
+
+  /** The session rolls back what the connection still has. */
+  becomeDetached(): void {
+    this.place = { kind: this.hasOnlySetup && this.#recordedRequests.length === 0 ? 'deferred' : 'detached' };
+  }
+
+  becomeLost(loss: TransactionLoss): void {
+    this.place = { kind: 'lost', loss };
+  }
+
+  /** Null unless the transaction is open on a server. */
   get connection(): BackendConnection | null {
-    return this.#connection;
+    return 'connection' in this.place ? this.place.connection : null;
   }
 
-  set connection(connection: BackendConnection | null) {
-    if (connection !== this.#connection) {
-      this.id = null;
-      this.isIdRequested = false;
-    }
-    this.#connection = connection;
-    this.#hasBeenOnPrimary ||= connection?.role === 'primary';
-    if (connection !== null) this.#lostOn = null;
+  /** Null unless the transaction is lost. */
+  get loss(): TransactionLoss | null {
+    return this.place.kind === 'lost' ? this.place.loss : null;
   }
 
-  /** The server on which the transaction was lost. Null if it was not lost, or has been replayed since. */
-  get lostOn(): LostServerRun | null {
-    return this.#lostOn;
+  /** Records that the primary was asked for the transaction's ID. Returns the function that takes the answer. */
+  awaitId(): (id: string | null) => void {
+    const place = { kind: 'on-primary' as const, connection: this.connection!, id: null as string | null };
+    this.place = place;
+    return id => void (place.id = id);
   }
 
-  markLost(run: LostServerRun): void {
-    this.connection = null;
-    this.#lostOn = run;
+  recordRouteToPrimary(reason: RouteReason): void {
+    this.primaryReason ??= reason;
   }
 
-  /** True if the transaction has run on a primary, where it may have had non-transactional effects. */
-  get hasBeenOnPrimary(): boolean {
-    return this.#hasBeenOnPrimary;
+  recordReplicaRead(replica: ReplicaRun): void {
+    if (!this.unconfirmedReplicas.includes(replica)) this.unconfirmedReplicas = [...this.unconfirmedReplicas, replica];
   }
 
-  get modes(): TransactionModes | null {
-    return this.#modes;
+  /** `failure` is null if the primary shows all that the replica has shown. */
+  recordConfirmation(replica: ReplicaRun, failure: string | null): void {
+    this.reasonToRefuseWrites ??= failure;
+    this.unconfirmedReplicas = this.unconfirmedReplicas.filter(other => other !== replica);
+  }
+
+  recordLeadingPrimaryRead(generation: number, nowMs: number): void {
+    this.leadingPrimaryReads = { generation: this.leadingPrimaryReads?.generation ?? generation, lastAtMs: nowMs };
+  }
+
+  recordReplay({ reusesSequenceValues }: { readonly reusesSequenceValues: boolean }): void {
+    this.hasReusedSequenceValues = reusesSequenceValues;
+  }
+
+  recordUnnamedPortal(state: Transaction['unnamedPortal']): void {
+    this.unnamedPortal = state;
   }
 
   /** Applies a SET TRANSACTION that precedes all other statements. */
   applySetTransaction(modes: TransactionModes): void {
-    if (this.#modes !== null) this.#modes = mergeTransactionModes(this.#modes, modes);
+    if (this.modes !== null) this.modes = mergeTransactionModes(this.modes, modes);
   }
 
   /** Returns the statements that begin the transaction. Empty if the first recorded request contains the BEGIN. */
   getBeginStatements(server: 'primary' | 'replica'): readonly string[] {
-    if (this.#modes === null) return [];
+    if (this.modes === null) return [];
     // A standby refuses READ WRITE. The transaction moves to the primary before it writes.
     const forServer = (modes: TransactionModes): TransactionModes =>
       server === 'replica' && modes.readOnly === false ? { ...modes, readOnly: null } : modes;
-    return buildBeginStatements(
-      forServer(this.#modes),
-      forServer(this.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES),
-    );
-  }
-
-  /**
-   * True if all that the transaction has left on a server is a few savepoints and settings. It can then leave that
-   * server at any time, and a replay restores it exactly.
-   */
-  get hasOnlySetup(): boolean {
-    return this.#hasOnlySetup;
+    return buildBeginStatements(forServer(this.modes), forServer(this.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES));
   }
 
   get recordedRequests(): readonly RecordedRequest[] {
     return this.#recordedRequests;
   }
 
-  /**
-   * True if the transaction has run a query, and so has taken a snapshot. SET, SHOW and similar commands do not count.
-   */
-  get hasRunQuery(): boolean {
-    return this.#hasRunQuery;
-  }
-
   /** The isolation level that was set last. Null means the session's default. */
   get isolation(): TransactionModes['isolation'] {
-    return this.#isolationOverride ?? this.#modes?.isolation ?? null;
-  }
-
-  /** Why the transaction cannot be replayed, or null if it can. */
-  get replayDisabledReason(): string | null {
-    return this.#replayDisabledReason;
+    return this.#isolationOverride ?? this.modes?.isolation ?? null;
   }
 
   /** Records a completed request. `digest` is null if the response was too long. */
@@ -203,13 +217,13 @@ export class OpenTransaction {
     returnedRows: readonly Buffer[] = [],
     ranInFailedTransaction: boolean = false,
   ): void {
-    if (this.#replayDisabledReason !== null) return;
+    if (this.replayDisabledReason !== null) return;
     if (digest === null) return this.disableReplay('one of its answers was too long');
     this.#recordedBytes += returnedRows.reduce((sum, { length }) => sum + length, request.bytes);
     if (this.#recordedRequests.length >= MAX_RECORDED_REQUESTS || this.#recordedBytes > MAX_RECORDED_BYTES)
       return this.disableReplay('it has done too much');
     this.#recordedRequests.push({ request, digest, returnedRows, ranInFailedTransaction });
-    this.#hasOnlySetup &&=
+    this.hasOnlySetup &&=
       this.#recordedRequests.length < MAX_SETUP_REQUESTS &&
       this.#recordedBytes < MAX_SETUP_BYTES &&
       isSetupRequest(request);
@@ -217,7 +231,7 @@ export class OpenTransaction {
 
   /** Records a plain read at READ COMMITTED, which a replay need not repeat. Even a Parse takes a snapshot. */
   recordPlainRead({ texts }: ClientRequest): void {
-    this.#hasRunQuery ||= texts.some(text => text.parsed.statements.length > 0);
+    this.hasRunQuery ||= texts.some(text => text.parsed.statements.length > 0);
   }
 
   /**
@@ -228,7 +242,7 @@ export class OpenTransaction {
   trackSnapshotAndIsolation(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
     // If the statements include the end of a transaction, a read among them may have belonged to the transaction that
     // ended.
-    this.#hasRunQuery ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);
+    this.hasRunQuery ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);
     for (const statement of statements) {
       const command =
         statement.kind === 'transaction' ? statement.control : statement.kind === 'session' ? statement.effect : null;
@@ -239,8 +253,21 @@ export class OpenTransaction {
 
   /** Discards the recorded requests and stops recording. The transaction can no longer move to another server. */
   disableReplay(reason: string): void {
-    this.#replayDisabledReason ??= reason;
-    this.#hasOnlySetup = false;
+    this.replayDisabledReason ??= reason;
+    this.hasOnlySetup = false;
     this.#recordedRequests.length = 0;
   }
 }
+
+/**
+ * A client's open transaction. The router defers BEGIN until a statement needs a transaction on a server. The
+ * transaction can move to another server as long as all its requests are recorded, except for plain reads at READ
+ * COMMITTED.
+ */
+export type OpenTransaction = Readonly<Transaction>;
+
+export const createTransaction = (
+  modes: TransactionModes | null,
+  hints: RoutingHints,
+  inheritedModes: TransactionModes | null = UNSPECIFIED_TRANSACTION_MODES,
+): OpenTransaction => new Transaction(modes, hints, inheritedModes);

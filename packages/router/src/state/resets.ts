@@ -13,6 +13,7 @@ import {
   isCommit,
   predictTransactionStatus,
 } from '../requests/client-request.ts';
+import type { InternalCommands } from '../requests/request-progress.ts';
 import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import type { SessionSettings } from './session-settings.ts';
@@ -210,7 +211,7 @@ export function createStartupSettingsRestorer(
   request: ClientRequest,
   statusAfter: TransactionStatus,
   startupSettings: SettingValueMap,
-): ClientRequest['progress']['internalCommands'] {
+): InternalCommands | null {
   if (request.effects.length === 0 || (statusAfter === 'I' && !mayContinueAfterReset(request, startupSettings)))
     return null;
   return statement => {

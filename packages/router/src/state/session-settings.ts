@@ -1,7 +1,7 @@
 // Tracks the PostgreSQL settings of a session, so that they can be applied to whichever backend serves it. Includes the
 // queries that read changed settings back.
 
-import { isRoleSetting, type SessionEffect } from '@understudy/core/sql';
+import { isRoleSetting, type RoutingSettingName, type SessionEffect } from '@understudy/core/sql';
 import { decodeHexText, hexEncodeSqlExpression, quoteAsciiLiteral, SettingValueMap } from '../backend/settings-set.ts';
 
 /** Settings that SET SESSION CHARACTERISTICS changes. */
@@ -10,6 +10,8 @@ const SESSION_CHARACTERISTICS = [
   'default_transaction_read_only',
   'default_transaction_deferrable',
 ];
+
+const TIMEOUT_NAMES = ['statement_timeout', 'transaction_timeout', 'lock_timeout'] as const;
 
 /** A setting as a backend reports it. `isSetInSession` is false if the session never set it, or has reset it. */
 export interface BackendReportedSetting {
@@ -39,11 +41,57 @@ export class SessionSettings {
   /** Startup settings that the backend may have reverted to the server's default. */
   #namesPossiblyAtServerDefault: Set<string> | null = null;
 
-  /** `user` is the role that logged in. */
-  constructor(startupSettings: SettingValueMap, user: string) {
+  /** The settings that a replica last refused. */
+  #refusedByReplica: SettingValueMap | null = null;
+  readonly #getDefault: (name: RoutingSettingName) => string | null;
+
+  /**
+   * @param user the role that logged in
+   * @param getDefault returns the value of the role, the database or the cluster, or null if it is unknown
+   */
+  constructor(startupSettings: SettingValueMap, user: string, getDefault: (name: RoutingSettingName) => string | null) {
     this.#user = user;
     this.#startupSettings = startupSettings;
     this.#current = startupSettings;
+    this.#getDefault = getDefault;
+  }
+
+  /**
+   * Returns the value that a setting has outside a transaction, in lowercase, at whichever level it was set. Returns
+   * null if the value is unknown. A startup parameter keeps the client's spelling, such as `yes` or `0s`.
+   */
+  getEffectiveValue(name: RoutingSettingName): string | null {
+    return this.#current.values.get(name)?.toLowerCase() ?? this.#getDefault(name);
+  }
+
+  get defaultIsolation(): string | null {
+    return this.getEffectiveValue('default_transaction_isolation');
+  }
+
+  /** The spellings are those of parse_bool in src/backend/utils/adt/bool.c. */
+  get isReadOnlyByDefault(): boolean {
+    return /^(?:on|[ty1])/.test(this.getEffectiveValue('default_transaction_read_only') ?? '');
+  }
+
+  /** True if a server ends a statement that runs or waits too long. */
+  get hasTimeout(): boolean {
+    return TIMEOUT_NAMES.some(name => Number.parseFloat(this.getEffectiveValue(name) ?? '') > 0);
+  }
+
+  /** True if the client receives the server's log messages, which would show how the router rewrites its messages. */
+  get receivesLogMessages(): boolean {
+    return /^(?:log|debug)/.test(this.getEffectiveValue('client_min_messages') ?? '');
+  }
+
+  /** False if a replica would refuse `current`, or the router's own queries once `current` is applied. */
+  get canApplyOnReplica(): boolean {
+    const isolation = this.#current.values.get('default_transaction_isolation');
+    return this.#refusedByReplica !== this.#current && isolation?.toLowerCase() !== 'serializable';
+  }
+
+  /** Keeps the session off the replicas until its settings change. */
+  recordRefusalByReplica(): void {
+    this.#refusedByReplica = this.#current;
   }
 
   get startupSettings(): SettingValueMap {
@@ -62,6 +110,7 @@ export class SessionSettings {
     this.#current = mergeWithDefaults(defaults, this.#current);
   }
 
+  /** The settings to apply to a backend. They lack the defaults, so a decision needs {@link getEffectiveValue}. */
   get current(): SettingValueMap {
     return this.#current;
   }

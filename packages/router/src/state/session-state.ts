@@ -15,6 +15,8 @@ import {
 import {
   behavesAsReadCommitted,
   canRunTransactionOnReplica,
+  getModesIfOnlySetTransaction,
+  getSoleTransactionControl,
   isChained,
   isEndOfTransaction,
   type SessionEffect,
@@ -25,7 +27,6 @@ import {
 import { type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { PARSE_RESULT_TTL_MS } from '../backend/query-text-cache.ts';
-import type { SettingValueMap } from '../backend/settings-set.ts';
 import {
   inFailedTransactionError,
   type RouterFailure,
@@ -47,7 +48,7 @@ import { describeOpenPortals } from '../requests/portals.ts';
 import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
 import { BufferedCursors } from './buffered-cursors.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
-import { OpenTransaction } from './open-transaction.ts';
+import { createTransaction, type OpenTransaction } from './open-transaction.ts';
 import { BackendPins } from './pins.ts';
 import { type LastRoute, type RouterSettings, toConsistencyLevel } from './router-settings.ts';
 import { SequenceHold } from './sequence-hold.ts';
@@ -55,7 +56,7 @@ import { MAX_UNAUDITED_REQUESTS, SessionLoss } from './session-loss.ts';
 import type { SessionSettings } from './session-settings.ts';
 import { RouterSettingScopes } from './setting-scopes.ts';
 import { UnloggedDataTracker } from './unlogged-data.ts';
-import { updateTransaction } from './update-transaction.ts';
+import { type LeadingRead, updateTransaction } from './update-transaction.ts';
 
 /**
  * The response to the next request after the session's transaction or state was lost with a server. A null `failure`
@@ -82,8 +83,7 @@ const CONNECTION_BOUND_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Ses
 const MAX_SETTING_REQUESTS = 100;
 const MAX_SETTING_REQUEST_BYTES = 16 * 1024;
 
-/** The connection-independent state of one session. */
-export class SessionState {
+class State {
   readonly settings: SessionSettings;
   readonly pins: BackendPins = new BackendPins();
   readonly cursors: BufferedCursors = new BufferedCursors();
@@ -102,13 +102,12 @@ export class SessionState {
   consistencyState: SessionConsistencyState = createSessionConsistencyState();
   readonly routerSettingScopes: RouterSettingScopes;
   lastRoute: LastRoute | null = null;
-  /** Settings that a replica rejected. Reads stay on the primary as long as the session has exactly these settings. */
-  settingsRejectedByReplicas: SettingValueMap | null = null;
+
   /**
    * Set when a read-only transaction needed the primary but could not leave its replica. Later transactions then start
    * on the primary, so that the client's retry succeeds.
    */
-  mustStartTransactionsOnPrimary = false;
+  #mustStartTransactionsOnPrimary = false;
   /** The transaction status last reported to the client. */
   status: TransactionStatus = 'I';
   /** The open transaction. Null if there is none, or if it was lost. */
@@ -135,15 +134,7 @@ export class SessionState {
    */
   #settingRequests: readonly ClientRequest[] | null = null;
 
-  readonly #getLoginIsolation: () => string | null;
-
-  /** `getLoginIsolation` returns default_transaction_isolation unless the session sets it, or null if it is unknown. */
-  constructor(
-    routerSettings: RouterSettings,
-    settings: SessionSettings,
-    getLoginIsolation: () => string | null = () => 'read committed',
-  ) {
-    this.#getLoginIsolation = getLoginIsolation;
+  constructor(routerSettings: RouterSettings, settings: SessionSettings) {
     this.settings = settings;
     this.routerSettingScopes = new RouterSettingScopes(routerSettings);
   }
@@ -181,75 +172,126 @@ export class SessionState {
     return nowMs - this.#lastPossibleDdlAtMs < PARSE_RESULT_TTL_MS;
   }
 
-  /**
-   * Returns true if the open transaction may run on a replica. The transaction must be read-only, not SERIALIZABLE, and
-   * not sent to the primary by a hint. In a standby cluster, a transaction is read-only by default. In a read-write
-   * cluster, the session's pins must also allow it, and `mustStartTransactionsOnPrimary` must be false.
-   */
-  mayRunOnReplica({ modes, hints }: OpenTransaction, clusterMode: 'read-write' | 'standby'): boolean {
-    if (modes === null || hints.route === 'primary') return false;
-    const defaults = this.settings.current.defaultTransactionModes;
-    if (clusterMode === 'standby')
-      return canRunTransactionOnReplica(modes, { ...defaults, readOnly: defaults.readOnly ?? true });
-    return (
-      !this.pins.requiresTransactionsOnPrimary &&
-      !this.mustStartTransactionsOnPrimary &&
-      canRunTransactionOnReplica(modes, defaults)
-    );
+  /** Applies a request for which `isDeferredTransactionControl` is true. Returns its command tag. */
+  applyDeferredControl(request: ClientRequest): string {
+    const control = getSoleTransactionControl(request);
+    const modes = getModesIfOnlySetTransaction(request);
+    const hadFailed = this.status === 'E';
+    if (control?.kind === 'begin') {
+      this.transaction = createTransaction(control.modes, getHints(request));
+      this.status = 'T';
+    } else if (modes !== null) this.transaction?.applySetTransaction(modes);
+    else if (request.statements.some(isChained)) {
+      const { modes: inherited, hints } =
+        this.transaction ?? createTransaction(UNSPECIFIED_TRANSACTION_MODES, getHints(request));
+      this.transaction = createTransaction(inherited, hints, inherited);
+    } else {
+      this.transaction = null;
+      this.status = 'I';
+    }
+    this.routerSettingScopes.applyStatements(request.statements, false, this.status !== 'I');
+    if (modes !== null) return 'SET';
+    return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' || hadFailed ? 'ROLLBACK' : 'COMMIT';
   }
 
-  /** The session's default_transaction_isolation, wherever it was set. Null if it is unknown. */
-  get defaultIsolation(): string | null {
-    return this.settings.current.values.get('default_transaction_isolation') ?? this.#getLoginIsolation();
+  recordRoute(route: LastRoute): void {
+    this.lastRoute = route;
+  }
+
+  /** Makes the session's next reads see at least what another logical session has written and read. */
+  adoptConsistencyState(consistencyState: SessionConsistencyState): void {
+    this.consistencyState = consistencyState;
+  }
+
+  /** Records the status that the client has received with an error of the router's. */
+  recordErrorSent(status: TransactionStatus): void {
+    this.status = status;
+  }
+
+  /** Records that a newer catalog shows a write among the open transaction's reads. */
+  recordUnnoticedWrite(): void {
+    this.transactionHasWritten = true;
+  }
+
+  /** Records that a transaction needed the primary but could not leave its replica. */
+  recordStuckTransaction(): void {
+    this.#mustStartTransactionsOnPrimary = true;
+  }
+
+  /** Replaces a lost transaction that has changed nothing by an empty one, which the router can commit. */
+  forgetTransactionWork(): void {
+    this.transaction &&= createTransaction(UNSPECIFIED_TRANSACTION_MODES, this.transaction.hints);
+  }
+
+  /** Records that the session has lost nothing after all, or is restoring it. */
+  clearLoss(): void {
+    this.loss = null;
+  }
+
+  /** Records what the session has lost, while it stays open for the outcome of a commit. */
+  confirmLoss(lostState: readonly LostSessionState[]): void {
+    this.lostState = lostState;
+  }
+
+  /** The isolation level of the open transaction, or else of the next statement. Null if it is unknown. */
+  get isolation(): string | null {
+    return this.transaction?.isolation ?? this.settings.defaultIsolation;
+  }
+
+  /**
+   * Returns true if the whole open transaction may run on a replica: it is read-only and not SERIALIZABLE, and neither
+   * a hint nor the session's state needs the primary. In a standby cluster, a transaction is read-only by default.
+   */
+  isReadOnlyForReplica(clusterMode: 'read-write' | 'standby'): boolean {
+    const { transaction, settings } = this;
+    if (!transaction?.modes || transaction.hints.route === 'primary') return false;
+    if (clusterMode === 'standby')
+      return canRunTransactionOnReplica(transaction.modes, { readOnly: true, isolation: 'read committed' });
+    const defaults = { readOnly: settings.isReadOnlyByDefault, isolation: settings.defaultIsolation };
+    return (
+      canRunTransactionOnReplica(transaction.modes, defaults) &&
+      !this.pins.requiresTransactionsOnPrimary &&
+      !this.#mustStartTransactionsOnPrimary
+    );
   }
 
   /** True if a transaction is open and is not known to be read-only. */
   get isTransactionWritable(): boolean {
     const modes = this.transaction?.modes;
-    return modes != null && (modes.readOnly ?? this.settings.current.defaultTransactionModes.readOnly) !== true;
+    return modes != null && !(modes.readOnly ?? this.settings.isReadOnlyByDefault);
   }
 
   /** True if the open transaction behaves as READ COMMITTED, as an autocommit statement of the session would. */
   get isTransactionReadCommitted(): boolean {
-    const { transaction } = this;
-    if (transaction === null || transaction.modes === null || transaction.modes.deferrable !== null) return false;
-    const sessionDefault = this.defaultIsolation;
-    return behavesAsReadCommitted(sessionDefault) && behavesAsReadCommitted(transaction.isolation ?? sessionDefault);
-  }
-
-  /** Returns true if the request is a read that the open transaction need not repeat when it leaves a replica. */
-  isLeadingRead(request: ClientRequest): boolean {
-    return this.isTransactionReadCommitted && this.transaction?.hasOnlySetup === true && isPlainReadRequest(request);
-  }
-
-  /**
-   * Returns true if only a row limit keeps the request from being a leading read of a transaction that may write. A
-   * read-only transaction records such a read instead. A pinned session may have a cursor with the portal's name.
-   */
-  isLimitedLeadingRead(request: ClientRequest): boolean {
     return (
-      this.isTransactionWritable &&
-      this.isTransactionReadCommitted &&
-      this.transaction?.hasOnlySetup === true &&
-      isLimitedReadRequest(request) &&
-      (!this.pins.isPinned || describeOpenPortals(request) === 'unnamed')
+      this.transaction?.modes?.deferrable === null &&
+      behavesAsReadCommitted(this.settings.defaultIsolation) &&
+      behavesAsReadCommitted(this.isolation)
     );
   }
 
-  /**
-   * Returns true if a replica can run the request as a standalone read: in autocommit mode, although the client is in a
-   * transaction. That transaction must have nothing to open on a server yet, and no isolation level other than the
-   * session's default, because a read can ask for the level.
-   */
-  canRunStandalone(request: ClientRequest): boolean {
-    const { transaction } = this;
-    return (
-      this.status === 'T' &&
-      transaction?.connection === null &&
-      transaction.recordedRequests.length === 0 &&
-      (transaction.isolation === null || transaction.isolation === this.defaultIsolation) &&
-      this.isLeadingRead(request)
-    );
+  /** True if a transaction is open that can change servers at any time, because a replay restores it exactly. */
+  get isTransactionMovable(): boolean {
+    return this.transaction?.hasOnlySetup === true && this.isTransactionReadCommitted;
+  }
+
+  /** Returns null unless the request is a read that the open transaction need not repeat when it leaves a replica. */
+  classifyRead(request: ClientRequest): LeadingRead | null {
+    if (!this.isTransactionMovable) return null;
+    if (isPlainReadRequest(request)) {
+      // A read can ask for the isolation level, so that must be the same in autocommit mode.
+      const needsBegin =
+        this.transaction?.place.kind !== 'deferred' || this.isolation !== this.settings.defaultIsolation;
+      return needsBegin || this.status !== 'T' ? 'plain' : 'standalone';
+    }
+    // A read-only transaction records such a read instead. A pinned session may have a cursor with the portal's name.
+    const isLimited = this.isTransactionWritable && isLimitedReadRequest(request);
+    return isLimited && (!this.pins.isPinned || describeOpenPortals(request) === 'unnamed') ? 'limited' : null;
+  }
+
+  /** True if the open transaction is on no server, and a BEGIN alone would not restore it. */
+  get needsReplay(): boolean {
+    return this.transaction?.connection === null && (this.transaction.place.kind !== 'deferred' || this.status === 'E');
   }
 
   /** Updates the session after a standalone read. */
@@ -283,24 +325,13 @@ export class SessionState {
   get isTransactionOnOrEligibleForReplica(): boolean {
     const { status, transaction } = this;
     if (status !== 'T' || transaction === null) return false;
-    return (
-      this.isTransactionOnReplica ||
-      (transaction.connection === null && this.mayRunOnReplica(transaction, 'read-write'))
-    );
-  }
-
-  /** True if the default isolation level uses one snapshot per transaction (REPEATABLE READ or SERIALIZABLE). */
-  get defaultsToTransactionSnapshot(): boolean {
-    return (this.settings.current.values.get('default_transaction_isolation') ?? 'read committed') !== 'read committed';
+    return this.isTransactionOnReplica || (transaction.connection === null && this.isReadOnlyForReplica('read-write'));
   }
 
   /** True if the open transaction is REPEATABLE READ and has taken its snapshot. */
   get hasRepeatableReadSnapshot(): boolean {
     const { transaction } = this;
-    if (transaction === null || transaction.modes === null || !transaction.hasRunQuery) return false;
-    return (
-      (transaction.isolation ?? this.settings.current.values.get('default_transaction_isolation')) === 'repeatable read'
-    );
+    return transaction?.modes != null && transaction.hasRunQuery && this.isolation === 'repeatable read';
   }
 
   /** Returns true if the whole request runs under the transaction's existing snapshot. */
@@ -308,13 +339,8 @@ export class SessionState {
     return this.hasRepeatableReadSnapshot && !statements.some(isEndOfTransaction);
   }
 
-  /** True if the open transaction is on a replica, and a replay would restore it exactly. */
-  get canLeaveReplica(): boolean {
-    return this.isTransactionOnReplica && this.isTransactionReadCommitted && this.transaction?.hasOnlySetup === true;
-  }
-
   get isTransactionOnReplica(): boolean {
-    return this.transaction?.connection?.role === 'replica';
+    return this.transaction?.place.kind === 'on-replica';
   }
 
   /**
@@ -378,7 +404,7 @@ export class SessionState {
   #applyCompletedRequest(inFlight: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
     const { request, failed } = inFlight;
     const mayHaveRolledBack = failed || this.status === 'E' || request.statements.some(isRollbackOrRollbackTo);
-    updateTransaction(this, inFlight, status);
+    this.transaction = updateTransaction(this, inFlight, status);
     this.status = status;
     // If the request failed, first apply the statements that completed before the error.
     if (failed)
@@ -543,7 +569,7 @@ export class SessionState {
     this.markFailureReported(endKind === null ? 'E' : 'I');
     if (endKind === 'rollback' || (endKind === 'commit' && wasReported)) {
       if (request.statements.some(isChained)) {
-        this.transaction = new OpenTransaction(modes, getHints(request), modes);
+        this.transaction = createTransaction(modes, getHints(request), modes);
         this.status = 'T';
         this.routerSettingScopes.applyStatements(request.statements, false, true);
       }
@@ -562,3 +588,9 @@ const isRepeatableSettingChange = (request: ClientRequest): boolean =>
   !request.runsUnknownSql &&
   request.bytes <= MAX_SETTING_REQUEST_BYTES &&
   request.texts.every(({ parsed }) => parsed.onlySetsConstants);
+
+/** The connection-independent state of one session. Only its methods change it. */
+export type SessionState = Readonly<State>;
+
+export const createSessionState = (routerSettings: RouterSettings, settings: SessionSettings): SessionState =>
+  new State(routerSettings, settings);

@@ -1,24 +1,33 @@
 // Follows a session's open transaction through the requests that have completed on a backend.
 
-import { isChained, isEndOfTransaction, UNSPECIFIED_TRANSACTION_MODES } from '@understudy/core/sql';
+import { isChained, isEndOfTransaction } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type ClientRequest, getHints } from '../requests/client-request.ts';
 import { isPlainEndRequest } from '../requests/leading-requests.ts';
 import { beginsByEndingUnnamedPortal, getPortalName } from '../requests/portals.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
-import { OpenTransaction } from './open-transaction.ts';
+import { createTransaction, type OpenTransaction } from './open-transaction.ts';
+
+/**
+ * A read that a READ COMMITTED transaction need not repeat when it leaves a replica.
+ *
+ * - `standalone`: a replica can run it in autocommit mode, because the transaction has nothing to open there.
+ * - `plain`: it runs inside the transaction.
+ * - `limited`: it also has a row limit, so it may leave a portal there.
+ */
+export type LeadingRead = 'standalone' | 'plain' | 'limited';
 
 /** The part of `SessionState` that this file uses. */
 interface TransactionOwner {
   /** The status before the request. */
   readonly status: TransactionStatus;
-  transaction: OpenTransaction | null;
+  readonly transaction: OpenTransaction | null;
   readonly settings: { readonly needsReadBack: boolean };
   readonly pins: { readonly needsAudit: boolean };
-  isLeadingRead(request: ClientRequest): boolean;
+  classifyRead(request: ClientRequest): LeadingRead | null;
 }
 
-/** Records the request in the open transaction, or drops the record when the transaction has ended. */
+/** Returns the transaction that is open after the request, in which the request is recorded. Null if there is none. */
 export function updateTransaction(
   state: TransactionOwner,
   {
@@ -32,11 +41,8 @@ export function updateTransaction(
     isReadOfMissingTable,
   }: InFlightRequest,
   status: TransactionStatus,
-): void {
-  if (status === 'I') {
-    state.transaction = null;
-    return;
-  }
+): OpenTransaction | null {
+  if (status === 'I') return null;
   // The request may have ended one transaction and begun the next. The router reads session state back only when no
   // transaction is open, so changes made before the new transaction are not known yet, and a replay on another server
   // would lack them. The new transaction is therefore replayable only if the session state is unchanged.
@@ -45,39 +51,35 @@ export function updateTransaction(
     ? (getChainedTransaction(state, request) ?? getNewlyBegunTransaction(state, request))
     : null;
   if (next !== null) {
-    state.transaction = next;
-    next.connection = connection;
-    return;
+    next.becomeOpen(connection);
+    return next;
   }
   // If the request ended a transaction and left another open, disable replay, because replaying the request would
   // repeat work that is already committed. This applies even if no transaction was open before the request.
   const followsEndedTransaction = request.statements.some(isEndOfTransaction);
-  if (state.transaction === null || followsEndedTransaction) {
-    state.transaction = new OpenTransaction(
-      null,
-      getHints(request),
-      followsEndedTransaction ? null : UNSPECIFIED_TRANSACTION_MODES,
-    );
-    if (followsEndedTransaction) state.transaction.disableReplay('it began with the end of another one');
-  }
-  state.transaction.connection = connection;
+  const transaction = followsEndedTransaction
+    ? createTransaction(null, getHints(request), null)
+    : (state.transaction ?? createTransaction(null, getHints(request)));
+  if (followsEndedTransaction) transaction.disableReplay('it began with the end of another one');
+  transaction.becomeOpen(connection);
   // pg8000 prepares its COMMIT in a request of its own, which leaves nothing for a replay to restore.
-  if (onlyPreparesTransactionEnd(request)) return;
+  if (onlyPreparesTransactionEnd(request)) return transaction;
   // A request that failed before its Bind has left a suspended portal in place.
-  const mayKeepPortal = failed && state.transaction.unnamedPortal === 'suspended';
+  const mayKeepPortal = failed && transaction.unnamedPortal === 'suspended';
   const replacesPortal = !mayKeepPortal && beginsByEndingUnnamedPortal(request);
   if (
     leadingPortal !== null ||
     isReadOfMissingTable ||
-    (connection.role === 'replica' && state.isLeadingRead(request))
+    (connection.role === 'replica' && state.classifyRead(request) === 'plain')
   ) {
-    if (state.status !== 'E') state.transaction.recordPlainRead(request);
-    if (wasSuspended || replacesPortal) state.transaction.unnamedPortal = wasSuspended ? 'suspended' : 'finished';
-    return;
+    if (state.status !== 'E') transaction.recordPlainRead(request);
+    if (wasSuspended || replacesPortal) transaction.recordUnnamedPortal(wasSuspended ? 'suspended' : 'finished');
+    return transaction;
   }
-  if (replacesPortal) state.transaction.unnamedPortal = 'recorded';
-  state.transaction.record(request, digest?.value ?? null, returnedRows ?? [], state.status === 'E');
-  state.transaction.trackSnapshotAndIsolation(request.statements, failed ? 'failed' : 'done');
+  if (replacesPortal) transaction.recordUnnamedPortal('recorded');
+  transaction.record(request, digest?.value ?? null, returnedRows ?? [], state.status === 'E');
+  transaction.trackSnapshotAndIsolation(request.statements, failed ? 'failed' : 'done');
+  return transaction;
 }
 
 const onlyPreparesTransactionEnd = (request: ClientRequest): boolean =>
@@ -98,12 +100,12 @@ function getChainedTransaction(state: TransactionOwner, request: ClientRequest):
   if (state.status === 'E')
     return previous.inheritedModes === null
       ? null
-      : new OpenTransaction(previous.inheritedModes, previous.hints, previous.inheritedModes);
+      : createTransaction(previous.inheritedModes, previous.hints, previous.inheritedModes);
   if (previous.modes === null || previous.replayDisabledReason !== null) return null;
   const mayHaveOtherModes = previous.recordedRequests.some(({ request: recordedRequest }) =>
     recordedRequest.effects.some(({ kind }) => kind === 'set-transaction' || kind === 'set-config'),
   );
-  return mayHaveOtherModes ? null : new OpenTransaction(previous.modes, previous.hints, previous.modes);
+  return mayHaveOtherModes ? null : createTransaction(previous.modes, previous.hints, previous.modes);
 }
 
 /**
@@ -118,5 +120,5 @@ function getNewlyBegunTransaction(state: TransactionOwner, request: ClientReques
     previousStatement === undefined
       ? state.status === 'I'
       : isEndOfTransaction(previousStatement) && !isChained(previousStatement);
-  return beginsNewTransaction ? new OpenTransaction(last.control.modes, getHints(request)) : null;
+  return beginsNewTransaction ? createTransaction(last.control.modes, getHints(request)) : null;
 }

@@ -1,14 +1,15 @@
-import { SqlClassifier } from '@understudy/core/sql';
+import { CatalogGraph, CatalogIndex, CatalogSnapshot, LatestCatalogLookup, SqlClassifier } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import { describe, expect, it } from 'vitest';
 import { BackendStatementCache, type ClientPreparedStatement } from '../../src/backend/prepared-statements.ts';
 import { isWorthPreparing, PARSE_RESULT_TTL_MS, QueryTextCache } from '../../src/backend/query-text-cache.ts';
-import { SettingValueMap } from '../../src/backend/settings-set.ts';
 import type { StatementDescription } from '../../src/backend/statement-description.ts';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
-import { isQuickAndSmall, isStatelessRead, recordStatementRunStats } from '../../src/lanes/lane-manager.ts';
+import { recordStatementRunStats } from '../../src/lanes/lane-manager.ts';
 import type { ClientRequest } from '../../src/requests/client-request.ts';
 import { RequestReader, type RequestReceiver } from '../../src/requests/request-reader.ts';
+import { chooseTransport } from '../../src/state/transport.ts';
+import { createSession } from '../requests.ts';
 
 const classifier = new SqlClassifier({ parser: await loadSqlParser() });
 let ids = 0;
@@ -29,7 +30,7 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
     getStatusIfOffPrimary: () => null,
     onTerminate: () => undefined,
     canScanSql: () => true,
-    onMayResume: () => undefined,
+    resume: () => undefined,
     nowMs: () => 0,
   };
   const reader = new RequestReader(receiver, classifier, texts, 1 << 20);
@@ -55,22 +56,25 @@ const withRunHistory = (request: ClientRequest, ms = 1, bytes = 100): ClientRequ
   return request;
 };
 
-const canMultiplex = (request: ClientRequest, settings: SettingValueMap): boolean =>
-  isStatelessRead(request, settings) && isQuickAndSmall(request);
+const catalogLookup = new LatestCatalogLookup();
+catalogLookup.snapshot = new CatalogSnapshot(new CatalogGraph(new CatalogIndex()), null);
+const transportOf = (request: ClientRequest, state = createSession()) =>
+  chooseTransport(request, state, {
+    allowsLanes: true,
+    hasSharedLogin: true,
+    identity: { hasEnded: false },
+    sendContext: { textCache: texts, maxServerStatements: 10, catalogLookup },
+  });
+const canMultiplex = (request: ClientRequest): boolean => transportOf(request).connection === 'lane';
 
 const send = (cache: BackendStatementCache, message: Buffer): void => cache.onMessageSent(message, 0, message.length);
 
 describe('which reads can be multiplexed', () => {
   it('accepts a plain read that has been fast and small', () => {
     const request = requestOf(...extended('select id from a where id = 1'));
-    expect(canMultiplex(request, SettingValueMap.EMPTY)).toBe(false);
-    expect(canMultiplex(withRunHistory(request), SettingValueMap.EMPTY)).toBe(true);
-    expect(
-      canMultiplex(
-        withRunHistory(requestOf(frontend.encodeQuery('select id from b where id = 1'))),
-        SettingValueMap.EMPTY,
-      ),
-    ).toBe(true);
+    expect(canMultiplex(request)).toBe(false);
+    expect(canMultiplex(withRunHistory(request))).toBe(true);
+    expect(canMultiplex(withRunHistory(requestOf(frontend.encodeQuery('select id from b where id = 1'))))).toBe(true);
   });
 
   it.each([
@@ -94,18 +98,26 @@ describe('which reads can be multiplexed', () => {
       'a request that a lane rejected',
       () => {
         const request = withRunHistory(requestOf(...extended('select 1 from back')));
-        request.progress.needsDedicatedConnection = true;
+        request.progress.recordAttempt({ kind: 'no-lane' });
         return request;
       },
     ],
   ])('rejects a request: %s', (_why, make) => {
-    expect(canMultiplex(make(), SettingValueMap.EMPTY)).toBe(false);
+    expect(canMultiplex(make())).toBe(false);
   });
 
-  it('rejects a read whose client has a statement timeout', () => {
-    const settings = SettingValueMap.of(new Map([['statement_timeout', '1s']]));
-    expect(canMultiplex(withRunHistory(requestOf(...extended('select 1 from timed'))), settings)).toBe(false);
-  });
+  it.each(['statement_timeout', 'transaction_timeout', 'lock_timeout'])(
+    'shares no read under a %s at any level',
+    name => {
+      const request = withRunHistory(requestOf(frontend.encodeQuery('select 1')));
+      const sessions = [
+        createSession({ [name]: '1s' }),
+        createSession({}, { [name]: '1000' }),
+        createSession({ [name]: '0' }, { [name]: '1000' }),
+      ];
+      expect(sessions.map(state => transportOf(request, state).mayShare)).toEqual([false, false, true]);
+    },
+  );
 });
 
 const description = (resultColumnsHash: string, ...types: readonly number[]): StatementDescription => {

@@ -82,7 +82,7 @@ test.each([
   const reader: RequestReader = new RequestReader(
     {
       onRequest: request => requests.push(request),
-      onMayResume: () => reader.canResume && reader.resume(),
+      resume: () => reader.canResume && reader.resume(),
       onCopy: () => undefined,
       onTerminate: () => undefined,
       consumeLoneSync: () => false,

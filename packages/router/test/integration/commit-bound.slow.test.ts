@@ -125,7 +125,7 @@ test('a read sees what a VACUUM through the router has written without a transac
 });
 
 test("the router's own empty commit keeps the bound, unless the connection is new", async () => {
-  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}), 'primary');
+  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}));
   onTestFinished(() => monitor.end());
   const before = await monitor.probePrimary();
   const emptyCommit = await monitor.requestFlush(2n ** 60n);
@@ -140,7 +140,7 @@ test("the router's own empty commit keeps the bound, unless the connection is ne
 });
 
 test('a snapshot counts as unchanged only on the backend that took it, and until a transaction ends', async () => {
-  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}), 'primary');
+  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}));
   onTestFinished(() => monitor.end());
   const before = await monitor.probePrimary();
   await writer.query('BEGIN; INSERT INTO t VALUES (1)');
@@ -156,7 +156,7 @@ test('a snapshot counts as unchanged only on the backend that took it, and until
 });
 
 test('function calls return the same snapshot and position as a statement', async () => {
-  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}), 'primary');
+  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}));
   onTestFinished(() => monitor.end());
   for (const client of [await connectDirectly(fixture), await connectDirectly(fixture)]) {
     await client.query('BEGIN; SELECT pg_current_xact_id()');

@@ -85,11 +85,12 @@ test("an internal connection ignores the users' timeouts and transaction default
   const server = { id: 'n1', host: '127.0.0.1', port, timeline: 1, weight: 100, zone: null };
   const show = `SELECT ${defaults.map(([name]) => `current_setting('${name}')`).join()}`;
   const overrides = defaults.map(([, , override]) => override);
-  const ofReplica = new WalPositionMonitor(server, options, 'replica');
-  const ofPrimary = new WalPositionMonitor(server, options, 'primary');
-  expect(await ofReplica.query(show)).toEqual([overrides]);
-  expect(await ofPrimary.query(show)).toEqual([[...overrides.slice(0, -1), 'serializable']]);
-  for (const monitor of [ofReplica, ofPrimary]) monitor.end();
+  const monitor = new WalPositionMonitor(server, options);
+  expect(await monitor.query(show)).toEqual([overrides]);
+  // The values of the router's own database must not pass for the cluster's.
+  await monitor.probePrimary();
+  expect(monitor.configuredSettings).toEqual({ client_min_messages: 'notice' });
+  monitor.end();
 });
 
 test('an internal connection fails if it cannot override those defaults', async () => {
@@ -103,7 +104,7 @@ test('an internal connection fails if it cannot override those defaults', async 
 test('a query that is pending when its monitor ends is rejected', async () => {
   const router = { user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' };
   const server = { id: 'n1', host: '127.0.0.1', port, timeline: 1, weight: 100, zone: null };
-  const monitor = new WalPositionMonitor(server, { ...testProxyOptions({}), router }, 'primary');
+  const monitor = new WalPositionMonitor(server, { ...testProxyOptions({}), router });
   await monitor.query('SELECT 1');
   const pending = monitor.query('SELECT 2');
   monitor.end();

@@ -177,7 +177,7 @@ describe('multiplexed reads of many clients', () => {
     }
   });
 
-  test('clients with different settings use different lanes, and a client with a statement_timeout uses none', async () => {
+  test('clients with different settings use different lanes, and a client with a statement_timeout uses one too', async () => {
     const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
     await b.query("SET timezone = 'Asia/Tokyo'");
     const zone = async (c: pg.Client): Promise<unknown> =>
@@ -191,7 +191,7 @@ describe('multiplexed reads of many clients', () => {
     const before = laneReads();
     const c = await connectClient(fixture, { options: '-c statement_timeout=60000' });
     for (let i = 0; i < 10; i++) await c.query(READ, [1]);
-    expect(laneReads()).toBe(before);
+    expect(laneReads()).toBeGreaterThan(before);
   });
 
   test('a lane does not inherit a setting that another client made with dynamic SQL', async () => {

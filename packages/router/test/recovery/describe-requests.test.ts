@@ -9,10 +9,19 @@ import { requestFromSql } from '../requests.ts';
 function describeLast(texts: readonly string[], statusBefore: TransactionStatus, hasWritten: boolean) {
   let status = statusBefore;
   const lost = texts.map(text => {
-    const entry = createInFlightRequest(requestFromSql(text), {} as BackendConnection, status, 'may-retry', 0, {
-      code: 'write',
-      detail: '',
-    });
+    const entry = createInFlightRequest(
+      {
+        request: requestFromSql(text),
+        connection: {} as BackendConnection,
+        statusBefore: status,
+        reason: { code: 'write', detail: '' },
+        commit: null,
+        isStandalone: false,
+        leadingPortal: null,
+        mayRetry: true,
+      },
+      0,
+    );
     status = entry.statusAfter;
     return entry;
   });

@@ -14,7 +14,6 @@ import {
   predictTransactionStatus,
   reclassifyRequest,
 } from '../../src/requests/client-request.ts';
-import { recordLostAttempt } from '../../src/requests/request-state.ts';
 import { requestFromSql } from '../requests.ts';
 
 describe('the kind of server that a request needs', () => {
@@ -68,7 +67,7 @@ describe('a request whose catalog has changed since it arrived', () => {
   it('may have written or changed the session if the catalog was stale', () => {
     const request = requestFromSql('select 1');
     expect([mayWriteDespiteClassification(request), getSideEffectsOfCalledCode(request)]).toEqual([false, 'nothing']);
-    request.progress.usedStaleCatalog = true;
+    request.progress.recordCatalogState({ isStale: true });
     expect([mayWriteDespiteClassification(request), getSideEffectsOfCalledCode(request)]).toEqual([true, 'state']);
   });
 });
@@ -153,8 +152,8 @@ describe('connection losses of a request', () => {
   function attempts(...losses: readonly (readonly [member: string, atMs: number])[]): number {
     const request = requestFromSql('select 1');
     for (const [member, atMs] of losses) {
-      request.progress.attempts += 1;
-      recordLostAttempt(request, member, atMs);
+      request.progress.beginAttempt('dedicated');
+      request.progress.recordAttempt({ kind: 'lost', member, atMs });
     }
     return request.progress.attempts;
   }

@@ -4,21 +4,19 @@ import { describeRouteReason, routeReason } from '@understudy/core/routing';
 import { frontend } from '@understudy/wire';
 import { describe, expect, it, test } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
-import { SettingValueMap } from '../../src/backend/settings-set.ts';
 import { appendMessage, type ClientRequest } from '../../src/requests/client-request.ts';
-import { setSkipped } from '../../src/requests/request-state.ts';
 import { decideRoute, IDLE_ROUTE_CONTEXT, type Route, type RouteContext } from '../../src/session/route.ts';
-import { applyDeferredTransactionControl, isDeferredTransactionControl } from '../../src/state/deferred-control.ts';
+import { isDeferredTransactionControl } from '../../src/state/deferred-control.ts';
 import type { LocalCommand } from '../../src/state/local-commands.ts';
-import { SessionSettings } from '../../src/state/session-settings.ts';
-import { SessionState } from '../../src/state/session-state.ts';
-import { requestFromSql } from '../requests.ts';
+import { type SessionState } from '../../src/state/session-state.ts';
+import { createSession, requestFromSql } from '../requests.ts';
 import { ROUTES } from './routes.ts';
 
 interface Facts {
   /** Statements that have run before. A BEGIN opens a transaction, which records the statements after it. */
   readonly before?: readonly string[];
   readonly settings?: Readonly<Record<string, string>>;
+  readonly defaults?: Readonly<Record<string, string | null>>;
   readonly context?: Partial<RouteContext>;
   readonly request?: (request: ClientRequest) => unknown;
   readonly session?: (state: SessionState) => unknown;
@@ -27,7 +25,7 @@ interface Facts {
 /** Applies the statement to the session, as if it had run. */
 function run(state: SessionState, text: string): void {
   const request = requestFromSql(text);
-  if (isDeferredTransactionControl(state, request)) return void applyDeferredTransactionControl(state, request);
+  if (isDeferredTransactionControl(state, request)) return void state.applyDeferredControl(request);
   for (const statement of request.statements) {
     if (statement.kind !== 'router' || statement.command.kind !== 'set' || statement.command.setting.name === 'token')
       continue;
@@ -39,13 +37,10 @@ function run(state: SessionState, text: string): void {
 }
 
 function route(sql: string | readonly string[], facts: Facts): Route {
-  const state = new SessionState(
-    { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 },
-    new SessionSettings(SettingValueMap.of(new Map(Object.entries(facts.settings ?? {}))), 'app'),
-  );
+  const state = createSession(facts.settings, facts.defaults);
   for (const text of facts.before ?? []) run(state, text);
   const role = facts.context?.transactionServerRole;
-  if (role && state.transaction) state.transaction.connection = { role } as BackendConnection;
+  if (role && state.transaction) state.transaction.becomeOpen({ role } as BackendConnection);
   facts.session?.(state);
   const request = requestFromSql(...[sql].flat());
   facts.request?.(request);
@@ -94,7 +89,7 @@ table('a request that needs no choice of server', {}, [
   [
     'is skipped after an error',
     READ,
-    { request: request => [progress({ sentMessageCount: 1 })(request), setSkipped(request, true)] },
+    { request: request => [progress({ sentMessageCount: 1 })(request), request.progress.setSkipped(true)] },
     ROUTER,
   ],
   ['is answered by the router after a lost transaction', READ, { session: loseTransaction }, ROUTER],
@@ -154,7 +149,7 @@ table('outside a transaction', {}, [
   [
     'a read that avoids the temporary tables may use a replica',
     READ,
-    { before: ['CREATE TEMP TABLE t ()'], request: progress({ avoidsTemporaryObjects: true }) },
+    { before: ['CREATE TEMP TABLE t ()'], context: { avoidsTemporaryObjects: true } },
     STRONG_READ,
   ],
   ['a read that a replica refused needs the primary', READ, { request: refused }, primary('refused it: n2')],
@@ -162,7 +157,7 @@ table('outside a transaction', {}, [
   [
     'settings that a replica refused need the primary',
     READ,
-    { session: state => (state.settingsRejectedByReplicas = state.settings.current) },
+    { session: state => state.settings.recordRefusalByReplica() },
     primary('do not take the settings'),
   ],
   [
@@ -334,7 +329,8 @@ const exceedRowLimit = (request: ClientRequest) => {
   append(frontend.encodeBind('p', ''), frontend.encodeExecute('p', 1))(request);
   request.texts[0]!.runStats.exceedsRowLimit = true;
 };
-const startOnPrimary = (state: SessionState) => (state.transaction!.primaryReason = routeReason('transaction-time'));
+const startOnPrimary = (state: SessionState) =>
+  state.transaction!.recordRouteToPrimary(routeReason('transaction-time'));
 
 table('a transaction that may write', { before: ['BEGIN'] }, [
   ['reads on a replica', READ, {}, STRONG_READ],
@@ -394,7 +390,7 @@ table('a transaction that may write', { before: ['BEGIN'] }, [
   [
     'names its write',
     READ,
-    { session: state => (state.transactionHasWritten = true), context: { transactionServerRole: 'primary' } },
+    { session: state => state.recordUnnoticedWrite(), context: { transactionServerRole: 'primary' } },
     primary('has written'),
   ],
 ]);
@@ -412,3 +408,20 @@ table(
     ['moves before it is too long for a replay', READ, { before: ['BEGIN', ...Array(100).fill(LOCAL)] }, move('')],
   ],
 );
+
+describe.each(['settings', 'defaults'] as const)('a value among the %s of a session', level => {
+  it.each([
+    ['default_transaction_isolation', 'serializable', {}, 'primary'],
+    ['default_transaction_isolation', 'serializable', { before: [BEGIN_READ] }, 'primary'],
+    ['default_transaction_isolation', 'repeatable read', { request: incomplete }, 'primary'],
+    ['default_transaction_isolation', 'repeatable read', { before: ['BEGIN'] }, 'primary'],
+    ['default_transaction_read_only', 'on', { before: ['BEGIN ISOLATION LEVEL REPEATABLE READ'] }, 'read'],
+  ])('changes the route: %s = %s, %j', (name, value, facts, kind) => {
+    expect(route(READ, facts).kind).not.toBe(kind);
+    expect(route(READ, { ...facts, [level]: { [name]: value } }).kind).toBe(kind);
+  });
+});
+
+test('a read-only transaction whose isolation level is unknown runs on the primary', () => {
+  expect(route(READ, { before: [BEGIN_READ], defaults: { default_transaction_isolation: null } }).kind).toBe('primary');
+});

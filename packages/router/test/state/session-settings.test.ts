@@ -8,7 +8,7 @@ const settingsWith = (values: Readonly<Record<string, string>>): SettingValueMap
 
 describe('SessionSettings', () => {
   const touchedBy = (text: string): readonly string[] => {
-    const settings = new SessionSettings(settingsWith({ 'app.before': 'x' }), 'ann');
+    const settings = new SessionSettings(settingsWith({ 'app.before': 'x' }), 'ann', () => null);
     for (const effect of requestFromSql(text).effects) settings.applyEffect(effect);
     return settings.takeReadBackQuery()?.names ?? [];
   };
@@ -33,14 +33,14 @@ describe('SessionSettings', () => {
   });
 
   it('reports a setting name that cannot be determined', () => {
-    const settings = new SessionSettings(SettingValueMap.EMPTY, 'ann');
+    const settings = new SessionSettings(SettingValueMap.EMPTY, 'ann', () => null);
     expect(
       requestFromSql("select set_config(name, 'x', false) from t").effects.map(effect => settings.applyEffect(effect)),
     ).toContain(false);
   });
 
   it("RESET returns to the client's startup value", () => {
-    const settings = new SessionSettings(settingsWith({ work_mem: '9MB' }), 'ann');
+    const settings = new SessionSettings(settingsWith({ work_mem: '9MB' }), 'ann', () => null);
     const backend = settingsWith({ work_mem: '1MB', 'app.x': 'y' });
     const after = settings.applyReadBack(
       [
@@ -55,7 +55,7 @@ describe('SessionSettings', () => {
   });
 
   it('an audit keeps custom settings, which the server does not list', () => {
-    const settings = new SessionSettings(settingsWith({ 'app.start': 'x' }), 'ann');
+    const settings = new SessionSettings(settingsWith({ 'app.start': 'x' }), 'ann', () => null);
     settings.applyReadBack(
       [
         { name: 'app.set', value: 'y', isSetInSession: true },

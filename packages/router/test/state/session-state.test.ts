@@ -1,25 +1,18 @@
 import { describe, expect, it } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
-import { SettingValueMap } from '../../src/backend/settings-set.ts';
-import { applyDeferredTransactionControl } from '../../src/state/deferred-control.ts';
-import { type RouterSettings } from '../../src/state/router-settings.ts';
-import { SessionSettings } from '../../src/state/session-settings.ts';
-import { SessionState } from '../../src/state/session-state.ts';
-import { requestFromSql } from '../requests.ts';
-
-const ROUTER_SETTINGS: RouterSettings = { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 };
+import { createSession, requestFromSql } from '../requests.ts';
 
 describe('SessionState', () => {
   it('responds after a lost transaction as PostgreSQL does in a failed one', () => {
-    const state = new SessionState(ROUTER_SETTINGS, new SessionSettings(SettingValueMap.EMPTY, 'ann'));
+    const state = createSession();
     const respond = (text: string): string => {
       const { failure, status } = state.respondAfterLoss(requestFromSql(text));
       return `${failure === null ? 'done' : failure.fields.code} ${status}`;
     };
     const lose = (): void => {
-      applyDeferredTransactionControl(state, requestFromSql('begin'));
+      state.applyDeferredControl(requestFromSql('begin'));
       const primary = { role: 'primary' } as BackendConnection;
-      if (state.transaction !== null) state.transaction.connection = primary;
+      if (state.transaction !== null) state.transaction.becomeOpen(primary);
       state.recordConnectionLost(primary, false);
     };
     lose();
@@ -29,4 +22,34 @@ describe('SessionState', () => {
     expect(['commit'].map(respond)).toEqual(['57P01 I']);
     expect(state.hasUnresolvedLoss).toBe(false);
   });
+});
+
+it('moves a transaction between its places', () => {
+  const state = createSession();
+  state.applyDeferredControl(requestFromSql('begin'));
+  const transaction = state.transaction!;
+  const openOn = (role: string) => () => transaction.becomeOpen({ role } as BackendConnection);
+  const steps = [
+    openOn('replica'),
+    () => transaction.becomeDetached(),
+    openOn('replica'),
+    () => transaction.record(requestFromSql('savepoint a'), ''),
+    () => transaction.becomeDetached(),
+    openOn('primary'),
+    () =>
+      transaction.becomeLost({ run: { term: 1, startedAtMs: null }, hasUntrackedCommit: false, unauditedRequests: [] }),
+  ];
+  const places = steps.map(step => {
+    step();
+    return transaction.place.kind + (state.needsReplay ? ', to replay' : '');
+  });
+  expect(places).toEqual([
+    'on-replica',
+    'deferred',
+    'on-replica',
+    'on-replica',
+    'detached, to replay',
+    'on-primary',
+    'lost, to replay',
+  ]);
 });

@@ -10,7 +10,6 @@ import type {
   TransactionControl,
   TransactionModes,
 } from '../statement/parsed-query.ts';
-import { UNSPECIFIED_TRANSACTION_MODES } from '../statement/set-statement.ts';
 
 /**
  * Returns the query's transaction control command (BEGIN, COMMIT and so on) if that command is the only statement.
@@ -100,29 +99,34 @@ export const behavesAsReadCommitted = (isolation: string | null | undefined): bo
   isolation === 'read committed' || isolation === 'read uncommitted';
 
 /**
- * Returns true if the transaction is read only and not SERIALIZABLE. A hot standby does not allow SERIALIZABLE
+ * Returns true if the transaction is read only and known not to be SERIALIZABLE, which a hot standby does not allow
  * (predicate.c).
- * @param defaults The session's default_transaction_* settings, used for unspecified modes.
+ * @param defaults The session's default_transaction_* settings, used for unspecified modes. Null means unknown.
  */
 export function canRunTransactionOnReplica(
   modes: TransactionModes,
-  defaults: TransactionModes = UNSPECIFIED_TRANSACTION_MODES,
+  defaults: { readonly readOnly: boolean; readonly isolation: string | null } = {
+    readOnly: false,
+    isolation: 'read committed',
+  },
 ): boolean {
-  return (modes.readOnly ?? defaults.readOnly) === true && (modes.isolation ?? defaults.isolation) !== 'serializable';
+  return (
+    (modes.readOnly ?? defaults.readOnly) &&
+    (modes.isolation ?? defaults.isolation ?? 'serializable') !== 'serializable'
+  );
 }
 
-/**
- * Returns the default transaction modes from a session's settings, as far as they affect routing: `isolation` is null
- * unless it is SERIALIZABLE, and `deferrable` is always null.
- */
-export function getDefaultTransactionModes(settings: ReadonlyMap<string, string>): TransactionModes {
-  const readOnly = settings.get('default_transaction_read_only');
-  return {
-    isolation: settings.get('default_transaction_isolation') === 'serializable' ? 'serializable' : null,
-    readOnly: readOnly === undefined ? null : readOnly === 'on',
-    deferrable: null,
-  };
-}
+/** The settings on which a route depends. Each may be set for the session, the role, the database or the cluster. */
+export const ROUTING_SETTING_NAMES = [
+  'default_transaction_isolation',
+  'default_transaction_read_only',
+  'statement_timeout',
+  'transaction_timeout',
+  'lock_timeout',
+  'client_min_messages',
+] as const;
+
+export type RoutingSettingName = (typeof ROUTING_SETTING_NAMES)[number];
 
 /**
  * Returns true if the query, inside a read-only transaction, has the same result and session effects on a replica as on

@@ -163,7 +163,10 @@ describe('transaction control', () => {
 
   it('allows only read-only, non-serializable transactions on a replica', () => {
     const begin = (sql: string, defaults = UNSPECIFIED_TRANSACTION_MODES): boolean =>
-      canRunTransactionOnReplica((control(sql) as { modes: typeof UNSPECIFIED_TRANSACTION_MODES }).modes, defaults);
+      canRunTransactionOnReplica((control(sql) as { modes: typeof UNSPECIFIED_TRANSACTION_MODES }).modes, {
+        isolation: defaults.isolation ?? 'read committed',
+        readOnly: defaults.readOnly ?? false,
+      });
     expect(begin('begin')).toBe(false);
     expect(begin('begin read only')).toBe(true);
     expect(begin('begin isolation level repeatable read read only')).toBe(true);

@@ -2,7 +2,6 @@ import { describe, expect, test } from 'vitest';
 import {
   buildBeginStatements,
   canRunTransactionOnReplica,
-  getDefaultTransactionModes,
   getModesIfOnlySetTransaction,
   getSoleTransactionControl,
   isReplicaSafeInTransaction,
@@ -53,14 +52,11 @@ describe('a transaction that a replica can run', () => {
   });
 
   test('uses the session defaults for unspecified modes', () => {
-    const may = (begin: string, defaults: Record<string, string>): boolean =>
-      canRunTransactionOnReplica(modesAfter(begin), getDefaultTransactionModes(new Map(Object.entries(defaults))));
-    const readOnly = { default_transaction_read_only: 'on' };
-    expect([may('BEGIN', readOnly), may('BEGIN READ WRITE', readOnly)]).toEqual([true, false]);
-    expect(may('BEGIN', { ...readOnly, default_transaction_isolation: 'serializable' })).toBe(false);
-    expect(
-      may('BEGIN ISOLATION LEVEL REPEATABLE READ', { ...readOnly, default_transaction_isolation: 'serializable' }),
-    ).toBe(true);
+    const may = (begin: string, isolation: string | null): boolean =>
+      canRunTransactionOnReplica(modesAfter(begin), { readOnly: true, isolation });
+    expect([may('BEGIN', 'read committed'), may('BEGIN READ WRITE', 'read committed')]).toEqual([true, false]);
+    expect([may('BEGIN', 'serializable'), may('BEGIN', null)]).toEqual([false, false]);
+    expect(may('BEGIN ISOLATION LEVEL REPEATABLE READ', 'serializable')).toBe(true);
   });
 });
 

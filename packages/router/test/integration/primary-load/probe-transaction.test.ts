@@ -37,7 +37,7 @@ afterAll(() => sandbox?.close());
 beforeEach(async () => {
   vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout'] });
   const router = { user: 'prober', password: 'prober', database: 'postgres' };
-  monitor = new WalPositionMonitor(toRoutableServer(primary), { ...testProxyOptions({}), router }, 'primary');
+  monitor = new WalPositionMonitor(toRoutableServer(primary), { ...testProxyOptions({}), router });
   pid = Number((await monitor.query('SELECT pg_backend_pid()'))[0]?.[0]);
   await monitor.probePrimary();
   await probeOften();

@@ -1,6 +1,7 @@
 // Serves `SET understudy.explain`, with which `understudy explain` asks a running router for a statement's route.
 
 import { describeRouteReason, getRouteAdvice } from '@understudy/core/routing';
+import { ROUTING_SETTING_NAMES } from '@understudy/core/sql';
 import {
   type ExplainRequest,
   explainRoute,
@@ -8,7 +9,6 @@ import {
   RouterFailure,
   resolveLoginSettings,
   type SessionContext,
-  SettingValueMap,
 } from '@understudy/router';
 import type { ScramVerifierStore } from '../auth/verifier-store.ts';
 import type { ProxyOptions } from '../options.ts';
@@ -42,15 +42,18 @@ export async function explainForRole(
     login.routerSettings,
   );
   if (!resolved.ok) return failure('22023', resolved.message);
-  // A real session reads this default from its pool's first connection.
-  const isolation = await verifiers.lookupStoredSetting(role, database, 'default_transaction_isolation');
+  // A real session reads these defaults from its pool's first connection.
+  const stored = new Map<string, string | null>();
+  for (const name of ROUTING_SETTING_NAMES) stored.set(name, await verifiers.lookupStoredSetting(role, database, name));
   const session = {
     caches: context.databases.get(database, identity, role),
     user: role,
     routerSettings: login.hasLoginTrigger
       ? { ...resolved.routerSettings, route: 'primary' as const }
       : resolved.routerSettings,
-    settings: SettingValueMap.EMPTY.with([['default_transaction_isolation', isolation?.toLowerCase() ?? null]]),
+    defaults: {
+      getValue: (name: string, configured?: string) => stored.get(name)?.toLowerCase() ?? configured ?? null,
+    },
   };
   const rows = [];
   for (const scope of ['autocommit', 'transaction'] as const) {

@@ -1,0 +1,65 @@
+// Completes a request that a server has answered, however it got there: on the session's own connection, on a lane, as
+// a copy of an identical read, or for a cursor that the router holds.
+
+import { performance } from 'node:perf_hooks';
+import { recordStatementRunStats } from '../lanes/lane-manager.ts';
+import { isOnlySetOrShow, mayWrite } from '../requests/client-request.ts';
+import type { CountedResponse } from './read-counter.ts';
+import type { SessionComponents } from './session-components.ts';
+
+/** The measurements of one execution. Times are in milliseconds on the monotonic clock. */
+interface Execution {
+  readonly sentAtMs: number;
+  /** The size of the response. */
+  readonly bytes: number;
+  /** The time that the backend has spent on the request, without waiting for other requests or for a CPU. */
+  readonly serviceMs: number;
+}
+
+interface Completion extends CountedResponse {
+  /** True if the client is in a transaction, but the server ran the read in autocommit mode. */
+  readonly isStandalone: boolean;
+}
+
+const EMPTY_FINGERPRINT: Uint8Array = new Uint8Array();
+
+/**
+ * Records what the session has now seen, so that its later reads see no older data, and updates the statistics. Call
+ * this before the client gets the ReadyForQuery.
+ *
+ * @param execution null if the server ran the read for another client, and so must not count it twice
+ */
+export function completeRequest(
+  { context, state, readCounter }: SessionComponents<'context' | 'state' | 'readCounter'>,
+  completion: Completion,
+  execution: Execution | null,
+): void {
+  const { freshness, stats, statementSampler } = context;
+  const { request, reason, connection } = completion;
+  const { member, role } = connection;
+  if (role === 'replica') freshness.recordReplicaRead(member, state.consistencyState);
+  else if (!isOnlySetOrShow(request)) freshness.recordPrimaryRead(state.consistencyState);
+  if (completion.isStandalone) state.applyStandaloneRead(request, completion.failed);
+  if (execution === null) return void (stats.sharedReads += 1);
+
+  const nowMs = performance.now();
+  const runMs = nowMs - execution.sentAtMs;
+  const [text] = request.texts;
+  const isWrite = role === 'primary' && mayWrite(request);
+  readCounter.count(completion);
+  freshness.onReadFinished(member, runMs);
+  stats.recordResponseTime(member, runMs);
+  if (isWrite) stats.writes += 1;
+  else if (text !== undefined && request.statements.length === 1)
+    recordStatementRunStats(text, execution.serviceMs, execution.bytes);
+  if (statementSampler.active)
+    statementSampler.record({
+      fingerprint: text?.fingerprint ?? EMPTY_FINGERPRINT,
+      kind: request.destination === 'replica' ? 'read' : isWrite ? 'write' : 'other',
+      member,
+      reason,
+      waitMs: Math.max(0, execution.sentAtMs - request.arrivedAtMs),
+      runMs,
+      endedAtMs: performance.timeOrigin + nowMs,
+    });
+}
