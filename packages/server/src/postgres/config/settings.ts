@@ -239,9 +239,10 @@ export function renderDefaultsConf(settings: ServerSettings): string {
       ['include_if_exists', INHERITED_SETTINGS_FILE],
       ['max_connections', HOT_STANDBY_DEFAULTS.max_connections],
       ...Object.entries(computeMemorySettings(settings.memoryBytes)),
-      // Queries must not delay replay for long, because promotions and reads that need recent data wait for replay.
-      // Routers retry cancelled reads on the primary.
-      ['max_standby_streaming_delay', '1s'],
+      // Replay waits for a conflicting reader, as DDL would on one server; routers send other reads elsewhere. The
+      // archive delay applies whenever the replica reads WAL from its own directory instead of the stream.
+      ['max_standby_streaming_delay', '1h'],
+      ['max_standby_archive_delay', '1h'],
       // Feedback is off on a delayed replica, because it would hold back vacuum on the primary by the replica's whole
       // delay.
       ['hot_standby_feedback', settings.applyDelayMs > 0 ? 'off' : 'on'],
