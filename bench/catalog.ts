@@ -45,7 +45,6 @@ async function prepareDatabase(): Promise<pg.Client> {
 
 const client = await prepareDatabase();
 const poller = new CatalogPoller({
-  replicas: () => [],
   servers: () => [address],
   open: () =>
     connectAsRouterRole(address, {

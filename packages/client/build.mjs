@@ -18,7 +18,7 @@ const { metafile } = buildSync({
   platform: 'node',
   format: 'cjs',
   target: 'node20',
-  external: ['pg', 'pg/*', 'pg-connection-string', 'libpg-query'],
+  external: ['pg', 'pg/*', 'pg-connection-string', 'libpg-query', 'lru-cache'],
   // CommonJS test runners do not support import().
   supported: { 'dynamic-import': false },
   // import.meta.url is only passed to createRequire, which also accepts a path.

@@ -8,25 +8,17 @@ import { buildSync } from 'esbuild';
 
 const dist = join(dirname(fileURLToPath(import.meta.url)), 'dist');
 const bundle = join(dist, 'bundle');
-/** The command and the programs that it starts, with the options of `launch` as source text. */
-const PROGRAMS = {
-  // Each subcommand runs different code. `up --background` is the detached supervisor.
-  'cli/main': `{
-    variant: process.argv.filter((arg, i) => (i === 2 ? /^[a-z]+$/ : /^--(background|detach)$/).test(arg)).join(' '),
-    hasSmallHeap: process.argv.includes('--background'),
-  }`,
-  'agent/main': '{ hasSmallHeap: true }',
-  'proxy/main': '{ hasBaselineWasm: true }',
-  'archive/main': '{}',
-  'proxy/workers/thread': '{}',
-  'testing/guardian': '{}',
-};
+/** The command and the programs that it starts. */
+const PROGRAMS = ['cli/main', 'agent/main', 'proxy/main', 'archive/main', 'proxy/workers/thread', 'testing/guardian'];
+/** The command's `variant` for `launch`, as source text. `up --background` is the detached supervisor. */
+const CLI_VARIANT =
+  "process.argv.filter((arg, i) => (i === 2 ? /^[a-z]+$/ : /^--(background|detach)$/).test(arg)).join(' ')";
 /**
  * Understudy's own code and the libraries that every process needs. Other libraries are loaded from node_modules on
  * demand.
  */
 const BUNDLED =
-  /^(?:\.{0,2}\/|@understudy\/|pg$|pg\/|pg-|pgpass$|postgres-|split2$|xtend$|zod|yaml$|commander$|picocolors$|tar-stream$|hono$|@hono\/)/;
+  /^(?:\.{0,2}\/|@understudy\/|pg$|pg\/|pg-|pgpass$|postgres-|split2$|xtend$|zod|lru-cache$|yaml$|commander$|picocolors$|tar-stream$|hono$|@hono\/)/;
 
 const flatName = program => program.replaceAll('/', '-');
 const entryPoint = (program, suffix = '') => ({ in: join(dist, `${program}.js`), out: flatName(program) + suffix });
@@ -34,7 +26,7 @@ const entryPoint = (program, suffix = '') => ({ in: join(dist, `${program}.js`),
 rmSync(bundle, { recursive: true, force: true });
 buildSync({
   entryPoints: [
-    ...Object.keys(PROGRAMS).map(program => entryPoint(program, '-code')),
+    ...PROGRAMS.map(program => entryPoint(program, '-code')),
     entryPoint('startup/launcher'),
     entryPoint('testing/index'),
   ],
@@ -63,7 +55,7 @@ const bundleNavigator = { userAgent: 'Node.js' };`,
   },
   logLevel: 'warning',
 });
-for (const [program, options] of Object.entries(PROGRAMS)) {
+for (const program of PROGRAMS) {
   const code = `${flatName(program)}-code.js`;
   const source = `(function (module, require, __filename, __dirname) {${readFileSync(join(bundle, code), 'utf8')}})`;
   // esbuild escapes other characters everywhere but in regular expressions. V8 would need two bytes for each character.
@@ -73,7 +65,7 @@ for (const [program, options] of Object.entries(PROGRAMS)) {
   writeFileSync(
     join(bundle, `${flatName(program)}.js`),
     `const program = { file: require.resolve('./${code}'), digest: '${digest}' };
-module.exports = require('./startup-launcher.js').launch(program, ${options});\n`,
+module.exports = require('./startup-launcher.js').launch(program, ${program === 'cli/main' ? CLI_VARIANT : ''});\n`,
   );
 }
 writeFileSync(join(bundle, 'package.json'), '{ "type": "commonjs" }\n');

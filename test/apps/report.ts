@@ -4,7 +4,7 @@ import { describeMachine } from '../../bench/lib/machine.ts';
 import { markdownTable } from '../../bench/lib/publish.ts';
 import type { Measurement } from './measure.ts';
 
-export const TARGETS = { replicaShare: 0.9, counterError: 0.02, cpuRatio: 1 / 3 } as const;
+export const TARGETS = { replicaShare: 0.9, counterError: 0.02 } as const;
 
 /** The most frequent statement shapes of each kind are listed. */
 const MAX_SHAPES = 8;
@@ -82,7 +82,7 @@ export function formatTable(measurements: ReadonlyMap<string, Measurement>, comm
       '',
       '',
       `*at most ${TARGETS.counterError * 100} %*`,
-      `*at most ${TARGETS.cpuRatio.toFixed(2)}*`,
+      '',
       '*0*',
     ],
     ...rows,

@@ -7,7 +7,6 @@ import { createSessionConsistencyState } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
 import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';
-import { listScannableReplicas } from './catalog/replica-scan.ts';
 import { CommitVisibility } from './freshness/commit-visibility.ts';
 import { FreshnessTracker } from './freshness/freshness-tracker.ts';
 import { PositionTracker } from './freshness/position-tracker.ts';
@@ -125,7 +124,7 @@ export class Router {
       databases: new DatabaseRegistry(
         options,
         parser,
-        { servers: () => this.serverAddresses, replicas: () => listScannableReplicas(topologyTracker.topology) },
+        () => this.serverAddresses,
         message => onEvent({ kind: 'warning', message }),
       ),
       pools,

@@ -1,9 +1,9 @@
-// The first start of a cluster: its data comes from the startup cache, and the start may be killed at any step.
+// The first start of a cluster, which may be killed at any step.
 
-import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { afterEach, expect, it, onTestFinished, vi } from 'vitest';
+import { expect, it, onTestFinished } from 'vitest';
 import { findLockHolderPid } from '../../../packages/server/src/cluster-dir/lock.ts';
 import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts';
 import { choosePostgresOsAccount, chownToAccount } from '../../../packages/server/src/postgres/os/account.ts';
@@ -12,9 +12,6 @@ import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 
 useRelaxedTimeouts();
-
-const ownCacheHome = process.env['XDG_CACHE_HOME'];
-afterEach(() => void vi.stubEnv('XDG_CACHE_HOME', ownCacheHome));
 
 async function prepare(): Promise<TestCluster> {
   const cluster = await TestCluster.prepare();
@@ -29,31 +26,6 @@ async function queryRow(cluster: TestCluster, sql: string): Promise<Record<strin
 
 const countClones = (cluster: TestCluster): number =>
   readFileSync(clusterPaths(cluster.data).events, 'utf8').split('"clone-finished"').length - 1;
-
-it('gives clusters from one template nothing secret in common, and each survives a failover', async () => {
-  const clusters = [await prepare(), await prepare(), await prepare()];
-  vi.stubEnv('XDG_CACHE_HOME', clusters[0]!.parent);
-  const cache = join(clusters[0]!.parent, 'understudy', 'startup');
-  const identities: string[] = [];
-  for (const cluster of clusters) {
-    expectSuccess(await cluster.up('--replicas', '1'));
-    const { id, verifiers } = await queryRow(
-      cluster,
-      `SELECT system_identifier::text AS id, (SELECT string_agg(rolpassword, ' ') FROM pg_authid) AS verifiers
-        FROM pg_control_system()`,
-    );
-    // PostgreSQL 18 keeps mock_authentication_nonce at this offset.
-    const nonce = readFileSync(join(cluster.data, 'members/n1/data/global/pg_control')).toString('hex', 257, 289);
-    identities.push(id!, nonce, ...verifiers!.split(' '));
-    expect(await cluster.killPrimary()).toBe('n2');
-    expectSuccess(await cluster.command('down'));
-  }
-  expect(new Set(identities).size).toBe(clusters.length * 6);
-  const entries = readdirSync(cache).map(name => join(cache, name));
-  const [template] = entries.sort((a, b) => statSync(b).size - statSync(a).size);
-  const content = readFileSync(template!);
-  expect([content.includes('understudy_agent'), content.includes('SCRAM-SHA-256$4096')]).toEqual([true, false]);
-});
 
 it('starts the replicas from a copy, with the same limits as the primary', async () => {
   const cluster = await TestCluster.start({ postgres: { max_connections: 60, max_worker_processes: 4 } });
@@ -85,7 +57,6 @@ it.each([
   ['the servers start', 'members/n2/data/postmaster.pid'],
 ])('recovers from a kill while %s', async (step, prefix) => {
   const cluster = await prepare();
-  if (step === 'initdb runs') vi.stubEnv('XDG_CACHE_HOME', cluster.parent);
   const [directory, name] = [join(cluster.data, prefix, '..'), prefix.split('/').at(-1)!];
   let hasEnded = false;
   const killed = cluster.command('up', '--port', '0', '--http-port', '0').finally(() => (hasEnded = true));

@@ -13,13 +13,7 @@ export * from './catalog/database-facts.ts';
 export { NO_EFFECTS, type TransitiveEffects } from './catalog/dependency-closure.ts';
 export { LatestCatalogLookup } from './catalog/latest-facts.ts';
 export { buildStatefulFunctionsQuery, PREFER_SCANS_SQL } from './catalog/queries.ts';
-export {
-  matchesFingerprint,
-  PREPARE_CATALOG_POLLS_SQL,
-  READ_CATALOG_ACTIVITY_SQL,
-  readCatalogChanges,
-  SCAN_CATALOG_SQL,
-} from './catalog/read-catalog.ts';
+export { PREPARE_CATALOG_POLLS_SQL, READ_CATALOG_ACTIVITY_SQL, readCatalogChanges } from './catalog/read-catalog.ts';
 export * from './classify/classifier.ts';
 export { isReplicaReadReason } from './classify/classify-statement.ts';
 export * from './classify/statement-cache.ts';

@@ -6,28 +6,24 @@
 
 import { performance } from 'node:perf_hooks';
 import type { Address } from '@understudy/core/routing';
+import { LRUCache } from 'lru-cache';
 
+const MAX_ADDRESSES = 1_000;
 /** Time of the last crash notice, by server address. */
-const crashNoticeTimes = new Map<string, number>();
+const crashNoticeTimes = new LRUCache<string, number>({ max: MAX_ADDRESSES });
 /**
  * Times at which connections closed without an error message, by server address. If several close at once, the whole
  * server went down, not a single backend.
  */
-const silentCloseTimes = new Map<string, number[]>();
+const silentCloseTimes = new LRUCache<string, number[]>({ max: MAX_ADDRESSES });
 
 const crashListeners = new Set<(server: Address) => void>();
 
-const MAX_ADDRESSES = 1_000;
 /** After a backend crashes, the server's other sessions receive their crash notice within this time. */
 const CRASH_WINDOW_MS = 250;
 const POLL_INTERVAL_MS = 10;
 
 const addressKey = ({ host, port }: Address): string => `${host}:${port}`;
-
-function setBounded<T>(map: Map<string, T>, key: string, value: T): void {
-  if (map.size >= MAX_ADDRESSES) map.delete(map.keys().next().value as string);
-  map.set(key, value);
-}
 
 /**
  * Calls `listener` whenever the way in which connections end suggests that their server has crashed. One crash may
@@ -54,7 +50,7 @@ export function reportServerCrash(server: Address): void {
 
 /** Records that a session was notified of another backend's crash. */
 export function recordBackendCrashNotice(server: Address): void {
-  setBounded(crashNoticeTimes, addressKey(server), performance.now());
+  crashNoticeTimes.set(addressKey(server), performance.now());
   reportServerCrash(server);
 }
 
@@ -64,7 +60,7 @@ export function recordSilentClose(server: Address): boolean {
   const recentTimes = (silentCloseTimes.get(addressKey(server)) ?? []).filter(
     closedAtMs => now - closedAtMs < CRASH_WINDOW_MS,
   );
-  setBounded(silentCloseTimes, addressKey(server), [...recentTimes, now]);
+  silentCloseTimes.set(addressKey(server), [...recentTimes, now]);
   return recentTimes.length > 0;
 }
 

@@ -15,7 +15,6 @@ import {
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
-import { ReplicaCatalogScan, type ReplicaScanOptions } from './replica-scan.ts';
 import { ResultTypeCheck } from './result-type-check.ts';
 
 /** Schema changes that bypass the router are detected within this interval. */
@@ -27,8 +26,6 @@ const POLL_INTERVAL_MS = 1_000;
 const POLL_BACKOFF_FACTOR = 20;
 /** `getReadWaitMs` assumes that a poll can be up to this many times faster than the previous one. */
 const MAX_POLL_SPEEDUP = 3;
-/** A poll waits this long for a replica's scan, plus twice the duration of a scan. It then scans the primary. */
-const REPLICA_WAIT_MS = 100;
 /** The first poll connects and reads the whole catalog. Reads wait for it until this long after it began. */
 const FIRST_POLL_WAIT_MS = 500;
 /**
@@ -46,15 +43,10 @@ const QUERY_TIMEOUT_MS = 30_000;
 
 const SERVER_REMOVED_ERROR = new Error('the server is no longer part of the cluster');
 
-/** The result of `READ_CATALOG_ACTIVITY_SQL` on a primary. */
-interface CatalogActivity {
-  readonly snapshot: string;
-  readonly parserSettings: string;
-}
-
-export interface CatalogPollerOptions extends ReplicaScanOptions {
+export interface CatalogPollerOptions {
   /** Returns the servers that can be queried, the primary first. */
   readonly servers: () => readonly ServerAddress[];
+  readonly open: (address: ServerAddress) => Promise<BackendConnection>;
   /** Called after the copy of the catalog has changed. */
   readonly onUpdate: () => void;
   /** Called with the cause when the catalog has become unreadable, and with null when it is readable again. */
@@ -63,7 +55,7 @@ export interface CatalogPollerOptions extends ReplicaScanOptions {
 
 /**
  * Copies the catalog of one database and detects catalog changes. While clients use the database, the poller holds an
- * internal connection, preferably to the primary, and after the first writes another one to a replica.
+ * internal connection, preferably to the primary.
  */
 export class CatalogPoller {
   /** The copy of the catalog, or null if it has not been loaded. Each change replaces the graph. */
@@ -71,9 +63,8 @@ export class CatalogPoller {
   readonly #options: CatalogPollerOptions;
   #index = new CatalogIndex();
   readonly #resultTypes = new ResultTypeCheck();
-  readonly #replicaScan: ReplicaCatalogScan;
-  /** The activity on the current connection before the last successful poll. */
-  #lastActivity: CatalogActivity | null = null;
+  /** The result of `READ_CATALOG_ACTIVITY_SQL` on the current connection before the last successful poll. */
+  #lastActivity: string | null = null;
   /** Number of schema changes that this router has seen. Starts at 1, so that the first poll loads the catalog. */
   #invalidations = 1;
   /** Number of those schema changes that the copy reflects. */
@@ -111,15 +102,11 @@ export class CatalogPoller {
   #primaryPolledAtMs = Number.NEGATIVE_INFINITY;
   /** The start of the last poll, unless the topology has changed since. A further poll would ask the same server. */
   #attemptedAtMs = Number.NEGATIVE_INFINITY;
-  /** Ends the pause between two polls, or the wait for a replica's scan. */
+  /** Ends the pause between two polls. */
   #interruptSleep: (() => void) | null = null;
 
   constructor(options: CatalogPollerOptions) {
     this.#options = options;
-    this.#replicaScan = new ReplicaCatalogScan(options, durationMs => {
-      // One slow scan of the primary must not slow down all later polls, and neither must a busy replica.
-      this.#scanDurationMs = Math.min(this.#scanDurationMs, durationMs);
-    });
   }
 
   /** True if the copy may not match the database's current catalog. */
@@ -189,7 +176,6 @@ export class CatalogPoller {
    */
   disconnect(): void {
     this.#isPollingSuspended = true;
-    this.#replicaScan.close();
     this.#connection?.destroy(new Error('nobody may be connected to the database'));
     this.#interruptSleep?.();
   }
@@ -272,7 +258,6 @@ export class CatalogPoller {
     }
     this.#connection?.end();
     this.#connection = null;
-    this.#replicaScan.close();
     this.#isPolling = false;
   }
 
@@ -345,9 +330,8 @@ export class CatalogPoller {
     const [invalidations, tableChanges] = [this.#invalidations, this.#unreadTableChanges];
     const beganAtMs = performance.now();
     const requested = [...this.#requestedNames];
-    const [row] = await this.#withTimeout(connection, connection.query(READ_CATALOG_ACTIVITY_SQL));
-    const activity = row === undefined ? null : { snapshot: row[0]!, parserSettings: row[1]! };
-    const hasChanged = (await this.#mayHaveChanged(connection, activity)) && (await this.#readChanges(connection));
+    const activity = await this.#queryValue(connection, READ_CATALOG_ACTIVITY_SQL);
+    const hasChanged = (activity === null || activity !== this.#lastActivity) && (await this.#readChanges(connection));
     // The fingerprint does not cover the types of columns, so any DDL counts here.
     this.#resultTypes.isOutdated ||= hasChanged || tableChanges > 0 || invalidations !== this.#handledInvalidations;
     await this.#withTimeout(connection, this.#resultTypes.runIfQuick(connection));
@@ -357,18 +341,6 @@ export class CatalogPoller {
     this.#markLookedUp(requested, beganAtMs);
     this.#handledInvalidations = invalidations;
     this.#needsPoll = false;
-  }
-
-  /** Returns false if the copy is proven to be current without a scan of the catalog on `connection`. */
-  async #mayHaveChanged(connection: BackendConnection, activity: CatalogActivity | null): Promise<boolean> {
-    if (activity === null || activity.parserSettings !== this.#lastActivity?.parserSettings) return true;
-    if (activity.snapshot === this.#lastActivity.snapshot) return false;
-    if (this.#isPollUrgent || this.#unreadTableChanges > 0) return true;
-    const timeout = this.#sleep(REPLICA_WAIT_MS + 2 * this.#scanDurationMs, 'interruptible');
-    const isUnchanged = await Promise.race([this.#replicaScan.isUnchanged(this.#index, connection), timeout]);
-    this.#interruptSleep?.();
-    await timeout;
-    return isUnchanged !== true;
   }
 
   /** Applies the changes to the catalog, all at once. Returns false if there were none. */

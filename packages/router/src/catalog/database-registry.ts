@@ -3,6 +3,7 @@
 // role can use.
 
 import { type FunctionRoutingOverrides, type SchemaChange, SqlClassifier, type SqlParser } from '@understudy/core/sql';
+import { LRUCache } from 'lru-cache';
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
 import {
@@ -16,7 +17,7 @@ import type { RouterOptions } from '../options.ts';
 import { connectAsClientRole, connectAsRouterRole } from '../pool/internal-connection.ts';
 import type { ClientIdentity } from '../pool/pool-users.ts';
 import { CatalogCache } from './catalog-cache.ts';
-import { CatalogPoller, type CatalogPollerOptions } from './catalog-poller.ts';
+import { CatalogPoller } from './catalog-poller.ts';
 
 /** Maximum number of databases whose state is cached. */
 const MAX_DATABASES = 100;
@@ -38,8 +39,6 @@ export interface DatabaseCaches {
   sessionCount: number;
 }
 
-type ServerLists = Pick<CatalogPollerOptions, 'servers' | 'replicas'>;
-
 interface Database {
   readonly poller: CatalogPoller;
   readonly schemaVersions: SchemaVersions;
@@ -56,7 +55,7 @@ interface Database {
 export class DatabaseRegistry {
   readonly #options: RouterOptions;
   readonly #parser: SqlParser;
-  readonly #serverLists: ServerLists;
+  readonly #getServers: () => readonly ServerAddress[];
   readonly #warn: (message: string) => void;
   /** The functions that the options allow or deny. The classifiers hold this same object, so it is updated in place. */
   readonly #overrides: FunctionRoutingOverrides;
@@ -65,7 +64,7 @@ export class DatabaseRegistry {
    * Names (GIDs) of two-phase transactions that changed the schema before PREPARE TRANSACTION. One set covers all
    * databases, because GIDs are cluster-wide.
    */
-  readonly #preparedTransactionsWithDdl = new Set<string>();
+  readonly #preparedTransactionsWithDdl = new LRUCache<string, true>({ max: MAX_PREPARED_TRANSACTIONS_WITH_DDL });
   #lastStatementId = 0;
   /**
    * How many Parse messages were sent to a backend or answered from the cache, over all databases since the router
@@ -73,11 +72,16 @@ export class DatabaseRegistry {
    */
   readonly parseCounts: ParseCacheCounts = { sent: 0, reused: 0 };
 
-  constructor(options: RouterOptions, parser: SqlParser, serverLists: ServerLists, warn: (message: string) => void) {
+  constructor(
+    options: RouterOptions,
+    parser: SqlParser,
+    servers: () => readonly ServerAddress[],
+    warn: (message: string) => void,
+  ) {
     this.#warn = warn;
     this.#options = options;
     this.#parser = parser;
-    this.#serverLists = serverLists;
+    this.#getServers = servers;
     this.#overrides = toFunctionOverrides(options);
   }
 
@@ -124,7 +128,7 @@ export class DatabaseRegistry {
   #addDatabase(name: string, lastClient: ClientIdentity): Database {
     if (this.#databases.size >= MAX_DATABASES) this.#evictDatabase();
     const poller = new CatalogPoller({
-      ...this.#serverLists,
+      servers: this.#getServers,
       open: address => this.#openCatalogConnection(address, name, database),
       onUpdate: () => {
         invalidateStatements(database.schemaVersions);
@@ -185,9 +189,7 @@ export class DatabaseRegistry {
    */
   recordPreparedTransaction(gid: string, hasDdl: boolean): boolean {
     if (!hasDdl) return this.#preparedTransactionsWithDdl.delete(gid);
-    if (this.#preparedTransactionsWithDdl.size >= MAX_PREPARED_TRANSACTIONS_WITH_DDL)
-      this.#preparedTransactionsWithDdl.delete(this.#preparedTransactionsWithDdl.values().next().value as string);
-    this.#preparedTransactionsWithDdl.add(gid);
+    this.#preparedTransactionsWithDdl.set(gid, true);
     return true;
   }
 

@@ -2,6 +2,7 @@
 
 import { createRequire } from 'node:module';
 import type { ParseTree, SqlParser } from '@understudy/core/sql';
+import { LRUCache } from 'lru-cache';
 
 /** One instance of the parser library. The function behaves like {@link SqlParser.parse}. */
 type ParserInstance = SqlParser['parse'];
@@ -30,7 +31,7 @@ class ReplaceableParser implements SqlParser {
   #instance: ParserInstance | null;
   readonly #loadInstance: () => Promise<ParserInstance>;
   readonly #warn: (message: string) => void;
-  readonly #failuresByText = new Map<string, number>();
+  readonly #failuresByText = new LRUCache<string, number>({ max: MAX_FAILED_TEXTS });
   #failureCount = 0;
   #warnedAtMs = Number.NEGATIVE_INFINITY;
 
@@ -48,8 +49,6 @@ class ReplaceableParser implements SqlParser {
       return this.#instance(sql);
     } catch (error) {
       this.#failuresByText.set(sql, failures + 1);
-      if (this.#failuresByText.size > MAX_FAILED_TEXTS)
-        this.#failuresByText.delete(this.#failuresByText.keys().next().value as string);
       this.#report(error);
       this.#instance = null;
       this.replacement = this.#replace();

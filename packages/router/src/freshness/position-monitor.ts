@@ -17,8 +17,8 @@ import { StatementRefused } from '../backend/errors.ts';
 import { callFunctions, PreparedInternalQuery } from '../backend/internal-query.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
+
 import { ROLE_SETTINGS_SQL } from '../pool/login-defaults.ts';
-import { ProbeTransaction } from './probe-transaction.ts';
 
 /**
  * A position query in two variants. `withClock` also returns the values that are needed only now and then, and the
@@ -93,8 +93,6 @@ export class WalPositionMonitor {
    * reports a process ID of its own at login.
    */
   #soleBackend: string | null = null;
-  /** Null while `#soleBackend` is, because an open transaction would occupy one of a pooler's backends. */
-  #probeTransaction: ProbeTransaction | null = null;
   #opening: Promise<BackendConnection> | null = null;
   #lastCloseOrFailureAtMs = Number.NEGATIVE_INFINITY;
   #ended = false;
@@ -111,11 +109,10 @@ export class WalPositionMonitor {
   }
 
   /**
-   * Runs arbitrary SQL on the monitor's connection, in a transaction of its own, and returns the rows as text. Rejects
-   * on a server error or a timeout.
+   * Runs arbitrary SQL on the monitor's connection and returns the rows as text. Rejects on a server error or a
+   * timeout.
    */
   query(sql: string): Promise<(string | null)[][]> {
-    this.#probeTransaction?.end();
     return this.#withTimeout(connection => connection.query(sql));
   }
 
@@ -124,7 +121,6 @@ export class WalPositionMonitor {
    * in time.
    */
   probePrimary(): Promise<PrimaryObservation> {
-    this.#probeTransaction?.beforeProbe();
     const [backend, timeline] = [this.#soleBackend, this.#timeline];
     if (backend === null || timeline === null || this.#isClockSampleDue) return this.#probeWithStatement();
     return this.#withTimeout(async connection => {
@@ -148,10 +144,7 @@ export class WalPositionMonitor {
     if (!snapshot || !lsn || this.#timeline === null) throw new Error('no position');
     const position = { timeline: this.#timeline, lsn: endOfLastRecord(parseLsn(lsn)) };
     const backend = this.#identifyBackend(pid);
-    if (Number(pid) === this.#connection?.cancelKey?.processId) {
-      this.#soleBackend = backend;
-      this.#probeTransaction ??= new ProbeTransaction(this.#connection);
-    }
+    this.#soleBackend = Number(pid) === this.#connection?.cancelKey?.processId ? backend : null;
     return { backend, snapshot, position };
   }
 
@@ -166,7 +159,6 @@ export class WalPositionMonitor {
 
   /** Returns pg_current_snapshot() as text. Rejects if the server does not respond in time. */
   fetchSnapshot(): Promise<string> {
-    this.#probeTransaction?.beforeProbe();
     return this.#withTimeout(async connection => {
       const [snapshot] = await callFunctions(connection, CURRENT_SNAPSHOT);
       return formatBinarySnapshot(snapshot!);
@@ -255,10 +247,6 @@ export class WalPositionMonitor {
       this.#watchdog = setTimeout(() => this.#closeIfUnresponsive(), this.#options.connectTimeoutMs).unref();
     try {
       return await query(connection);
-    } catch (error) {
-      // A failed transaction would refuse all further probes.
-      this.#probeTransaction?.end();
-      throw error;
     } finally {
       this.#pendingQueries -= 1;
     }
@@ -293,7 +281,6 @@ export class WalPositionMonitor {
         if (this.#connection === connection) this.#connection = null;
         this.#timeline = null;
         this.#soleBackend = null;
-        this.#probeTransaction = null;
         this.#lastCloseOrFailureAtMs = performance.now();
       });
       this.#connectionCount += 1;

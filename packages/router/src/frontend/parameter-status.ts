@@ -1,5 +1,6 @@
 // Caches the ParameterStatus values that a new session receives, so that most logins need no backend connection.
 
+import { LRUCache } from 'lru-cache';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
@@ -19,7 +20,7 @@ interface CacheEntry {
  * an earlier client gets its values from the cache, so clients that connect and stay idle cost the servers nothing.
  */
 export class ParameterStatusCache {
-  readonly #entries = new Map<string, CacheEntry>();
+  readonly #entries = new LRUCache<string, CacheEntry>({ max: MAX_ENTRIES });
 
   find(user: PoolUser, settings: SettingValueMap): ReportedParameters | null {
     const found = this.#entries.get(cacheKey(user, settings));
@@ -27,7 +28,6 @@ export class ParameterStatusCache {
   }
 
   store(user: PoolUser, settings: SettingValueMap, parameters: ReportedParameters): void {
-    if (this.#entries.size >= MAX_ENTRIES) this.#entries.delete(this.#entries.keys().next().value as string);
     this.#entries.set(cacheKey(user, settings), { parameters, configLoadTime: user.profile.configLoadTime });
   }
 }

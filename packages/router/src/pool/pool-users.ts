@@ -2,6 +2,7 @@
 // share backend connections.
 
 import type { ReadBarrier } from '@understudy/core/routing';
+import { LRUCache } from 'lru-cache';
 import type { BackendCredential } from '../backend/login.ts';
 import { LoginDefaults } from './login-defaults.ts';
 import type { LoginProfile } from './login-profile.ts';
@@ -79,10 +80,10 @@ const MAX_ENTRIES = 10_000;
 
 /** Interns pool users, so that thousands of clients of one application share one instance and one copy of its keys. */
 export class PoolUserRegistry {
-  readonly #bySignature = new Map<string, PoolUser>();
+  readonly #bySignature = new LRUCache<string, PoolUser>({ max: MAX_ENTRIES });
   /** The most recent user for each combination of role, database and startup parameters. */
-  readonly #latestByLogin = new Map<string, PoolUser>();
-  readonly #roles = new Map<string, RoleIdentity>();
+  readonly #latestByLogin = new LRUCache<string, PoolUser>({ max: MAX_ENTRIES });
+  readonly #roles = new LRUCache<string, RoleIdentity>({ max: MAX_ENTRIES });
   readonly #createLoginBarrier: () => ReadBarrier | null;
   #lastId = 0;
 
@@ -139,13 +140,13 @@ export class PoolUserRegistry {
         connectionSharing: 'shared',
         loginBarrier: this.#createLoginBarrier(),
       };
-      setWithEviction(this.#bySignature, signature, user);
+      this.#bySignature.set(signature, user);
     }
     const previous = this.#latestByLogin.get(loginKey);
     if (previous !== user) {
       if (previous !== undefined) previous.isCurrent = false;
       user.isCurrent = true;
-      setWithEviction(this.#latestByLogin, loginKey, user);
+      this.#latestByLogin.set(loginKey, user);
     }
     user.profile = profile;
     return user;
@@ -156,13 +157,8 @@ export class PoolUserRegistry {
     // the new role's password. Clients with a certificate must not replace the password of the others.
     const roleKey = `${profile.roleOid} ${credential.kind === 'none'} ${user}`;
     let role = this.#roles.get(roleKey);
-    if (role === undefined) setWithEviction(this.#roles, roleKey, (role = { user, credential }));
+    if (role === undefined) this.#roles.set(roleKey, (role = { user, credential }));
     role.credential = credential;
     return role;
   }
-}
-
-function setWithEviction<T>(map: Map<string, T>, key: string, value: T): void {
-  if (map.size >= MAX_ENTRIES) map.delete(map.keys().next().value as string);
-  map.set(key, value);
 }

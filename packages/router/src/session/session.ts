@@ -10,7 +10,6 @@ import type { SettingValueMap } from '../backend/settings-set.ts';
 import { internalError, protocolViolationError, queryCanceledError, RouterFailure } from '../errors.ts';
 import { type ClientSocket, ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
-import { enableDirectSocketRead } from '../frontend/direct-read.ts';
 import { InFlightQueue } from '../frontend/in-flight-queue.ts';
 import { LocalResponder } from '../frontend/local-responder.ts';
 import { SessionReadCounter } from '../frontend/read-counter.ts';
@@ -200,8 +199,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     client.sendBackendKey(backendKey);
     client.add(backend.READY_FOR_QUERY.I);
     client.flush();
-    const onData = (chunk: Buffer): void => this.#onData(chunk);
-    if (!enableDirectSocketRead(this.#socket, onData)) this.#socket.on('data', onData);
+    this.#socket.on('data', (chunk: Buffer) => this.#onData(chunk));
     this.#socket.on('drain', () => this.#onClientDrained());
     if (earlyData.length > 0) this.#onData(earlyData);
     this.#socket.resume();

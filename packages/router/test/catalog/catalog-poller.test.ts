@@ -5,7 +5,6 @@ import { CatalogPoller } from '../../src/catalog/catalog-poller.ts';
 test('waiting repeatedly on a stopped poller does not starve the event loop', async () => {
   const poller = new CatalogPoller({
     servers: () => [],
-    replicas: () => [],
     open: () => Promise.reject(new Error('nobody')),
     onUpdate: () => undefined,
     onReadability: () => undefined,
@@ -21,7 +20,6 @@ test('reads wait longer for the first poll, but only shortly after it began', ()
   const now = vi.spyOn(performance, 'now').mockReturnValue(1_000);
   const poller = new CatalogPoller({
     servers: () => [{ host: 'silent', port: 1 }],
-    replicas: () => [],
     open: () => new Promise(() => undefined),
     onUpdate: () => undefined,
     onReadability: () => undefined,

@@ -1,6 +1,5 @@
-// The startup cache of this account, for results that are slow to compute and safe to lose: compiled code and the
-// output of initdb (docs/internals/startup.md). Its entries are executed or become databases, so it is used only if no
-// other account can write to it.
+// The startup cache of this account, for compiled code (docs/internals/startup.md). Its entries are executed, so it is
+// used only if no other account can write to it.
 
 import {
   existsSync,

@@ -34,11 +34,11 @@ const content = (columns: string): string => `hashtextextended(concat_ws(' ', ${
 const PARSER_SETTING_VALUES = [...PARSER_SETTINGS].map(name => `current_setting('${name}')`).join(', ');
 
 /**
- * Returns the server's snapshot and its parser settings, as two texts. While both stay the same on one connection, the
- * fingerprint cannot have changed either. Returns no row on a replica, whose snapshots do not list the running
- * transactions (GetSnapshotData in procarray.c).
+ * Returns a text that stays the same on one connection while no transaction that wrote has ended and no parser setting
+ * has changed. The fingerprint then cannot have changed either. Returns NULL on a replica, whose snapshots do not list
+ * the running transactions (GetSnapshotData in procarray.c).
  */
-export const CATALOG_ACTIVITY_QUERY: string = `SELECT pg_current_snapshot(), concat_ws(' ', ${PARSER_SETTING_VALUES}) WHERE NOT pg_is_in_recovery()`;
+export const CATALOG_ACTIVITY_QUERY: string = `SELECT CASE WHEN NOT pg_is_in_recovery() THEN concat_ws(' ', pg_current_snapshot(), ${PARSER_SETTING_VALUES}) END`;
 
 /**
  * Returns the {@link FingerprintRow}s as JSON. Every catalog row that the queries in queries.ts depend on must count

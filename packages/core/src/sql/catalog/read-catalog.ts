@@ -7,7 +7,6 @@ import {
   BUILTIN_RANGE,
   CATALOG_ACTIVITY_QUERY,
   CATALOG_FINGERPRINT_QUERY,
-  type CatalogFingerprint,
   FIRST_NORMAL_OID,
   type FingerprintRow,
   findChangedParts,
@@ -42,16 +41,6 @@ export const PREPARE_CATALOG_POLLS_SQL: string = `PREPARE catalog_activity AS ${
 export const READ_CATALOG_ACTIVITY_SQL = 'EXECUTE catalog_activity';
 const READ_FINGERPRINT_SQL = `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL search_path = pg_catalog;
   ${PREFER_SCANS_SQL}; EXECUTE catalog_fingerprint`;
-/** Reads only the fingerprint, for {@link matchesFingerprint}. */
-export const SCAN_CATALOG_SQL: string = `${READ_FINGERPRINT_SQL}; COMMIT`;
-
-const toFingerprint = (rows: readonly FingerprintRow[]): CatalogFingerprint =>
-  new Map(rows.map(([part, rowCount, hash]) => [part, { rowCount, hash }]));
-
-/** Returns true if `json`, the result of {@link SCAN_CATALOG_SQL}, describes `index`. Throws if it is malformed. */
-export function matchesFingerprint(index: CatalogIndex, json: string): boolean {
-  return findChangedParts(index.fingerprint, toFingerprint(JSON.parse(json))).size === 0;
-}
 
 type Reader<Result> = Generator<string, Result, string | null>;
 
@@ -78,7 +67,8 @@ function* readChangedParts(
   index: CatalogIndex,
   onFingerprint?: (hasChanged: boolean) => void,
 ): Reader<CatalogChanges | null> {
-  const fingerprint = toFingerprint(yield* query<readonly FingerprintRow[]>(READ_FINGERPRINT_SQL));
+  const fingerprintRows = yield* query<readonly FingerprintRow[]>(READ_FINGERPRINT_SQL);
+  const fingerprint = new Map(fingerprintRows.map(([part, rowCount, hash]) => [part, { rowCount, hash }]));
   if (![BUILTIN_RANGE, GLOBAL_PART, ACCESS_PART].every(part => fingerprint.has(part)))
     throw new Error('the fingerprint of the catalog is incomplete');
   const changedParts = findChangedParts(index.fingerprint, fingerprint);

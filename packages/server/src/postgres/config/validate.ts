@@ -2,7 +2,6 @@
 
 import { COMPRESSION_SETTINGS } from '@understudy/core/adoption';
 import type { PostgresSettings } from '@understudy/core/cluster';
-import { readCacheEntry, writeCacheEntry } from '../../startup/cache.ts';
 import type { PostgresProvider } from '../install/provider.ts';
 import type { OsAccount } from '../os/account.ts';
 import { type CommandResult, runCommand } from '../os/command.ts';
@@ -51,20 +50,19 @@ export async function listReloadableSettings(
 /** Built-in defaults by program, version and name. They differ between versions, and never change within one. */
 const builtInDefaults = new Map<string, string>();
 
-/** Returns the built-in default of a setting. Runs `postgres` only if no cache has it. Throws `binaries-unusable`. */
+/** Returns the built-in default of a setting. Runs `postgres` once for each setting. Throws `binaries-unusable`. */
 export async function readBuiltInDefault(
   provider: PostgresProvider,
   account: OsAccount | null,
   name: string,
 ): Promise<string> {
-  const key = JSON.stringify(['default', provider.postgres, provider.version.text, name]);
-  let value = builtInDefaults.get(key) ?? readCacheEntry(key)?.toString();
+  const key = JSON.stringify([provider.postgres, provider.version.text, name]);
+  let value = builtInDefaults.get(key);
   if (value === undefined) {
     const { exitCode, stdout, stderr } = await showSetting(provider, account, {}, name);
     if (exitCode !== 0)
       throw new PostgresError('binaries-unusable', `${provider.postgres} -C ${name} failed`, { detail: stderr });
     value = stdout.trim();
-    writeCacheEntry(key, () => Buffer.from(stdout.trim()));
   }
   builtInDefaults.set(key, value);
   return value;

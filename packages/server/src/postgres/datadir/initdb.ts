@@ -21,7 +21,6 @@ import type { OsAccount } from '../os/account.ts';
 import { runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
 import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './create.ts';
-import { computeTemplateKey, saveTemplate, writeFromTemplate } from './initdb-template.ts';
 
 const INITDB_TIMEOUT_MS = 120_000;
 
@@ -53,14 +52,10 @@ export async function writeNewDataDirectory(
   directory: string,
   statements: readonly string[] = [],
 ): Promise<void> {
-  const { account, credentials, provider, settings } = options;
+  const { account, credentials, settings } = options;
   const args = [`--username=${credentials.superuserRole}`, ...INITDB_ARGS];
-  const key = computeTemplateKey(provider, [args, settings.locale, SHARED_STATEMENTS]);
-  if (!writeFromTemplate(key, account, directory)) {
-    await runInitdb(options, [...args, ...(await chooseLocaleOptions(options))], directory);
-    await runStatements(options, directory, 'postgres', SHARED_STATEMENTS);
-    saveTemplate(key, directory);
-  }
+  await runInitdb(options, [...args, ...(await chooseLocaleOptions(options))], directory);
+  await runStatements(options, directory, 'postgres', SETUP_STATEMENTS);
   const ownStatements = [...passwordStatements(credentials), ...statements];
   await runStatements(options, directory, AGENT_DATABASE, ownStatements, controlFileSettings(settings));
   await installSettingsFiles(account, directory, settings.tlsDirectory === null ? 'password' : 'certificate');
@@ -145,8 +140,8 @@ async function runStatements(
   });
 }
 
-/** The statements whose result is the same in all clusters. They must contain no secret. */
-const SHARED_STATEMENTS: readonly string[] = [
+/** Creates Understudy's roles, and the database in which the remaining statements run. */
+const SETUP_STATEMENTS: readonly string[] = [
   `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN`,
   `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION`,
   `CREATE ROLE ${ROUTER_ROLE} LOGIN`,

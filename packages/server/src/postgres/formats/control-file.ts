@@ -1,6 +1,5 @@
 // Reads and patches global/pg_control directly, because the embedded binaries do not include pg_controldata.
 
-import { randomFillSync } from 'node:crypto';
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { HOT_STANDBY_SETTINGS, type Lsn } from '@understudy/core/cluster';
@@ -56,17 +55,15 @@ interface ControlLayout {
   readonly nextXid: number;
   readonly minRecoveryPoint: number;
   readonly checksumVersion: number;
-  /** mock_authentication_nonce, the last field before the file's checksum. */
-  readonly nonce: number;
 }
 
 const CHECKPOINT_OFFSET = 40;
 /** Keyed by pg_control_version. The four entries are for PostgreSQL 14–16, 17, 18 and 19. */
 const LAYOUTS: Readonly<Record<number, ControlLayout>> = {
-  1300: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252, nonce: 256 },
-  1700: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252, nonce: 256 },
-  1800: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252, nonce: 257 },
-  1905: { nextXid: 72, minRecoveryPoint: 144, checksumVersion: 268, nonce: 273 },
+  1300: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
+  1700: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
+  1800: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
+  1905: { nextXid: 72, minRecoveryPoint: 144, checksumVersion: 268 },
 };
 /** Field offsets relative to minRecoveryPoint. They are the same in all versions in `LAYOUTS`. */
 const OFFSETS_FROM_MIN_RECOVERY_POINT = { timeline: 8, backupStart: 16, walLogHints: 40, requiredSettings: 44 };
@@ -167,24 +164,4 @@ export function withMinRecoveryPoint(bytes: Buffer, end: { readonly timeline: nu
     return patched;
   }
   throw new PostgresError('data-directory-corrupt', 'pg_control is not readable');
-}
-
-/** MOCK_AUTH_NONCE_LEN in pg_control.h. */
-const NONCE_BYTES = 32;
-
-/**
- * Returns a copy of pg_control with another system identifier, and with a new secret for the SCRAM exchanges that
- * PostgreSQL simulates for unknown roles. Throws `data-directory-corrupt` if the layout is unknown or the checksum is
- * wrong.
- */
-export function withNewIdentity(bytes: Buffer, systemId: bigint): Buffer {
-  const nonceOffset = findLayout(bytes)?.nonce ?? 0;
-  const crcOffset = Math.ceil((nonceOffset + NONCE_BYTES) / 4) * 4;
-  if (nonceOffset === 0 || crc32c(bytes.subarray(0, crcOffset)) !== bytes.readUInt32LE(crcOffset))
-    throw new PostgresError('data-directory-corrupt', 'pg_control is not readable');
-  const patched = Buffer.from(bytes);
-  patched.writeBigUInt64LE(systemId, 0);
-  randomFillSync(patched, nonceOffset, NONCE_BYTES);
-  patched.writeUInt32LE(crc32c(patched.subarray(0, crcOffset)), crcOffset);
-  return patched;
 }

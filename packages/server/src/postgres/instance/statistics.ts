@@ -1,7 +1,6 @@
 // Reads a server's operational statistics, for status output and metrics.
 
 import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
-import { ROUTER_ROLE } from '../client/credentials.ts';
 
 /**
  * Statistics that warn an operator before a server runs into trouble: disk usage, blocked sessions and transaction ID
@@ -44,9 +43,7 @@ const MAX_DATABASES = 50;
 
 const DATABASES_SQL = `SELECT datname AS name, pg_catalog.pg_database_size(oid) AS bytes, pg_catalog.age(datfrozenxid) AS age
   FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid LIMIT ${MAX_DATABASES}`;
-/** A busy router keeps a short transaction open on purpose, which must not look like an application's leak. */
 const SESSIONS_SQL = `SELECT CASE WHEN state IN ('active', 'idle') THEN state
-      WHEN state = 'idle in transaction' AND usename = '${ROUTER_ROLE}' THEN 'idle'
       WHEN state LIKE 'idle in transaction%' THEN 'idle-in-transaction' ELSE 'other' END AS state,
     pg_catalog.count(*) AS sessions, pg_catalog.count(*) FILTER (WHERE wait_event_type = 'Lock') AS blocked,
     pg_catalog.max(extract(epoch FROM pg_catalog.clock_timestamp() - xact_start) * 1000) AS longest_ms

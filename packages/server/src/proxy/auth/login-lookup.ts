@@ -5,6 +5,7 @@
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type BackendConnection, connectAsRouterRole, isSameLoginRow, type SessionContext } from '@understudy/router';
+import { LRUCache } from 'lru-cache';
 import type { ProxyOptions } from '../options.ts';
 
 type Row = readonly (string | null)[];
@@ -20,7 +21,7 @@ export class LoginLookup {
   readonly #options: ProxyOptions;
   readonly #router: Pick<SessionContext, 'topologyTracker' | 'freshness'>;
   /** The primary's last result for each query. The row is empty if there was none. */
-  readonly #results = new Map<string, { readonly row: Row; readonly atMs: number }>();
+  readonly #results: LRUCache<string, { readonly row: Row; readonly atMs: number }>;
   #replica: { readonly id: string; readonly connection: Promise<BackendConnection> } | null = null;
   /** After a failure, no replica is asked until this time. */
   #retryAtMs = 0;
@@ -29,6 +30,7 @@ export class LoginLookup {
 
   constructor(options: ProxyOptions, router: Pick<SessionContext, 'topologyTracker' | 'freshness'>) {
     this.#options = options;
+    this.#results = new LRUCache({ max: options.maxSecrets });
     this.#router = router;
   }
 
@@ -41,9 +43,6 @@ export class LoginLookup {
       if (row !== null && isSameLoginRow(row, last.row)) return last.row;
     }
     const [row = []] = await queryPrimary(sql);
-    this.#results.delete(sql);
-    if (this.#results.size >= this.#options.maxSecrets)
-      this.#results.delete(this.#results.keys().next().value as string);
     this.#results.set(sql, { row, atMs });
     return row;
   }

@@ -1,5 +1,6 @@
 // Slows down password guessing with exponential backoff on failed logins.
 
+import { LRUCache } from 'lru-cache';
 import { toCustomerNetwork } from './addresses.ts';
 
 /** Parameters of the login throttle. Times are in milliseconds. */
@@ -37,10 +38,11 @@ interface FailureBucket {
  */
 export class LoginThrottle {
   readonly #options: LoginThrottleOptions;
-  readonly #buckets = new Map<string, FailureBucket>();
+  readonly #buckets: LRUCache<string, FailureBucket>;
 
   constructor(options: LoginThrottleOptions) {
     this.#options = options;
+    this.#buckets = new LRUCache({ max: options.maxEntries });
   }
 
   get size(): number {
@@ -49,7 +51,7 @@ export class LoginThrottle {
 
   /** True if the attempt must be rejected without checking the password. */
   isBlocked(address: string, user: string, nowMs: number): boolean {
-    const bucket = this.#buckets.get(bucketKey(address, user));
+    const bucket = this.#buckets.peek(bucketKey(address, user));
     return bucket !== undefined && this.#remainingFailures(bucket, nowMs) >= this.#options.maxFailures;
   }
 
@@ -58,11 +60,7 @@ export class LoginThrottle {
     const key = bucketKey(address, user);
     const bucket = this.#buckets.get(key);
     const failures = (bucket === undefined ? 0 : this.#remainingFailures(bucket, nowMs)) + 1;
-    // Delete and reinsert, so that the map stays ordered by the time of the last failure.
-    this.#buckets.delete(key);
     this.#buckets.set(key, { failures, atMs: nowMs });
-    if (this.#buckets.size > this.#options.maxEntries)
-      this.#buckets.delete(this.#buckets.keys().next().value as string);
     return Math.min(this.#options.maxDelayMs, this.#options.delayMs * 2 ** Math.min(Math.ceil(failures) - 1, 20));
   }
 

@@ -11,6 +11,7 @@ import {
   UNKNOWN_LOGIN_PROFILE,
 } from '@understudy/router';
 import { isMd5Hash, parseScramVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
+import { LRUCache } from 'lru-cache';
 import { ROUTER_ROLE } from '../../postgres/client/credentials.ts';
 import { sleep } from '../../waiting.ts';
 import type { ProxyOptions } from '../options.ts';
@@ -90,7 +91,7 @@ export class ScramVerifierStore {
   /** Returns the servers to query, in order of preference. */
   readonly #servers: () => readonly ServerAddress[];
   readonly #lookup: LoginLookup;
-  readonly #cache = new Map<string, CacheEntry>();
+  readonly #cache: LRUCache<string, CacheEntry>;
   readonly #pendingLookups = new Map<
     string,
     { readonly result: Promise<RoleRecord | null>; next: Promise<RoleRecord | null> | null }
@@ -113,6 +114,7 @@ export class ScramVerifierStore {
     this.#onWarning = onWarning;
     this.#lookup = lookup;
     this.#options = options;
+    this.#cache = new LRUCache({ max: options.maxSecrets });
     this.#servers = servers;
   }
 
@@ -264,7 +266,6 @@ export class ScramVerifierStore {
       secrets.kind === 'users'
         ? await this.#fetchFromUsersFile(user, database, secrets.passwords)
         : await this.#fetchFromServer(verifierQuery(user, database, secrets.kind));
-    if (this.#cache.size >= this.#options.maxSecrets) this.#cache.delete(this.#cache.keys().next().value as string);
     this.#cache.set(entryKey, { role, atMs: performance.now() });
     return role;
   }

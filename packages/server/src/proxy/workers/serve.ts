@@ -13,12 +13,9 @@ import type { ProxyOptions } from '../options.ts';
 import { ProxyServer } from '../proxy-server.ts';
 import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
 import { StoreTopologySource } from '../topology/store-topology.ts';
-import { createMemoryRelease } from './memory-release.ts';
 import type { WorkerContext } from './worker-context.ts';
 
 const STATS_INTERVAL_MS = 500;
-/** A worker counts as idle when its statistics have stayed the same for this many intervals. */
-const INTERVALS_UNTIL_IDLE = 60;
 /** How often sampled statements are sent. The interval is short enough for a live display. */
 const STATEMENTS_INTERVAL_MS = 250;
 const DRAIN_POLL_MS = 5;
@@ -129,20 +126,13 @@ interface SamplingControl {
   apply: (active: boolean) => void;
 }
 
-/**
- * Sends statistics only when they have changed, so that an idle proxy does not wake its supervisor. Releases memory
- * when the worker has become idle.
- */
+/** Sends statistics only when they have changed, so that an idle proxy does not wake its supervisor. */
 function startStatsReports(server: ProxyServer, send: (message: MessageFromProxy) => void): NodeJS.Timeout {
-  const releaseMemory = createMemoryRelease();
   let lastSent = '';
-  let unchangedIntervals = 0;
   return setInterval(() => {
     const stats = server.stats();
     const text = JSON.stringify(stats);
     if (text !== lastSent) send({ kind: 'stats', stats });
-    unchangedIntervals = text === lastSent ? unchangedIntervals + 1 : 0;
-    if (unchangedIntervals === INTERVALS_UNTIL_IDLE) void releaseMemory();
     lastSent = text;
   }, STATS_INTERVAL_MS);
 }
