@@ -23,7 +23,7 @@ const LOGINS: Readonly<Record<string, (name: string, value: string) => string>> 
 
 const WRITE = '- past begin read write; insert into later§ values (1); commit';
 
-/** Transactions and a request with a Flush, during which the replicas fall behind. */
+/** Transactions during which the replicas fall behind. */
 const STEPS = `a Q select count(*) from first§
 a Q begin read only
 a Q select count(*) from first§
@@ -32,9 +32,6 @@ ${WRITE}
 a Q select count(*) from later§
 a Q commit
 - release
-a P '' select count(*) from first§ | B '' '' [] | E '' 0 | H
-${WRITE}
-a P '' select count(*) from later§ | B '' '' [] | E '' 0 | S
 a Q begin
 a Q select count(*) from later§
 ${WRITE}

@@ -18,7 +18,7 @@ import { callFunctions, PreparedInternalQuery } from '../backend/internal-query.
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
 
-import { ROLE_SETTINGS_SQL } from '../pool/login-defaults.ts';
+import { type ConfiguredSettings, ROLE_SETTINGS_SQL } from '../pool/login-defaults.ts';
 
 /**
  * A position query in two variants. `withClock` also returns the values that are needed only now and then, and the
@@ -79,7 +79,7 @@ export class WalPositionMonitor {
   readonly server: RoutableServer;
   readonly clock: ClockOffsetEstimator = new ClockOffsetEstimator();
   /** The primary's values of `ROUTING_SETTING_NAMES`, as of a recent probe. Null before the first. */
-  configuredSettings: Readonly<Record<string, string>> | null = null;
+  configuredSettings: ConfiguredSettings | null = null;
   #configLoadTime = '';
 
   readonly #options: RouterOptions;
@@ -138,7 +138,8 @@ export class WalPositionMonitor {
     // A WAL segment name starts with the timeline, as eight hexadecimal digits.
     if (walFile) this.#timeline = Number.parseInt(walFile.slice(0, 8), 16);
     if (loadTime && loadTime !== this.#configLoadTime) {
-      this.configuredSettings = Object.fromEntries(await this.query(CONFIGURED_SETTINGS_SQL));
+      const values = Object.fromEntries(await this.query(CONFIGURED_SETTINGS_SQL));
+      this.configuredSettings = { values, readAtMs: performance.now() };
       this.#configLoadTime = loadTime;
     }
     if (!snapshot || !lsn || this.#timeline === null) throw new Error('no position');

@@ -31,6 +31,7 @@ import {
   type Topology,
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
+import type { ConfiguredSettings } from '../pool/login-defaults.ts';
 import type { ReplayStatus, WalPositionMonitor } from './position-monitor.ts';
 import { type PrimaryProbePurpose, PrimaryProber, type PrimaryProberOwner } from './primary-probe.ts';
 import { ReadWaiters } from './read-waiters.ts';
@@ -90,7 +91,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   /** The highest position that a read has needed and found on no replica, since the topology last changed. */
   #neededLsn: Lsn = 0n;
   #stopped = false;
-  #formerSettings: Readonly<Record<string, string>> = {};
+  #formerSettings: ConfiguredSettings = { values: {}, readAtMs: 0 };
   /**
    * The cluster's system identifier from pg_control, in decimal, or null until a primary has reported it. A session
    * token carries a session's floor to another connection. The token includes this identifier, so that a token from
@@ -136,7 +137,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   }
 
   /** The known values of `ROUTING_SETTING_NAMES` in the configuration of the primary, or of the last one. */
-  get configuredSettings(): Readonly<Record<string, string>> {
+  get configuredSettings(): ConfiguredSettings {
     return this.#primaryProber?.monitor.configuredSettings ?? this.#formerSettings;
   }
 

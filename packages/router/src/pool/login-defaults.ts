@@ -58,7 +58,14 @@ type DefaultValues = Readonly<
   Record<string, readonly [value: string | null, isGiven: boolean, isCustom?: boolean, isFromClient?: boolean]>
 >;
 
+/** Values of the primary's configuration, and when they were read (monotonic clock). */
+export interface ConfiguredSettings {
+  readonly values: Readonly<Record<string, string>>;
+  readonly readAtMs: number;
+}
+
 interface VersionedDefaults {
+  readonly readAtMs: number;
   readonly version: string | null;
   readonly values: DefaultValues;
 }
@@ -101,13 +108,14 @@ export class LoginDefaults {
   }
 
   /**
-   * Returns the default of a setting for this user's clients, or null if no connection could read it. `configured` is
-   * the cluster's current value, if that is known. It applies unless the login, the role or the database has its own.
+   * Returns the default of a setting for this user's clients, or null if no connection could read it. A newer value of
+   * the cluster applies unless the login, the role or the database has its own.
    */
-  getValue(name: string, configured: string | undefined): string | null {
+  getValue(name: string, configured: ConfiguredSettings): string | null {
     const found = this.#original?.values[name];
     if (found === undefined) return null;
-    return found[1] || found[3] ? found[0] : (configured ?? found[0]);
+    const isCurrent = found[1] || found[3] || this.#original!.readAtMs > configured.readAtMs;
+    return isCurrent ? found[0] : (configured.values[name] ?? found[0]);
   }
 
   /**
@@ -135,7 +143,7 @@ export class LoginDefaults {
     const values = JSON.parse(
       decodeHexText((await connection.query(`SELECT ${hexEncodeSqlExpression(DEFAULT_VALUES_SQL)}`))[0]?.[0]) ?? '{}',
     ) as DefaultValues;
-    this.#latest = { version, values };
+    this.#latest = { version, values, readAtMs: connection.openedAtMs };
     this.#original ??= this.#latest;
     // Keep the earlier overrides, because connections opened between two changes may still exist.
     this.#overrides = this.#overrides.with(diffLoginDefaults(this.#original.values, values));

@@ -59,7 +59,7 @@ export async function explainRoute(
   const state = createSessionState(
     routerSettings,
     new SessionSettings(SettingValueMap.EMPTY, user, name =>
-      defaults.getValue(name, context.positions.configuredSettings[name]),
+      defaults.getValue(name, context.positions.configuredSettings),
     ),
   );
   if (scope === 'transaction') state.applyDeferredControl(await classify(caches, 'BEGIN'));

@@ -113,7 +113,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const state = createSessionState(
       routerSettings,
       new SessionSettings(settings, user.identity.user, name =>
-        user.defaults.getValue(name, context.positions.configuredSettings[name]),
+        user.defaults.getValue(name, context.positions.configuredSettings),
       ),
     );
     const inFlight = new InFlightQueue(client, () => state.transactionHasWritten);

@@ -52,7 +52,8 @@ export async function explainForRole(
       ? { ...resolved.routerSettings, route: 'primary' as const }
       : resolved.routerSettings,
     defaults: {
-      getValue: (name: string, configured?: string) => stored.get(name)?.toLowerCase() ?? configured ?? null,
+      getValue: (name: string) =>
+        stored.get(name)?.toLowerCase() ?? context.positions.configuredSettings.values[name] ?? null,
     },
   };
   const rows = [];
