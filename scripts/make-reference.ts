@@ -1,4 +1,5 @@
 // Generates the reference pages from the code: errors, events, settings, commands, metrics and read reasons.
+// It also generates the JSON schemas of the API's responses.
 // Usage: npm run docs -- reference
 
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -16,6 +17,7 @@ import { ALARMS } from '@understudy/core/failover';
 import { describeRouteReason, getRouteAdvice, listPrimaryReadReasons, routeReason } from '@understudy/core/routing';
 import { describeSettings } from '@understudy/core/schemas';
 import type { Command } from 'commander';
+import { createGenerator } from 'ts-json-schema-generator';
 import { httpStatusForError } from '../packages/server/src/api/errors.ts';
 import {
   getMetricSpec,
@@ -42,7 +44,20 @@ export function referenceFiles(): ReadonlyMap<string, string> {
     ['reference/metrics.md', metricsPage()],
     ['reference/read-reasons.md', readReasonsPage()],
     ['compatibility.md', replaceSection('compatibility.md', 'what differs', differences())],
+    ['../packages/server/src/api/response-schemas.json', responseSchemas()],
   ]);
+}
+
+function responseSchemas(): string {
+  const server = join(DOCS, '../packages/server');
+  const { properties } = createGenerator({
+    path: join(server, 'src/api/types.ts'),
+    tsconfig: join(server, 'tsconfig.json'),
+    expose: 'none',
+    topRef: false,
+    skipTypeCheck: true,
+  }).createSchema('ApiResponses');
+  return `${JSON.stringify(properties, null, 2)}\n`;
 }
 
 function page(title: string, introduction: string, body: readonly string[]): string {
@@ -252,6 +267,6 @@ if (process.argv[1] === fileURLToPath(import.meta.url)) {
   for (const [name, text] of referenceFiles()) {
     mkdirSync(dirname(join(DOCS, name)), { recursive: true });
     writeFileSync(join(DOCS, name), text);
-    process.stderr.write(`docs/${name}\n`);
+    process.stderr.write(`${join('docs', name)}\n`);
   }
 }

@@ -18,7 +18,7 @@ const CLI_VARIANT =
  * demand.
  */
 const BUNDLED =
-  /^(?:\.{0,2}\/|@understudy\/|pg$|pg\/|pg-|pgpass$|postgres-|split2$|xtend$|zod|lru-cache$|yaml$|commander$|picocolors$|tar-stream$|hono$|@hono\/)/;
+  /^(?:\.{0,2}\/|@understudy\/|pg$|pg\/|pg-|pgpass$|postgres-|split2$|xtend$|zod|eventsource-parser$|lru-cache$|yaml$|commander$|picocolors$|tar-stream$|hono$|@hono\/)/;
 
 const flatName = program => program.replaceAll('/', '-');
 const entryPoint = (program, suffix = '') => ({ in: join(dist, `${program}.js`), out: flatName(program) + suffix });

@@ -16,8 +16,8 @@ const imports = readdirSync(SOURCES, { recursive: true, encoding: 'utf8' })
     })),
   );
 
-/** The only views that import values from core: wording that they share with the command line. */
-const SHARED_WORDING_VIEWS = new Set(['view/glossary-tooltip.tsx', 'view/events.tsx']);
+/** The only files that import values from core: wording and backoff that they share with the server. */
+const USERS_OF_CORE = new Set(['state/feed.ts', 'view/glossary-tooltip.tsx', 'view/events.tsx']);
 
 describe('the page', () => {
   it('imports only API types, cluster types and shared wording from other packages', () => {
@@ -27,7 +27,7 @@ describe('the page', () => {
     expect(foreign.length).toBeGreaterThan(10);
     const wrong = foreign.filter(
       ({ name, from, isType }) =>
-        !(isType || SHARED_WORDING_VIEWS.has(name)) ||
+        !(isType || USERS_OF_CORE.has(name)) ||
         !(from.endsWith('/server/src/api/types.ts') || from === '@understudy/core/cluster'),
     );
     expect(wrong).toEqual([]);

@@ -2,10 +2,9 @@ import type { ArchiveStatus } from '@understudy/core/archive';
 import { describe, expect, it } from 'vitest';
 import type { MemberStatus } from '../../server/src/api/types.ts';
 import { toApiRequest, toDryRunPath } from '../src/api/operation.ts';
-import { SseParser } from '../src/api/sse.ts';
 import { summarizeArchive } from '../src/model/archive.ts';
 import { appendEvents, type EventGroup, MAX_EVENTS, matchesEventFilter } from '../src/model/events.ts';
-import { formatBytes, formatDuration, formatList, formatPercent, formatRate } from '../src/model/format.ts';
+import { formatDuration, formatList, formatPercent, formatRate } from '../src/model/format.ts';
 import { computeReplicationStageLags, findSlowestStage, isLagging, parseOptionalLsn } from '../src/model/lag.ts';
 import { summarizeLogicalSlots } from '../src/model/logical-slots.ts';
 import { buildHealthNotices } from '../src/model/notices.ts';
@@ -16,14 +15,6 @@ import { makeEvents, makeMember, makeStatus } from './fixtures.ts';
 const LIVE = { kind: 'live' } as const;
 
 describe('formats', () => {
-  it.each([
-    [0, '0 B'],
-    [1023, '1023 B'],
-    [1536, '1.5 kB'],
-    [24_117_248, '23 MB'],
-    [5 * 2 ** 50, '5120 TB'],
-  ])('%d bytes are %s', (bytes, text) => expect(formatBytes(bytes)).toBe(text));
-
   it.each([
     [0.4, '0 ms'],
     [312, '312 ms'],
@@ -336,27 +327,5 @@ describe('operations', () => {
       steps: [],
       refusal: null,
     });
-  });
-});
-
-describe('SseParser', () => {
-  it('assembles messages from chunks of any size', () => {
-    const stream =
-      'retry: 1000\n\nid: 7\nevent: paused\ndata: {"a":1}\n\n: keep-alive\n\nid: 8\r\ndata: x\r\ndata:  y\r\n\r\nid: 9\ndata: cut';
-    const whole = new SseParser().push(stream);
-    const parser = new SseParser();
-    const pieces = [...stream].flatMap(letter => parser.push(letter));
-    expect(whole).toEqual([
-      { id: '7', event: 'paused', data: '{"a":1}' },
-      { id: '8', event: 'message', data: 'x\n y' },
-    ]);
-    expect(pieces).toEqual(whole);
-  });
-
-  it('rejects a message that is too long', () => {
-    const parser = new SseParser();
-    expect(() => {
-      for (let i = 0; i < 20; i += 1) parser.push('data: '.padEnd(100_000, 'x'));
-    }).toThrow(RangeError);
   });
 });

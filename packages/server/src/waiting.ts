@@ -1,4 +1,4 @@
-// Small asynchronous helpers: an abortable sleep, polling with a timeout, a wake-up signal, and a queue.
+// The monotonic clock, an abortable sleep, polling and timeouts, a wake-up signal, and a queue.
 
 import { setTimeout as timeout } from 'node:timers/promises';
 
@@ -7,18 +7,36 @@ export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   await timeout(ms, undefined, signal ? { signal } : {}).catch(() => undefined);
 }
 
-/** Polls until `probe` returns a value other than null. Returns null on timeout. */
-export async function poll<T>(
+/** Milliseconds on the monotonic clock. */
+export function monotonicMs(): number {
+  return performance.now();
+}
+
+/**
+ * Calls `probe` every `intervalMs` until it returns a non-null value, and returns that value. Returns null after
+ * `timeoutMs`. The probe runs at least once unless `signal` is already aborted. Rejects if `signal` is aborted.
+ */
+export async function pollUntil<T>(
   probe: () => Promise<T | null> | T | null,
-  timeoutMs: number,
-  intervalMs: number,
+  options: { readonly intervalMs: number; readonly timeoutMs: number; readonly signal?: AbortSignal },
 ): Promise<T | null> {
-  const deadlineAtMs = performance.now() + timeoutMs;
+  const deadlineAtMs = monotonicMs() + options.timeoutMs;
   for (;;) {
+    options.signal?.throwIfAborted();
     const result = await probe();
-    if (result !== null || performance.now() > deadlineAtMs) return result;
-    await sleep(intervalMs);
+    if (result !== null) return result;
+    if (monotonicMs() + options.intervalMs > deadlineAtMs) return null;
+    await timeout(options.intervalMs, undefined, options.signal ? { signal: options.signal } : {});
   }
+}
+
+/** Returns the promise's value, or null if it takes longer than `timeoutMs`. */
+export async function raceTimeout<T>(promise: Promise<T>, timeoutMs: number): Promise<T | null> {
+  let timer: NodeJS.Timeout | undefined;
+  const timedOut = new Promise<null>(resolve => {
+    timer = setTimeout(() => resolve(null), timeoutMs);
+  });
+  return await Promise.race([promise, timedOut]).finally(() => clearTimeout(timer));
 }
 
 /** Wakes a single waiter. A notification that arrives while nothing is waiting is kept for the next `wait`. */

@@ -55,7 +55,7 @@ it.each([
   ['the replicas are copied', 'members/n3/copy-'],
   ['the state is stored', 'state.json'],
   ['the servers start', 'members/n2/data/postmaster.pid'],
-])('recovers from a kill while %s', async (step, prefix) => {
+])('recovers from a kill while %s', async (_step, prefix) => {
   const cluster = await prepare();
   const [directory, name] = [join(cluster.data, prefix, '..'), prefix.split('/').at(-1)!];
   let hasEnded = false;

@@ -28,3 +28,9 @@ export function formatMeasuredDuration(ms: number): string {
 export function formatIsoTime(atMs: number): string {
   return new Date(atMs).toISOString();
 }
+
+/** Exponential backoff: returns `minMs`, doubled for each earlier attempt, and at most `maxMs`. */
+export function backoffMs(earlierAttempts: number, minMs: number, maxMs: number): number {
+  // The limit on the exponent avoids 0 * Infinity.
+  return Math.min(maxMs, minMs * 2 ** Math.min(earlierAttempts, 64));
+}

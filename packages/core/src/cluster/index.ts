@@ -28,6 +28,7 @@ export { parseJsonWithLsns, stringifyWithLsns } from './state-json.ts';
 export type * from './store.ts';
 export * from './timeline.ts';
 export * from './wording/event-list.ts';
+export * from './wording/plural.ts';
 export * from './wording/primary-change.ts';
 export * from './wording/protocol-steps.ts';
 export * from './wording/synchronous-standbys.ts';

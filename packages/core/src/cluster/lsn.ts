@@ -3,6 +3,10 @@
 /**
  * A byte position in the write-ahead log, like PostgreSQL's pg_lsn: an unsigned 64-bit number. It is a bigint because
  * positions can exceed 2^53.
+ *
+ * In JSON it has the text format.
+ *
+ * @asType string
  */
 export type Lsn = bigint;
 

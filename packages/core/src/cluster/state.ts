@@ -44,7 +44,7 @@ export interface TermProposal {
   readonly atMs: number;
   /** How long the proposer had observed the failure before it proposed the term. For display only. */
   readonly noticedMs: number;
-  /** Why the term was proposed, as a clause for operators. Absent in the states of older versions. */
+  /** Why the term was proposed, as a clause for operators. Absent if no election is held, as at bootstrap. */
   readonly cause?: string | undefined;
 }
 

@@ -54,7 +54,12 @@ export * from './replication/repeated-fault.ts';
 export { getAppliedLagMs, getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from './replication/simulated-lag.ts';
 export * from './replication/slot-maintenance.ts';
 export { ARCHIVE_SLOT, MANAGED_SLOT_PREFIX, memberSlotName } from './replication/slots.ts';
-export { formatSynchronousStandbyNames, parseSyncQuorum, type SyncQuorum } from './replication/synchronous-names.ts';
+export {
+  formatSynchronousStandbyNames,
+  parseSynchronousStandbyNames,
+  parseSyncQuorum,
+  type SyncQuorum,
+} from './replication/synchronous-names.ts';
 export { isStreamingInTerm, resolveCascadeUpstream } from './replication/upstream.ts';
 export * from './replication/vacuum-horizon.ts';
 export { filterSyncStandbysByZone, shouldBeSyncStandby } from './replication/zones.ts';

@@ -45,3 +45,6 @@ export function parseAddresses(text: string, defaultPort: number = DEFAULT_PORT)
 export function formatAddress({ host, port }: Address): string {
   return host.includes(':') ? `[${host}]:${port}` : `${host}:${port}`;
 }
+
+/** Returns true if only this machine can connect to the host name or IP address. */
+export const isLoopback = (host: string): boolean => /^(localhost|127\.\d+\.\d+\.\d+|::1)$/.test(host);

@@ -1,6 +1,7 @@
 // The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads this
 // state. The functions here update the state, and eject (temporarily exclude) replicas that fail or are unusually slow.
 
+import { backoffMs } from '../cluster/index.ts';
 import { lagBytes } from '../cluster/lsn.ts';
 import type { TimelinePosition } from './floors.ts';
 import { createProbeCounters, type ProbeCounters, recordProbeAnswered } from './probes.ts';
@@ -239,10 +240,7 @@ export function recordReplicaFailure(
 }
 
 function eject(replica: ReplicaState, nowMs: number, policy: LoadBalancingPolicy): void {
-  const durationMs = Math.min(
-    policy.ejectionMs * 2 ** Math.min(replica.consecutiveEjections, 16),
-    policy.maxEjectionMs,
-  );
+  const durationMs = backoffMs(replica.consecutiveEjections, policy.ejectionMs, policy.maxEjectionMs);
   replica.consecutiveEjections++;
   replica.consecutiveFailures = 0;
   replica.ejectedUntilMs = nowMs + durationMs;

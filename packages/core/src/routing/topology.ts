@@ -1,6 +1,7 @@
 // The topology is the router's picture of the cluster: the primary and its state, the replicas, and the timeline
 // history. The topology is built from the cluster state or, for an externally managed cluster, by querying the servers.
 
+import type { Lsn } from '../cluster/lsn.ts';
 import type { MemberId } from '../cluster/member.ts';
 import type { CrashRestart, PrimaryRestart } from '../cluster/state.ts';
 
@@ -113,5 +114,5 @@ export interface Topology {
    */
   readonly restartsOn?: number;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
-  readonly history: readonly { readonly timeline: number; readonly endLsn: bigint }[];
+  readonly history: readonly { readonly timeline: number; readonly endLsn: Lsn }[];
 }

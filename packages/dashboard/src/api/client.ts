@@ -1,6 +1,7 @@
 // The dashboard's client for the cluster's HTTP API.
 
 import type { ClusterEvent } from '@understudy/core/cluster';
+import { createParser, type EventSourceMessage } from 'eventsource-parser';
 import type {
   ErrorResponse,
   OperationPlanResponse,
@@ -13,7 +14,6 @@ import type {
   TourStatus,
 } from '../../../server/src/api/types.ts';
 import { type DashboardOperation, toApiRequest, toDryRunPath } from './operation.ts';
-import { type SseMessage, SseParser } from './sse.ts';
 
 /** A failed request, with the code and message from the API's error catalogue. */
 export class ApiError extends Error {
@@ -44,6 +44,8 @@ const REQUEST_TIMEOUT_MS = 5000;
  * considered dead.
  */
 const STREAM_IDLE_TIMEOUT_MS = 40_000;
+/** A longer message ends an event stream. The API sends only short lines of JSON. */
+const MAX_MESSAGE_CHARACTERS = 1_000_000;
 /** Number of past events to request when the page opens. */
 const INITIAL_EVENT_COUNT = 1000;
 
@@ -96,7 +98,7 @@ export async function streamEvents(
   const headers: Record<string, string> = { accept: 'text/event-stream' };
   if (afterId !== null) headers['last-event-id'] = String(afterId);
   return await readStream(`events?limit=${INITIAL_EVENT_COUNT}`, headers, abortController, messages => {
-    const events = messages.filter(message => message.id !== null);
+    const events = messages.filter(message => message.id !== undefined);
     if (events.length > 0) onEvents(events.map(message => JSON.parse(message.data) as ClusterEvent));
   });
 }
@@ -127,20 +129,28 @@ export async function sendTourRequest(method: 'POST' | 'DELETE', path: string, t
   await parseResponse(await send(path, { method, headers: { authorization: `Bearer ${token}` } }));
 }
 
+/** The browser's EventSource cannot start at an earlier event, and does not report why a connection failed. */
 async function readStream(
   path: string,
   headers: Readonly<Record<string, string>>,
   abortController: AbortController,
-  onMessages: (messages: readonly SseMessage[]) => void,
+  onMessages: (messages: readonly EventSourceMessage[]) => void,
 ): Promise<never> {
   const response = await send(path, { headers, signal: abortController.signal });
   if (!response.ok || response.body === null) await parseResponse(response);
-  const [parser, decoder, reader] = [new SseParser(), new TextDecoder(), response.body!.getReader()];
+  const messages: EventSourceMessage[] = [];
+  const parser = createParser({
+    maxBufferSize: MAX_MESSAGE_CHARACTERS,
+    onEvent: message => messages.push(message),
+    onError: error => abortController.abort(error),
+  });
+  const [decoder, reader] = [new TextDecoder(), response.body!.getReader()];
   for (;;) {
     const timer = setTimeout(() => abortController.abort(), STREAM_IDLE_TIMEOUT_MS);
     const { done, value } = await reader.read().finally(() => clearTimeout(timer));
     if (done) throw new ApiError(0, 'stream-ended', 'the stream ended', '');
-    onMessages(parser.push(decoder.decode(value, { stream: true })));
+    parser.feed(decoder.decode(value, { stream: true }));
+    onMessages(messages.splice(0));
   }
 }
 

@@ -1,17 +1,6 @@
 // Formats sizes, durations, rates and times for display.
 
-const BYTE_UNITS = ['B', 'kB', 'MB', 'GB', 'TB'] as const;
-
-/** Formats a size in powers of 1024, like PostgreSQL's pg_size_pretty: `0 B`, `1.5 kB`, `23 MB`. */
-export function formatBytes(bytes: number): string {
-  let value = bytes;
-  let unit = 0;
-  while (value >= 1024 && unit < BYTE_UNITS.length - 1) {
-    value /= 1024;
-    unit += 1;
-  }
-  return `${formatShortNumber(value)} ${BYTE_UNITS[unit]}`;
-}
+export { formatBytes, pluralize } from '@understudy/core/cluster';
 
 /** Formats a duration: `7 ms`, `1.25 s`, `2 min 5 s`, `3 h 20 min`. */
 export function formatDuration(ms: number): string {
@@ -54,13 +43,4 @@ export function formatTimeOfDay(atMs: number, precision: 'seconds' | 'millisecon
 export function formatList(names: readonly string[]): string {
   if (names.length < 2) return names[0] ?? '';
   return `${names.slice(0, -1).join(', ')} and ${names.at(-1)}`;
-}
-
-/** Formats a count with its noun: `1 replica`, `2 replicas`. */
-export function pluralize(count: number, noun: string): string {
-  return `${formatCount(count)} ${noun}${count === 1 ? '' : 's'}`;
-}
-
-function formatShortNumber(value: number): string {
-  return value < 10 && !Number.isInteger(value) ? value.toFixed(1) : String(Math.round(value));
 }

@@ -2,6 +2,7 @@
 
 import { batch } from '@preact/signals';
 import type { ClusterEvent } from '@understudy/core/cluster';
+import { backoffMs } from '@understudy/core/cluster';
 import {
   ApiError,
   fetchResourceUsage,
@@ -134,17 +135,16 @@ async function pollResourceUsage(): Promise<never> {
 }
 
 async function streamEventsWithReconnect(onEvents: (events: readonly ClusterEvent[]) => void): Promise<never> {
-  let waitMs: number = RECONNECT_MS.min;
+  let retries = 0;
   const handleEvents = (incoming: readonly ClusterEvent[]): void => {
-    waitMs = RECONNECT_MS.min;
+    retries = 0;
     onEvents(incoming);
   };
   for (;;) {
     // Errors are ignored here, because the status poller already reports a lost connection. This loop only has to
     // reconnect.
     await streamEvents(store.clusterEvents.value.at(-1)?.id ?? null, handleEvents).catch(() => null);
-    await sleep(waitMs);
-    waitMs = Math.min(waitMs * 2, RECONNECT_MS.max);
+    await sleep(backoffMs(retries++, RECONNECT_MS.min, RECONNECT_MS.max));
   }
 }
 

@@ -8,7 +8,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { parseLsn } from '@understudy/core/cluster';
+import { backoffMs, parseLsn } from '@understudy/core/cluster';
 import { currentTimeline, hasReachedLsnFloor, type Topology } from '@understudy/core/routing';
 import { START_TIME_SQL, type WalPositionMonitor } from './position-monitor.ts';
 import type { PositionTracker } from './position-tracker.ts';
@@ -157,13 +157,9 @@ async function waitForRunningTransactions(primary: WalPositionMonitor): Promise<
 }
 
 async function pollUntilTrue(monitor: WalPositionMonitor, sql: string, deadlineAtMs: number): Promise<boolean> {
-  for (
-    let backoffMs = 1;
-    (await queryValue(monitor, sql)) !== 't';
-    backoffMs = Math.min(2 * backoffMs, MAX_BACKOFF_MS)
-  ) {
+  for (let retries = 0; (await queryValue(monitor, sql)) !== 't'; retries++) {
     if (performance.now() >= deadlineAtMs) return false;
-    await sleep(backoffMs);
+    await sleep(backoffMs(retries, 1, MAX_BACKOFF_MS));
   }
   return true;
 }

@@ -37,7 +37,7 @@ import {
 } from '../postgres/index.ts';
 import { findReplayFailure } from '../postgres/instance/failure-cause.ts';
 import { readCpuWaitMs } from '../postgres/os/process-stats.ts';
-import { WakeSignal } from '../waiting.ts';
+import { monotonicMs, WakeSignal } from '../waiting.ts';
 import { ActionExecutor } from './actions/executor.ts';
 import { describeFailedAction } from './actions/failure-message.ts';
 import { requireSystemId } from './actions/repair.ts';
@@ -94,8 +94,6 @@ export interface AgentDependencies {
   readonly onLeftCluster: () => void;
   readonly onReleased: () => void;
 }
-
-const monotonicMs = (): number => performance.now();
 
 function describeExitStatus({ signal, exitCode }: PostmasterExit): string {
   if (signal) return `killed by ${signal}`;

@@ -13,6 +13,7 @@ import {
   type VersionedState,
 } from '@understudy/core/cluster';
 import { type AgentDecision, type ObservedMember, updateObservedMember } from '@understudy/core/failover';
+import { monotonicMs } from '../waiting.ts';
 import type { AgentOptions } from './messages.ts';
 import type { LocalAgentStateTracker } from './state/local-facts.ts';
 
@@ -21,8 +22,6 @@ import type { LocalAgentStateTracker } from './state/local-facts.ts';
  * the agent decides again at once.
  */
 const STORE_RETRY_MS = 200;
-
-const monotonicMs = (): number => performance.now();
 
 interface StoreClientDependencies {
   readonly store: Store;

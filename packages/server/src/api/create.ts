@@ -8,6 +8,7 @@ import {
   type Settings,
   UnderstudyError,
 } from '@understudy/core/cluster';
+import { isLoopback } from '@understudy/core/routing';
 import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { secureHeaders } from 'hono/secure-headers';
 import { addAccessRoutes } from './access.ts';
@@ -21,7 +22,7 @@ import { FailoverMetrics } from './metrics/failover-metrics.ts';
 import { addOperationRoutes, buildRestartRequest, resolveMemberId, validateRequest } from './operations.ts';
 import { removeUrlPassword } from './redact.ts';
 import { eventsQuerySchema, type PlanQueryParameters, planQuerySchema } from './request-schemas.ts';
-import { isBearerToken, isLoopback, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
+import { isBearerToken, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
 import { addSettingsRoutes } from './settings.ts';
 import { createStatementSampleStream } from './statements.ts';
 import { addTestingRoutes } from './testing.ts';

@@ -15,6 +15,7 @@ import type {
   TourChapter,
   TourStatus,
 } from './types.ts';
+import { type OperationResult } from './types.ts';
 
 export type { OperationRequest };
 
@@ -24,14 +25,7 @@ export interface OperationPlanWithWarnings extends OperationPlan {
   readonly warnings: readonly string[];
 }
 
-/** The result of a successful operation. Refusals and failures are thrown as `UnderstudyError`. */
-export interface OperationResult {
-  /** Describes the result in one sentence. */
-  readonly message: string;
-  readonly member: MemberId | null;
-  /** The term (election epoch) when the operation finished, or null if the cluster has none yet. */
-  readonly term: number | null;
-}
+export type { OperationResult };
 
 /** Resource usage of the cluster's servers and of this machine. */
 export interface ClusterResourceUsage {

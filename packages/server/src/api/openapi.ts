@@ -6,33 +6,14 @@ import { addExtensionSchema } from './extensions.ts';
 import { HEALTH_CHECKS } from './health.ts';
 import { API_OPERATIONS } from './operations.ts';
 import { PLANNABLE_OPERATIONS } from './request-schemas.ts';
-import * as schemas from './schemas.ts';
+import responseSchemas from './response-schemas.json' with { type: 'json' };
 import { settingsChangeSchema } from './settings.ts';
 import { testActionSchema } from './testing.ts';
+import type { ApiResponses } from './types.ts';
 
 type Json = Readonly<Record<string, unknown>>;
 
-/** The response schemas, keyed by their names in the OpenAPI document. */
-export const RESPONSE_SCHEMAS: Readonly<Record<string, z.ZodType>> = {
-  Status: schemas.statusResponseSchema,
-  Events: schemas.eventsResponseSchema,
-  History: schemas.termHistoryResponseSchema,
-  Load: schemas.resourceUsageResponseSchema,
-  Samples: schemas.statusSamplesResponseSchema,
-  Topology: schemas.topologyResponseSchema,
-  Plan: schemas.operationPlanResponseSchema,
-  Health: schemas.healthResponseSchema,
-  Url: schemas.connectionUrlResponseSchema,
-  Access: z.strictObject({ rules: z.string().nullable() }),
-  Settings: schemas.settingsResponseSchema,
-  StatementStatistics: schemas.statementStatisticsResponseSchema,
-  Tour: schemas.tourResponseSchema,
-  TourChapter: schemas.tourChapterSchema,
-  OperationResult: schemas.operationResultSchema,
-  Error: schemas.errorResponseSchema,
-};
-
-/** Builds the OpenAPI 3.1 document from the same schemas that validate requests. */
+/** Builds the OpenAPI 3.1 document from the schemas that validate requests and from the types of responses. */
 export function buildOpenApiDocument(version: string): Json {
   return {
     openapi: '3.1.0',
@@ -44,7 +25,7 @@ export function buildOpenApiDocument(version: string): Json {
     },
     paths: { ...healthPaths(), ...readOnlyPaths(), ...operationPaths() },
     components: {
-      schemas: Object.fromEntries(Object.entries(RESPONSE_SCHEMAS).map(([name, schema]) => [name, jsonSchema(schema)])),
+      schemas: responseSchemas,
       securitySchemes: {
         token: {
           type: 'http',
@@ -61,7 +42,7 @@ function jsonSchema(schema: z.ZodType): Json {
   return rest;
 }
 
-function jsonResponse(name: string, description: string): Json {
+function jsonResponse(name: keyof ApiResponses, description: string): Json {
   return { description, content: { 'application/json': { schema: { $ref: `#/components/schemas/${name}` } } } };
 }
 

@@ -2,14 +2,10 @@
 
 import { createHash, timingSafeEqual } from 'node:crypto';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { isLoopback } from '@understudy/core/routing';
 import type { MiddlewareHandler } from 'hono';
 
 const LOOPBACK_NAMES: ReadonlySet<string> = new Set(['localhost', '127.0.0.1', '[::1]']);
-
-/** True if a listen address is reachable only from this machine. */
-export function isLoopback(host: string): boolean {
-  return host === 'localhost' || host === '::1' || host.startsWith('127.');
-}
 
 /**
  * If the API listens on a loopback address, rejects requests whose Host header is not a loopback name.

@@ -1,4 +1,5 @@
 // The JSON types of the HTTP API, shared with the CLI and the dashboard. Their field names are a public interface.
+// `npm run docs -- reference` generates response-schemas.json from them, for the OpenAPI document.
 
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type {
@@ -11,10 +12,33 @@ import type {
 } from '@understudy/core/cluster';
 import type { LogicalSlotRisk } from '@understudy/core/failover';
 
-import type { ReadSummary, RouterTraffic } from '@understudy/core/routing';
+import type { ReadSummary, RouterTraffic, Topology } from '@understudy/core/routing';
 
 export type { ArchiveStatus } from '@understudy/core/archive';
 export type { PrimaryReadReason, RoutedStatement, StatementSample } from '@understudy/core/routing';
+
+/** @asType integer */
+type Integer = number;
+
+/** The bodies of all JSON responses, keyed by their names in the OpenAPI document. */
+export interface ApiResponses {
+  readonly Status: StatusDocument;
+  readonly Events: EventsResponse;
+  readonly History: TermHistoryResponse;
+  readonly Load: ResourceUsageResponse;
+  readonly Samples: StatusSamplesResponse;
+  readonly Topology: Omit<TopologyResponse, 'topology'> & { readonly topology: Topology };
+  readonly Plan: OperationPlanResponse;
+  readonly Health: HealthResponse;
+  readonly Url: ConnectionUrlResponse;
+  readonly Access: { readonly rules: string | null };
+  readonly Settings: SettingsResponse;
+  readonly StatementStatistics: StatementStatisticsResponse;
+  readonly Tour: TourStatus;
+  readonly TourChapter: TourChapter;
+  readonly OperationResult: OperationResult;
+  readonly Error: ErrorResponse;
+}
 
 /**
  * The output of `status --json` and GET /status. In schema 1, fields may be added but never renamed. LSNs are in
@@ -30,7 +54,7 @@ export interface StatusDocument {
   /** A summary for operators, which names any problem first. */
   readonly summary: string;
   /** The election term, which increases with each change of primary. */
-  readonly term: number;
+  readonly term: Integer;
   readonly primary: MemberId | null;
   /** Since when, and why, `primary` has its role. `restartedAtMs` is the last restart of its PostgreSQL since then. */
   readonly primarySince?: (PrimaryChange & { readonly restartedAtMs: number | null }) | undefined;
@@ -38,7 +62,7 @@ export interface StatusDocument {
   readonly durability: {
     readonly mode: 'quorum' | 'async';
     /** Number of standbys that must acknowledge each commit. */
-    readonly acks: number;
+    readonly acks: Integer;
     /** The members that are synchronous standbys. */
     readonly cohort: readonly MemberId[];
     /** True if a commit that is acknowledged now survives the loss of the primary. */
@@ -52,7 +76,7 @@ export interface StatusDocument {
    * Present from a major upgrade until it is confirmed or rolled back. `directory` holds the old version's data. `to`
    * is null if the record of the upgrade cannot be read.
    */
-  readonly unconfirmedUpgrade?: { readonly to: number | null; readonly directory: string } | undefined;
+  readonly unconfirmedUpgrade?: { readonly to: Integer | null; readonly directory: string } | undefined;
   readonly endpoints: { readonly router: string; readonly http: string };
   readonly members: readonly MemberStatus[];
   readonly router: RouterStatus;
@@ -68,7 +92,7 @@ export interface StatusDocument {
   readonly logicalSlots?: readonly LogicalSlotStatus[] | undefined;
   /** Conditions that need an operator's decision. */
   readonly alarms: readonly { readonly member: MemberId; readonly code: string; readonly message: string }[];
-  readonly supervisorPid: number;
+  readonly supervisorPid: Integer;
   readonly dataDirectory: string;
 }
 
@@ -81,13 +105,13 @@ export interface LogicalSlotStatus extends LogicalSlotRisk {
 /** GET /load: resource usage of the servers and the disk, with warnings. */
 export interface ResourceUsageResponse {
   readonly warnings: readonly ResourceWarning[];
-  readonly disk: { readonly freeBytes: number; readonly sizeBytes: number } | null;
+  readonly disk: { readonly freeBytes: Integer; readonly sizeBytes: Integer } | null;
   readonly members: readonly MemberResourceUsage[];
   readonly certificates: readonly { readonly file: string; readonly endsAtMs: number }[];
   readonly etcd: readonly {
     readonly name: string;
     readonly role: 'leader' | 'follower' | 'none';
-    readonly databaseBytes: number | null;
+    readonly databaseBytes: Integer | null;
   }[];
 }
 
@@ -114,15 +138,15 @@ export interface ResourceWarning {
 
 export interface MemberResourceUsage {
   readonly id: MemberId;
-  readonly databaseBytes: number;
-  readonly walBytes: number;
-  readonly sessions: number;
-  readonly sessionsLimit: number;
+  readonly databaseBytes: Integer;
+  readonly walBytes: Integer;
+  readonly sessions: Integer;
+  readonly sessionsLimit: Integer;
   /** Number of sessions that are waiting for a lock. */
-  readonly blocked: number;
+  readonly blocked: Integer;
   readonly longestTransactionMs: number;
   /** The highest transaction ID age among the member's databases. */
-  readonly transactionIdAge: number;
+  readonly transactionIdAge: Integer;
 }
 
 /** The replication state of a standby cluster, which replicates from another cluster (the source). */
@@ -136,7 +160,7 @@ export interface StandbyStatus {
   /** The role of the `streamsFrom` server in the source cluster. */
   readonly streamsFromRole: 'primary' | 'replica' | null;
   /** How many bytes the leader's replay is behind the last observed position of the source. Null if unknown. */
-  readonly lagBytes: number | null;
+  readonly lagBytes: Integer | null;
   /** The leader's replay lag behind the source, in milliseconds. Null if unknown. */
   readonly lagMs: number | null;
   /** Time since any member last reached a server of the source. Null if no member reports having reached one. */
@@ -150,14 +174,14 @@ export interface MemberStatus {
   readonly role: 'primary' | 'replica' | 'none';
   readonly state: 'running' | 'starting' | 'cloning' | 'rewinding' | 'stopped' | 'unreachable' | 'failed' | 'unknown';
   readonly host: string;
-  readonly port: number;
+  readonly port: Integer;
   /** The zone from the member's configuration file, if it names one. */
   readonly zone?: string | undefined;
-  readonly postmasterPid: number | null;
-  readonly timeline: number | null;
+  readonly postmasterPid: Integer | null;
+  readonly timeline: Integer | null;
   readonly receiveLsn: string | null;
   readonly replayLsn: string | null;
-  readonly lagBytes: number | null;
+  readonly lagBytes: Integer | null;
   readonly lagMs: number | null;
   /** Lag of each replication stage as seen by the primary. Absent if the primary does not stream to this member. */
   readonly lagStages?: ReplicationLagByStage | undefined;
@@ -186,14 +210,14 @@ export interface MemberStatus {
   /** True if the member is one of the synchronous standbys. */
   readonly inCohort: boolean;
   /** Progress of a running clone. `totalBytes` is null if the primary has not reported a size. */
-  readonly copied?: { readonly bytes: number; readonly totalBytes: number | null } | undefined;
+  readonly copied?: { readonly bytes: Integer; readonly totalBytes: Integer | null } | undefined;
   /** The WAL file that a starting server is replaying, if known. */
   readonly replaying?: string | undefined;
   /** The current activity with its progress, if the member is neither running nor stopped. */
   readonly detail: string | null;
   /** Why the last attempt to start, rewind or copy the server failed. Absent once the server works. */
   readonly failure?: string | undefined;
-  readonly agentPid: number | null;
+  readonly agentPid: Integer | null;
 }
 
 /**
@@ -208,7 +232,7 @@ export interface ReplicationLagByStage {
 }
 
 export interface ReplicationStageLag {
-  readonly bytes: number;
+  readonly bytes: Integer;
   readonly ms: number;
 }
 
@@ -219,13 +243,13 @@ export interface ReadStatus extends ReadSummary {
 }
 
 export interface RouterStatus {
-  readonly clients: number;
+  readonly clients: Integer;
   /** Number of reads that each member has served. */
-  readonly reads: Readonly<Record<MemberId, number>>;
-  readonly writes: number;
+  readonly reads: Readonly<Record<MemberId, Integer>>;
+  readonly writes: Integer;
   /** Statements that are currently waiting for a primary or for a sufficiently fresh replica. */
-  readonly held: number;
-  readonly pid: number | null;
+  readonly held: Integer;
+  readonly pid: Integer | null;
   /** One sentence for each router that is starting or does not respond. Absent if all routers serve clients. */
   readonly outages?: readonly string[] | undefined;
   /** The router's other statistics. Absent until the router has sent its first report. */
@@ -256,12 +280,12 @@ export interface TimedTermRecord extends TermRecord {
 export interface StatusSample {
   readonly atMs: number;
   readonly primary: string | null;
-  readonly routerPid: number | null;
-  readonly writes: number;
-  readonly reads: Readonly<Record<string, number>>;
+  readonly routerPid: Integer | null;
+  readonly writes: Integer;
+  readonly reads: Readonly<Record<string, Integer>>;
   /** See `RouterTraffic`. */
-  readonly sharedReads?: number | undefined;
-  readonly lag: Readonly<Record<string, { readonly bytes: number | null; readonly ms: number | null }>>;
+  readonly sharedReads?: Integer | undefined;
+  readonly lag: Readonly<Record<string, { readonly bytes: Integer | null; readonly ms: number | null }>>;
 }
 
 /** GET /samples: one sample per second for the last few minutes, oldest first. */
@@ -318,8 +342,8 @@ export interface HealthResponse {
   readonly member: MemberId | null;
   readonly role: MemberStatus['role'] | null;
   readonly state: MemberStatus['state'] | null;
-  readonly timeline: number | null;
-  readonly lagBytes: number | null;
+  readonly timeline: Integer | null;
+  readonly lagBytes: Integer | null;
   /** The reason for the result. */
   readonly message: string;
 }
@@ -336,11 +360,11 @@ export interface TourWorkloadStats {
   readonly readsPerSecond: number;
   readonly writesPerSecond: number;
   /** Reads since the tour started. */
-  readonly reads: number;
+  readonly reads: Integer;
   /** Acknowledged writes. */
-  readonly writes: number;
+  readonly writes: Integer;
   /** Statements that failed or lost their connection. */
-  readonly failed: number;
+  readonly failed: Integer;
   readonly lastFailure: string | null;
 }
 
@@ -363,7 +387,7 @@ export interface TourChapter {
   /** The possible answers to the question. */
   readonly choices: readonly string[];
   /** The zero-based index of the correct entry in `choices`. */
-  readonly right: number;
+  readonly right: Integer;
   /** Explains the correct answer. */
   readonly answer: string;
 }
@@ -408,10 +432,19 @@ export interface StatementStatistics {
   readonly query: string;
   readonly database: string;
   readonly role: string;
-  readonly calls: number;
+  readonly calls: Integer;
   /** Execution time, without planning. */
   readonly totalMs: number;
   readonly meanMs: number;
-  readonly rows: number;
-  readonly callsByMember: Readonly<Record<MemberId, number>>;
+  readonly rows: Integer;
+  readonly callsByMember: Readonly<Record<MemberId, Integer>>;
+}
+
+/** The result of a successful operation. Refusals and failures are thrown as `UnderstudyError`. */
+export interface OperationResult {
+  /** Describes the result in one sentence. */
+  readonly message: string;
+  readonly member: MemberId | null;
+  /** The term (election epoch) when the operation finished, or null if the cluster has none yet. */
+  readonly term: Integer | null;
 }

@@ -51,8 +51,8 @@ export interface ArchivedClusterIdentity {
 export interface BackupRecord {
   readonly schema: 1;
   readonly id: string;
-  /** Orders the backups without a clock. Absent in the records of older releases. */
-  readonly sequence?: number;
+  /** Orders the backups without a clock. */
+  readonly sequence: number;
   readonly replaces?: ArchivedBackup['replaces'];
   readonly serverVersion: string;
   readonly timeline: number;
@@ -326,7 +326,7 @@ export class Archive {
       else records.push(record);
     };
     await Promise.all(names.filter(name => name.endsWith('/backup.json')).map(readRecord));
-    records.sort((a, b) => (a.sequence ?? 0) - (b.sequence ?? 0) || a.endedAtMs - b.endedAtMs);
+    records.sort((a, b) => a.sequence - b.sequence || a.endedAtMs - b.endedAtMs);
     const listed = new Set(names);
     const withManifest = new Set(names.filter(name => name.includes('/backup_manifest.')).map(backupIdFromName));
     const incomplete = records.filter(

@@ -4,7 +4,7 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
-import { type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
+import { backoffMs, type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
 import { ARCHIVE_SLOT, formatAlarm } from '@understudy/core/failover';
 import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
@@ -130,11 +130,7 @@ export class Archiver {
   }
 
   async #archiveLoop(): Promise<void> {
-    for (
-      let retryMs = MIN_BACKOFF_MS;
-      !this.#stopController.signal.aborted;
-      retryMs = Math.min(retryMs * 2, MAX_BACKOFF_MS)
-    ) {
+    for (let retries = 0; !this.#stopController.signal.aborted; retries++) {
       this.#attemptController = new AbortController();
       const signal = AbortSignal.any([this.#attemptController.signal, this.#stopController.signal]);
       const startMs = performance.now();
@@ -144,9 +140,8 @@ export class Archiver {
       } catch (error) {
         if (!signal.aborted) this.#recordFailure(error as Error);
       }
-      if (performance.now() - startMs > MAX_BACKOFF_MS || this.#attemptController.signal.aborted)
-        retryMs = MIN_BACKOFF_MS;
-      await abortableSleep(retryMs, signal).catch(() => undefined);
+      if (performance.now() - startMs > MAX_BACKOFF_MS || this.#attemptController.signal.aborted) retries = 0;
+      await abortableSleep(backoffMs(retries, MIN_BACKOFF_MS, MAX_BACKOFF_MS), signal).catch(() => undefined);
     }
   }
 

@@ -5,7 +5,7 @@ import { randomUUID } from 'node:crypto';
 import { type ArchivedPosition, formatManualBackupId, isBackupUsable, wasClockSetBack } from '@understudy/core/archive';
 import { parseLsn } from '@understudy/core/cluster';
 import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { poll } from '../waiting.ts';
+import { pollUntil } from '../waiting.ts';
 import { Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
 import { takeBackupToArchive } from './base-backup.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
@@ -44,7 +44,7 @@ async function waitForWalOfBackup(
       const current = await archive.readPosition();
       return current?.atMs === previous?.atMs && current?.lsn === previous?.lsn ? null : current;
     };
-    const position = await poll(readChanged, WAL_TIMEOUT_MS, POLL_MS);
+    const position = await pollUntil(readChanged, { timeoutMs: WAL_TIMEOUT_MS, intervalMs: POLL_MS });
     if (position === null) return null;
     // After the clock was set back, only the LSN tells.
     if (wasClockSetBack(endedAtMs, Date.now()) ? position.lsn >= parseLsn(endLsn) : position.atMs >= endedAtMs)

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
 import { writeFileDurably } from '../store/durable-file.ts';
-import { poll } from '../waiting.ts';
+import { pollUntil } from '../waiting.ts';
 import { type DirectoryLock, findLockHolderPid, lockDirectory } from './lock.ts';
 import { clusterPaths } from './paths.ts';
 
@@ -96,7 +96,7 @@ async function lockRegistry(): Promise<DirectoryLock> {
       throw error;
     }
   };
-  const lock = await poll(tryLock, LOCK_TIMEOUT_MS, LOCK_POLL_MS);
+  const lock = await pollUntil(tryLock, { timeoutMs: LOCK_TIMEOUT_MS, intervalMs: LOCK_POLL_MS });
   if (!lock) throw new Error(`process ${findLockHolderPid(path)} holds ${path}`);
   return lock;
 }

@@ -6,16 +6,10 @@ import { hostname, networkInterfaces } from 'node:os';
 import { join } from 'node:path';
 import { createSecureContext } from 'node:tls';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { isLoopback } from '@understudy/core/routing';
 import type { CertificateWithKey } from '../certificates/authority.ts';
 import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
-
-const LOOPBACK_PATTERN = /^(localhost|127\.\d+\.\d+\.\d+|::1)$/;
-
-/** Returns true if only this machine can connect to the address. */
-export function isLoopback(host: string): boolean {
-  return LOOPBACK_PATTERN.test(host);
-}
 
 const WILDCARD_ADDRESSES: ReadonlySet<string> = new Set(['0.0.0.0', '::', '*']);
 

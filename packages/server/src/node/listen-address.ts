@@ -2,7 +2,7 @@
 
 import { lookup } from 'node:dns/promises';
 import { isIP } from 'node:net';
-import { isLoopback } from '../cluster-dir/tls.ts';
+import { isLoopback } from '@understudy/core/routing';
 
 const ALL_INTERFACES = '0.0.0.0';
 

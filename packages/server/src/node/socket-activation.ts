@@ -2,7 +2,7 @@
 // the proxy restarts.
 
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
-import { isLoopback } from '../cluster-dir/tls.ts';
+import { isLoopback } from '@understudy/core/routing';
 import { openInheritedSocketHandle } from '../proxy/workers/bound-handle.ts';
 
 /** The environment variables of socket activation; see sd_listen_fds(3). */

@@ -41,7 +41,7 @@ import type { InfrastructureProbes } from '../status/resource-usage-cache.ts';
 import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.ts';
 import type { StoreContact } from '../status/status-inputs.ts';
 import type { StoreWithCurrentState } from '../store/cached-store.ts';
-import { sleep } from '../waiting.ts';
+import { monotonicMs, sleep } from '../waiting.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress } from './listen-address.ts';
@@ -70,8 +70,6 @@ const STOP_DELAY_AFTER_RELEASE_MS = 1000;
 
 /** The delay before a failed swap of restored data is tried again. */
 const SWAP_RETRY_MS = 5000;
-
-const monotonicMs = (): number => performance.now();
 
 /** The parts of a cluster that run on this machine, and their resources. */
 export interface SupervisorOptions extends PostgresInstallation {

@@ -3,7 +3,7 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import pg from 'pg';
-import { poll } from '../waiting.ts';
+import { pollUntil } from '../waiting.ts';
 
 const SNAPSHOT = 'understudy_snapshot';
 /** The previous snapshot is kept until the next one is complete. */
@@ -68,14 +68,17 @@ export async function refreshRouterCatalog(target: SnapshotTarget, waitMs: numbe
     await client.query("SET understudy.consistency = 'eventual'");
     const probe = async (): Promise<true | null> =>
       (await client.query<{ standby: boolean }>('SELECT pg_is_in_recovery() AS standby')).rows[0]?.standby || null;
-    return (await poll(probe, waitMs, POLL_MS)) ?? false;
+    return (await pollUntil(probe, { timeoutMs: waitMs, intervalMs: POLL_MS })) ?? false;
   });
 }
 
 /** DROP DATABASE ends the sessions too, but then sleeps for 100 ms (CountOtherDBBackends in procarray.c). */
 async function endSessions(client: pg.Client, database: string): Promise<void> {
   const sql = 'SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = $1';
-  await poll(async () => (await client.query(sql, [database])).rowCount === 0 || null, END_SESSIONS_WAIT_MS, 1);
+  await pollUntil(async () => (await client.query(sql, [database])).rowCount === 0 || null, {
+    timeoutMs: END_SESSIONS_WAIT_MS,
+    intervalMs: 1,
+  });
 }
 
 const databaseOf = ({ url }: SnapshotTarget): string => decodeURIComponent(new URL(url).pathname.slice(1));

@@ -13,7 +13,7 @@ import type {
 import type { MemberStatus } from '../api/types.ts';
 import { withConnection } from '../postgres/client/connection.ts';
 import { findProcess } from '../postgres/os/processes.ts';
-import { poll } from '../waiting.ts';
+import { pollUntil } from '../waiting.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
 import {
@@ -226,10 +226,9 @@ export class TestActionRunner implements TestingController {
   ): Promise<void> {
     const waitOn = async (server: MemberStatus): Promise<void> => {
       const result = await withConnection(this.#deps.urls.memberEndpoint(server), { timeoutMs }, connection =>
-        poll(
+        pollUntil(
           async () => Object.values((await connection.query(`SELECT ${condition}`))[0]?.[0] ?? {})[0] === 't' || null,
-          timeoutMs,
-          POLL_MS,
+          { timeoutMs, intervalMs: POLL_MS },
         ),
       ).catch((error: Error) => Promise.reject(failure(`${what} on ${server.id} was not confirmed: ${error.message}`)));
       if (result === null)

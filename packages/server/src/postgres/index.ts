@@ -1,6 +1,7 @@
 // Everything that operates on one PostgreSQL server: binaries, initdb, start, stop, fencing, observation, promotion,
 // replication, clone and rewind. This folder provides mechanisms only; core and the agent decide what to do.
 
+export { raceTimeout } from '../waiting.ts';
 export { getAdoptedServerPaths, getPreAdoptionSettings } from './adoption/take-over.ts';
 export { type Connection, withConnection } from './client/connection.ts';
 export { ConnectionCache } from './client/connection-cache.ts';
@@ -15,7 +16,6 @@ export {
   type Upstream,
 } from './config/settings.ts';
 export type { ServerSpec } from './config/spec.ts';
-export type { SynchronousStandbyNames } from './config/synchronous-names.ts';
 export { cloneServer } from './datadir/clone.ts';
 export { cloneFromRepository } from './datadir/clone-from-repository.ts';
 export { saveDivergedWalFiles } from './datadir/diverged-wal.ts';
@@ -81,5 +81,4 @@ export {
   type ServerProcessStats,
 } from './os/process-stats.ts';
 export { hasOpenFilesUnder, listServerProcesses } from './os/processes.ts';
-export { raceTimeout } from './os/wait.ts';
 export { rewindServer } from './rewind/rewind.ts';

@@ -14,7 +14,7 @@ import { rewriteFileAtomically } from '../postgres/config/rewrite-file.ts';
 import { memberTlsFiles, REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import type { ServerSpec } from '../postgres/index.ts';
 import { dropSlot, ensureSlot, listSlots } from '../postgres/instance/slots.ts';
-import { pollUntil } from '../postgres/os/wait.ts';
+import { pollUntil } from '../waiting.ts';
 import type { MemberServerConfig } from './agent-options.ts';
 
 /** The inputs of the adoption steps. */

@@ -2,8 +2,8 @@
 
 import { totalmem } from 'node:os';
 import { computeMemoryShare, type MemoryFacts, type Settings } from '@understudy/core/cluster';
+import { isLoopback } from '@understudy/core/routing';
 import type { AgentOptions } from '../agent/messages.ts';
-import { isLoopback } from '../cluster-dir/tls.ts';
 
 export function readMemoryFacts({ memory, host }: Settings, membersOnMachine: number): MemoryFacts {
   // Without a limit, Node.js gives 0, undefined or a huge number, depending on its version and the cgroup's.

@@ -11,11 +11,10 @@ import {
 } from '@understudy/core/routing';
 import type { StatusDocument } from '../api/types.ts';
 import type { StoreWithCurrentState } from '../store/cached-store.ts';
+import { monotonicMs } from '../waiting.ts';
 import { recordLagSample } from './standby-status.ts';
 import { buildStatusDocument, unreachableAfterMs } from './status.ts';
 import type { ReportWithAge, StatusInputs } from './status-inputs.ts';
-
-const monotonicMs = (): number => performance.now();
 
 /**
  * This process's view of the cluster: the state, and the latest report of each member with the time when it arrived.
@@ -105,7 +104,7 @@ export class ClusterView {
     const { state } = this.#store.current;
     const hasReplicas = Object.values(state.members).filter(({ applyDelayMs }) => applyDelayMs === 0).length > 1;
     this.#unusedReplicasWarning = hasReplicas
-      ? decideUnusedReplicasWarning(this.#unusedReplicasWarning, local.router.traffic?.readRoutes?.recent ?? {}, nowMs)
+      ? decideUnusedReplicasWarning(this.#unusedReplicasWarning, local.router.traffic?.readRoutes.recent ?? {}, nowMs)
       : null;
     return buildStatusDocument({
       ...local,

@@ -104,7 +104,7 @@ function buildRouterStatus({
   unusedReplicasWarning: warning,
 }: StatusInputs): Pick<StatusDocument, 'router' | 'reads'> {
   const { traffic } = router;
-  if (traffic?.readRoutes === undefined) return { router };
+  if (traffic === undefined) return { router };
   const { total, recent } = traffic.readRoutes;
   return {
     router: { ...router, traffic: { ...traffic, readRoutes: { total, recent } } },

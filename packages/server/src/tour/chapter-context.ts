@@ -4,7 +4,7 @@
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { ClusterFacade } from '../api/facade.ts';
 import type { MemberStatus, StatusDocument } from '../api/types.ts';
-import { poll } from '../waiting.ts';
+import { pollUntil } from '../waiting.ts';
 
 const POLL_INTERVAL_MS = 20;
 const READY_TIMEOUT_MS = 60_000;
@@ -20,7 +20,7 @@ export interface ChapterContext {
  * describes the awaited condition in the error message.
  */
 export async function waitFor<T>(what: string, limitMs: number, probe: () => Promise<T | null> | T | null): Promise<T> {
-  const result = await poll(probe, limitMs, POLL_INTERVAL_MS);
+  const result = await pollUntil(probe, { timeoutMs: limitMs, intervalMs: POLL_INTERVAL_MS });
   if (result === null) throw new UnderstudyError('timed-out', { what, limitMs });
   return result;
 }

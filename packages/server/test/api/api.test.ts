@@ -1,14 +1,16 @@
 import { EVENT_KINDS, UnderstudyError } from '@understudy/core/cluster';
 import { createHistogram, type RouterTraffic, recordDuration, summarizeReads } from '@understudy/core/routing';
 import { describe, expect, it } from 'vitest';
+import * as z from 'zod';
 import { createApi, type StatusDocument, serveApi } from '../../src/api/index.ts';
 import { METRICS } from '../../src/api/metrics/catalogue.ts';
-import { RESPONSE_SCHEMAS } from '../../src/api/openapi.ts';
-import { topologyResponseSchema } from '../../src/api/schemas.ts';
+import responseSchemas from '../../src/api/response-schemas.json' with { type: 'json' };
 import type { OperationPlanResponse, TopologyResponse } from '../../src/api/types.ts';
 import { threeMembers } from '../store/fixture.ts';
 import { member, status } from '../support/status.ts';
 import { FakeClusterFacade } from './facade.ts';
+
+const schemaOf = (name: string) => z.fromJSONSchema((responseSchemas as Record<string, {}>)[name]!);
 
 const TOKEN = { authorization: 'Bearer right-token' };
 
@@ -21,6 +23,7 @@ recordDuration(quick, 0.7);
 const TRAFFIC: RouterTraffic = {
   laneReads: 90,
   lanes: 2,
+  sharedReads: 0,
   retries: { '25006': 4 },
   refusedLogins: 5,
   cancels: 6,
@@ -72,7 +75,7 @@ describe('read-only routes', () => {
     const { app, cluster } = setup();
     cluster.document = status({ reads: READS });
     const read = async (path: string, headers = {}) => await (await app.request(path, { headers })).text();
-    expect(RESPONSE_SCHEMAS['Status']!.parse(JSON.parse(await read('/status', TOKEN)))).toMatchObject({ reads: READS });
+    expect(schemaOf('Status').parse(JSON.parse(await read('/status', TOKEN)))).toMatchObject({ reads: READS });
     expect(await read('/status', { authorization: 'Bearer wrong' })).not.toContain('salaries');
     for (const path of ['/', '/status', '/metrics', '/load']) expect(await read(path)).not.toContain('salaries');
   });
@@ -113,7 +116,7 @@ describe('read-only routes', () => {
   it('returns a topology that matches its schema while the primary restarts', async () => {
     const { app, cluster } = setup();
     cluster.currentTopology = { ...cluster.currentTopology, restartsOn: 1 };
-    expect(topologyResponseSchema.safeParse(await (await app.request('/topology')).json()).error).toBeUndefined();
+    expect(schemaOf('Topology').safeParse(await (await app.request('/topology')).json()).error).toBeUndefined();
   });
 
   it('serves a plain page that escapes what it shows', async () => {
@@ -612,7 +615,7 @@ describe('the OpenAPI document', () => {
         if (described === undefined) {
           expect(['/metrics', '/statements']).toContain(path);
           await response.body?.cancel();
-        } else RESPONSE_SCHEMAS[described]!.parse(await response.json());
+        } else schemaOf(described).parse(await response.json());
       }
     }
     expect(asked).toEqual(

@@ -1,6 +1,5 @@
 import { describe, expect, it } from 'vitest';
 import { printConnectionInstructions } from '../../src/cli/client/connection-info.ts';
-import { readSseMessages } from '../../src/cli/client/sse.ts';
 import { completionScript, listCompletionEntries, SHELLS } from '../../src/cli/commands/completion.ts';
 import type { CommandContext } from '../../src/cli/context/command-context.ts';
 import { formatCommand } from '../../src/cli/context/command-hints.ts';
@@ -29,26 +28,6 @@ describe('wrapText', () => {
   it('breaks at spaces only', () => {
     expect(wrapText('one two three', 7)).toEqual(['one two', 'three']);
     expect(wrapText('unbreakable', 3)).toEqual(['unbreakable']);
-  });
-});
-
-describe('readSseMessages', () => {
-  it('reads messages split at any byte, and skips comments', async () => {
-    const bytes = new TextEncoder().encode(
-      'retry: 1000\n\nid: 1\ndata: {"a":"ä"}\n\n: keep-alive\n\nevent: gap\ndata: {}\n\n',
-    );
-    const oneByOne = new ReadableStream<Uint8Array>({
-      start(controller) {
-        for (const byte of bytes) controller.enqueue(Uint8Array.of(byte));
-        controller.close();
-      },
-    });
-    const messages = [];
-    for await (const message of readSseMessages(oneByOne)) messages.push(message);
-    expect(messages).toEqual([
-      { event: 'message', data: '{"a":"ä"}' },
-      { event: 'gap', data: '{}' },
-    ]);
   });
 });
 

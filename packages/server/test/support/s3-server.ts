@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { CreateBucketCommand, PutObjectCommand, S3Client } from '@aws-sdk/client-s3';
 import { condaBin, install } from '../../../../test/apps/software.ts';
 import { freePort } from '../../../../test/support/free-port.ts';
-import { poll } from '../../src/waiting.ts';
+import { pollUntil } from '../../src/waiting.ts';
 import { FaultProxy } from './fault-proxy.ts';
 
 export const S3_KEYS = { accessKey: 'archiver', secretKey: 'example' };
@@ -62,7 +62,7 @@ export async function startS3TestServer(directory: string): Promise<S3TestServer
     await client.send(new CreateBucketCommand({ Bucket: bucket })).catch(() => undefined);
     return await client.send(new PutObjectCommand({ Bucket: bucket, Key: 'ready', Body: 'yes' })).catch(() => null);
   };
-  if (!(await poll(tryWrite, START_TIMEOUT_MS, 200))) {
+  if (!(await pollUntil(tryWrite, { timeoutMs: START_TIMEOUT_MS, intervalMs: 200 }))) {
     await close();
     throw new Error(`SeaweedFS did not start: ${log}`);
   }

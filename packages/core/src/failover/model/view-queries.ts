@@ -18,7 +18,7 @@ import type {
   ReplicaServerReport,
   WalPosition,
 } from '../../cluster/index.ts';
-import { hasElectionQuorum, isElectable, isSyncEligible } from '../../cluster/index.ts';
+import { backoffMs, hasElectionQuorum, isElectable, isSyncEligible } from '../../cluster/index.ts';
 import type { AgentAction, AgentDecision } from './action.ts';
 import type { AgentView, LiveMemberReports } from './view.ts';
 
@@ -257,7 +257,7 @@ export function hasStaggerDelayElapsed(
 export function hasRepairBackoffElapsed(view: AgentView, nowMs: number): boolean {
   const { attempts, lastAttemptAtMs } = view.local.repair;
   if (attempts === 0) return true;
-  return nowMs - lastAttemptAtMs >= Math.min(30_000, 250 * 2 ** Math.min(attempts, 10));
+  return nowMs - lastAttemptAtMs >= backoffMs(attempts, 250, 30_000);
 }
 
 /**

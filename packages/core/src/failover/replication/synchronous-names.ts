@@ -16,21 +16,26 @@ export function formatSynchronousStandbyNames(quorum: SyncQuorum, term: number):
   return `ANY ${quorum.acks} (${quorum.cohort.map(id => formatReplicaApplicationName(id, term)).join(', ')})`;
 }
 
-const ANY_QUORUM_PATTERN = /^ANY (\d{1,4}) \(([^()]*)\)$/;
+/** Parses `ANY acks (names)` or the empty value, the only forms that Understudy writes. Returns null for others. */
+export function parseSynchronousStandbyNames(
+  text: string,
+): { readonly acks: number; readonly names: readonly string[] } | null {
+  if (text === '') return { acks: 0, names: [] };
+  const match = /^ANY ([1-9]\d{0,3}) \(([a-z0-9_, ]+)\)$/.exec(text);
+  return match && { acks: Number(match[1]), names: match[2]!.split(',').map(name => name.trim()) };
+}
 
 /**
  * Parses the output of `formatSynchronousStandbyNames`. Returns null for any other text, and for names of another term.
  */
 export function parseSyncQuorum(text: string, term: number): SyncQuorum | null {
-  if (text === '') return { cohort: [], acks: 0 };
-  const match = ANY_QUORUM_PATTERN.exec(text);
-  if (!match) return null;
-  const names = match[2]!.split(',').map(name => parseReplicaApplicationName(name.trim()));
+  const parsed = parseSynchronousStandbyNames(text);
+  if (parsed === null) return null;
+  const { acks, names } = parsed;
   const cohort: MemberId[] = [];
-  for (const name of names) {
+  for (const name of names.map(parseReplicaApplicationName)) {
     if (name === null || name.term !== term) return null;
     cohort.push(name.id);
   }
-  const acks = Number(match[1]);
-  return acks >= 1 && acks <= cohort.length ? { cohort: cohort.sort(), acks } : null;
+  return acks <= cohort.length ? { cohort: cohort.sort(), acks } : null;
 }

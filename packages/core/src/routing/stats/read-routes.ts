@@ -27,7 +27,11 @@ export interface ReadRouteStats {
   readonly total: ReadCountsByReason;
   /** In the last {@link RECENT_READS_MS}. */
   readonly recent: ReadCountsByReason;
-  /** For the reasons in `recent`. Examples reveal what an application does, so they are not for everybody. */
+  /**
+   * For the reasons in `recent`. Examples reveal what an application does, so they are not for everybody.
+   *
+   * @hidden
+   */
   readonly examples?: Readonly<Partial<Record<RouteReasonCode, ReadExample>>> | undefined;
 }
 

@@ -29,9 +29,9 @@ export interface RouterTraffic {
   readonly lanes: number;
   /**
    * Number of reads that got the response of an identical read. No server ran them, so the other read counters leave
-   * them out. Absent in the reports of earlier versions.
+   * them out.
    */
-  readonly sharedReads?: number | undefined;
+  readonly sharedReads: number;
   /**
    * Number of retried requests by cause: an SQLSTATE, `lost` for a lost connection, or the reason why the request could
    * not run on a lane.
@@ -69,8 +69,7 @@ export interface RouterTraffic {
   readonly holdFailures: CountsByName;
   /** Number of databases in use whose catalog cannot be read, summed over workers. Absent if there are none. */
   readonly unreadableCatalogs?: number | undefined;
-  /** Absent in the reports of earlier versions. */
-  readonly readRoutes?: ReadRouteStats | undefined;
+  readonly readRoutes: ReadRouteStats;
 }
 
 /** Sums the metrics of two routers. */
@@ -78,7 +77,7 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
   return {
     laneReads: a.laneReads + b.laneReads,
     lanes: a.lanes + b.lanes,
-    sharedReads: a.sharedReads === undefined ? b.sharedReads : a.sharedReads + (b.sharedReads ?? 0),
+    sharedReads: a.sharedReads + b.sharedReads,
     retries: sumCountsByName(a.retries, b.retries),
     refusedLogins: a.refusedLogins + b.refusedLogins,
     cancels: a.cancels + b.cancels,
@@ -95,8 +94,7 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
     holds: addHistograms(a.holds, b.holds),
     holdFailures: sumCountsByName(a.holdFailures, b.holdFailures),
     unreadableCatalogs: (a.unreadableCatalogs ?? 0) + (b.unreadableCatalogs ?? 0) || undefined,
-    readRoutes:
-      a.readRoutes && b.readRoutes ? sumReadRoutes(a.readRoutes, b.readRoutes) : (a.readRoutes ?? b.readRoutes),
+    readRoutes: sumReadRoutes(a.readRoutes, b.readRoutes),
   };
 }
 

@@ -44,6 +44,7 @@ describe('the traffic of several routers', () => {
   const traffic: RouterTraffic = {
     laneReads: 1,
     lanes: 2,
+    sharedReads: 8,
     retries: { lost: 3 },
     refusedLogins: 4,
     cancels: 5,
@@ -54,6 +55,7 @@ describe('the traffic of several routers', () => {
     waits: { 'replicas-stale': once },
     holds: once,
     holdFailures: { full: 1 },
+    readRoutes: { total: { 'fresh-replica': 9 }, recent: {} },
   };
 
   it('sums every number', () => {

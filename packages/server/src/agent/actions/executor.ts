@@ -8,8 +8,9 @@
 // - `confirm` records that enough synchronous standbys have flushed the WAL that a new primary had at its promotion or
 //   start. Routers may use the primary only after that.
 
-import { type MemberOperation, parseReplicaApplicationName } from '@understudy/core/cluster';
+import { backoffMs, type MemberOperation, parseReplicaApplicationName } from '@understudy/core/cluster';
 import type { AgentAction, AgentDecision } from '@understudy/core/failover';
+import { toSynchronousStandbyNames } from '../../postgres/config/synchronous-names.ts';
 import {
   advanceLogicalSlots,
   ensureSlot,
@@ -27,7 +28,6 @@ import { describeFailedAction } from './failure-message.ts';
 import { assertServerOutlivesAgent } from './release-check.ts';
 import { replaceDataWithClone, resyncFromSourceCluster, rewindOrClone } from './repair.ts';
 import { dropSlotsBeforePromotion, replaceLogicalSlots } from './replace-logical-slots.ts';
-import { parseSynchronousStandbyNames } from './synchronous-names.ts';
 
 /** Timeout for short calls to a server, such as changing a setting or creating a slot. */
 const SETTINGS_TIMEOUT_MS = 3000;
@@ -205,7 +205,7 @@ export class ActionExecutor {
     const count = (this.#failures.get(action.kind)?.count ?? 0) + 1;
     this.#failures.set(action.kind, {
       count,
-      retryAtMs: now() + Math.min(MAX_BACKOFF_MS, MIN_BACKOFF_MS * 2 ** Math.min(count - 1, 10)),
+      retryAtMs: now() + backoffMs(count - 1, MIN_BACKOFF_MS, MAX_BACKOFF_MS),
     });
     if (isRepairAction(action)) localState.recordRepairOutcome('failed', now());
     if (isRepairAction(action) || action.kind === 'initdb')
@@ -249,7 +249,7 @@ export class ActionExecutor {
         emit('primary-promoted', reason, { ...inputs, term: action.term, timeline: action.timeline });
         return;
       case 'set-synchronous-names':
-        await server.setSynchronousNames(parseSynchronousStandbyNames(action.synchronousNames), this.#callTimeoutMs);
+        await server.setSynchronousNames(toSynchronousStandbyNames(action.synchronousNames), this.#callTimeoutMs);
         return;
       case 'fence': {
         const killed = await server.fence();
@@ -438,7 +438,7 @@ export class ActionExecutor {
       }
       const [{ xidBoundary }] = await Promise.all([
         promoted,
-        server.setSynchronousNamesNoWait(parseSynchronousStandbyNames(synchronousNames)),
+        server.setSynchronousNamesNoWait(toSynchronousStandbyNames(synchronousNames)),
       ]);
       localState.xidBoundary = xidBoundary;
       const advance = await raceTimeout(advanced, ADVANCE_SEQUENCES_WAIT_MS);
@@ -467,7 +467,7 @@ export class ActionExecutor {
       configuredNames.names.every(name => parseReplicaApplicationName(name)?.term === term);
     await this.#start({
       role: 'primary',
-      synchronousNames: isFromThisTerm ? configuredNames : parseSynchronousStandbyNames(synchronousNames),
+      synchronousNames: isFromThisTerm ? configuredNames : toSynchronousStandbyNames(synchronousNames),
     });
   }
 

@@ -224,12 +224,12 @@ function addTrafficMetrics(exposition: MetricsExposition, traffic: RouterTraffic
   for (const cause of RETRY_CAUSES) exposition.addToCounter('router_retries_total', { cause }, 0);
   for (const [cause, count] of Object.entries(traffic.retries))
     exposition.addToCounter('router_retries_total', { cause }, count);
-  const { 'fresh-replica': onReplicas = 0, ...onPrimary } = traffic.readRoutes?.total ?? {};
+  const { 'fresh-replica': onReplicas = 0, ...onPrimary } = traffic.readRoutes.total;
   exposition.addToCounter('router_replica_reads_total', {}, onReplicas);
   for (const [reason, count] of Object.entries({ 'write-transaction': 0, ...onPrimary }))
     exposition.addToCounter('router_primary_reads_total', { reason }, count);
   exposition.addToCounter('router_lane_reads_total', {}, traffic.laneReads);
-  exposition.addToCounter('router_shared_reads_total', {}, traffic.sharedReads ?? 0);
+  exposition.addToCounter('router_shared_reads_total', {}, traffic.sharedReads);
   exposition.setGauge('router_lanes', {}, traffic.lanes);
   for (const { member, role, connections, idle, waiting } of traffic.pools) {
     exposition.setGauge('router_pool_connections', { member, role, state: 'busy' }, connections - idle);

@@ -5,6 +5,7 @@ import { Agent as HttpAgent } from 'node:http';
 import { Agent as HttpsAgent } from 'node:https';
 import { Readable } from 'node:stream';
 import { S3Client } from '@aws-sdk/client-s3';
+import { backoffMs } from '@understudy/core/cluster';
 import { sleep } from '../../waiting.ts';
 import type { S3Address } from './s3-address.ts';
 import { sliceContent } from './storage.ts';
@@ -51,7 +52,7 @@ export class S3Requester {
         this.#client = this.#createClient(this.#stallTimeoutMs, systemClockOffset);
         if (attempt === MAX_ATTEMPTS || stalls === maxStalls) throw error;
         client = this.#createClient(this.#stallTimeoutMs * 2 ** stalls, systemClockOffset);
-        await sleep(MIN_BACKOFF_MS * 2 ** (attempt - 1));
+        await sleep(backoffMs(attempt - 1, MIN_BACKOFF_MS, Infinity));
       }
     }
   }

@@ -1,6 +1,7 @@
 // The CLI's client for a cluster's HTTP API. Translates transport failures and error responses into UnderstudyError.
 
 import { type ClusterEvent, ERROR_CATALOG, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
+import { type EventSourceMessage, EventSourceParserStream } from 'eventsource-parser/stream';
 import type { OperationResult } from '../../api/facade.ts';
 import type {
   ConnectionUrlResponse,
@@ -22,6 +23,8 @@ export type SqlConnectionTarget = 'router' | 'primary' | 'replica';
 
 /** Timeout for GET requests. The API answers them from memory, so a request that takes longer than this has hung. */
 export const GET_TIMEOUT_MS = 5000;
+/** A longer message ends an event stream. The API sends only short lines of JSON. */
+const MAX_MESSAGE_CHARACTERS = 1_000_000;
 /**
  * Timeout for GET /load, which queries the PostgreSQL servers. The timeout is short so that a hung server does not
  * delay `understudy status`.
@@ -135,12 +138,14 @@ export class ApiClient {
   }
 
   /** Opens the stream of events after `afterId`. The stream ends when the connection closes. */
-  async eventStream(afterId: number, signal: AbortSignal): Promise<ReadableStream<Uint8Array>> {
+  async eventStream(afterId: number, signal: AbortSignal): Promise<ReadableStream<EventSourceMessage>> {
     const response = await this.#request(`/events?after=${afterId}`, {
       headers: { accept: 'text/event-stream' },
       signal,
     });
-    return response.body!;
+    return response
+      .body!.pipeThrough(new TextDecoderStream())
+      .pipeThrough(new EventSourceParserStream({ maxBufferSize: MAX_MESSAGE_CHARACTERS }));
   }
 
   async #getJson(path: string, timeoutMs: number = GET_TIMEOUT_MS): Promise<unknown> {

@@ -4,7 +4,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import type { OperationPlanResponse } from '../../api/types.ts';
 import { findLockHolderPid } from '../../cluster-dir/lock.ts';
 import { clearRestartRequest, requestRestart } from '../../cluster-dir/restart-request.ts';
-import { poll } from '../../waiting.ts';
+import { pollUntil } from '../../waiting.ts';
 import { GET_TIMEOUT_MS } from './api-client.ts';
 import { createLocalClient, type LocalCluster } from './target.ts';
 
@@ -46,7 +46,7 @@ async function stop(cluster: LocalCluster, print: (text: string) => void): Promi
   // Wait for the supervisor to unlock the cluster directory. Checking for its PID is not enough, because another
   // process may have reused the PID.
   const hasExited = (): true | null => (findLockHolderPid(paths.lock) === supervisorPid ? null : true);
-  while (!(await poll(hasExited, STOP_TIMEOUT_MS, POLL_INTERVAL_MS))) {
+  while (!(await pollUntil(hasExited, { timeoutMs: STOP_TIMEOUT_MS, intervalMs: POLL_INTERVAL_MS }))) {
     const { waitForStoppingServers } = await import('../../cluster-dir/orphans.ts');
     if ((await waitForStoppingServers(paths.root, STOP_TIMEOUT_MS)) || hasExited()) continue;
     throw new UnderstudyError('timed-out', {

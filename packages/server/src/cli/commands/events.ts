@@ -13,7 +13,6 @@ import {
 } from '@understudy/core/cluster';
 import { sleep } from '../../waiting.ts';
 import type { ApiClient } from '../client/api-client.ts';
-import { readSseMessages } from '../client/sse.ts';
 import { connectToApi } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { type Terminal } from '../context/terminal.ts';
@@ -95,9 +94,9 @@ async function follow(
   let disconnectedAtMs: number | null = null;
   while (!interruptSignal.aborted) {
     try {
-      for await (const message of readSseMessages(await client.eventStream(lastId, interruptSignal))) {
+      for await (const message of await client.eventStream(lastId, interruptSignal)) {
         disconnectedAtMs = null;
-        if (message.event !== 'message') continue;
+        if (message.event !== undefined) continue;
         const event = JSON.parse(message.data) as ClusterEvent;
         lastId = event.id;
         print(event);

@@ -5,7 +5,7 @@ import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { toErrorResponse } from '../../api/errors.ts';
 import { readImportCutoverFile, requestImportCutover } from '../../cluster-dir/import-cutover-file.ts';
-import { poll } from '../../waiting.ts';
+import { pollUntil } from '../../waiting.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from '../client/connection-info.ts';
 import { printPlan } from '../client/run-operation.ts';
 import { createLocalClient, findLocalCluster, inspectLocalCluster } from '../client/target.ts';
@@ -50,14 +50,14 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
       inspectRunningCluster();
       return existsSync(paths.importCutoverFile) ? readImportCutoverFile(paths) : null;
     };
-    const details = await poll(readAnswer, HEALTHY_TIMEOUT_MS, POLL_MS);
+    const details = await pollUntil(readAnswer, { timeoutMs: HEALTHY_TIMEOUT_MS, intervalMs: POLL_MS });
     if (details === null) throw new UnderstudyError('timed-out', { what: 'The dry run', limitMs: HEALTHY_TIMEOUT_MS });
     const refusal = details.why === '' ? null : toErrorResponse(new UnderstudyError('switch-refused', details)).error;
     return printPlan(context, options, { allowed: refusal === null, member: null, steps, refusal });
   }
   if (!options.json) context.terminal.err(`Taking over from ${sourceServer}…\n`);
   requestImportCutover(paths, request);
-  const connectionInfo = await poll(
+  const connectionInfo = await pollUntil(
     async () => {
       const cluster = inspectRunningCluster();
       if (existsSync(paths.importCutoverFile))
@@ -66,8 +66,7 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
       const info = await fetchConnectionInstructions(createLocalClient(cluster), cluster.runtime.token, 'detached');
       return info.status.ready ? info : null;
     },
-    HEALTHY_TIMEOUT_MS,
-    POLL_MS,
+    { timeoutMs: HEALTHY_TIMEOUT_MS, intervalMs: POLL_MS },
   );
   if (connectionInfo === null)
     throw new UnderstudyError('timed-out', { what: 'A healthy cluster', limitMs: HEALTHY_TIMEOUT_MS });

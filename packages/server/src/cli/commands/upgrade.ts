@@ -30,7 +30,7 @@ import {
 import { readUpgradeRecord, type UpgradeRecord, writeUpgradeRecord } from '../../provision/upgrade/record.ts';
 import { loadSettings } from '../../settings/load.ts';
 import { readStateFile } from '../../store/embedded.ts';
-import { poll, sleep } from '../../waiting.ts';
+import { pollUntil } from '../../waiting.ts';
 import { buildUpgradeOperation } from '../client/operations.ts';
 import { type OperationCliOptions, printPlan, runOperation } from '../client/run-operation.ts';
 import { stopClusterForRestore } from '../client/stop-cluster.ts';
@@ -161,7 +161,7 @@ function check({ context, options, paths, marker, signal, print }: Invocation, m
 async function requireWorkingArchive(cluster: LocalCluster): Promise<void> {
   const isArchiving = async (): Promise<true | null> =>
     (await createLocalClient(cluster).status()).archive?.state === 'archiving' || null;
-  if (!(await poll(isArchiving, REQUEST_TIMEOUT_MS, POLL_MS)))
+  if (!(await pollUntil(isArchiving, { timeoutMs: REQUEST_TIMEOUT_MS, intervalMs: POLL_MS })))
     throw refuse('WAL is not being archived; `understudy status` says why');
 }
 
@@ -223,13 +223,15 @@ async function awaitUpgrade(invocation: Invocation): Promise<ExitCode> {
 
 /** Repeats `attempt` until it has a result. Throws if the supervisor exits or the user interrupts the command. */
 async function pollSupervisor<T>({ cluster, paths, signal }: Invocation, attempt: () => Promise<T | null>): Promise<T> {
-  for (; ; await sleep(POLL_MS)) {
+  const probe = async (): Promise<T | null> => {
     const result = await attempt();
     if (result !== null) return result;
     if (signal.aborted) throw new UnderstudyError('upgrade-unfinished', { why: 'it goes on without this command' });
     if (findLockHolderPid(paths.lock) !== cluster.supervisorPid)
       throw new UnderstudyError('upgrade-unfinished', { why: 'the supervisor has exited' });
-  }
+    return null;
+  };
+  return (await pollUntil(probe, { timeoutMs: Infinity, intervalMs: POLL_MS }))!;
 }
 
 /** pg_upgrade keeps no planner statistics before PostgreSQL 18, and no extended statistics in 18. */

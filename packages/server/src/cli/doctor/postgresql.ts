@@ -2,9 +2,9 @@
 
 import { existsSync } from 'node:fs';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { isLoopback } from '@understudy/core/routing';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { formatHostPort, isPortFree } from '../../cluster-dir/ports.ts';
-import { isLoopback } from '../../cluster-dir/tls.ts';
 import { choosePostgresOsAccount } from '../../postgres/index.ts';
 import { findOrInstallPostgres, planCondaInstall, withRecordedBinaries } from '../../provision/binaries.ts';
 import { errorMessage } from '../output/failure.ts';

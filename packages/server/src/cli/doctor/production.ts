@@ -1,8 +1,8 @@
 // The checks of `doctor --production`. Each is a row of docs/operating/production.md.
 
+import { pluralize } from '@understudy/core/cluster';
+import { isLoopback } from '@understudy/core/routing';
 import type { ResourceUsageResponse, SettingsResponse, StatusDocument } from '../../api/types.ts';
-import { isLoopback } from '../../cluster-dir/tls.ts';
-import { pluralize } from '../output/plural.ts';
 import { listDifferingSettings } from '../output/settings-view.ts';
 import { type DoctorResult, failedResult, passedResult, warningResult } from './check.ts';
 

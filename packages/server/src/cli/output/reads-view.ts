@@ -1,8 +1,8 @@
 // Renders the part of `understudy status` that says where recent reads ran, and why some ran on the primary.
 
+import { pluralize } from '@understudy/core/cluster';
 import type { ReadStatus } from '../../api/types.ts';
 import type { Colors } from '../context/terminal.ts';
-import { pluralize } from './plural.ts';
 import { wrapText } from './table.ts';
 
 const MAX_REASONS_SHOWN = 3;

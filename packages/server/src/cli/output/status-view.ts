@@ -8,12 +8,12 @@ import {
   formatBytes,
   formatCommitQuorum,
   formatDuration,
+  pluralize,
 } from '@understudy/core/cluster';
 import { PAUSED_LAG_MS } from '@understudy/core/failover';
 import type { MemberStatus, ResourceWarning, StatusDocument } from '../../api/types.ts';
 import type { Colors } from '../context/terminal.ts';
 import { toLocalIsoTime } from './event-view.ts';
-import { pluralize } from './plural.ts';
 import { renderReads } from './reads-view.ts';
 import { formatTable, type TableColumn, wrapText } from './table.ts';
 

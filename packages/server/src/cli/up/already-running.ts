@@ -8,7 +8,7 @@ import { StallTimeout } from '../../node/stall-timeout.ts';
 import { resolveArchiveSpec } from '../../provision/archive-config.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 import { readStateFile } from '../../store/embedded.ts';
-import { poll, sleep } from '../../waiting.ts';
+import { pollUntil, sleep } from '../../waiting.ts';
 import { ApiClient } from '../client/api-client.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from '../client/connection-info.ts';
 import { apiUrl, inspectLocalCluster } from '../client/target.ts';
@@ -34,7 +34,10 @@ export async function handleAlreadyRunningCluster(
   context: CommandContext,
   options: UpOptions,
 ): Promise<ExitCode> {
-  const runtime = await poll(() => inspectLocalCluster(directory).runtime, LISTEN_TIMEOUT_MS, 100);
+  const runtime = await pollUntil(() => inspectLocalCluster(directory).runtime, {
+    timeoutMs: LISTEN_TIMEOUT_MS,
+    intervalMs: 100,
+  });
   if (!runtime)
     throw new UnderstudyError('timed-out', {
       what: `An answer of the supervisor of ${directory}`,

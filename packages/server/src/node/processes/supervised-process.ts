@@ -2,6 +2,7 @@
 // backoff. Agents, the proxy and the archiver all run this way.
 
 import type { ChildProcess } from 'node:child_process';
+import { backoffMs } from '@understudy/core/cluster';
 import { type BackgroundWriter, openLogFile } from '../../log/background-writer.ts';
 import type { IpcLink } from '../../store/link.ts';
 import { createLinkToChild } from '../../store/process-link.ts';
@@ -36,7 +37,7 @@ export class SupervisedProcess {
   readonly #options: SupervisedProcessOptions;
   readonly #log: BackgroundWriter;
   #process: ChildProcess | null = null;
-  #backoffMs = MIN_BACKOFF_MS;
+  #recentRestarts = 0;
   #restartTimer: NodeJS.Timeout | null = null;
   #killTimer: NodeJS.Timeout | null = null;
   #shouldRestart = true;
@@ -81,10 +82,12 @@ export class SupervisedProcess {
     const startedAt = performance.now();
     const handleExit = (cause: string): void => {
       this.#process = null;
-      if (performance.now() - startedAt > STABLE_AFTER_MS) this.#backoffMs = MIN_BACKOFF_MS;
+      if (performance.now() - startedAt > STABLE_AFTER_MS) this.#recentRestarts = 0;
       if (!this.#shouldRestart) return;
-      this.#restartTimer = setTimeout(() => this.#start(), this.#backoffMs);
-      this.#backoffMs = Math.min(this.#backoffMs * 2, MAX_BACKOFF_MS);
+      this.#restartTimer = setTimeout(
+        () => this.#start(),
+        backoffMs(this.#recentRestarts++, MIN_BACKOFF_MS, MAX_BACKOFF_MS),
+      );
       this.#options.onExit(cause);
     };
     const child = this.#fork(handleExit);

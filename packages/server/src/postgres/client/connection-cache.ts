@@ -1,7 +1,7 @@
 // A small cache of administrative connections to one server, so that frequent polling does not start a new backend
 // every time.
 
-import { monotonicMs } from '../os/wait.ts';
+import { monotonicMs } from '../../waiting.ts';
 import {
   type Connection,
   type ConnectionOptions,

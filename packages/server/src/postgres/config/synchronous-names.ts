@@ -1,5 +1,7 @@
 // Models, renders and parses the values of synchronous_standby_names that Understudy uses.
 
+import { parseSynchronousStandbyNames } from '@understudy/core/failover';
+
 /**
  * The standbys whose acknowledgement a commit waits for.
  *
@@ -44,11 +46,12 @@ export function renderSynchronousStandbyNames(names: SynchronousStandbyNames): s
   }
 }
 
-/** Returns the names in a running server's synchronous_standby_names, or null if Understudy did not write the value. */
-export function parseSynchronousStandbyNames(value: string): readonly string[] | null {
-  if (value === '') return [];
-  const list = /^ANY \d+ \(([a-z0-9_, ]+)\)$/.exec(value)?.[1];
-  return list === undefined ? null : list.split(',').map(name => name.trim());
+/** The inverse of `renderSynchronousStandbyNames`. Throws RangeError if Understudy did not write the value. */
+export function toSynchronousStandbyNames(value: string): SynchronousStandbyNames {
+  const quorum = parseSynchronousStandbyNames(value);
+  if (quorum === null) throw new RangeError(`not synchronous names of ours: ${JSON.stringify(value)}`);
+  if (quorum.acks === 0) return { kind: 'none' };
+  return quorum.names.join() === NONEXISTENT_STANDBY ? { kind: 'blocked' } : { kind: 'quorum', ...quorum };
 }
 
 /** The columns of pg_stat_replication that concern synchronous replication, for one walsender. */
@@ -65,8 +68,8 @@ export interface WalSenderSyncRow {
  * walsender has loaded.
  */
 export function haveWalSendersLoadedStandbyNames(value: string, senders: readonly WalSenderSyncRow[]): boolean {
-  const names = parseSynchronousStandbyNames(value);
-  if (names === null) return false;
+  const names = parseSynchronousStandbyNames(value)?.names;
+  if (names === undefined) return false;
   return senders
     .filter(sender => sender.state === 'streaming' || sender.state === 'catchup')
     .every(sender => sender.syncPriority > 0 === names.includes(sender.applicationName));

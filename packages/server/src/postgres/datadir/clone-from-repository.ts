@@ -6,6 +6,7 @@ import { readdir, rename, rm } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { type Lsn, parseLsn, type SourceServerAddress } from '@understudy/core/cluster';
 import { isWalSegmentName } from '@understudy/core/wal';
+import { monotonicMs, raceTimeout } from '../../waiting.ts';
 import { type Connection, withConnection } from '../client/connection.ts';
 import { superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';
@@ -20,7 +21,6 @@ import { ensureSlot } from '../instance/slots.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists, makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
 import { runConfiguredShellCommand } from '../os/shell-command.ts';
-import { monotonicMs, raceTimeout } from '../os/wait.ts';
 import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './create.ts';
 import { NON_LISTENING_POSTMASTER_ARGS, shutDownPostmaster } from './import-streaming.ts';
 

@@ -6,6 +6,7 @@ import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { endOfLastRecord, type Lsn, parseLsn } from '@understudy/core/cluster';
+import { monotonicMs, pollUntil } from '../../waiting.ts';
 import type { Connection, Endpoint } from '../client/connection.ts';
 import { ConnectionCache } from '../client/connection-cache.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';
@@ -21,7 +22,6 @@ import { isShutdownCheckpointLastRecord } from '../instance/standby-source.ts';
 import { PostgresError } from '../os/errors.ts';
 import { writeFileAtomically } from '../os/files.ts';
 import { waitWhileProgressing } from '../os/progress.ts';
-import { monotonicMs, pollUntil } from '../os/wait.ts';
 
 /**
  * The operator's current instruction for an import:

@@ -1,5 +1,6 @@
 // Runs the PostgreSQL server of an import, which only the import connects to.
 
+import { pollUntil } from '../../waiting.ts';
 import type { Endpoint } from '../client/connection.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { shutDownPostmaster } from '../datadir/import-streaming.ts';
@@ -7,7 +8,6 @@ import { readControlFile } from '../formats/control-file.ts';
 import { readLogTail } from '../instance/log-file.ts';
 import { spawnPostmaster } from '../instance/postmaster.ts';
 import { PostgresError } from '../os/errors.ts';
-import { pollUntil } from '../os/wait.ts';
 import { runStatements } from './logical/catalog.ts';
 
 const START_TIMEOUT_MS = 120_000;

@@ -2,8 +2,8 @@
 // can continue in the copy only if the source has confirmed nothing to the publisher that the copy lacks.
 
 import pg from 'pg';
+import { pollUntil } from '../../waiting.ts';
 import type { Endpoint, QueryRow } from '../client/connection.ts';
-import { pollUntil } from '../os/wait.ts';
 import { queryColumn, runStatements } from './logical/catalog.ts';
 
 const WORKER_EXIT_TIMEOUT_MS = 60_000;

@@ -2,12 +2,11 @@
 // is also fenced before its files are removed.
 
 import { rm } from 'node:fs/promises';
-import { sleep } from '../../waiting.ts';
+import { monotonicMs, pollUntil, sleep } from '../../waiting.ts';
 import { memberPaths, stagingDirectoryPath } from '../formats/layout.ts';
 import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 import { PostgresError } from '../os/errors.ts';
 import { listServerProcesses, type ProcessInfo } from '../os/processes.ts';
-import { monotonicMs, pollUntil } from '../os/wait.ts';
 
 const POLL_MS = 5;
 /** A process that outlives SIGKILL for this long waits for a disk, and is then checked only this often. */

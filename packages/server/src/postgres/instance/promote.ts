@@ -3,12 +3,12 @@
 // that were in flight took effect.
 
 import type { Lsn } from '@understudy/core/cluster';
+import { pollUntil } from '../../waiting.ts';
 import type { Connection } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL } from '../client/stat-functions.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { readTimelineHistory, reservePromotionTimeline } from '../formats/timeline-files.ts';
 import { PostgresError } from '../os/errors.ts';
-import { pollUntil } from '../os/wait.ts';
 import { queryDuringRecovery, type RunningServer } from './running-server.ts';
 
 const POLL_MS = 3;

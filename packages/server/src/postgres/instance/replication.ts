@@ -4,6 +4,7 @@
 // synchronous_standby_names is called "blocked" when it lists only a standby that never exists, so that no commit can
 // be acknowledged.
 
+import { monotonicMs, pollUntil } from '../../waiting.ts';
 import type { QueryRow } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
 import { passfilePath, removePassfiles, updatePassfile, writePassfile } from '../config/passfile.ts';
@@ -22,7 +23,6 @@ import {
   type SynchronousStandbyNames,
 } from '../config/synchronous-names.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
-import { monotonicMs, pollUntil } from '../os/wait.ts';
 import { queryDuringRecovery, type RunningServer } from './running-server.ts';
 import { waitUntilSyncRepEnforced } from './sync-commit-check.ts';
 

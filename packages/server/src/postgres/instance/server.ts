@@ -8,6 +8,7 @@ import type {
   ReplicationSlot,
   ServerReport,
 } from '@understudy/core/cluster';
+import { monotonicMs, pollUntil } from '../../waiting.ts';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { ConnectionCache, type ConnectionCacheMode, type TimeLimit } from '../client/connection-cache.ts';
 import { type Credentials, superuserLoginWithFallbacks } from '../client/credentials.ts';
@@ -30,7 +31,6 @@ import { DiskProbe } from '../os/disk.ts';
 import { PostgresError } from '../os/errors.ts';
 import { openPostmasterPipe, type PostmasterPipe } from '../os/postmaster-pipe.ts';
 import { waitWhileProgressing } from '../os/progress.ts';
-import { monotonicMs, pollUntil } from '../os/wait.ts';
 import { describeCollationMismatches } from './collations.ts';
 import { fenceServer } from './fence.ts';
 import {

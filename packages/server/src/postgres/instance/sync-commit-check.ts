@@ -1,10 +1,10 @@
 // Verifies that synchronous replication is really in effect after synchronous_standby_names changes from empty. The
 // check makes a test commit and observes that the commit waits.
 
+import { pollUntil, raceTimeout } from '../../waiting.ts';
 import type { Connection } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL } from '../client/stat-functions.ts';
 import { PostgresError } from '../os/errors.ts';
-import { pollUntil, raceTimeout } from '../os/wait.ts';
 import type { RunningServer } from './running-server.ts';
 
 const POLL_MS = 5;

@@ -5,6 +5,7 @@
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { parseAnyApplicationName } from '@understudy/core/cluster';
+import { pollUntil } from '../../waiting.ts';
 import type { Connection } from '../client/connection.ts';
 import { formatConninfo, parseConninfo } from '../client/conninfo.ts';
 import { AGENT_ROLE, ROUTER_ROLE } from '../client/credentials.ts';
@@ -19,7 +20,6 @@ import { loadReplicationSettings, managedHbaLines, renderHba } from '../config/s
 import type { ServerSpec } from '../config/spec.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists, writeFileAtomically } from '../os/files.ts';
-import { pollUntil } from '../os/wait.ts';
 import { findConfigErrors } from './adoption-inspection.ts';
 import type { RunningServer } from './running-server.ts';
 import { dropSlot, listSlots } from './slots.ts';

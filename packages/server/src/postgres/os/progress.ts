@@ -1,8 +1,8 @@
 // Tells a slow start, promotion or shutdown from one that has stalled. A server often answers no queries at those
 // times, so the evidence comes from the operating system.
 
+import { monotonicMs, raceTimeout } from '../../waiting.ts';
 import { type RecoveryProcessStats, readRecoveryProcessStats } from './process-stats.ts';
-import { monotonicMs, raceTimeout } from './wait.ts';
 
 const SAMPLE_INTERVAL_MS = 250;
 /**

@@ -1,5 +1,6 @@
 // Slows down password guessing with exponential backoff on failed logins.
 
+import { backoffMs } from '@understudy/core/cluster';
 import { LRUCache } from 'lru-cache';
 import { toCustomerNetwork } from './addresses.ts';
 
@@ -61,7 +62,7 @@ export class LoginThrottle {
     const bucket = this.#buckets.get(key);
     const failures = (bucket === undefined ? 0 : this.#remainingFailures(bucket, nowMs)) + 1;
     this.#buckets.set(key, { failures, atMs: nowMs });
-    return Math.min(this.#options.maxDelayMs, this.#options.delayMs * 2 ** Math.min(Math.ceil(failures) - 1, 20));
+    return backoffMs(Math.ceil(failures) - 1, this.#options.delayMs, this.#options.maxDelayMs);
   }
 
   #remainingFailures(bucket: FailureBucket, nowMs: number): number {

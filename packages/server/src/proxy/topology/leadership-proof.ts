@@ -1,6 +1,7 @@
 // Confirms that a server is still the primary, without using the store. While the store is unreachable, a router relies
 // on this check to keep serving reads that must see every committed write.
 
+import { parseSynchronousStandbyNames } from '@understudy/core/failover';
 import type { RoutableServer } from '@understudy/core/routing';
 import { BackendConnection, tryEachPassword } from '@understudy/router';
 import type { ProxyOptions } from '../options.ts';
@@ -109,6 +110,6 @@ export class PrimaryLeadershipCheck {
  * example, `ANY 1 (n2_t7, n3_t7)` matches term 7.
  */
 export function synchronousStandbysAreAllInTerm(synchronousNames: string, term: number): boolean {
-  const names = /^ANY [1-9]\d* \((.+)\)$/.exec(synchronousNames)?.[1]?.split(', ') ?? [];
+  const names = parseSynchronousStandbyNames(synchronousNames)?.names ?? [];
   return names.length > 0 && names.every(name => name.endsWith(`_t${term}`));
 }

@@ -2,6 +2,7 @@
 // single proxy.
 
 import { Worker } from 'node:worker_threads';
+import { backoffMs } from '@understudy/core/cluster';
 import { SharedCommitCounter } from '@understudy/router';
 import { findCurrentTask } from '../../postgres/os/process-stats.ts';
 import { programUrl } from '../../program-url.ts';
@@ -68,7 +69,7 @@ export class WorkerCoordinator {
   readonly #eventDeduplicator = new WorkerEventDeduplicator();
   readonly #drainTracker = new WorkerDrainTracker(() => [...this.#workers.keys()]);
   readonly #peerRequests = new PeerRequestTracker();
-  readonly #restartDelayMsByWorker = new Map<number, number>();
+  readonly #recentRestartsByWorker = new Map<number, number>();
   #socket: SharedListeningSocket | null = null;
   #statsTimer: NodeJS.Timeout | undefined;
   #options: ProxyOptions;
@@ -228,15 +229,13 @@ export class WorkerCoordinator {
     if (this.#stopping) return this.#exitIfAllWorkersStopped();
     const reason = failure ?? 'it has ended';
     if (!this.#hasReportedListening) return this.#failAndExit(reason);
-    const waitMs =
-      performance.now() - startedAtMs > BACKOFF_RESET_MS
-        ? MIN_RESTART_DELAY_MS
-        : (this.#restartDelayMsByWorker.get(workerIndex) ?? MIN_RESTART_DELAY_MS);
-    this.#restartDelayMsByWorker.set(workerIndex, Math.min(waitMs * 2, MAX_RESTART_DELAY_MS));
+    const restarts =
+      performance.now() - startedAtMs > BACKOFF_RESET_MS ? 0 : (this.#recentRestartsByWorker.get(workerIndex) ?? 0);
+    this.#recentRestartsByWorker.set(workerIndex, restarts + 1);
     this.#warn(
       `Worker ${workerIndex + 1} of the router ended (${reason}); its clients are disconnected, and it is started again.`,
     );
-    setTimeout(() => void this.#restart(workerIndex), waitMs);
+    setTimeout(() => void this.#restart(workerIndex), backoffMs(restarts, MIN_RESTART_DELAY_MS, MAX_RESTART_DELAY_MS));
   }
 
   async #restart(workerIndex: number): Promise<void> {

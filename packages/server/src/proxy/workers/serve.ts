@@ -8,6 +8,7 @@ import { createPolledTopology, formatInterruptedWorkCounts } from '@understudy/r
 import { findCurrentTask } from '../../postgres/os/process-stats.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
+import { monotonicMs } from '../../waiting.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
 import type { ProxyOptions } from '../options.ts';
 import { ProxyServer } from '../proxy-server.ts';
@@ -19,8 +20,6 @@ const STATS_INTERVAL_MS = 500;
 /** How often sampled statements are sent. The interval is short enough for a live display. */
 const STATEMENTS_INTERVAL_MS = 250;
 const DRAIN_POLL_MS = 5;
-
-const monotonicMs = (): number => performance.now();
 
 /** Serves clients until told to stop or until the link closes, then calls `exit` to end this process or thread. */
 export function runProxyWorker(

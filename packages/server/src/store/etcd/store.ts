@@ -11,6 +11,7 @@
 import { randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
 import {
+  backoffMs,
   type ClusterState,
   type CompareAndSwapResult,
   type MemberReport,
@@ -18,6 +19,7 @@ import {
   type StoreListener,
   type VersionedState,
 } from '@understudy/core/cluster';
+import { monotonicMs } from '../../waiting.ts';
 import { CoalescingWriter } from './coalescing-writer.ts';
 import { COPY_REVISION, classifyEtcdError, type EtcdProblem, isRolledBack } from './condition.ts';
 import { EtcdError, EtcdGateway, type EtcdOptions, type EtcdStream, type EtcdTls } from './gateway.ts';
@@ -51,8 +53,6 @@ const MIN_BACKOFF_MS = 50;
 const MAX_BACKOFF_MS = 250;
 /** Maximum number of broadcasts that are queued while etcd is unreachable. */
 const MAX_QUEUED_BROADCASTS = 1000;
-
-const monotonicMs = (): number => performance.now();
 
 export interface EtcdStoreOptions extends EtcdOptions {
   /** Prefix of all the cluster's keys, ending with a slash. */
@@ -332,15 +332,14 @@ export class EtcdStore implements Store {
   }
 
   async #sendBroadcasts(from: string): Promise<void> {
-    for (let retryMs = MIN_BACKOFF_MS; !this.#closed && this.#queuedBroadcasts.length > 0; ) {
+    for (let retries = 0; !this.#closed && this.#queuedBroadcasts.length > 0; ) {
       const sent = [...this.#queuedBroadcasts];
       try {
         await this.#putCoalesced(`news/${from}`, sent);
         this.#queuedBroadcasts = this.#queuedBroadcasts.filter(message => !sent.includes(message));
-        retryMs = MIN_BACKOFF_MS;
+        retries = 0;
       } catch {
-        await pause(retryMs);
-        retryMs = Math.min(retryMs * 2, MAX_BACKOFF_MS);
+        await pause(backoffMs(retries++, MIN_BACKOFF_MS, MAX_BACKOFF_MS));
       }
     }
   }
@@ -362,15 +361,15 @@ export class EtcdStore implements Store {
    * because etcd may have been restored from a snapshot in the meantime.
    */
   async #watchLoop(): Promise<void> {
-    let retryMs = MIN_BACKOFF_MS;
+    let retries = 0;
     let isVerified = this.#revisionTracker.revision > 0;
     let nextStep: WatchRestart = 'reread-all';
     while (!this.#closed) {
       let receivedEvents = false;
       if (isVerified) ({ receivedEvents, nextStep } = await this.#watchOnce());
       if (this.#closed) return;
-      retryMs = receivedEvents ? MIN_BACKOFF_MS : Math.min(retryMs * 2, MAX_BACKOFF_MS);
-      await pause(retryMs);
+      retries = receivedEvents ? 0 : retries + 1;
+      await pause(backoffMs(retries, MIN_BACKOFF_MS, MAX_BACKOFF_MS));
       isVerified = await this.#readAll(nextStep).then(
         () => true,
         () => false,

@@ -1,8 +1,9 @@
+import { formatSynchronousStandbyNames } from '@understudy/core/failover';
 import { describe, expect, test } from 'vitest';
 import {
   haveWalSendersLoadedStandbyNames,
-  parseSynchronousStandbyNames,
   renderSynchronousStandbyNames,
+  toSynchronousStandbyNames,
 } from '../../../src/postgres/config/synchronous-names.ts';
 
 describe('renderSynchronousNames', () => {
@@ -20,12 +21,6 @@ describe('renderSynchronousNames', () => {
     expect(() => renderSynchronousStandbyNames({ kind: 'quorum', acks: 1, names: ['*'] })).toThrow(RangeError);
     expect(() => renderSynchronousStandbyNames({ kind: 'quorum', acks: 1, names: ['n2, n3'] })).toThrow(RangeError);
   });
-});
-
-test('parses values that Understudy wrote, and returns null for others', () => {
-  expect(parseSynchronousStandbyNames('ANY 1 (n2_t7, n3_t7)')).toEqual(['n2_t7', 'n3_t7']);
-  expect(parseSynchronousStandbyNames('')).toEqual([]);
-  expect(parseSynchronousStandbyNames('*')).toBeNull();
 });
 
 describe('haveWalSendersReloaded', () => {
@@ -47,4 +42,30 @@ describe('haveWalSendersReloaded', () => {
   test('is false for a value that Understudy did not write', () => {
     expect(haveWalSendersLoadedStandbyNames('*', [])).toBe(false);
   });
+});
+
+test('parses the names that decide produces', () => {
+  expect(toSynchronousStandbyNames(formatSynchronousStandbyNames({ cohort: [], acks: 0 }, 7))).toEqual({
+    kind: 'none',
+  });
+  expect(toSynchronousStandbyNames(formatSynchronousStandbyNames({ cohort: ['n2', 'n3'], acks: 1 }, 7))).toEqual({
+    kind: 'quorum',
+    acks: 1,
+    names: ['n2_t7', 'n3_t7'],
+  });
+  expect(toSynchronousStandbyNames('ANY 1 (understudy_nobody)')).toEqual({ kind: 'blocked' });
+});
+
+test.each([
+  '*',
+  'n2_t7',
+  'FIRST 1 (n2_t7)',
+  'ANY (n2_t7)',
+  'ANY 1 ()',
+  'ANY 1 (n2_t7',
+  'ANY 1 (N2)',
+  "ANY 1 (n2'; drop table t)",
+  ' ',
+])('refuses %j', value => {
+  expect(() => toSynchronousStandbyNames(value)).toThrow(RangeError);
 });

@@ -6,7 +6,7 @@ import { addBackupToArchive, createSingleBackup } from '../../../archive/manual-
 import { openArchiveStorage } from '../../../archive/storage/open.ts';
 import { formatErrorWithDetail } from '../../../postgres/os/errors.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
-import { poll } from '../../../waiting.ts';
+import { pollUntil } from '../../../waiting.ts';
 import type { ApiClient } from '../../client/api-client.ts';
 import { printPlan } from '../../client/run-operation.ts';
 import { connectToApi, resolvePostgresTlsOptions } from '../../client/target.ts';
@@ -81,7 +81,7 @@ async function openClusterArchive(client: ApiClient, address: string): Promise<A
     const { archive } = await client.status();
     return archive === undefined || archive.state === 'starting' ? null : archive;
   };
-  const archiver = await poll(readArchiverStatus, ARCHIVER_START_TIMEOUT_MS, POLL_MS);
+  const archiver = await pollUntil(readArchiverStatus, { timeoutMs: ARCHIVER_START_TIMEOUT_MS, intervalMs: POLL_MS });
   if (archiver?.state !== 'archiving')
     throw refusal(`the cluster is not archiving: ${archiver?.why ?? 'its archiver has not started on this machine'}`);
   const archive = await requireArchive(address);

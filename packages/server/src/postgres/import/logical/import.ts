@@ -6,6 +6,7 @@ import { createHash } from 'node:crypto';
 import { hostname } from 'node:os';
 import { join } from 'node:path';
 import { formatBytes, type PostgresSettings } from '@understudy/core/cluster';
+import { pollUntil } from '../../../waiting.ts';
 import { supportsLz4 } from '../../adoption/installation-support.ts';
 import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_DATABASE } from '../../client/credentials.ts';
@@ -17,7 +18,6 @@ import { initializeDataDirectory } from '../../datadir/initdb.ts';
 import { removeMemberDirectory } from '../../instance/fence.ts';
 import { PostgresError } from '../../os/errors.ts';
 import { syncTree, writeFileAtomically } from '../../os/files.ts';
-import { pollUntil } from '../../os/wait.ts';
 import { withLocalServer } from '../local-server.ts';
 import type { ImportResult } from '../result.ts';
 import {

@@ -2,11 +2,11 @@
 // the external server being imported, and the "target" is the local server that subscribes to it.
 
 import { type Lsn, parseLsn } from '@understudy/core/cluster';
+import { monotonicMs, pollUntil } from '../../../waiting.ts';
 import type { Endpoint } from '../../client/connection.ts';
 import type { ImportStreamingOptions } from '../../datadir/import-streaming.ts';
 import { readLogSize, readLogTail } from '../../instance/log-file.ts';
 import { PostgresError } from '../../os/errors.ts';
-import { monotonicMs, pollUntil } from '../../os/wait.ts';
 import { queryColumn, runStatements } from './catalog.ts';
 import type { DatabaseSubscription } from './subscription.ts';
 

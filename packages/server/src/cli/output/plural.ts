@@ -1,4 +1,0 @@
-// Formats a count with its noun.
-
-/** Returns text such as `1 read` or `2 reads`. `noun` must have a plural that ends in a plain s. */
-export const pluralize = (count: number, noun: string): string => `${count} ${noun}${count === 1 ? '' : 's'}`;
