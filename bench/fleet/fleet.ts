@@ -297,7 +297,7 @@ export class Fleet {
   }
 
   #send(server: Server, read: Read): void {
-    recordRequestStart(server.state);
+    recordRequestStart(server.state, this.#nowMs);
     read.sentMs = this.#nowMs;
     this.#served[server.index] = (this.#served[server.index] as number) + 1;
     if (server.busy < this.#plan.slots) this.#startRead(server, read);

@@ -140,7 +140,7 @@ function benchChoose(): void {
       for (let i = 0; i < times; i++) {
         const choice = chooseServer(view, request, session, 1, Math.random);
         if (choice.kind !== 'replica') throw new Error(choice.kind);
-        recordRequestStart(choice.replica);
+        recordRequestStart(choice.replica, 0);
         recordRequestFinish(choice.replica, 1, 1);
       }
     });

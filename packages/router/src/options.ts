@@ -51,6 +51,8 @@ export interface RouterOptions {
   readonly readsOnPrimary: ReadPolicy['readsOnPrimary'];
   /** Where a READ COMMITTED transaction that is not declared read-only reads before its first write. */
   readonly readsInTransactions: 'replicas' | 'primary';
+  /** The member that serves the reads of each of these roles, and of no other role. */
+  readonly roleReplicas: Readonly<Record<string, string>>;
   /** A replica that lags by more than this serves no reads at any consistency level. Null means no limit. */
   readonly replicaMaxLagMs: number | null;
   /** Like `replicaMaxLagMs`, for the lag in bytes of WAL. */
@@ -118,6 +120,7 @@ export const DEFAULT_ROUTER_OPTIONS: Omit<RouterOptions, 'router'> = {
   strongSees: 'everybody',
   readsOnPrimary: 'fallback',
   readsInTransactions: 'replicas',
+  roleReplicas: {},
   replicaMaxLagMs: null,
   replicaMaxLagBytes: null,
   zone: null,

@@ -21,7 +21,8 @@ import { SharedReads } from './lanes/shared-reads.ts';
 import type { RouterOptions } from './options.ts';
 import { PoolManager } from './pool/pool-manager.ts';
 import { PoolUserRegistry } from './pool/pool-users.ts';
-import { LongReadMonitor } from './session/long-reads.ts';
+import { SnapshotHolders } from './pool/snapshot-holders.ts';
+import { ReplicaReadMonitor } from './session/replica-read-monitor.ts';
 import { Session, type SessionOptions } from './session/session.ts';
 import type { RouterCounters } from './stats/counters.ts';
 import { InterruptedWorkReporter } from './stats/interrupted-work.ts';
@@ -63,7 +64,7 @@ export class Router {
   /** Groups clients with equivalent logins, so that they share connection pools. */
   readonly poolUsers: PoolUserRegistry;
   readonly notificationDrain: NotificationDrain;
-  readonly #longReadMonitor: LongReadMonitor;
+  readonly #replicaReadMonitor: ReplicaReadMonitor;
   readonly #clientTimeouts: ClientTimeoutEnforcer;
   readonly #interruptedWorkReporter: InterruptedWorkReporter;
   readonly #primaryStops: PrimaryStopDetector;
@@ -131,15 +132,14 @@ export class Router {
       lanes: new MultiplexedLaneManager(pools, options),
       sharedReads: new SharedReads(),
       parameterStatusCache: new ParameterStatusCache(),
-      longReads: { protectReadsFromDdl: () => this.#longReadMonitor.protectReadsFromDdl() },
+      snapshotHolders: new SnapshotHolders(),
       adminTables: tables,
     };
     this.#onTopology = onTopology;
     this.#primaryStops = new PrimaryStopDetector(topologyTracker.topology, this.#sessions);
     this.#clientTimeouts = new ClientTimeoutEnforcer(options, () => this.#sessions);
     this.#clientTimeouts.start();
-    this.#longReadMonitor = new LongReadMonitor(this.context, () => this.#sessions);
-    this.#longReadMonitor.start();
+    this.#replicaReadMonitor = new ReplicaReadMonitor(this.context, this.#sessions);
   }
 
   /** Starts polling the servers' WAL positions. Resolves when all have responded, or after a short timeout. */
@@ -182,7 +182,7 @@ export class Router {
     const { topologyTracker, positions, databases, lanes, pools } = this.context;
     this.#clientTimeouts.stop();
     this.#interruptedWorkReporter.stop();
-    this.#longReadMonitor.stop();
+    this.#replicaReadMonitor.stop();
     this.#primaryStops.stop();
     this.notificationDrain.stop();
     topologyTracker.stop();

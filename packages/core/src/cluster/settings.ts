@@ -45,6 +45,8 @@ export interface RoutingSettings {
   /** Functions that must run on the primary. */
   readonly denyFunctions: readonly string[];
   readonly roleConsistency: Readonly<Record<string, ConsistencyLevel>>;
+  /** The member that serves the reads of each of these roles, and of no other role. */
+  readonly roleReplicas: Readonly<Record<string, string>>;
   readonly databaseConsistency: Readonly<Record<string, ConsistencyLevel>>;
 }
 

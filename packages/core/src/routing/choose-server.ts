@@ -12,8 +12,14 @@ import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
 import type { SessionConsistencyState } from './consistency-state.ts';
 import type { LsnFloor } from './floors.ts';
-import { computeFreshnessRequirement } from './freshness-requirement.ts';
-import { areAllReplicasLate, findUsableReplica, pickEjectedReplicaAsLastResort, pickReplica } from './load-balancer.ts';
+import { computeFreshnessRequirement, leaveLastReplica } from './freshness-requirement.ts';
+import {
+  areAllReplicasLate,
+  findUsableReplica,
+  isWorthLeaving,
+  pickEjectedReplicaAsLastResort,
+  pickReplica,
+} from './load-balancer.ts';
 import type { ReplicaState } from './replica-state.ts';
 import type { RouteReasonCode } from './route-reasons.ts';
 import type { RouterView } from './router-view.ts';
@@ -79,7 +85,12 @@ export function chooseServer(
 ): RouteDecision {
   if (request.destination === 'primary') return routeToPrimary(view, 'write');
   if (request.preference === 'primary') return routeToPrimary(view, 'asked-for-primary');
-  const freshness = computeFreshnessRequirement(request.level, session, view, nowMs);
+  let freshness = computeFreshnessRequirement(request.level, session, view, nowMs);
+  const required = freshness.kind === 'floor' ? view.candidatesById.get(freshness.requiredReplicaId ?? '') : undefined;
+  if (required !== undefined && view.topology.primary.kind === 'open' && isWorthLeaving(view, required, nowMs)) {
+    leaveLastReplica(session, view);
+    freshness = computeFreshnessRequirement(request.level, session, view, nowMs);
+  }
   if (freshness.kind === 'impossible') return { kind: 'error', reason: 'standby-level' };
   if (freshness.kind === 'pending') return routeReadAwaitingProbe(view, request, freshness.probeId, nowMs);
   const replica = pickReplica(

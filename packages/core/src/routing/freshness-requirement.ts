@@ -29,13 +29,17 @@ function applyReplicaProbeResult(
   const replica = view.candidatesById.get(id);
   if (replica && isProbeAnswered(replica.probes, session.replicaProbeId)) {
     session.floor = mergeLsnFloors(session.floor, replica.position, view.topology);
-  } else if (replica && nowMs - replica.observedAtMs <= view.policy.balance.maxSilenceMs) {
-    return;
-  } else {
-    // The replica was removed or is unresponsive, so the position that the last read saw will stay unknown. Use the
-    // end of the primary's WAL instead, as after a commit. The replica cannot have been past that.
-    recordCommit(view.consistencyState, session);
-  }
+    session.replicaId = null;
+  } else if (!replica || nowMs - replica.observedAtMs > view.policy.balance.maxSilenceMs)
+    leaveLastReplica(session, view);
+}
+
+/**
+ * Lets the session read elsewhere without learning the position that its last read saw. The end of the primary's WAL
+ * takes its place, as after a commit, because the replica cannot have been past that.
+ */
+export function leaveLastReplica(session: SessionConsistencyState, view: RouterView): void {
+  recordCommit(view.consistencyState, session);
   session.replicaId = null;
 }
 

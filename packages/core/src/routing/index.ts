@@ -19,6 +19,8 @@ export * from './floors.ts';
 export * from './freshness-requirement.ts';
 export * from './lag-tracker.ts';
 export * from './load-balancer.ts';
+export * from './overdue-reads.ts';
+export * from './placement.ts';
 export * from './probes.ts';
 export * from './read-barrier.ts';
 export * from './replay-rate.ts';

@@ -3,7 +3,7 @@
 // minimum LSN that the read must see).
 //
 // Weights and zones adjust the draw, as do slow start (a new replica's share of reads ramps up gradually) and ejection
-// (a failing or slow replica is excluded for a while).
+// (a failing or stalling replica is excluded for a while).
 
 import type { MemberId } from '../cluster/member.ts';
 import { type ConsistencyLevel, EVENTUAL_CONSISTENCY, STRONG_CONSISTENCY } from './consistency-levels.ts';
@@ -22,8 +22,8 @@ const LATENCY_OFFSET_MS = 0.5;
 /** The fraction of its normal share of reads that a new or readmitted replica gets when slow start begins. */
 const INITIAL_SLOW_START_SHARE = 0.1;
 /**
- * A replica that has been idle for this multiple of its estimated latency gets one trial read, which refreshes the
- * estimate. The required idle time is clamped to `TRIAL_IDLE_LIMITS_MS`. Without trial reads, one slow response (a cold
+ * A replica that has been silent for this multiple of its estimated latency gets one trial read, which refreshes the
+ * estimate. The required time is clamped to `TRIAL_IDLE_LIMITS_MS`. Without trial reads, one slow response (a cold
  * cache, a long report) would keep the replica idle for as long as the other replicas can handle the load.
  */
 const TRIAL_IDLE_LATENCY_MULTIPLE = 50;
@@ -73,9 +73,28 @@ export function pickReplica(
   );
 }
 
+/** A session leaves its replica if that is this many times slower than another, and slower by this much as well. */
+const LEAVE_FACTOR = 4;
+const LEAVE_MARGIN_MS = 5;
+
+/** Returns true if a session gains more by leaving this replica than the probe of the primary that leaving costs. */
+export function isWorthLeaving(view: RouterView, replica: ReplicaState, nowMs: number): boolean {
+  const limitMs = (expectedLatencyMs(replica, nowMs) - LEAVE_MARGIN_MS) / LEAVE_FACTOR;
+  return (
+    limitMs > 0 &&
+    view.candidates.some(
+      other =>
+        expectedLatencyMs(other, nowMs) < limitMs &&
+        isReplicaUsable(other, STRONG_CONSISTENCY, nowMs, view.policy.balance),
+    )
+  );
+}
+
 function pickById(context: PickContext, id: MemberId | null): ReplicaState | null {
   const replica = id === null ? undefined : context.view.candidatesById.get(id);
-  return replica !== undefined && canServe(context, replica) ? replica : null;
+  return replica !== undefined && context.view.candidates.includes(replica) && canServe(context, replica)
+    ? replica
+    : null;
 }
 
 /**
@@ -198,7 +217,7 @@ function drawWeighted(
 }
 
 /**
- * Returns whichever of the two candidates has been idle long enough to be due for a trial read, and records the time of
+ * Returns whichever of the two candidates has been silent long enough to be due for a trial read, and records the time of
  * that trial. Returns null if neither is due, or if there is only one candidate.
  */
 function pickAndRecordTrialRead(
@@ -215,12 +234,14 @@ function pickAndRecordTrialRead(
 }
 
 function isTrialDue(replica: ReplicaState, nowMs: number): boolean {
-  if (replica.inFlight > 0) return false;
   const trialAfterMs = Math.min(
-    Math.max(replica.latencyMs * TRIAL_IDLE_LATENCY_MULTIPLE, TRIAL_IDLE_LIMITS_MS.min),
+    Math.max(
+      Math.max(replica.latencyMs, expectedLatencyMs(replica, nowMs)) * TRIAL_IDLE_LATENCY_MULTIPLE,
+      TRIAL_IDLE_LIMITS_MS.min,
+    ),
     TRIAL_IDLE_LIMITS_MS.max,
   );
-  return nowMs - Math.max(replica.lastResponseAtMs, replica.lastTrialAtMs) >= trialAfterMs;
+  return nowMs - Math.max(replica.lastResponseAtMs, replica.busySinceMs, replica.lastTrialAtMs) >= trialAfterMs;
 }
 
 function pickShorterWait(

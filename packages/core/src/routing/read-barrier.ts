@@ -19,8 +19,18 @@ export interface ReadBarrier {
   floor: LsnFloor | null;
 }
 
+/** The facts about a read that limit its replicas. */
+export interface ReadPlacement {
+  /** The role that logged in. */
+  readonly role: string;
+  /** True if the read or its transaction is expected to last for a second or more. */
+  readonly isLong: boolean;
+  /** The replica on which an earlier attempt got no response. */
+  readonly avoidedReplicaId: MemberId | null;
+}
+
 /** The routing options of one read. */
-export interface ReadRoutingOptions {
+export interface ReadRoutingOptions extends ReadPlacement {
   readonly preference: 'auto' | 'primary' | 'replica';
   readonly level: ConsistencyLevel;
   /** How long the read has already waited for a replica to become fresh enough. */

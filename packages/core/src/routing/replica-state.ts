@@ -1,5 +1,5 @@
 // The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads this
-// state. The functions here update the state, and eject (temporarily exclude) replicas that fail or are unusually slow.
+// state. The functions here update the state, and eject (temporarily exclude) replicas that fail or whose reads stall.
 
 import { backoffMs } from '../cluster/index.ts';
 import { lagBytes } from '../cluster/lsn.ts';
@@ -25,12 +25,7 @@ export interface LoadBalancingPolicy {
   /** Duration of the first ejection. It doubles with each further ejection, up to `maxEjectionMs`. */
   readonly ejectionMs: number;
   readonly maxEjectionMs: number;
-  /**
-   * A replica is ejected if its latency exceeds the median both by this factor and by at least `outlierFloorMs`. 0
-   * disables the check.
-   */
-  readonly outlierFactor: number;
-  readonly outlierFloorMs: number;
+
   /** Multiplier for the expected wait on a replica in another zone. 1 disables zone preference. */
   readonly zonePenalty: number;
 }
@@ -43,8 +38,7 @@ export const DEFAULT_LOAD_BALANCING_POLICY: LoadBalancingPolicy = {
   ejectAfterFailures: 3,
   ejectionMs: 1_000,
   maxEjectionMs: 30_000,
-  outlierFactor: 10,
-  outlierFloorMs: 100,
+
   zonePenalty: 3,
 };
 
@@ -79,6 +73,11 @@ export interface ReplicaState {
   /** Number of responses from which `latencyMs` was computed, capped at {@link WARMUP_RESPONSES}. */
   responseCount: number;
   lastResponseAtMs: number;
+  /** When `inFlight` last rose above 0. */
+  busySinceMs: number;
+  /** See {@link recordStall}. */
+  stallCount: number;
+  stallsExpireAtMs: number;
   /**
    * When the replica was last chosen for a trial read: a read that is sent to an idle replica to measure its latency
    * again.
@@ -122,6 +121,9 @@ export function createReplicaState(server: RoutableServer, nowMs: number, startM
     latencyMs: 0,
     responseCount: 0,
     lastResponseAtMs: nowMs,
+    busySinceMs: nowMs,
+    stallCount: 0,
+    stallsExpireAtMs: Number.NEGATIVE_INFINITY,
     lastTrialAtMs: Number.NEGATIVE_INFINITY,
     consecutiveFailures: 0,
     ejectedUntilMs: Number.NEGATIVE_INFINITY,
@@ -159,8 +161,8 @@ function isLagging(replica: ReplicaState, policy: LoadBalancingPolicy): boolean 
 }
 
 /** Records that a statement was sent to the replica. */
-export function recordRequestStart(replica: ReplicaState): void {
-  replica.inFlight++;
+export function recordRequestStart(replica: ReplicaState, nowMs: number): void {
+  if (replica.inFlight++ === 0) replica.busySinceMs = nowMs;
 }
 
 /**
@@ -183,10 +185,14 @@ const LATENCY_HALF_LIFE_MS = 5_000;
  */
 const WARMUP_RESPONSES = 4;
 
-/** Returns the replica's expected latency, or 0 if it is not known yet. */
+/**
+ * Returns the replica's expected latency, or 0 if it is not known yet. It is at least the time for which the replica
+ * has had statements and answered none, so that a silent replica looks slower and slower.
+ */
 export function expectedLatencyMs(replica: ReplicaState, nowMs: number): number {
-  if (replica.responseCount < WARMUP_RESPONSES) return 0;
-  return replica.latencyMs * latencyDecayFactor(nowMs - replica.lastResponseAtMs);
+  const silenceMs = replica.inFlight === 0 ? 0 : nowMs - Math.max(replica.lastResponseAtMs, replica.busySinceMs);
+  if (replica.responseCount < WARMUP_RESPONSES) return silenceMs;
+  return Math.max(silenceMs, replica.latencyMs * latencyDecayFactor(nowMs - replica.lastResponseAtMs));
 }
 
 /** Returns the weight, from 0 to 1, that the latency estimate retains after `idleMs` without a response. */
@@ -247,29 +253,37 @@ function eject(replica: ReplicaState, nowMs: number, policy: LoadBalancingPolicy
   replica.admittedAtMs = nowMs + durationMs;
 }
 
-/**
- * Ejects replicas whose latency exceeds the median by both `outlierFactor` and `outlierFloorMs`. At most half of the
- * replicas are ejected, because if most are slow the cause lies elsewhere. Call it about once a second.
- */
-export function ejectLatencyOutliers(
-  replicas: readonly ReplicaState[],
-  nowMs: number,
-  policy: LoadBalancingPolicy,
-): void {
-  if (policy.outlierFactor <= 0 || replicas.length < 2) return;
-  const active = replicas.filter(replica => nowMs >= replica.ejectedUntilMs && replica.latencyMs > 0);
-  const latencies = active.map(replica => replica.latencyMs).sort((a, b) => a - b);
-  // Use the lower median, so that the slower of two replicas can be an outlier.
-  const median = latencies[(latencies.length - 1) >> 1] ?? 0;
-  let ejectionsLeft = Math.floor(replicas.length / 2) - (replicas.length - active.length);
-  for (const replica of active) {
-    if (ejectionsLeft <= 0) return;
-    if (replica.latencyMs <= median * policy.outlierFactor || replica.latencyMs <= median + policy.outlierFloorMs)
-      continue;
-    eject(replica, nowMs, policy);
-    // Discard the latency that caused the ejection, so that the replica is measured again when it returns.
-    replica.latencyMs = 0;
-    replica.responseCount = 0;
-    ejectionsLeft--;
-  }
+/** Keeps reads off a replica whose replay waits for a lock, because they could queue behind that wait. */
+export function recordBlockedReplay(replica: ReplicaState, nowMs: number, policy: LoadBalancingPolicy): void {
+  replica.ejectedUntilMs = Math.max(replica.ejectedUntilMs, nowMs + policy.ejectionMs);
 }
+
+/** Records that the router has taken a read off the replica after `waitedMs` without a response. */
+export function recordOverdueRead(replica: ReplicaState, waitedMs: number, nowMs: number): void {
+  replica.latencyMs = Math.max(replica.latencyMs, waitedMs);
+  replica.responseCount = WARMUP_RESPONSES;
+  replica.lastResponseAtMs = nowMs;
+}
+
+/** One stall may be a coincidence, such as a lock that was released at that moment. */
+const STALLS_BEFORE_EJECTION = 2;
+/** Stalls are forgotten when the replica has taken reads for this long without another. */
+const STALL_MEMORY_MS = 15_000;
+
+/**
+ * Records that a read which was overdue on the replica has completed quickly on another server. The replica's other
+ * responses do not outweigh that: with a failing disk, reads of cached pages still succeed.
+ */
+export function recordStall(replica: ReplicaState, nowMs: number, policy: LoadBalancingPolicy): void {
+  if (nowMs < replica.ejectedUntilMs) return;
+  replica.stallCount = nowMs < replica.stallsExpireAtMs ? replica.stallCount + 1 : 1;
+  if (replica.stallCount >= STALLS_BEFORE_EJECTION) {
+    replica.consecutiveEjections = replica.stallCount;
+    eject(replica, nowMs, policy);
+  }
+  replica.stallsExpireAtMs = Math.max(nowMs, replica.ejectedUntilMs) + STALL_MEMORY_MS;
+}
+
+/** True from a replica's ejection for stalled reads until it has served reads for a while. */
+export const isStalling = ({ stallCount, stallsExpireAtMs }: ReplicaState, nowMs: number): boolean =>
+  stallCount >= STALLS_BEFORE_EJECTION && nowMs < stallsExpireAtMs;

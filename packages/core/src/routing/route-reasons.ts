@@ -58,6 +58,11 @@ const ROUTE_REASONS = {
     description: 'a replica refused it',
     advice: "Look for the error in the replicas' logs.",
   },
+  'snapshot-unprotected': {
+    description: 'its snapshot could not be protected from schema changes on a replica',
+    advice:
+      'Raise proxy.poolSize, so that a connection to the primary is free. Qualify the names of partitioned tables that exist in many schemas.',
+  },
   'replica-unreachable': {
     description: 'a replica could not be connected to',
     advice: 'Check that the replicas accept this role from the router, and that they have free connections.',

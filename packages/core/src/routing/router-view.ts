@@ -32,6 +32,8 @@ export interface ReadPolicy {
   readonly freshWaitMs: number;
   /** The router's zone, or null to ignore zones. */
   readonly zone: string | null;
+  /** The replicas that serve only certain roles, by role. */
+  readonly roleReplicas: ReadonlyMap<string, MemberId>;
 }
 
 export const DEFAULT_READ_POLICY: ReadPolicy = {
@@ -40,6 +42,7 @@ export const DEFAULT_READ_POLICY: ReadPolicy = {
   onStale: 'wait',
   freshWaitMs: 20,
   zone: null,
+  roleReplicas: new Map(),
 };
 
 /**

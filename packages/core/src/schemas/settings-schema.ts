@@ -77,17 +77,21 @@ const nameList = z
   )
   .default([]);
 
-/** A YAML map, or comma-separated `name=level` pairs in an environment variable. */
-const consistencyLevelMap = z
-  .preprocess(
-    value => (typeof value === 'string' ? Object.fromEntries(splitList(value).map(word => word.split('=', 2))) : value),
-    z.record(
-      z.string().min(1, 'must not be empty').max(63, 'is too long'),
-      oneOf(CONSISTENCY_LEVELS),
-      'must be a map of names to levels',
-    ),
-  )
-  .default({});
+/** A YAML map, or comma-separated `name=value` pairs in an environment variable. */
+const nameMap = <Value extends string>(values: z.ZodType<Value>, noun: string) =>
+  z
+    .preprocess(
+      value =>
+        typeof value === 'string' ? Object.fromEntries(splitList(value).map(word => word.split('=', 2))) : value,
+      z.record(
+        z.string().min(1, 'must not be empty').max(63, 'is too long'),
+        values,
+        `must be a map of names to ${noun}`,
+      ),
+    )
+    .default({});
+
+const consistencyLevelMap = nameMap(oneOf(CONSISTENCY_LEVELS), 'levels');
 
 /** A YAML map, or comma-separated `name=value` pairs in an environment variable. */
 const postgres = z
@@ -204,6 +208,9 @@ const routing = z.strictObject({
   allowFunctions: nameList.describe('Functions that may run on a replica although they are volatile or unknown.'),
   denyFunctions: nameList.describe('Functions that must run on the primary.'),
   roleConsistency: consistencyLevelMap.describe('Consistency levels for the sessions of a role, as role=level.'),
+  roleReplicas: nameMap(z.string('must be the ID of a member').min(1, 'must not be empty'), 'members').describe(
+    'Replicas that serve the reads of certain roles and of no others, as role=member.',
+  ),
   databaseConsistency: consistencyLevelMap.describe(
     'Consistency levels for the sessions of a database, as database=level.',
   ),

@@ -20,7 +20,6 @@ export * from './classify/statement-cache.ts';
 export { MAX_FINGERPRINT_BYTES } from './fingerprint/buffer.ts';
 export * from './fingerprint/fingerprinter.ts';
 export * from './rewrite/insert-values.ts';
-export { rewriteToAcceptOffset } from './rewrite/offsettable-query.ts';
 export { removeStringConstants } from './rewrite/remove-strings.ts';
 export { findStatementEnds } from './rewrite/statement-ends.ts';
 export * from './statement/cursor-use.ts';

@@ -5,7 +5,6 @@ import {
   createSessionConsistencyState,
   DEFAULT_READ_POLICY,
   EVENTUAL_CONSISTENCY,
-  ejectLatencyOutliers,
   expectedLatencyMs,
   type ReadPolicy,
   type ReplicaState,
@@ -14,6 +13,7 @@ import {
   recordRequestFinish,
   recordRequestStart,
 } from '../../src/routing/index.ts';
+import { recordStall } from '../../src/routing/replica-state.ts';
 import { buildTestView, replicaAt, report, seededRandom, server } from './fixtures.ts';
 
 const { balance: BALANCE } = DEFAULT_READ_POLICY;
@@ -80,7 +80,7 @@ function simulate(machines: readonly SimulatedReplica[], load: Load): Simulation
     );
     if (choice.kind !== 'replica') throw new Error(`no replica: ${choice.kind}`);
     const chosen = machines.find(one => one.state === choice.replica) as SimulatedReplica;
-    recordRequestStart(chosen.state);
+    recordRequestStart(chosen.state, now);
     if (chosen.health === 'dead') {
       failures++;
       recordReplicaFailure(chosen.state, 'started', now, BALANCE);
@@ -248,24 +248,21 @@ describe('ejection', () => {
     expect(replica.ejectedUntilMs).toBe(Number.NEGATIVE_INFINITY);
   });
 
-  it('ejects latency outliers, but never more than half of the replicas', () => {
-    const replicas = ['n2', 'n3', 'n4', 'n5'].map(id => createReplicaState(server(id), 0, 'warm'));
-    const latencies = [2, 3, 500, 900];
-    for (const [i, replica] of replicas.entries()) recordRequestFinish(replica, latencies[i] as number, 0);
-    ejectLatencyOutliers(replicas, 0, BALANCE);
-    expect(replicas.map(replica => replica.ejectedUntilMs > 0)).toEqual([false, false, true, true]);
-    const allSlow = ['n2', 'n3'].map(id => createReplicaState(server(id), 0, 'warm'));
-    for (const replica of allSlow) recordRequestFinish(replica, 900, 0);
-    ejectLatencyOutliers(allSlow, 0, BALANCE);
-    expect(allSlow.some(replica => replica.ejectedUntilMs > 0)).toBe(false);
+  it('rates a replica as slower the longer it answers none of its reads', () => {
+    const replica = createReplicaState(server('n2'), 0, 'warm');
+    for (let i = 0; i < 5; i++) recordRequestFinish(replica, 30, 0);
+    recordRequestStart(replica, 10);
+    expect([20, 1010, 9010].map(nowMs => expectedLatencyMs(replica, nowMs))).toEqual([30, 1000, 9000]);
   });
 
-  it('does not treat small differences as outliers', () => {
-    const replicas = ['n2', 'n3'].map(id => createReplicaState(server(id), 0, 'warm'));
-    recordRequestFinish(replicas[0] as ReplicaState, 0.2, 0);
-    recordRequestFinish(replicas[1] as ReplicaState, 20, 0);
-    ejectLatencyOutliers(replicas, 0, BALANCE);
-    expect(replicas.some(replica => replica.ejectedUntilMs > 0)).toBe(false);
+  it('ejects a replica after two stalls, whatever else it answers, and for longer after each further one', () => {
+    const replica = createReplicaState(server('n2'), 0, 'warm');
+    const stallAt = (nowMs: number): number => {
+      recordRequestFinish(replica, 1, nowMs);
+      recordStall(replica, nowMs, BALANCE);
+      return Math.max(0, replica.ejectedUntilMs - nowMs);
+    };
+    expect([0, 1000, 2000, 6000, 100_000].map(stallAt)).toEqual([0, 4000, 3000, 8000, 0]);
   });
 });
 

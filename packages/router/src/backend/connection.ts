@@ -6,6 +6,7 @@
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
 import {
   applyLeftoverEvent,
   type ConnectionLeftovers,
@@ -124,6 +125,10 @@ export interface BackendConnectionPool {
   readonly clientsUseCurrval: boolean;
 }
 
+/** An aborted backend is cancelled at growing intervals, for about a minute. */
+const MAX_CANCELS = 50;
+const CANCEL_BACKOFF_MS = 50;
+
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([BackendMessageType.dataRow, BackendMessageType.copyData]);
 /**
  * A row of at least this size is forwarded in parts as they arrive. A smaller row that spans chunks is reassembled
@@ -197,8 +202,7 @@ export class BackendConnection implements FrameHandler {
   #internalRowBytes = 0;
   #lastResponse: ResponseHandler | undefined;
   /**
-   * Set by {@link destroyAfterGracePeriod}. If more data then arrives from the server, the data is discarded and this
-   * function is called to close the connection.
+   * Once this is set, data from the server is discarded, and this function is called instead.
    */
   #abandonNow: (() => void) | null = null;
 
@@ -597,6 +601,27 @@ export class BackendConnection implements FrameHandler {
     this.socket.resume();
     // Do not keep the socket open if the server never closes its side.
     this.socket.setTimeout(5_000, () => this.socket.destroy());
+  }
+
+  /**
+   * Like {@link end}, but also cancels the statements that were sent, because a backend notices a closed connection only
+   * when it next writes. One cancel request stops one statement, and none if it comes too early, so it is repeated until
+   * the backend has exited.
+   */
+  abort(): void {
+    const isRunning = !this.isLost && this.#pendingResponses.size > 0;
+    this.#abandonNow = () => undefined;
+    this.end();
+    if (!isRunning) return;
+    this.socket.unref().setTimeout(0);
+    const cancelUntilClosed = async (): Promise<void> => {
+      for (let i = 0; i < MAX_CANCELS && !this.socket.destroyed; i++) {
+        await this.cancel(this.#timeoutMs);
+        await sleep(CANCEL_BACKOFF_MS * (i + 1), undefined, { ref: false });
+      }
+      this.socket.destroy();
+    };
+    void cancelUntilClosed();
   }
 
   /** Asks the server to cancel the running statement. Resolves when the server has processed the request. */

@@ -21,6 +21,8 @@ import {
   isBarrierPending,
   isProbeAnswered,
   isReplicaUsable,
+  isStalling,
+  narrowView,
   nextProbeId,
   type ReadBarrier,
   type ReadRoutingOptions,
@@ -29,15 +31,18 @@ import {
   type RouteReasonCode,
   type RouteRequest,
   type RouterView,
+  recordBlockedReplay,
   recordCommit,
   recordCommitByOtherWorker,
   recordDuration,
+  recordOverdueRead,
   recordPrimaryRead,
   recordReplicaFailure,
   recordReplicaRead,
   recordRequestAbandonedByClient,
   recordRequestFinish,
   recordRequestStart,
+  recordStall,
   type SessionConsistencyState,
   withReadBarrier,
 } from '@understudy/core/routing';
@@ -91,7 +96,7 @@ export class FreshnessTracker {
 
   onReadStarted(id: MemberId): void {
     const state = this.#positions.getServerState(id);
-    if (state !== undefined) recordRequestStart(state);
+    if (state !== undefined) recordRequestStart(state, performance.now());
   }
 
   onReadFinished(id: MemberId, latencyMs: number): void {
@@ -107,6 +112,27 @@ export class FreshnessTracker {
   onReadFailed(id: MemberId, sent: 'started' | 'not-started'): void {
     const state = this.#positions.getServerState(id);
     if (state !== undefined) recordReplicaFailure(state, sent, performance.now(), this.#positions.view.policy.balance);
+  }
+
+  onReadOverdue(id: MemberId, waitedMs: number): void {
+    const state = this.#positions.getServerState(id);
+    if (state !== undefined) recordOverdueRead(state, waitedMs, performance.now());
+  }
+
+  onStallProven(id: MemberId): void {
+    const state = this.#positions.getServerState(id);
+    if (state !== undefined) recordStall(state, performance.now(), this.#positions.view.policy.balance);
+  }
+
+  onReplayBlocked(id: MemberId): void {
+    const state = this.#positions.getServerState(id);
+    if (state !== undefined) recordBlockedReplay(state, performance.now(), this.#positions.view.policy.balance);
+  }
+
+  /** See {@link isStalling}. Undefined if there are none. */
+  get stallingReplicas(): readonly MemberId[] | undefined {
+    const stalling = this.#positions.view.candidates.filter(replica => isStalling(replica, performance.now()));
+    return stalling.length === 0 ? undefined : stalling.map(({ server }) => server.id);
   }
 
   // ---- Queries from sessions
@@ -141,7 +167,8 @@ export class FreshnessTracker {
       this.#positions.probePrimary('sample');
       this.#positions.pollReplicas();
     }
-    const decision = chooseServer(this.#viewAtBarrier(barrier), toRouteRequest(request), session, now, Math.random);
+    const view = narrowView(this.#viewAtBarrier(barrier), request, request.preference, now);
+    const decision = chooseServer(view, toRouteRequest(request), session, now, Math.random);
     if (decision.kind === 'wait-probe') this.#requestProbe(decision.probeId);
     else if (decision.reason === 'replicas-late') this.#positions.recordSkippedWait();
     return decision;

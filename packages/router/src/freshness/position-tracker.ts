@@ -11,7 +11,6 @@ import {
   currentTimeline,
   DEFAULT_READ_POLICY,
   EVENTUAL_CONSISTENCY,
-  ejectLatencyOutliers,
   hasReachedLsnFloor,
   hasUnprobedCommit,
   isReplicaUsable,
@@ -57,10 +56,6 @@ const POST_COMMIT_PROBE_MS = 5;
 const MAX_REFRESHES_PER_READ = 4;
 /** The polls of a refresh may arrive before the replicas have replayed the commit. They are then repeated once. */
 const REPOLL_DELAY_MS = 1;
-/**
- * Number of slow polls between two checks for replicas with unusually high latency. This makes one check per second.
- */
-const POLLS_PER_OUTLIER_CHECK = 4;
 
 /**
  * Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for those positions. A
@@ -365,15 +360,20 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     if (this.#pollsSinceLastRead > POLLS_UNTIL_IDLE && this.#slowPollCount % IDLE_POLL_SLOWDOWN_FACTOR !== 0) return;
     this.probePrimary(this.#nextProbePurpose());
     this.pollReplicas();
-    if (this.#slowPollCount % POLLS_PER_OUTLIER_CHECK === 0)
-      ejectLatencyOutliers(this.#view.candidates, performance.now(), this.#policy.balance);
   }
 }
 
 function toReadPolicy(options: RouterOptions): ReadPolicy {
   const { freshWaitMs, onStale, readsOnPrimary, zone, replicaMaxLagMs, replicaMaxLagBytes } = options;
   const balance = { ...DEFAULT_READ_POLICY.balance, maxLagMs: replicaMaxLagMs, maxLagBytes: replicaMaxLagBytes };
-  return { balance, freshWaitMs, onStale, readsOnPrimary, zone };
+  return {
+    balance,
+    freshWaitMs,
+    onStale,
+    readsOnPrimary,
+    zone,
+    roleReplicas: new Map(Object.entries(options.roleReplicas)),
+  };
 }
 
 function isSameServer(a: RoutableServer, b: RoutableServer): boolean {

@@ -7,6 +7,7 @@ import {
   hasReachedLsnFloor,
   hasUnprobedCommit,
   isBarrierPending,
+  narrowView,
   type ReadBarrier,
   type ReadRoutingOptions,
   type RoutableServer,
@@ -77,7 +78,13 @@ export class SpeculativeReads {
       probeId: this.#positions.probes.lastAnsweredId,
       floor,
     });
-    const decision = chooseServer(viewAtLastProbe, toRouteRequest(request), session, now, Math.random);
+    const decision = chooseServer(
+      narrowView(viewAtLastProbe, request, request.preference, now),
+      toRouteRequest(request),
+      session,
+      now,
+      Math.random,
+    );
     if (decision.kind !== 'replica') return null;
     return { server: decision.replica.server, position: decision.replica.position, barrier, id: ++this.#lastId };
   }

@@ -2,6 +2,7 @@
 // a copy of an identical read, or for a cursor that the router holds.
 
 import { performance } from 'node:perf_hooks';
+import { provesStall } from '@understudy/core/routing';
 import { recordStatementRunStats } from '../lanes/lane-manager.ts';
 import { isOnlySetOrShow, mayWrite } from '../requests/client-request.ts';
 import type { CountedResponse } from './read-counter.ts';
@@ -49,6 +50,9 @@ export function completeRequest(
   readCounter.count(completion);
   freshness.onReadFinished(member, runMs);
   stats.recordResponseTime(member, runMs);
+  const delay = request.progress.lastDelay;
+  if (delay?.kind === 'moved' && delay.member !== member && !completion.failed && provesStall(delay.waitedMs, runMs))
+    freshness.onStallProven(delay.member);
   if (isWrite) stats.writes += 1;
   else if (text !== undefined && request.statements.length === 1)
     recordStatementRunStats(text, execution.serviceMs, execution.bytes);

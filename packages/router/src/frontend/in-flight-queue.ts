@@ -42,7 +42,7 @@ import type { ClientStream } from './client-stream.ts';
  * A read that runs longer than this counts as long-running: an operator may look for it in pg_stat_activity and cancel
  * it.
  */
-export const LONG_READ_THRESHOLD_MS = 1_000;
+const LONG_READ_THRESHOLD_MS = 1_000;
 
 /**
  * SQLSTATE of "invalid configuration parameter name", raised when a loaded library has reserved the prefix of a custom
@@ -398,6 +398,16 @@ export class InFlightQueue implements BackendConnectionOwner {
     )
       connection.destroy(new Error('a read opened a transaction on a replica'));
     this.#observer.onReadyForQueryForwarded(entry, connection.status);
+  }
+
+  /** Retries all requests without waiting for their responses. The caller has given up their connection. */
+  retryAll(outcome: AttemptOutcome, from: BackendConnection): void {
+    this.#markForRetry(outcome);
+    this.#observer.onRetry(
+      [...this.#entries.clear()].map(({ request }) => request),
+      from,
+    );
+    this.#observer.flushClient();
   }
 
   #takeRetrying(): readonly ClientRequest[] {

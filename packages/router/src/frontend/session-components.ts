@@ -15,6 +15,7 @@ import type { LocalResponder } from './local-responder.ts';
 import type { SessionReadCounter } from './read-counter.ts';
 import type { SessionBackends } from './session-backends.ts';
 import type { SessionContext } from './session-context.ts';
+import type { SnapshotProtection } from './snapshot-protection.ts';
 
 /** Called each time a request is sent to a server, including retries. */
 export type RouteListener = (request: ClientRequest, route: LastRoute) => void;
@@ -35,6 +36,7 @@ export interface AllComponents {
   readonly backends: SessionBackends;
   readonly responder: LocalResponder;
   readonly readCounter: SessionReadCounter;
+  readonly snapshots: SnapshotProtection;
   readonly recordRoute: RouteListener;
 }
 

@@ -13,6 +13,7 @@ import type { SharedReads } from '../lanes/shared-reads.ts';
 import type { RouterOptions } from '../options.ts';
 import type { PoolManager } from '../pool/pool-manager.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
+import type { SnapshotHolders } from '../pool/snapshot-holders.ts';
 import type { LocalStatementResult } from '../requests/local-response.ts';
 import type { RouterCounters } from '../stats/counters.ts';
 import type { StatementSampler } from '../stats/statement-sampler.ts';
@@ -77,13 +78,7 @@ export interface SessionContext {
   readonly lanes: MultiplexedLaneManager;
   readonly sharedReads: SharedReads;
   readonly parameterStatusCache: ParameterStatusCache;
-  readonly longReads: {
-    /**
-     * Call this before DDL. Takes locks on the primary on behalf of the reads that are running on replicas, so that the
-     * DDL waits for those reads. Returns null if there are no such reads.
-     */
-    protectReadsFromDdl(): Promise<void> | null;
-  };
+  readonly snapshotHolders: SnapshotHolders;
   /** The routers of the other workers. */
   readonly peers: { broadcast(message: RouterPeerMessage): void };
 }

@@ -205,7 +205,8 @@ export class MultiplexedLaneManager {
     if (group === undefined) {
       group = { lanes: [], opening: null };
       this.#groups.set(key, group);
-      this.#sweepTimer ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
+      // After a pause of this process, responses that are waiting in the sockets must be read first.
+      this.#sweepTimer ??= setInterval(() => setImmediate(() => this.#sweep()), SWEEP_INTERVAL_MS).unref();
     }
     return group;
   }
@@ -279,7 +280,8 @@ export class MultiplexedLaneManager {
     const now = performance.now();
     for (const [key, group] of this.#groups) {
       for (const lane of group.lanes.slice()) {
-        lane.evictQueuedReadsIfStalled(now);
+        lane.evictReadsIfStalled(now);
+        if (lane.connection.isLost) continue;
         if (now - lane.connection.openedAtMs > this.#options.serverLifetimeMs) lane.isClosing = true;
         if (lane.inFlightCount > 0 || (now - lane.emptySinceMs < LANE_IDLE_TIMEOUT_MS && !this.#isNeededByPool(lane)))
           continue;

@@ -8,7 +8,7 @@
 // - the lane's connection is lost
 // - the response is too large to buffer
 // - the read's SQL must be parsed again
-// - a slow read ahead of it blocks the lane
+// - it is slow, or a slow read ahead of it blocks the lane
 
 import { performance } from 'node:perf_hooks';
 import { BackendMessageType, type ErrorFields, ProtocolError, readErrorFields } from '@understudy/wire';
@@ -41,11 +41,12 @@ export interface MultiplexedReadListener {
  * Why a read was removed from its lane. These values appear in the retry statistics.
  * - `lost`: the connection was lost.
  * - `shed`: the read was queued behind a slow read.
+ * - `slow`: the read itself has run too long.
  * - `too-large`: the response exceeded the buffer limit.
  * - `anew`: the read failed after the router had answered its Parse message from the cache, so a backend must parse the
  *   SQL again.
  */
-export type ReadEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
+export type ReadEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew' | 'slow';
 
 /**
  * One read on a lane. The response is buffered here until it is complete, so that the read can be retried elsewhere
@@ -100,6 +101,11 @@ const SERVICE_TIME_WEIGHT = 1 / 16;
 const MAX_BATCH_MS = 4;
 /** When the first read has blocked the lane for this long, the reads behind it are retried elsewhere. */
 const STALL_THRESHOLD_MS = 100;
+/**
+ * After this time the first read is stopped as well. It runs again on a connection of its own, where its client or an
+ * operator can cancel it, and its snapshot is protected.
+ */
+const MAX_READ_MS = 250;
 
 /**
  * A backend connection shared by the autocommit reads of many clients. If a response cannot be matched to a read, the
@@ -168,14 +174,23 @@ export class MultiplexedLane implements BackendConnectionOwner {
     return read;
   }
 
-  /** If the first read has run for {@link STALL_THRESHOLD_MS} or longer, evicts all the reads behind it. */
-  evictQueuedReadsIfStalled(nowMs: number): void {
+  /** Evicts the reads behind a slow one, and later that read too. */
+  evictReadsIfStalled(nowMs: number): void {
     if (this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_THRESHOLD_MS) return;
     let isFirst = true;
     for (const read of this.#reads) {
       if (!isFirst) evict(read, this.connection, 'shed');
       isFirst = false;
     }
+    if (nowMs - this.#headSinceMs >= MAX_READ_MS) this.#abort('slow');
+  }
+
+  /** Stops the backend's work. `reason` concerns the first read; the others have only been queued behind it. */
+  #abort(reason: ReadEvictionReason): void {
+    this.isClosing = true;
+    this.#onClosed(this);
+    this.connection.abort();
+    for (const [i, read] of [...this.#reads.clear()].entries()) evict(read, this.connection, i === 0 ? reason : 'shed');
   }
 
   /** Closes the connection immediately. The reads in flight are retried elsewhere. */

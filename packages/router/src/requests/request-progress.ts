@@ -28,6 +28,10 @@ export type AttemptOutcome =
   | { readonly kind: 'discarded' }
   /** No lane could take the read, or keep it. */
   | { readonly kind: 'no-lane' }
+  /** The read has left a lane because it is slow. It stays on its replica, so that a stall there can be proven. */
+  | { readonly kind: 'slow'; readonly member: string }
+  /** The read has left a replica that gave no response. `waitedMs` is 0 if the cause is known not to be its health. */
+  | { readonly kind: 'moved'; readonly member: string; readonly waitedMs: number }
   /** The identical read that this one waited for has no response for it. */
   | { readonly kind: 'not-shared'; readonly mayShareAgain: boolean }
   | { readonly kind: 'no-connection' };
@@ -55,7 +59,7 @@ class Progress {
   #readWaitBytes = 0;
   #queuedBytes = 0;
   #heldSinceMs: number | null = null;
-  #pastWaits: readonly string[] | null = null;
+  #hasWaitedForCatalog = false;
 
   // ---- The latest attempt
 
@@ -76,6 +80,8 @@ class Progress {
   needsDedicatedConnection = false;
   /** The backend must get the client's unnamed Parse messages even if it has their texts prepared. */
   mustReparse = false;
+  /** The last attempt that has waited too long for its server. */
+  lastDelay: Extract<AttemptOutcome, { kind: 'slow' | 'moved' }> | null = null;
   #failures = 0;
   #connectFailures = 0;
   #sharingFailures = 0;
@@ -135,6 +141,12 @@ class Progress {
         if (!this.isSkipped) this.state = { kind: 'retrying', loss: outcome };
         break;
       }
+      case 'slow':
+        this.lastDelay ??= outcome;
+        return;
+      case 'moved':
+        this.lastDelay = outcome;
+        break;
       case 'no-connection':
         this.#connectFailures += 1;
         break;
@@ -236,11 +248,11 @@ class Progress {
     this.readWait = null;
   }
 
-  /** Returns true the first time that it is called for `subject`, so that the request waits only once for that. */
-  claimWait(subject: 'catalog' | 'replica-reads'): boolean {
-    if (this.#pastWaits?.includes(subject)) return false;
-    this.#pastWaits = [...(this.#pastWaits ?? []), subject];
-    return true;
+  /** Returns true the first time, because a request waits for the catalog only once. */
+  claimCatalogWait(): boolean {
+    const isFirst = !this.#hasWaitedForCatalog;
+    this.#hasWaitedForCatalog = true;
+    return isFirst;
   }
 
   /** Records that the request waits for a primary. */

@@ -81,7 +81,14 @@ export class SessionCheckout {
 
   #decide(connection: BackendConnection, request: CheckoutRequest): CheckoutDecision {
     const { state, backends, catalog } = this.#components;
-    return decideCheckout(connection, describeSessionForCheckout(state, backends), request, catalog.lookup.snapshot);
+    const session = describeSessionForCheckout(state, backends);
+    const isBesideTransaction = connection.role === 'primary' && state.isTransactionOnReplica;
+    return decideCheckout(
+      connection,
+      isBesideTransaction ? { ...session, status: 'I', hasBackendTransaction: false } : session,
+      request,
+      catalog.lookup.snapshot,
+    );
   }
 
   async #reset(connection: BackendConnection, step: ResetStep, setTransactionSql: string | null): Promise<void> {

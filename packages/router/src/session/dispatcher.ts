@@ -7,7 +7,6 @@
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { getStandbyClusterSource, routeReason } from '@understudy/core/routing';
-import type { Statement } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { diskFullError, queryCanceledError, RouterFailure } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -47,11 +46,9 @@ type Components = SessionComponents<
   | 'backends'
   | 'responder'
   | 'readCounter'
+  | 'snapshots'
   | 'recordRoute'
 >;
-
-const isDdlMaintenanceOrLock = ({ reason }: Statement): boolean =>
-  reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
 
 /** Dispatches the request at the head of a session's queue. */
 export class RequestDispatcher {
@@ -90,7 +87,13 @@ export class RequestDispatcher {
       sharedReader,
       this.#primary,
     );
-    this.#replicaTransaction = new ReplicaTransactionDispatcher(components, waiter, this.#sender, auditor);
+    this.#replicaTransaction = new ReplicaTransactionDispatcher(
+      components,
+      waiter,
+      this.#sender,
+      auditor,
+      this.#primary,
+    );
   }
 
   /** The path of a request. Each step either passes the request on, finishes it, or makes it wait. */
@@ -153,12 +156,8 @@ export class RequestDispatcher {
         return this.#replicaTransaction.dispatchInTransaction(request, this.#transactionConnection!);
       case 'move':
         return this.#replicaTransaction.moveToPrimary(request, this.#transactionConnection!, route.reason);
-      case 'primary': {
-        const protectionWait = this.#protectReplicaReadsFromDdl(request);
-        return protectionWait === null
-          ? this.#primary.dispatch(request, route.reason)
-          : this.#waiter.blockOnCancellable(request, protectionWait);
-      }
+      case 'primary':
+        return this.#primary.dispatch(request, route.reason);
       case 'read':
         return this.#reads.dispatch(request, route.level);
       default:
@@ -206,7 +205,7 @@ export class RequestDispatcher {
       inFlight.size > 0 ||
       this.#transactionConnection !== null ||
       !(isSyntacticallyRead(request) || request.effects.some(({ kind }) => kind === 'declare-cursor')) ||
-      !request.progress.claimWait('catalog')
+      !request.progress.claimCatalogWait()
     )
       return null;
     const waitMs = catalog.getReadWaitMs(context.options.freshWaitMs);
@@ -219,21 +218,6 @@ export class RequestDispatcher {
     const { snapshot } = catalog.lookup;
     if (names === null || snapshot === null || !complete) return false;
     return texts.every(text => classifier.avoidsTemporaryObjects(text, names, snapshot.index));
-  }
-
-  /**
-   * Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise the replicas would cancel
-   * those reads while replaying the DDL. Returns null if there is nothing to wait for.
-   */
-  #protectReplicaReadsFromDdl(request: ClientRequest): Promise<void> | null {
-    const { context, inFlight } = this.#components;
-    if (
-      inFlight.size > 0 ||
-      !request.statements.some(isDdlMaintenanceOrLock) ||
-      !request.progress.claimWait('replica-reads')
-    )
-      return null;
-    return context.longReads.protectReadsFromDdl();
   }
 
   #respondLocally(request: ClientRequest): DispatchResult {

@@ -6,6 +6,7 @@ import {
   type ConsistencyLevel,
   createSessionConsistencyState,
   getStandbyClusterSource,
+  narrowView,
   ReadWait,
   type RouteDecision,
   type RouteReason,
@@ -81,7 +82,7 @@ export async function explainRoute(
   });
   switch (route.kind) {
     case 'read':
-      return { ...(await explainRead(context, routerSettings, route.level)), parsed };
+      return { ...(await explainRead(context, user, routerSettings, route.level)), parsed };
     case 'primary':
       return primary === null
         ? {
@@ -120,16 +121,18 @@ async function classify({ classifier, catalog }: DatabaseCaches, sql: string): P
 }
 
 async function explainRead(
-  { freshness, topologyTracker }: SessionContext,
+  { freshness, positions }: SessionContext,
+  role: string,
   { route: preference }: RouterSettings,
   level: ConsistencyLevel,
 ): Promise<Omit<ExplainedRoute, 'parsed'>> {
   const barrier = freshness.createBarrier();
   const consistencyState = createSessionConsistencyState();
   const wait = new ReadWait(barrier);
+  const placement = { role, isLong: false, avoidedReplicaId: null };
   const chooseServer = (): RouteDecision =>
     freshness.routeRead(
-      { preference, level, batchReplicaId: null, waitedMs: freshness.countWaitMs(wait) },
+      { ...placement, preference, level, batchReplicaId: null, waitedMs: freshness.countWaitMs(wait) },
       barrier,
       consistencyState,
     );
@@ -142,8 +145,9 @@ async function explainRead(
   const reason = routeReason(choice.reason);
   if (choice.kind === 'primary') return { destination: 'primary', servers: [choice.server.id], reason };
   if (choice.kind !== 'replica') return { destination: 'none', servers: [], reason };
-  const usable = topologyTracker.topology.replicas
-    .map(({ id }) => id)
+  const usable = narrowView(positions.view, placement, preference, performance.now())
+    .candidates.filter(candidate => candidate !== positions.view.primary)
+    .map(({ server }) => server.id)
     .filter(id => freshness.canPipelineOn(id, level, barrier, consistencyState));
   return { destination: 'replica', servers: [...new Set([choice.replica.server.id, ...usable])], reason };
 }

@@ -180,6 +180,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     this.#components.context.stats.countRetry(`lane-${reason}`);
     if (reason === 'lost')
       return this.#retry(read, from, { kind: 'lost', member: from.member, atMs: performance.now() });
+    if (reason === 'slow') return this.#retry(read, from, { kind: 'slow', member: from.member });
     if (reason === 'too-large') recordStatementRunStats(read.request.texts[0]!, 0, ASSUMED_OVERSIZED_RESPONSE_BYTES);
     this.#retry(read, from, { kind: reason === 'anew' ? 'failed' : 'no-lane' });
   }

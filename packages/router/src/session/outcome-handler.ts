@@ -108,7 +108,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
         ),
       );
     if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, sideEffects);
-    else this.#onCompletedOnPrimary(entry, status, sideEffects);
+    else if (!entry.isStandalone) this.#onCompletedOnPrimary(entry, status, sideEffects);
   }
 
   #onCompletedOnReplica(

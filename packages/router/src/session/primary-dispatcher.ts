@@ -15,7 +15,9 @@ import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionCheckout } from './checkout.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 
-type Components = SessionComponents<'context' | 'client' | 'state' | 'inFlight' | 'backends' | 'responder'>;
+type Components = SessionComponents<
+  'context' | 'client' | 'state' | 'inFlight' | 'backends' | 'responder' | 'snapshots'
+>;
 
 /** Gets the session a connection to the primary, and sends requests on it. */
 export class PrimaryDispatcher {
@@ -44,6 +46,7 @@ export class PrimaryDispatcher {
     const { context, state, backends, inFlight, responder } = this.#components;
     const last = inFlight.last;
     if (last !== undefined && last.connection.role !== 'primary') return 'blocked';
+    this.#components.snapshots.releaseIfUnused();
     const { topology } = context.topologyTracker;
     const { term, primary } = topology;
     const { transaction } = state;

@@ -10,6 +10,7 @@ import {
   type RouteReason,
   type RouteReasonCode,
   routeReason,
+  STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
@@ -30,7 +31,9 @@ import type { PrimaryDispatcher } from './primary-dispatcher.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 import type { SharedReader } from './shared-read.ts';
 
-type Components = SessionComponents<'context' | 'sendContext' | 'state' | 'inFlight' | 'backends' | 'responder'>;
+type Components = SessionComponents<
+  'context' | 'sendContext' | 'state' | 'inFlight' | 'backends' | 'responder' | 'snapshots'
+>;
 
 const FRESH_REPLICA = routeReason('fresh-replica');
 
@@ -65,16 +68,27 @@ export class ReadDispatcher {
     this.#primary = primary;
   }
 
-  dispatch(request: ClientRequest, level: ConsistencyLevel): DispatchResult {
-    const { context, state, backends, inFlight, sendContext } = this.#components;
+  dispatch(request: ClientRequest, requestedLevel: ConsistencyLevel): DispatchResult {
+    const { context, state, backends, inFlight, sendContext, snapshots } = this.#components;
     const { freshness } = context;
     const { routerSettings, consistencyState, settings } = state;
     const last = inFlight.last;
+    const transport = chooseTransport(request, state, {
+      allowsLanes: last === undefined && context.options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining,
+      hasSharedLogin: backends.user.connectionSharing === 'shared',
+      identity: backends,
+      sendContext,
+    });
+    // No read stays on a lane for long enough to need protection.
+    const protection = transport.connection === 'lane' ? null : snapshots.prepare(request);
+    if (protection !== null)
+      return protection === 'blocked' ? protection : this.#waiter.blockOnCancellable(request, protection);
+    const level = snapshots.isHolding ? STRONG_CONSISTENCY : requestedLevel;
     // No commit can change the answer to a pool's ping, so a ping causes no probe. In a transaction it may take the
     // snapshot for later reads.
     const isPing = state.status === 'I' && last === undefined && isOnlyLiterals(request);
     const wait = request.progress.beginRead(request.bytes, () =>
-      freshness.createBarrier(isPing ? 'this-router' : undefined),
+      freshness.createBarrier(snapshots.isHolding ? 'everybody' : isPing ? 'this-router' : undefined),
     );
     const { barrier } = wait;
     if (last !== undefined) {
@@ -88,12 +102,7 @@ export class ReadDispatcher {
         level.kind === 'strong' && last.connection.role === 'replica' && freshness.isBarrierPending(barrier);
       return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(barrier)) : 'blocked';
     }
-    const transport = chooseTransport(request, state, {
-      allowsLanes: context.options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining,
-      hasSharedLogin: backends.user.connectionSharing === 'shared',
-      identity: backends,
-      sendContext,
-    });
+
     if (transport.mayShare && this.#sharedReader.enter(request, level) === 'wait') return 'blocked';
     const { replica } = backends;
     if (replica !== null && freshness.canPipelineOn(replica.member, level, barrier, consistencyState)) {
@@ -101,13 +110,19 @@ export class ReadDispatcher {
     }
     if (replica !== null) backends.release(replica);
     const lanes = transport.connection === 'lane' ? this.#multiplexedReader : null;
+    const delay = request.progress.lastDelay;
     const batchReplicaId =
-      this.#sharedReader.followersReplicaId ?? (lanes && context.lanes.getBatchServer(backends.user, settings.current));
+      (delay?.kind === 'slow' ? delay.member : null) ??
+      this.#sharedReader.followersReplicaId ??
+      (lanes && context.lanes.getBatchServer(backends.user, settings.current));
     const routeQuery = {
       preference: routerSettings.route,
       level,
       waitedMs: freshness.countWaitMs(wait),
       batchReplicaId,
+      role: backends.user.identity.user,
+      isLong: lanes === null && snapshots.isLong(request),
+      avoidedReplicaId: delay?.kind === 'moved' ? delay.member : null,
     };
     // A read whose probe went unanswered does not speculate again. While probes fail, it would do so forever.
     const speculation =
@@ -122,6 +137,8 @@ export class ReadDispatcher {
     const reason = routeReason(decision.reason);
     switch (decision.kind) {
       case 'primary': {
+        // Otherwise the read would join a holder again after each wait for the primary.
+        if (snapshots.isHolding) request.progress.recordAttempt({ kind: 'needs-primary', reason });
         // A read in a transaction opens that transaction, because the primary would commit any write that the
         // classification has missed.
         const mayUseLane = backends.primary === null && state.status === 'I';
@@ -132,7 +149,11 @@ export class ReadDispatcher {
       }
       case 'replica': {
         const { server } = decision.replica;
-        return lanes?.send(request, server, 'replica', reason) ?? this.#sendToReplica(request, server, reason);
+        if (lanes === null) return this.#sendToReplica(request, server, reason);
+        const result = lanes.send(request, server, 'replica', reason);
+        if (result !== null) return result;
+        request.progress.recordAttempt({ kind: 'no-lane' });
+        return this.dispatch(request, requestedLevel);
       }
       case 'wait-probe':
       case 'wait-replay':

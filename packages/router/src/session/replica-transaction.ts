@@ -2,22 +2,31 @@
 // Otherwise the work moves to the primary. `RequestDispatcher` calls this module for each request of a
 // transaction on a replica, and for each continuation of a partly sent request.
 
-import { describeRouteReason, getStandbyClusterSource, type RouteReason, routeReason } from '@understudy/core/routing';
+import {
+  describeRouteReason,
+  getStandbyClusterSource,
+  type RouteReason,
+  routeReason,
+  STRONG_CONSISTENCY,
+} from '@understudy/core/routing';
 import { continuesAfterFailedTransaction, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { transactionReplayFailedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
+import { forceTransactionIntoFailedState } from '../recovery/replay.ts';
 import { type ClientRequest, onlyFetchesFromPortals, referencedStatements } from '../requests/client-request.ts';
+import { isPlainReadRequest } from '../requests/leading-requests.ts';
 import { mayFetchFromPortalLater } from '../requests/portals.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { SessionAuditor } from './auditor.ts';
+import type { PrimaryDispatcher } from './primary-dispatcher.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 import { canRunInReplicaTransaction, getConsistencyLevel } from './route.ts';
 import { isPrimary } from './unlisted-replica.ts';
 
-type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'responder'>;
+type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'responder' | 'snapshots'>;
 
 /** Dispatches requests whose transaction, or whose earlier messages, are already on a backend. */
 export class ReplicaTransactionDispatcher {
@@ -25,8 +34,16 @@ export class ReplicaTransactionDispatcher {
   readonly #waiter: RequestWaiter;
   readonly #sender: RequestSender;
   readonly #auditor: SessionAuditor;
+  readonly #primary: PrimaryDispatcher;
 
-  constructor(components: Components, waiter: RequestWaiter, sender: RequestSender, auditor: SessionAuditor) {
+  constructor(
+    components: Components,
+    waiter: RequestWaiter,
+    sender: RequestSender,
+    auditor: SessionAuditor,
+    primary: PrimaryDispatcher,
+  ) {
+    this.#primary = primary;
     this.#components = components;
     this.#waiter = waiter;
     this.#sender = sender;
@@ -38,19 +55,39 @@ export class ReplicaTransactionDispatcher {
    * because at READ COMMITTED each statement must see everything that was committed before the statement began.
    */
   dispatchInTransaction(request: ClientRequest, connection: BackendConnection): DispatchResult {
-    const { context, state, inFlight } = this.#components;
+    const { context, state, inFlight, snapshots } = this.#components;
+    if (state.status === 'E' && connection.status === 'T' && inFlight.size === 0)
+      return this.#waiter.blockOn(forceTransactionIntoFailedState(connection));
+    const protection = snapshots.prepare(request);
+    if (protection !== null)
+      return protection === 'blocked' ? protection : this.#waiter.blockOnCancellable(request, protection);
     if (!this.#takesNewSnapshot(request) || this.#isReplicaFreshEnough(request, connection))
       return this.#sender.send(request, connection, routeReason('read-only-transaction'));
     if (inFlight.size > 0) return 'blocked';
     // Wait briefly for the replica to catch up, and then move the transaction to the primary. Wait longer if the
     // transaction's statements cannot be run again on the primary, because the move would then fail the transaction.
     const { freshWaitMs, holdTimeoutMs } = context.options;
-    const waitResult = this.#waitForWalReplay(
-      request,
-      connection,
-      state.transaction?.replayDisabledReason === null ? freshWaitMs : holdTimeoutMs,
+    const reason = routeReason('replica-behind', connection.member);
+    if (this.#canReadBesideTransaction(request))
+      return this.#waitForWalReplay(request, connection, freshWaitMs) ?? this.#primary.dispatch(request, reason);
+    const timeoutMs = state.transaction?.replayDisabledReason === null ? freshWaitMs : holdTimeoutMs;
+    return this.#waitForWalReplay(request, connection, timeoutMs) ?? this.moveToPrimary(request, connection, reason);
+  }
+
+  /**
+   * Returns true if the primary can run the read in autocommit mode while the transaction keeps its cursors on the
+   * replica. Replay may be waiting for those cursors, so the replica might never catch up.
+   */
+  #canReadBesideTransaction(request: ClientRequest): boolean {
+    const { status, transaction, isTransactionReadCommitted } = this.#components.state;
+    return (
+      status === 'T' &&
+      isTransactionReadCommitted &&
+      !transaction?.hasOnlySetup &&
+      !transaction?.mayHaveChangedSettings &&
+      isPlainReadRequest(request) &&
+      !mayFetchFromPortalLater(request)
     );
-    return waitResult ?? this.moveToPrimary(request, connection, routeReason('replica-behind', connection.member));
   }
 
   /**
@@ -147,10 +184,13 @@ export class ReplicaTransactionDispatcher {
   #isReplicaFreshEnough(request: ClientRequest, connection: BackendConnection): boolean {
     const { context, state } = this.#components;
     if (getStandbyClusterSource(context.topologyTracker.topology) !== null) return true;
-    const { barrier } = request.progress.beginRead(request.bytes, () => context.freshness.createBarrier());
+    const { isHolding } = this.#components.snapshots;
+    const { barrier } = request.progress.beginRead(request.bytes, () =>
+      context.freshness.createBarrier(isHolding ? 'everybody' : undefined),
+    );
     return context.freshness.canPipelineOn(
       connection.member,
-      getConsistencyLevel(request, state, 'read-write'),
+      isHolding ? STRONG_CONSISTENCY : getConsistencyLevel(request, state, 'read-write'),
       barrier,
       state.consistencyState,
     );

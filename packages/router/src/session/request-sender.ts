@@ -50,6 +50,7 @@ type Components = SessionComponents<
   | 'backends'
   | 'responder'
   | 'readCounter'
+  | 'snapshots'
   | 'recordRoute'
 >;
 
@@ -89,7 +90,8 @@ export class RequestSender {
       return this.#waiter.blockOn(this.#recovery.replayOnConnection(request, transaction, connection));
 
     const leadingRead = connection.role === 'replica' ? state.classifyRead(request) : null;
-    const isStandalone = leadingRead === 'standalone';
+    const isStandalone =
+      leadingRead === 'standalone' || (connection.role === 'primary' && state.isTransactionOnReplica);
     const mustBegin = !isStandalone && transaction?.place.kind === 'deferred';
     const statusBefore = isStandalone ? 'I' : this.predictedStatus;
     if (
@@ -110,7 +112,7 @@ export class RequestSender {
       }
     }
     if (mustBegin) beginTransactionOn(transaction, connection, request);
-    else if (inFlight.size === 0) takeSkippedSnapshot(request, state, connection);
+    else if (inFlight.size === 0 && !isStandalone) takeSkippedSnapshot(request, state, connection);
 
     const commit = createPendingCommit(this.#components, request, connection, statusBefore);
     if (commit !== null) requestAddressAndServerRunId(connection);
@@ -153,6 +155,8 @@ export class RequestSender {
       connection.record({ kind: 'sequences-taken', session: backends });
     if (connection.role === 'primary')
       state.unloggedData.record(request, classifier, catalog, state.transactionHasWritten);
+    if (connection.role === 'replica')
+      this.#components.snapshots.beforeSend(request, connection, inFlight.last!.statusBefore);
     backends.countRequest();
     if (!backends.usesLoginSettings(state.settings.startupSettings))
       request.progress.addInternalCommands(

@@ -19,6 +19,7 @@ import { SessionBackends } from '../frontend/session-backends.ts';
 import type { AllComponents, RouteListener, SessionLoop } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
 import { getInitialParameterStatus } from '../frontend/session-startup.ts';
+import { SnapshotProtection } from '../frontend/snapshot-protection.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../recovery/replay-trigger.ts';
 import { SessionLossHandler } from '../recovery/session-loss-handler.ts';
@@ -26,6 +27,9 @@ import {
   appendMessage,
   type ClientMessage,
   type ClientRequest,
+  mayCommit,
+  mayCommitInternally,
+  mayWriteDespiteClassification,
   retainCopyDataForReplay,
 } from '../requests/client-request.ts';
 import { RequestQueue } from '../requests/request-queue.ts';
@@ -34,7 +38,6 @@ import type { RouterSettings } from '../state/router-settings.ts';
 import { SessionSettings } from '../state/session-settings.ts';
 import { createSessionState } from '../state/session-state.ts';
 import { RequestDispatcher } from './dispatcher.ts';
-import type { LongReadMonitorSession } from './long-reads.ts';
 import { MultiplexedReader } from './multiplexed-read.ts';
 import { RequestOutcomeHandler } from './outcome-handler.ts';
 import { SharedReader } from './shared-read.ts';
@@ -79,7 +82,7 @@ export interface SessionOptions {
  * only on the connection that is running the previous request. Every event that may unblock the queue calls {@link
  * processQueue}, which decides from the current state.
  */
-export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts, LongReadMonitorSession {
+export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts {
   readonly #socket: ClientSocket;
   readonly #components: AllComponents;
   readonly #scanner: FrameScanner;
@@ -141,6 +144,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       backends: new SessionBackends(context, inFlight, user),
       responder: new LocalResponder(context, state, client, user),
       readCounter: new SessionReadCounter(context.stats, state, user),
+      snapshots: new SnapshotProtection({ context, state, inFlight, catalog, user }),
       recordRoute: (request, route) => {
         state.recordRoute(route);
         const heldSinceMs = request.progress.endHold();
@@ -333,6 +337,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#isProcessingQueue = false;
     const { context, state, inFlight } = this.#components;
     if (!mustRetakeLocks(state)) context.replayGate.leave(state);
+    if (!this.#waiter.isWaiting) this.#components.snapshots.releaseIfUnused();
     this.#releaseIdleConnections();
     if (inFlight.size === 0 && !this.#waiter.isWaiting) this.#unlistedReplica.onIdle();
     this.#updateBackpressure();
@@ -403,7 +408,12 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (replica !== null && replica.isIdle) backends.release(replica);
     else if (state.isTransactionOnReplica && state.isTransactionMovable)
       (this.#idleTimer ??= setTimeout(() => this.#leaveReplica(), REPLICA_IDLE_TIMEOUT_MS).unref()).refresh();
-    if (primary !== null && primary.isIdle && !state.hasBackendTransaction && !this.#keepOrDiscardPrimary(primary))
+    if (
+      primary !== null &&
+      primary.isIdle &&
+      (!state.hasBackendTransaction || state.isTransactionOnReplica) &&
+      !this.#keepOrDiscardPrimary(primary)
+    )
       backends.release(primary);
   }
 
@@ -591,7 +601,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (this.#sharedReader.cancel()) return this.resume();
     const multiplexedRequest = this.#multiplexedReader.abandon();
     if (multiplexedRequest !== null) {
-      // Do not cancel on the server, because the lane may be running another client's read by now.
+      // The lane may be running another client's read by now. It stops this one by itself if it is slow.
       responder.sendError(multiplexedRequest, queryCanceledError(), state.markStatementFailed());
       this.resume();
     } else if (this.#waiter.cancel()) this.flushClient();
@@ -615,11 +625,22 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#waiter.cancel();
     this.#multiplexedReader.abandon();
     this.#sharedReader.abandon();
+    this.#components.snapshots.release();
+    // A server lets a commit finish after its client has gone. Any other work is of no use now.
+    const mayBeCommitting = [...this.#components.inFlight].some(
+      ({ request, connection, statusBefore }) =>
+        connection.role === 'primary' &&
+        (mayCommit(request, statusBefore, statusBefore !== 'I') ||
+          mayCommitInternally(request) ||
+          mayWriteDespiteClassification(request)),
+    );
+
     for (const { connection } of this.#components.inFlight) {
       this.#components.context.freshness.onReadAbandoned(connection.member);
       // Close the connection even if all responses have arrived. A request without its Sync is an open implicit
       // transaction, which the next client's Sync would commit.
-      connection.discard(new Error('the client is gone'));
+      if (mayBeCommitting) connection.discard(new Error('the client is gone'));
+      else connection.abort();
       this.#components.backends.detach(connection);
     }
     this.#components.client.flush();

@@ -14,7 +14,7 @@ import {
 } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { ReplicaRun } from '../freshness/replica-poll.ts';
-import type { ClientRequest } from '../requests/client-request.ts';
+import { type ClientRequest, getSideEffectsOfCalledCode } from '../requests/client-request.ts';
 import { isSetupRequest } from '../requests/leading-requests.ts';
 
 /** Limits on the record of a transaction. A larger transaction cannot be replayed. */
@@ -119,6 +119,8 @@ class Transaction {
    * time at which the last one completed (monotonic clock). See `recovery/unnoticed-writes.ts`.
    */
   leadingPrimaryReads: { readonly generation: number; readonly lastAtMs: number } | null = null;
+  /** True if the transaction may have changed a setting, so that its reads could give other results outside it. */
+  mayHaveChangedSettings = false;
   #isolationOverride: TransactionModes['isolation'] = null;
   readonly #recordedRequests: RecordedRequest[] = [];
   #recordedBytes = 0;
@@ -217,6 +219,9 @@ class Transaction {
     returnedRows: readonly Buffer[] = [],
     ranInFailedTransaction: boolean = false,
   ): void {
+    this.mayHaveChangedSettings ||=
+      getSideEffectsOfCalledCode(request) !== 'nothing' ||
+      request.effects.some(({ kind }) => !kind.endsWith('-cursor'));
     if (this.replayDisabledReason !== null) return;
     if (digest === null) return this.disableReplay('one of its answers was too long');
     this.#recordedBytes += returnedRows.reduce((sum, { length }) => sum + length, request.bytes);

@@ -4,7 +4,7 @@ import { connect } from 'node:net';
 import { encodeStartupMessage, frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -295,132 +295,6 @@ describe('backend processes', () => {
       c.send(encodeQuery(texts.at(-1) ?? ''));
       return await readUntilClosed(c);
     });
-  });
-
-  test.each([
-    ['pg_cancel_backend', 'canceling statement due to user request'],
-    ['pg_terminate_backend', 'terminating connection due to administrator command'],
-  ])(
-    'a long read on any server shows in pg_stat_activity through the proxy, and can be ended by %s',
-    async (by, why) => {
-      const [reader, operator] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
-      const reading = reader.query('SELECT pg_sleep($1), pg_is_in_recovery() LIMIT 1', [60]).then(
-        () => 'answered',
-        (error: pg.DatabaseError) => error.message,
-      );
-      const ended = await eventually(async () => {
-        const found = await operator.query(
-          `SELECT ${by}(pid) AS done FROM pg_stat_activity WHERE state = 'active' AND query LIKE 'SELECT pg_sleep($1), %' AND wait_event = 'PgSleep'`,
-        );
-        return found.rowCount === 1 && found.rows;
-      }, 'the read is shown');
-      expect(ended).toEqual([{ done: true }]);
-      expect(await reading).toBe(why);
-    },
-  );
-
-  /**
-   * Keeps a read running by not consuming its rows. Once `isReadRunning` is true, alters its table and checks that the
-   * ALTER waits for the read.
-   */
-  async function alterTableDuringRead(
-    table: string,
-    isReadRunning: (operator: pg.Client) => Promise<unknown>,
-    text: string = `SELECT i, repeat('x', 50000) FROM ${table}`,
-  ): Promise<void> {
-    await sql(fixture.primary, `CREATE TABLE ${table} AS SELECT generate_series(1, 1000) AS i`);
-    const [reader, operator] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
-    const { stream } = reader.connection;
-    stream.pause();
-    const reading = reader.query(text);
-    await eventually(() => isReadRunning(operator), 'the read is running');
-    const changing = operator.query(`ALTER TABLE ${table} ADD COLUMN j int`);
-    const waiting = "SELECT FROM pg_stat_activity WHERE query LIKE 'ALTER TABLE%' AND wait_event_type = 'Lock'";
-    await eventually(async () => (await sql(fixture.primary, waiting)).length, 'the change waits').finally(() =>
-      stream.resume(),
-    );
-    expect((await reading).rowCount).toBe(1000);
-    await changing;
-  }
-
-  test('ALTER TABLE waits for a long read of the table', async () => {
-    const shown = "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT i, repeat%' AND wait_event = 'PgSleep'";
-    await alterTableDuringRead('long', async operator => (await operator.query(shown)).rowCount);
-  });
-
-  test('ALTER TABLE waits for a read that has just started', async () => {
-    const running =
-      "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT i, repeat%young' AND now() - query_start > '50 ms'";
-    await alterTableDuringRead('young', async () => (await sql(fixture.replicas[0] as TestMember, running)).length);
-  });
-
-  test.each([
-    ['paged', "SELECT i, repeat('x', 50000) FROM paged LIMIT 1000 OFFSET 0"],
-    ['tagged', "SELECT i, repeat('x', 50000) FROM tagged; /* controller='export' */"],
-    ['copied', "COPY (SELECT i, repeat('x', 50000) FROM copied) TO STDOUT (FORMAT csv)"],
-  ])('ALTER TABLE waits for a read that is %s', async (table, text) => {
-    const running = `SELECT FROM pg_stat_activity WHERE query LIKE '%FROM ${table}%' AND state = 'active' AND now() - query_start > '50 ms'`;
-    await alterTableDuringRead(table, async () => (await sql(fixture.replicas[0] as TestMember, running)).length, text);
-  });
-
-  const beginOnReplica = (c: pg.Client): Promise<unknown> =>
-    eventually(async () => {
-      await c.query('BEGIN READ ONLY');
-      if ((await c.query('SELECT pg_is_in_recovery() AS is')).rows[0].is) return true;
-      await c.query('ROLLBACK');
-      return false;
-    }, 'the transaction runs on a replica');
-
-  test('a long read outlasts a statement_timeout that its transaction has disabled', async () => {
-    const reader = await connectClient(fixture);
-    await reader.query('SET statement_timeout = 1000');
-    await beginOnReplica(reader);
-    await reader.query('SET LOCAL statement_timeout = 0');
-    const reading = reader.query('SELECT pg_sleep(60) AS lifted').catch(() => null);
-    const outlasts = `SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep(60) AS lifted%OFFSET%'
-      AND wait_event = 'PgSleep' AND now() - query_start > '1100 ms'`;
-    await eventually(
-      async () => (await sql(fixture.primary, outlasts)).length,
-      'the session has been shown for longer than the timeout',
-    );
-    await reading;
-    await reader.end();
-  });
-
-  test.each([
-    ['by_path', ['SET LOCAL search_path = nowhere, by_path']],
-    ['by_role', ['SET LOCAL ROLE by_role']],
-    [
-      'by_savepoint',
-      ['SET search_path = by_savepoint', 'SAVEPOINT s', 'SET LOCAL search_path = nowhere', 'ROLLBACK TO s'],
-    ],
-  ])('a long read locks the table that the name resolves to in its transaction: %s', async (tenant, texts) => {
-    await sql(fixture.primary, `CREATE ROLE ${tenant}; CREATE SCHEMA AUTHORIZATION ${tenant} CREATE TABLE own (i int)`);
-    const reader = await connectClient(fixture);
-    await eventually(
-      async () => (await reader.query(`TABLE ${tenant}.own`)) && (await lastRoute(reader)).startsWith('n2'),
-      'the table is read on the replica',
-    );
-    await beginOnReplica(reader);
-    for (const text of texts) await reader.query(text);
-    const reading = reader.query('SELECT pg_sleep(60), count(*) FROM own').catch(() => null);
-    const holds = `SELECT pg_cancel_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
-      WHERE relation = '${tenant}.own'::regclass AND query LIKE '%OFFSET%' AND wait_event = 'PgSleep'`;
-    await eventually(async () => (await sql(fixture.primary, holds)).length, 'the primary holds a lock on the table');
-    await reading;
-    await reader.end();
-  });
-
-  test('a long read holds no locks on the primary after its router stops', async () => {
-    const leaving = await startExtraProxy(fixture, {});
-    const reader = await connectClient(leaving);
-    await beginOnReplica(reader);
-    void reader.query('SELECT pg_sleep(60) AS orphan').catch(() => null);
-    const shown =
-      "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep(60) AS orphan%OFFSET%' AND wait_event = 'PgSleep'";
-    await eventually(async () => (await sql(fixture.primary, shown)).length, 'the read is shown');
-    await leaving.proxy.stop();
-    await eventually(async () => (await sql(fixture.primary, shown)).length === 0, 'the read is no longer shown');
   });
 });
 

@@ -44,6 +44,7 @@ export function buildProxyOptions(
     replicaMaxLagBytes: settings.routing.replicaMaxLagBytes,
     zone: settings.routing.zone,
     functions: { allow: settings.routing.allowFunctions, deny: settings.routing.denyFunctions },
+    roleReplicas: settings.routing.roleReplicas,
     levels: { roles: settings.routing.roleConsistency, databases: settings.routing.databaseConsistency },
     workers: settings.proxy.workers,
     maxHeld: settings.proxy.maxHeld,

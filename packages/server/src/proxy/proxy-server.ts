@@ -225,6 +225,7 @@ export class ProxyServer {
       holds: this.#stats.holds,
       holdFailures: this.#stats.holdFailures,
       unreadableCatalogs: context?.databases.unreadableCount || undefined,
+      stallingReplicas: context?.freshness.stallingReplicas,
       readRoutes: this.#stats.readRoutes.report(performance.now()),
       listening: components?.server.listening ? this.#address(components.server) : null,
     };

@@ -175,7 +175,11 @@ function archiveAlarms({ archive, state }: StatusInputs): readonly Alarm[] {
 
 function routerAlarms({ router, state }: StatusInputs): readonly Alarm[] {
   const [member, code] = [state.rule?.primary, 'catalog-unreadable' satisfies AlarmCode];
-  return router.traffic?.unreadableCatalogs && member ? [{ member, code }] : [];
+  const stalls = (router.traffic?.stallingReplicas ?? []).map(id => ({
+    member: id,
+    code: 'reads-stall' satisfies AlarmCode,
+  }));
+  return router.traffic?.unreadableCatalogs && member ? [{ member, code }, ...stalls] : stalls;
 }
 
 function describeArchiveAlarm({ archive }: StatusInputs): readonly string[] {

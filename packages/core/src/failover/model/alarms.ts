@@ -50,6 +50,7 @@ export type AlarmCode =
   | 'archive-refused'
   | 'archive-unrestorable'
   | 'catalog-unreadable'
+  | 'reads-stall'
   | ServerProblemAlarmCode;
 
 /** Alarms for problems that an agent finds on its own server. None of them triggers a failover. */
@@ -415,6 +416,13 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     remedy:
       '`understudy events` names the database and the cause. The router needs a connection to the database, and SELECT on the tables of pg_catalog.',
     cleared: 'The router can read the system catalogs again.',
+  },
+  'reads-stall': {
+    problem: 'Reads hang on {member}, although they are quick on other servers and {member} answers health checks.',
+    effect:
+      'Writes and reads work. The router runs the waiting reads elsewhere, and tries {member} again at intervals of up to 30 seconds.',
+    remedy: 'Check the disk, the memory and the CPU of the machine of {member}.',
+    cleared: 'Reads no longer hang on {member}.',
   },
   'data-unreadable': {
     problem: 'PostgreSQL on {member} cannot be started, because its control file (pg_control) cannot be read.',

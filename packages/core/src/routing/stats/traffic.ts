@@ -69,6 +69,8 @@ export interface RouterTraffic {
   readonly holdFailures: CountsByName;
   /** Number of databases in use whose catalog cannot be read, summed over workers. Absent if there are none. */
   readonly unreadableCatalogs?: number | undefined;
+  /** The replicas that are ejected, or were recently, because their reads stall. Absent if there are none. */
+  readonly stallingReplicas?: readonly string[] | undefined;
   readonly readRoutes: ReadRouteStats;
 }
 
@@ -94,6 +96,9 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
     holds: addHistograms(a.holds, b.holds),
     holdFailures: sumCountsByName(a.holdFailures, b.holdFailures),
     unreadableCatalogs: (a.unreadableCatalogs ?? 0) + (b.unreadableCatalogs ?? 0) || undefined,
+    stallingReplicas: (a.stallingReplicas ?? b.stallingReplicas) && [
+      ...new Set([...(a.stallingReplicas ?? []), ...(b.stallingReplicas ?? [])]),
+    ],
     readRoutes: sumReadRoutes(a.readRoutes, b.readRoutes),
   };
 }
@@ -137,7 +142,7 @@ export function mergePoolUsage(pools: readonly PoolUsage[]): readonly PoolUsage[
  * Returns the metrics to keep for a router that has exited: its counters, with the gauges cleared.
  */
 export function withTrafficGaugesCleared(traffic: RouterTraffic): RouterTraffic {
-  const { unreadableCatalogs: _, readRoutes, ...rest } = traffic;
+  const { unreadableCatalogs: _, stallingReplicas: __, readRoutes, ...rest } = traffic;
   return {
     ...rest,
     readRoutes: readRoutes && { total: readRoutes.total, recent: {} },

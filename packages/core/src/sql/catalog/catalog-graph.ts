@@ -52,11 +52,20 @@ function fromKey(key: string): readonly [role: number, id: string] {
 /** Returns the ID of writing to a relation, given the ID of reading it. */
 export const toWriteId = (id: string): string => `w${id.slice(1)}`;
 
+/** What a read can reach that schema changes on the primary do not protect on a replica. */
+export interface ReadReach {
+  /** The OIDs of the partitioned tables. */
+  readonly partitionedTables: readonly string[];
+  /** True if a function reads tables. It plans each query when it gets there, long after the snapshot was taken. */
+  readonly plansWhileRunning: boolean;
+}
+
 /** Computes and caches the effects of objects and names. A graph is valid until its index changes. */
 export class CatalogGraph {
   readonly index: CatalogIndex;
   readonly #effects = new DependencyClosure(key => this.#describe(...fromKey(key)));
   readonly #mutability = new DependencyClosure(key => this.#describeMutability(...fromKey(key)));
+  readonly #reaches = new Map<string, ReadReach>();
   readonly #schemaCounts = new Map<string, number>();
   readonly #summaries = new Map<number, CodeSummary>();
 
@@ -79,6 +88,28 @@ export class CatalogGraph {
       ...((flags & EffectFlag.unrepeatable) !== 0 && { isUnrepeatable: true }),
       ...((flags & EffectFlag.unloggedData) !== 0 && { usesUnloggedData: true }),
     };
+  }
+
+  /** Follows a node through views, policies and functions. */
+  getReach(role: number, id: string): ReadReach {
+    const start = toKey(role, id);
+    const known = this.#reaches.get(start);
+    if (known !== undefined) return known;
+    const reach = { partitionedTables: [] as string[], plansWhileRunning: false };
+    const isRelation = (node: string): boolean =>
+      node === ANY_RELATION || node.startsWith(NameNode.read) || this.index.relations.get(node) !== undefined;
+    const visited = new Set([start]);
+    for (const key of visited) {
+      const [nodeRole, node] = fromKey(key);
+      if (this.index.partitionedTables.has(node)) reach.partitionedTables.push(node.slice(1));
+      for (const to of this.#describe(nodeRole, node).dependencies) {
+        reach.plansWhileRunning ||= this.index.functions.get(node) !== undefined && isRelation(fromKey(to)[1]);
+        visited.add(to);
+      }
+    }
+    // Names without an object are not cached, because clients can send any number of them.
+    if (visited.size > 1) this.#reaches.set(start, reach);
+    return reach;
   }
 
   getSummary(role: number): CodeSummary {

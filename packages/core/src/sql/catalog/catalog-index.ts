@@ -104,6 +104,7 @@ export class CatalogIndex {
   /** For each built-in function or marker that a definition calls, the IDs of the calling objects. */
   readonly builtinCallers: Map<string, Set<string>> = new Map();
   readonly foreignTables: Set<string> = new Set();
+  readonly partitionedTables: Set<string> = new Set();
   readonly unloggedTables: Set<string> = new Set();
   /** The targets of the edges that were read with a range of OIDs, by source. */
   readonly #edges = new Map<string, string[]>();
@@ -166,10 +167,11 @@ export class CatalogIndex {
   }
 
   #addObjects(rows: ObjectRows, analyses: CatalogChanges['analyses']): void {
-    for (const [oid, schema, name, kind] of rows.relations) {
+    for (const [oid, schema, name, kind, isPartitioned] of rows.relations) {
       const relation = { id: this.#register(`r${oid}`), schema, name, kind };
       (kind === 'composite' ? this.types : this.relations).add(relation);
       if (kind === 'foreign') this.foreignTables.add(relation.id);
+      if (isPartitioned) this.partitionedTables.add(relation.id);
       if (kind === 'unlogged') this.unloggedTables.add(relation.id);
     }
     for (const [
@@ -249,6 +251,7 @@ export class CatalogIndex {
     this.#arrayTypes.delete(id);
     this.foreignTables.delete(id);
     this.unloggedTables.delete(id);
+    this.partitionedTables.delete(id);
     for (const from of id.startsWith('r') ? [id, `w${id.slice(1)}`] : [id]) {
       for (const to of this.#edges.get(from) ?? [])
         if (to.startsWith('b')) this.builtinCallers.get(to.slice(1))?.delete(from);

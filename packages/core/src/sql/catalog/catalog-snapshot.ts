@@ -4,9 +4,9 @@
 
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import { ANY_ARGUMENTS, type ArgumentShape } from '../statement/argument-shape.ts';
-import type { FunctionCall, ParsedQuery } from '../statement/parsed-query.ts';
+import type { FunctionCall, ParsedQuery, ReferencedNames } from '../statement/parsed-query.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
-import { ANY_OBJECT, type CatalogGraph, NameNode, toWriteId } from './catalog-graph.ts';
+import { ANY_OBJECT, type CatalogGraph, NameNode, type ReadReach, toWriteId } from './catalog-graph.ts';
 import type { CatalogIndex, NamedObject } from './catalog-index.ts';
 import type { CodeSummary } from './code-summary.ts';
 import { type CatalogLookup, ORDINARY_TABLE_EFFECTS, type RelationEffects } from './database-facts.ts';
@@ -41,6 +41,7 @@ export class CatalogSnapshot implements CatalogLookup {
   readonly #role: number;
   #summary: CodeSummary | null = null;
   #reachableFlags: number | null = null;
+  readonly #reaches = new WeakMap<ReferencedNames, ReadReach>();
   readonly #overloadFilters = new WeakMap<OverloadContext, OverloadFilter>();
   /** Has at most one entry for each type of the database. */
   readonly #parameterTypeFlags = new Map<string | null, ParameterTypeFlags>();
@@ -139,6 +140,28 @@ export class CatalogSnapshot implements CatalogLookup {
    */
   get hasForeignTables(): boolean {
     return this.#has(EffectFlag.foreignTable);
+  }
+
+  /** Returns what a query with these names can reach, under any search path. */
+  getReach(names: ReferencedNames): ReadReach {
+    const known = this.#reaches.get(names);
+    if (known !== undefined) return known;
+    const { relations } = this.#graph.index;
+    const parts = [
+      ...names.relations.flatMap(({ schema, name }) =>
+        schema === null
+          ? [NameNode.read + name]
+          : this.#findCandidates(schema, relations.named(name)).map(({ id }) => id),
+      ),
+      ...names.functions.map(name => NameNode.function + name),
+      ...names.operators.map(name => NameNode.operator + name),
+    ].map(id => this.#graph.getReach(this.#role, id));
+    const reach = {
+      partitionedTables: [...new Set(parts.flatMap(part => part.partitionedTables))],
+      plansWhileRunning: parts.some(part => part.plansWhileRunning),
+    };
+    this.#reaches.set(names, reach);
+    return reach;
   }
 
   get hasUnloggedTables(): boolean {

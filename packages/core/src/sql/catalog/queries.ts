@@ -30,12 +30,18 @@ export const toJsonRows = (columns: string, from: string): string =>
 export type RelationKind = '' | 'composite' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
 
 /** A relation that is not temporary. In all rows, `schema` is the schema's OID. */
-export type RelationRow = readonly [id: number, schema: number, name: string, kind: RelationKind];
+export type RelationRow = readonly [
+  id: number,
+  schema: number,
+  name: string,
+  kind: RelationKind,
+  isPartitioned?: boolean,
+];
 
 const selectRelations = (inSpan: string): string =>
   toJsonRows(
     `oid::int8, relnamespace::int8, relname, CASE WHEN relkind = 'c' THEN 'composite' WHEN relkind = 'S' THEN 'sequence'
-      WHEN relkind = 'f' THEN 'foreign' WHEN relpersistence = 'u' THEN 'unlogged' WHEN relam NOT IN (0, 2) THEN 'storage' ELSE '' END`,
+      WHEN relkind = 'f' THEN 'foreign' WHEN relpersistence = 'u' THEN 'unlogged' WHEN relam NOT IN (0, 2) THEN 'storage' ELSE '' END, relkind = 'p'`,
     `pg_class WHERE oid ${inSpan} AND relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND relpersistence <> 't'`,
   );
 

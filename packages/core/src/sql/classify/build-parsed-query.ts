@@ -1,17 +1,26 @@
 // Combines the classified statements of one query into a `ParsedQuery` and applies the query's routing hints.
 
 import { NO_HINTS, type RoutingHints } from '../statement/hints.ts';
-import type { FunctionCall, ParsedQuery, QueryDestination, Statement } from '../statement/parsed-query.ts';
+import type {
+  FunctionCall,
+  ParsedQuery,
+  QueryDestination,
+  ReferencedNames,
+  Statement,
+} from '../statement/parsed-query.ts';
 import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
 import { isTransactionModeSetting } from '../statement/set-statement.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
+import { unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseTree } from '../syntax/parser.ts';
+import { takesSnapshot } from '../transaction/modes.ts';
 import {
   type ClassificationContext,
   type ClassifiedStatement,
   classifyStatement,
   isReplicaReadReason,
 } from './classify-statement.ts';
+import { collectReferences } from './collect-references.ts';
 import { onlySelectsLiterals, onlySetsConstants } from './constant-settings.ts';
 import { findTemporaryFunction } from './temporary-function.ts';
 import { findUnloggedDataUse, NO_UNLOGGED_DATA } from './unlogged-data.ts';
@@ -45,6 +54,7 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
     ),
     dependsOnTime: classified.some(classification => classification.dependsOnTime === true),
     unloggedData: findUnloggedDataUse(tree, context.facts),
+    referencedNames: findReferencedNames(nodes.filter((_, i) => takesSnapshot(statements[i]!))),
     mayBeRewritten: classified.some(classification => classification.mayBeRewritten === true),
     onlySetsConstants: onlySetsConstants(tree),
     onlySelectsLiterals: onlySelectsLiterals(tree),
@@ -52,6 +62,15 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
     hints,
     isMultiplexable,
     isShareable: isMultiplexable && classified[0]?.isRepeatable === true,
+  };
+}
+
+function findReferencedNames(nodes: readonly unknown[]): ReferencedNames {
+  const all = nodes.map(node => collectReferences(unwrapNode(node)?.fields ?? {}));
+  return {
+    relations: all.flatMap(({ relations }) => relations.map(({ schema, name }) => ({ schema, name }))),
+    functions: all.flatMap(({ calls }) => calls.map(({ name }) => name)),
+    operators: all.flatMap(({ operators }) => [...operators.keys()]),
   };
 }
 
@@ -92,6 +111,7 @@ export function buildFallbackClassification(
     sideEffects,
     dependsOnTime: false,
     unloggedData: NO_UNLOGGED_DATA,
+    referencedNames: findReferencedNames([]),
     mayBeRewritten: true,
     onlySetsConstants: false,
     onlySelectsLiterals: false,

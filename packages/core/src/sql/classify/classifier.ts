@@ -231,6 +231,13 @@ function createCacheEntry(
     hash,
     parsed,
     catalogGeneration,
-    runStats: { failedAsReadOnly: false, exceedsRowLimit: false, meanDurationMs: 0, meanResponseBytes: 0, runCount: 0 },
+    runStats: {
+      failedAsReadOnly: false,
+      exceedsRowLimit: false,
+      transactionMs: null,
+      meanDurationMs: 0,
+      meanResponseBytes: 0,
+      runCount: 0,
+    },
   };
 }

@@ -18,6 +18,8 @@ export interface StatementRunStats {
    * the primary since.
    */
   exceedsRowLimit: boolean;
+  /** How long the last snapshot or cursor transaction that began with the statement has lasted. Null before the first. */
+  transactionMs: number | null;
   /** Moving average of the duration of past runs, or 0 before the first run. */
   meanDurationMs: number;
   /** Moving average of the response size of past runs, or 0 before the first run. */

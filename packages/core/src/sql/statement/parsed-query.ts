@@ -168,6 +168,7 @@ export interface ParsedQuery {
   /** True if the result depends on the current time, directly or through a view or function. */
   readonly dependsOnTime: boolean;
   readonly unloggedData: UnloggedDataUse;
+  readonly referencedNames: ReferencedNames;
   /** True if a rewrite rule (CREATE RULE) may turn a write into several statements, each with its own result. */
   readonly mayBeRewritten: boolean;
   /**
@@ -194,4 +195,11 @@ export interface ParsedQuery {
    * execution can then serve several clients with the same role and settings.
    */
   readonly isShareable: boolean;
+}
+
+/** The names that a query's reads and cursors use, as they are written. */
+export interface ReferencedNames {
+  readonly relations: readonly { readonly schema: string | null; readonly name: string }[];
+  readonly functions: readonly string[];
+  readonly operators: readonly string[];
 }

@@ -1,11 +1,6 @@
 import { beforeAll, describe, expect, it } from 'vitest';
 import { analyzeFunctionSource } from '../../../src/sql/catalog/function-source.ts';
-import {
-  describeClassificationReason,
-  rewriteToAcceptOffset,
-  SqlClassifier,
-  type SqlParser,
-} from '../../../src/sql/index.ts';
+import { describeClassificationReason, SqlClassifier, type SqlParser } from '../../../src/sql/index.ts';
 import { loadParser } from '../parser.ts';
 import { type SampleCatalog, snapshotOf } from './sample-catalog.ts';
 
@@ -342,16 +337,6 @@ describe('function source analysis', () => {
       analyzeFunctionSource(source, 'plpgsql').sideEffects,
     ]).toEqual(['state', 'transaction']);
   });
-});
-
-it.each([
-  ['select 1; -- why;', 'select 1'],
-  ["select ';' from t offset 5;", "SELECT * FROM (select ';' from t offset 5) AS shown"],
-  ["copy (select (')') -- c\n) to stdout (format csv)", "SELECT * FROM (select (')')) AS shown"],
-  ['copy shop."to" (a, b) to stdout', 'SELECT FROM ONLY shop."to"'],
-  ['copy binary item to stdout', 'SELECT FROM ONLY item'],
-])('rewrites %s as %s', (sql, query) => {
-  expect(Buffer.concat(rewriteToAcceptOffset(Buffer.from(sql))).toString()).toBe(query);
 });
 
 describe('dynamic SQL', () => {

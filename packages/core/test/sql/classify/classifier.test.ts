@@ -184,6 +184,7 @@ describe('StatementCache', () => {
     sideEffects: 'nothing',
     dependsOnTime: false,
     isShareable: false,
+    referencedNames: { relations: [], functions: [], operators: [] },
     unloggedData: { isUsed: false, unknownNames: [] },
     mayBeRewritten: false,
     onlySetsConstants: false,
@@ -195,7 +196,14 @@ describe('StatementCache', () => {
     hash,
     parsed: { ...PARSED_READ, hints: { route: null, consistency: null }, isMultiplexable: true },
     catalogGeneration: 0,
-    runStats: { failedAsReadOnly: false, exceedsRowLimit: false, meanDurationMs: 0, meanResponseBytes: 0, runCount: 0 },
+    runStats: {
+      failedAsReadOnly: false,
+      exceedsRowLimit: false,
+      transactionMs: null,
+      meanDurationMs: 0,
+      meanResponseBytes: 0,
+      runCount: 0,
+    },
   });
   const find = (cache: StatementCache, name: string, hash: number) => {
     const bytes = new TextEncoder().encode(name);

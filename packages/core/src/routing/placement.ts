@@ -1,0 +1,54 @@
+// Narrows the replicas among which a read is balanced. Replay waits for a long read that conflicts with it, so long
+// reads are kept together, and the other replicas stay fresh. A replica can also be set aside for certain roles.
+
+import { STRONG_CONSISTENCY } from './consistency-levels.ts';
+import { isReplicaUsable } from './load-balancer.ts';
+import type { ReadPlacement } from './read-barrier.ts';
+import { isStalling, type ReplicaState } from './replica-state.ts';
+import type { RouterView } from './router-view.ts';
+
+/** A report is worth a longer wait for its replica than a page, because it would cost the primary more. */
+const REPORT_WAIT_MS = 1_000;
+
+/** Returns the view with only those candidates that may serve the read. */
+export function narrowView(
+  view: RouterView,
+  { role, isLong, avoidedReplicaId }: ReadPlacement,
+  preference: 'auto' | 'primary' | 'replica',
+  nowMs: number,
+): RouterView {
+  const { policy } = view;
+  const { roleReplicas } = policy;
+  if (!isLong && avoidedReplicaId === null && roleReplicas.size === 0) return view;
+  const mayUsePrimary =
+    preference === 'auto' &&
+    policy.readsOnPrimary !== 'never' &&
+    policy.onStale !== 'error' &&
+    view.topology.primary.kind === 'open';
+  // A replica whose replay is blocked still counts as working. Otherwise long reads would go on to block the next one.
+  const isWorking = (replica: ReplicaState): boolean =>
+    replica !== view.primary &&
+    !isStalling(replica, nowMs) &&
+    isReplicaUsable(replica, STRONG_CONSISTENCY, nowMs, policy.balance, 'include-ejected');
+
+  const reservedIds = [...roleReplicas.values()];
+  const own = view.candidates.filter(replica => replica.server.id === roleReplicas.get(role) && isWorking(replica));
+  let candidates = own.length > 0 ? own : view.candidates.filter(({ server }) => !reservedIds.includes(server.id));
+  const others = candidates.filter(({ server }) => server.id !== avoidedReplicaId);
+  if (own.length === 0 && (others.length > 0 || mayUsePrimary)) candidates = others;
+  const isReport = isLong || roleReplicas.has(role);
+  if (isReport) {
+    // All routers choose the same ones: the last of two or three replicas, or the last half of more.
+    const working = candidates.filter(isWorking).sort((a, b) => (a.server.id < b.server.id ? 1 : -1));
+    const chosen = working.slice(0, Math.max(1, Math.floor(working.length / 2)));
+    if (chosen.some(replica => mayUsePrimary || nowMs >= replica.ejectedUntilMs))
+      candidates = candidates.filter(replica => chosen.includes(replica));
+  }
+  return {
+    ...view,
+    candidates,
+    localCandidateCount: candidates.filter(replica => view.candidates.indexOf(replica) < view.localCandidateCount)
+      .length,
+    policy: isReport ? { ...policy, freshWaitMs: Math.max(policy.freshWaitMs, REPORT_WAIT_MS) } : policy,
+  };
+}

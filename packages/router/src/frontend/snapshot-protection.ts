@@ -1,0 +1,178 @@
+// Gives a session's snapshots on a replica the answers that they would give on the primary, whatever DDL runs there.
+//
+// Rewrites, TRUNCATE and most other DDL take an ACCESS EXCLUSIVE lock, and replay waits for that lock as the DDL would
+// wait on one server. The commands that end in CONCURRENTLY wait for other things, which a replica does not see:
+//
+// - CREATE INDEX and REINDEX wait for older snapshots. The session joins a `SnapshotHolder`.
+// - DETACH PARTITION waits for locks on the parent, but its last step locks only the partition. The session locks all
+//   partitions, including those that its queries prune, so that replay waits.
+// - DROP INDEX waits for locks on the table before writers stop updating the index. The session makes its backend read
+//   the invalidation of its cached plans before each new snapshot.
+
+import { performance } from 'node:perf_hooks';
+import { routeReason } from '@understudy/core/routing';
+import { behavesAsReadCommitted, type StatementCacheEntry, takesSnapshot } from '@understudy/core/sql';
+import type { TransactionStatus } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import type { CatalogCache } from '../catalog/catalog-cache.ts';
+import type { PoolUser } from '../pool/pool-users.ts';
+import type { SnapshotHolder } from '../pool/snapshot-holders.ts';
+import { type ClientRequest, mustRunBeforeFirstSnapshot, onlyFetchesFromPortals } from '../requests/client-request.ts';
+import { sendInternalExtendedCommand } from '../requests/internal-commands.ts';
+import { mayFetchFromPortalLater } from '../requests/portals.ts';
+import type { SessionState } from '../state/session-state.ts';
+import type { InFlightQueue } from './in-flight-queue.ts';
+import type { SessionContext } from './session-context.ts';
+
+/** A read that can reach more partitioned tables, such as one in each tenant's schema, would take too many locks. */
+const MAX_PARTITIONED_TABLES = 100;
+/** A read or a transaction counts as long from this duration on. */
+const LONG_READ_MS = 1_000;
+/** Looking up any table by name reads the pending invalidations (relation_openrv_extended in relation.c). */
+const READ_INVALIDATIONS_SQL = 'SELECT FROM pg_catalog.pg_am WHERE false';
+
+interface Dependencies {
+  readonly context: SessionContext;
+  readonly state: SessionState;
+  readonly inFlight: InFlightQueue;
+  readonly catalog: CatalogCache;
+  readonly user: PoolUser;
+}
+
+/** Protects the snapshots of one session. */
+export class SnapshotProtection {
+  readonly #dependencies: Dependencies;
+  #holder: SnapshotHolder | null = null;
+  /** The transaction, or the autocommit request, for which the holder was joined. */
+  #reader: object | null = null;
+  /** The first request of the snapshot or cursor transaction that is on a replica. */
+  #first: { readonly texts: readonly StatementCacheEntry[]; readonly sentAtMs: number } | null = null;
+
+  constructor(dependencies: Dependencies) {
+    this.#dependencies = dependencies;
+  }
+
+  /** True if the session has a holder. A new snapshot must then have every commit from before the holder's. */
+  get isHolding(): boolean {
+    return this.#holder !== null;
+  }
+
+  /**
+   * Call this before a request is sent to a replica. Returns null if it can be sent. Otherwise the caller dispatches
+   * the request again after the promise or after the responses in flight, and the request may then need the primary.
+   */
+  prepare(request: ClientRequest): Promise<void> | 'blocked' | null {
+    const { context, state, inFlight, user } = this.#dependencies;
+    const { primary, term } = context.topologyTracker.topology;
+    const reader = state.transaction ?? request;
+    if (this.#holder !== null && this.#reader !== reader && !this.#holder.isJoinable) {
+      // A client that never pauses would otherwise keep one holder for ever.
+      if (inFlight.size > 0) return 'blocked';
+      this.release();
+    }
+    this.#reader = reader;
+    // Without a primary, no index is being built.
+    if (primary.kind !== 'open' || state.status === 'E' || !this.#plansUnderOldSnapshot(request)) return null;
+    const partitionedTables = this.#findPartitionedTables(request);
+    const canLockPartitions =
+      partitionedTables.length <= (mustRunBeforeFirstSnapshot(request) ? 0 : MAX_PARTITIONED_TABLES);
+    const previous = this.#holder;
+    if (canLockPartitions && previous?.state === 'open' && previous.term === term) return null;
+    if (inFlight.size > 0) return 'blocked';
+    const mayHold = canLockPartitions && user.connectionSharing === 'shared';
+    this.#holder = mayHold
+      ? context.snapshotHolders.join(context.pools.getPool(primary.server, 'primary', term, user))
+      : null;
+    previous?.leave();
+    request.progress.restartRead();
+    const hasSnapshot = state.isTransactionOnReplica && state.hasRepeatableReadSnapshot;
+    return this.#holder?.state === 'open' && !hasSnapshot ? null : this.#awaitHolder(request, hasSnapshot, previous);
+  }
+
+  async #awaitHolder(request: ClientRequest, hasSnapshot: boolean, previous: SnapshotHolder | null): Promise<void> {
+    const holder = this.#holder;
+    await holder?.opened;
+    if (holder?.state === 'open' && (!hasSnapshot || (previous !== null && (await holder.canReplace(previous)))))
+      return;
+    if (this.#holder === holder) this.release();
+    request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('snapshot-unprotected') });
+  }
+
+  /** Queues the commands that must precede the request's messages on a replica. `status` is the backend's. */
+  beforeSend(request: ClientRequest, connection: BackendConnection, status: TransactionStatus): void {
+    const { transaction } = this.#dependencies.state;
+    if (status === 'T' && this.#outlivesStatement(request))
+      this.#first ??= { texts: request.texts, sentAtMs: performance.now() };
+    if (status === 'E' || !this.#runsQueries(request) || mustRunBeforeFirstSnapshot(request)) return;
+    const tables = this.#plansUnderOldSnapshot(request) ? this.#findPartitionedTables(request) : [];
+    // Unlike LOCK TABLE, the function needs no privilege. It takes all locks before it returns its first row.
+    if (tables.length > 0)
+      sendInternalExtendedCommand(
+        `SELECT (SELECT pg_catalog.pg_partition_tree(t) LIMIT 1) FROM pg_catalog.unnest('{${tables}}'::pg_catalog.regclass[]) AS t`,
+        connection,
+      );
+    const mayReusePlan =
+      connection.status === 'T' && transaction?.hasRunQuery && !this.#hasTransactionSnapshot(request);
+    if (mayReusePlan && request.kind === 'extended') sendInternalExtendedCommand(READ_INVALIDATIONS_SQL, connection);
+  }
+
+  /** Returns true if the request, or the transaction that it begins on a replica, will probably hold replay back. */
+  isLong(request: ClientRequest): boolean {
+    const outlivesStatement = this.#dependencies.state.transaction !== null && this.#outlivesStatement(request);
+    return request.texts.some(
+      ({ runStats }) =>
+        runStats.meanDurationMs >= LONG_READ_MS ||
+        (outlivesStatement && (runStats.transactionMs ?? LONG_READ_MS) >= LONG_READ_MS),
+    );
+  }
+
+  /** Leaves the holder, unless the session still has a snapshot on a replica. */
+  releaseIfUnused(): void {
+    const { state, inFlight } = this.#dependencies;
+    if (!state.isTransactionOnReplica && inFlight.head?.connection.role !== 'replica') this.release();
+  }
+
+  release(): void {
+    if (this.#first !== null)
+      for (const { runStats } of this.#first.texts) runStats.transactionMs = performance.now() - this.#first.sentAtMs;
+    this.#holder?.leave();
+    this.#first = this.#holder = this.#reader = null;
+  }
+
+  #runsQueries(request: ClientRequest): boolean {
+    return (
+      request.texts.some(({ parsed }) => parsed.statements.some(takesSnapshot)) && !onlyFetchesFromPortals(request)
+    );
+  }
+
+  #hasTransactionSnapshot(request: ClientRequest): boolean {
+    const { transaction, isolation } = this.#dependencies.state;
+    if (transaction === null && request.statements.length <= 1) return false;
+    return !behavesAsReadCommitted(isolation) || mustRunBeforeFirstSnapshot(request);
+  }
+
+  #outlivesStatement(request: ClientRequest): boolean {
+    return (
+      this.#hasTransactionSnapshot(request) ||
+      request.effects.some(({ kind }) => kind === 'declare-cursor') ||
+      (!this.#dependencies.state.isTransactionWritable && mayFetchFromPortalLater(request))
+    );
+  }
+
+  /** Returns true if a query may be planned long after its snapshot was taken. */
+  #plansUnderOldSnapshot(request: ClientRequest): boolean {
+    // Any statement may take a transaction's snapshot, but only a query can suffer from it.
+    if (this.#hasTransactionSnapshot(request))
+      return this.#runsQueries(request) || !this.#dependencies.state.transaction?.hasRunQuery;
+    const { snapshot } = this.#dependencies.catalog.lookup;
+    return (
+      request.texts.some(({ parsed }) => snapshot?.getReach(parsed.referencedNames).plansWhileRunning) &&
+      !onlyFetchesFromPortals(request)
+    );
+  }
+
+  #findPartitionedTables({ texts }: ClientRequest): readonly string[] {
+    const { snapshot } = this.#dependencies.catalog.lookup;
+    return texts.flatMap(({ parsed }) => snapshot?.getReach(parsed.referencedNames).partitionedTables ?? []);
+  }
+}

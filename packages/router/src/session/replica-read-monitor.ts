@@ -1,0 +1,109 @@
+// Watches the reads that replicas have not answered, and performs the decisions of `chooseReadsToMove`.
+
+import { performance } from 'node:perf_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { MemberId } from '@understudy/core/cluster';
+import { chooseReadsToMove, type ReplicaCondition } from '@understudy/core/routing';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import type { SessionContext } from '../frontend/session-context.ts';
+
+type Components = SessionComponents<'state' | 'inFlight' | 'backends'>;
+
+const SWEEP_INTERVAL_MS = 200;
+
+/** Returns the processes that wait for a table, each with the replay position if more WAL has arrived. */
+const LOCK_WAITS_SQL = `SELECT CASE WHEN pg_last_wal_replay_lsn() < pg_last_wal_receive_lsn() THEN pg_last_wal_replay_lsn() END, pid
+  FROM pg_locks WHERE locktype = 'relation' AND NOT granted`;
+
+interface LockWaits {
+  readonly replayLsn: string | null;
+  readonly pids: ReadonlySet<number>;
+  /** True if the previous sweep found waits at the same replay position. */
+  readonly isReplayBlocked: boolean;
+}
+
+/** Moves reads off a replica that is sick, or whose replay waits for another read. */
+export class ReplicaReadMonitor {
+  readonly #context: SessionContext;
+  readonly #sessions: Iterable<{ readonly components: Components }>;
+  #lockWaits: ReadonlyMap<MemberId, LockWaits> = new Map();
+  #timer: NodeJS.Timeout | null;
+
+  constructor(context: SessionContext, sessions: Iterable<{ readonly components: Components }>) {
+    this.#context = context;
+    this.#sessions = sessions;
+    this.#timer = setTimeout(() => void this.#sweep().finally(() => this.#timer?.refresh()), SWEEP_INTERVAL_MS).unref();
+  }
+
+  stop(): void {
+    clearTimeout(this.#timer ?? undefined);
+    this.#timer = null;
+  }
+
+  async #sweep(): Promise<void> {
+    const { freshness, stats } = this.#context;
+    const cutoffMs = performance.now() - SWEEP_INTERVAL_MS;
+    const holders: Components[] = [];
+    for (const { components } of this.#sessions)
+      if (components.backends.replica !== null && (components.inFlight.head?.sentAtMs ?? 0) <= cutoffMs)
+        holders.push(components);
+    const members = new Set(holders.map(({ backends }) => backends.replica!.member));
+    this.#lockWaits = new Map(
+      await Promise.all([...members].map(async id => [id, await this.#readLockWaits(id)] as const)),
+    );
+    for (const [id, { isReplayBlocked }] of this.#lockWaits) if (isReplayBlocked) freshness.onReplayBlocked(id);
+
+    const reads = holders.flatMap(components => this.#describeMovableRead(components, cutoffMs) ?? []);
+    const stalling = freshness.stallingReplicas ?? [];
+    const conditionOf = (id: MemberId): ReplicaCondition => ({
+      isReplayBlocked: this.#lockWaits.get(id)?.isReplayBlocked === true,
+      isStalling: stalling.includes(id),
+    });
+    for (const { read, cause } of chooseReadsToMove(reads, conditionOf)) {
+      const { member, ageMs, connection, components } = read;
+      stats.countRetry(cause);
+      if (cause === 'overdue') freshness.onReadOverdue(member, ageMs);
+      components.backends.detach(connection);
+      connection.abort();
+      components.inFlight.retryAll({ kind: 'moved', member, waitedMs: cause === 'overdue' ? ageMs : 0 }, connection);
+    }
+  }
+
+  /** A replica that does not answer in time counts as having no waits. */
+  async #readLockWaits(id: MemberId): Promise<LockWaits> {
+    const query = this.#context.positions
+      .getMonitor(id)
+      ?.query(LOCK_WAITS_SQL)
+      .catch(() => undefined);
+    const rows = (await Promise.race([query, sleep(SWEEP_INTERVAL_MS, undefined, { ref: false })])) ?? [];
+    const replayLsn = rows[0]?.[0] ?? null;
+    const isReplayBlocked = replayLsn !== null && replayLsn === this.#lockWaits.get(id)?.replayLsn;
+    return { replayLsn, isReplayBlocked, pids: new Set(rows.map(([, pid]) => Number(pid))) };
+  }
+
+  /** Returns null unless the session's read can run again on another server without the client noticing. */
+  #describeMovableRead(components: Components, cutoffMs: number) {
+    const { state, inFlight } = components;
+    const entry = inFlight.head;
+    if (entry?.connection.role !== 'replica' || entry.sentAtMs > cutoffMs || entry.withheldMessages === null)
+      return null;
+    const { connection, request } = entry;
+    const { progress, texts } = request;
+    const isBound =
+      state.transaction?.hasOnlySetup === false || state.settings.needsReadBack || !inFlight.last?.request.complete;
+    if (isBound || progress.isOutOfAttempts || connection.pendingCancels.size > 0) return null;
+    // A role with a replica of its own has no other for a second attempt.
+    const hasOwnReplica = Object.hasOwn(this.#context.options.roleReplicas, components.backends.user.identity.user);
+    const isKnown =
+      !hasOwnReplica && texts.every(({ runStats }) => runStats.runCount > 0) && request.statements.length === 1;
+    return {
+      components,
+      connection,
+      member: connection.member,
+      ageMs: performance.now() - entry.sentAtMs,
+      usualMs: isKnown ? Math.max(...texts.map(({ runStats }) => runStats.meanDurationMs)) : null,
+      wasMoved: progress.lastDelay?.kind === 'moved',
+      waitsForLock: this.#lockWaits.get(connection.member)?.pids.has(connection.cancelKey?.processId ?? 0) === true,
+    };
+  }
+}
