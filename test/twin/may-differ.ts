@@ -206,6 +206,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
+    what: 'Notices of a read on a replica, or of a statement outside a transaction',
+    how: 'They may arrive up to a second late, and then before earlier parts of the response. Those of a read on a [lane](pooling.md#lanes) arrive with its result. A statement that the router runs again may repeat them.',
+    why: 'The router withholds the start of a response, so that it can run the statement on another server.',
+    allows: null,
+  },
+  {
     what: 'A query string with only BEGIN, settings, savepoints and reads',
     how: 'The logs, `pg_stat_activity` and a function that calls `current_query()` show its statements separately, and `idle_in_transaction_session_timeout` counts the time between them. If the string has syntax that only a newer PostgreSQL accepts, the statements before the error have run, so the client must roll back.',
     why: 'The router splits the string, so that the reads can run on replicas.',
@@ -271,8 +277,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Library settings',
-    how: "A client sees a library's settings, such as `plpgsql.variable_conflict`, before it has used the library.",
-    why: 'Another client has loaded it on the same connection.',
+    how: "A client sees a library's settings, such as `plpgsql.variable_conflict`, before it has used the library. After it has, a `SET` of a misspelled one may give a later warning instead of an error.",
+    why: 'A library is loaded for each server connection, by whichever client needs it first.',
     allows: null,
   },
   {

@@ -54,6 +54,10 @@ export const RESERVED_NAME_SQLSTATE = '42602';
 const MAX_WITHHELD_BYTES = 64 * 1024;
 /** A paged read with a longer response runs on the primary, where the response need not be withheld. */
 const MAX_PAGED_READ_BYTES = 1024 * 1024;
+/** A notice may report the progress of a long statement, so it is not withheld for longer than this. */
+const MAX_NOTICE_DELAY_MS = 1_000;
+
+const isNotice = (message: Buffer): boolean => message[0] === BackendMessageType.noticeResponse;
 
 /** Receives the events of a session's in-flight requests. */
 export interface InFlightObserver {
@@ -247,7 +251,10 @@ export class InFlightQueue implements BackendConnectionOwner {
       return this.#markForRetry(this.#observer.onRowLimitExceeded(entry));
     if (entry.withheldMessages !== null) {
       if (isPreResultMessage(type) || isPaged || (entry.commit !== null && entry.bytes <= MAX_WITHHELD_BYTES)) {
-        entry.withheldMessages.push(chunk.subarray(start, end));
+        // The parts of a large row are joined, so that each buffer begins with its message's type.
+        const [last, part] = [entry.withheldMessages.at(-1), chunk.subarray(start, end)];
+        const isContinuation = last !== undefined && last.length <= last.readInt32BE(1);
+        entry.withheldMessages.push(isContinuation ? Buffer.concat([entry.withheldMessages.pop()!, part]) : part);
         return;
       }
       this.#sendWithheld(entry);
@@ -274,7 +281,7 @@ export class InFlightQueue implements BackendConnectionOwner {
         this.#forwardParameterStatus(entry, message, 0, message.length);
         continue;
       }
-      if (message[0] !== BackendMessageType.noticeResponse) this.#addToDigest(entry, message, 0, message.length);
+      if (!isNotice(message)) this.#addToDigest(entry, message, 0, message.length);
       this.#client.add(message);
     }
     entry.responseStarted ||= entry.withheldMessages.length > 0;
@@ -473,14 +480,22 @@ export class InFlightQueue implements BackendConnectionOwner {
     // statement.
     if (entry !== undefined && entry.statusBefore !== 'I' && entry.connection.role === 'primary')
       this.#sendWithheld(entry);
-    if (entry !== undefined && entry.withheldMessages !== null)
-      entry.withheldMessages.splice(
-        entry.withheldMessages.length - (endsWithRowDescriptionOfRunningWrite(entry) ? 1 : 0),
-        0,
-        withClientNames ?? chunk.subarray(start, end),
-      );
-    else if (withClientNames !== null) this.#client.add(withClientNames);
-    else this.#client.addRange(chunk, start, end);
+    const notice = withClientNames ?? chunk.subarray(start, end);
+    if (entry?.withheldMessages == null) return this.#client.add(notice);
+    const position = entry.withheldMessages.length - (endsWithRowDescriptionOfRunningWrite(entry) ? 1 : 0);
+    // A read on a replica is often retried, which would repeat the notice.
+    if (position === 0 && entry.connection.role === 'primary') return this.#client.add(notice);
+    if (!entry.withheldMessages.some(isNotice))
+      setTimeout(() => this.#sendWithheldNotices(entry), MAX_NOTICE_DELAY_MS).unref();
+    entry.withheldMessages.splice(position, 0, notice);
+  }
+
+  /** The other messages stay withheld, so the request can still be retried, and no result precedes its commit. */
+  #sendWithheldNotices(entry: Entry): void {
+    if (entry !== this.#entries.peek() || entry.withheldMessages === null) return;
+    for (const notice of entry.withheldMessages.filter(isNotice)) this.#client.add(notice);
+    entry.withheldMessages = entry.withheldMessages.filter(message => !isNotice(message));
+    this.#observer.flushClient();
   }
 
   onChunkEnd(from: BackendConnection): void {

@@ -14,6 +14,7 @@ import {
   startTestCluster,
 } from '../../../../test/support/proxy-fixture.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
+import { define } from './extensions/routes.ts';
 import { DRIVER_SCHEMA, DRIVER_SESSIONS, type DriverSession, RELATED_SESSIONS } from './support/driver-sessions.ts';
 
 const { encodeBind, encodeExecute, encodeParse, encodeQuery, SYNC } = frontend;
@@ -422,6 +423,30 @@ describe('backend processes', () => {
     await leaving.proxy.stop();
     await eventually(async () => (await sql(fixture.primary, shown)).length === 0, 'the read is no longer shown');
   });
+});
+
+test.each(['INSERT INTO announced SELECT announce()', 'INSERT INTO announced SELECT announce() + $1'])(
+  'a notice of %s arrives while that statement is still running',
+  async text => {
+    const [holder, c] = [await connectClient(fixture), await connectClient(fixture)];
+    await define(
+      fixture,
+      `CREATE OR REPLACE FUNCTION announce() RETURNS int LANGUAGE plpgsql AS
+    $$ BEGIN RAISE NOTICE 'waiting'; PERFORM pg_advisory_xact_lock(7); RETURN 1; END $$; CREATE TABLE IF NOT EXISTS announced (i int)`,
+    );
+    await holder.query('SELECT pg_advisory_lock(7)');
+    const running = c.query(text, text.includes('$') ? [1] : []);
+    expect(await once(c, 'notice')).toMatchObject([{ message: 'waiting' }]);
+    await holder.end();
+    await running;
+    await c.end();
+  },
+);
+
+test('a part of a large row in a withheld response is not taken for a message', async () => {
+  await define(fixture, '');
+  const read = [encodeParse('', "SELECT repeat('S', 900000)"), encodeBind('p', ''), encodeExecute('p', 5), SYNC];
+  await expectSameAsDirect(port => collectResponses(port, [[encodeQuery('BEGIN')], read]));
 });
 
 test('only a superuser gets in when all server connections are in use', async () => {
