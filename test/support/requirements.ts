@@ -25,9 +25,12 @@ const CONDITIONS: Readonly<Record<string, () => boolean>> = {
   root: () => process.getuid?.() === 0,
   'loop devices': () => existsSync('/dev/loop-control'),
   'postgresql-15': () => existsSync(join(DEBIAN_BIN, 'postgres')),
-  pg_cron: () => existsSync(join(DEBIAN_BIN, '../lib/pg_cron.so')),
-  postgis: () => existsSync(join(DEBIAN_BIN, '../lib/postgis-3.so')),
-  hypopg: () => existsSync(join(DEBIAN_BIN, '../lib/hypopg.so')),
+  ...Object.fromEntries(
+    ['hll', 'hypopg', 'orafce', 'pg_cron', 'pgq', 'pgrouting', 'plpython3u', 'postgis'].map(name => [
+      name,
+      () => existsSync(`/usr/share/postgresql/15/extension/${name}.control`),
+    ]),
+  ),
   libfaketime: () => existsSync(LIBFAKETIME),
   pgjdbc: () => existsSync(JDBC_JAR),
   pgx: () => existsSync(join(DEBIAN_GOPATH, 'src/github.com/jackc/pgx')),

@@ -11,6 +11,7 @@ const VALUES: Readonly<Record<RoutingSettingName, readonly string[]>> = {
   transaction_timeout: ['1min'],
   lock_timeout: ['1min'],
   client_min_messages: ['log'],
+  search_path: ['public'],
 };
 
 /** The steps that give a session the value. The role is new, so that the router has no pool for it yet. */

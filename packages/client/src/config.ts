@@ -1,6 +1,7 @@
 // Turns the options of a pool or client, including multi-host and `understudy://` connection strings, into the router's
 // configuration and pg's connection options.
 
+import { EXTENSION_FUNCTION_KEY, type ExtensionFunctions, FUNCTION_BEHAVIORS } from '@understudy/core/cluster';
 import {
   type Address,
   CONNECTION_URL_PATTERN,
@@ -45,6 +46,7 @@ export interface ResolvedClientConfig {
   readonly allow: readonly string[];
   /** The value of `RoutingConfig.functions.deny`: functions that must run on the primary. */
   readonly deny: readonly string[];
+  readonly extensions: ExtensionFunctions;
 }
 
 const ROUTING_KEYS: ReadonlySet<string> = new Set<keyof RoutingConfig>([
@@ -116,7 +118,17 @@ export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
     lanes: getRoutingOption('lanes') ?? true,
     allow: getRoutingOption('functions')?.allow ?? [],
     deny: getRoutingOption('functions')?.deny ?? [],
+    extensions: checkExtensionFunctions(getRoutingOption('functions')?.extensions ?? {}),
   };
+}
+
+function checkExtensionFunctions(functions: ExtensionFunctions): ExtensionFunctions {
+  for (const [key, behavior] of Object.entries(functions))
+    if (!EXTENSION_FUNCTION_KEY.test(key) || !FUNCTION_BEHAVIORS.includes(behavior))
+      throw new TypeError(
+        `functions.extensions must map extension/function to one of ${FUNCTION_BEHAVIORS.join(', ')}, not ${key} to ${behavior}`,
+      );
+  return functions;
 }
 
 /** Returns the first configured address, which becomes the `host` and `port` properties of a client. */

@@ -52,9 +52,14 @@ export interface RoutingConfig {
   readonly maxHeld?: number;
   /**
    * Routing overrides for functions, given as `name` or `schema.name`. `allow` lists volatile functions that are safe
-   * on a replica. `deny` lists functions that must always run on the primary.
+   * on a replica. `deny` lists functions that must always run on the primary. `extensions` says what functions
+   * of extensions do despite their declarations, as in `{ 'hll/hll_set_*': 'session' }`.
    */
-  readonly functions?: { readonly allow?: readonly string[]; readonly deny?: readonly string[] };
+  readonly functions?: {
+    readonly allow?: readonly string[];
+    readonly deny?: readonly string[];
+    readonly extensions?: Readonly<Record<string, 'immutable' | 'read' | 'primary' | 'session' | 'stateless'>>;
+  };
 }
 
 /** Options of a `Pool`: all of pg's pool options, plus {@link RoutingConfig}. */

@@ -1,5 +1,6 @@
 // The router's configuration and its defaults, shared by the proxy and the in-process client.
 
+import type { ExtensionFunctions } from '@understudy/core/cluster';
 import type { ReadPolicy } from '@understudy/core/routing';
 import type { ConsistencyLevelName, TransactionRecoveryMode } from '@understudy/core/sql';
 import type { BackendConnector } from './backend/connect-options.ts';
@@ -58,7 +59,11 @@ export interface RouterOptions {
   /** The router's availability zone. Replicas in the same zone are preferred. Null ignores zones. */
   readonly zone: string | null;
   /** The operator's overrides for the classification of functions; see `FunctionRoutingOverrides`. */
-  readonly functions: { readonly allow: readonly string[]; readonly deny: readonly string[] };
+  readonly functions: {
+    readonly allow: readonly string[];
+    readonly deny: readonly string[];
+    readonly extensions?: ExtensionFunctions;
+  };
   /** How long a request is held (kept waiting for a primary) before it fails with 57P03. */
   readonly holdTimeoutMs: number;
   /** Maximum number of statements waiting for a primary. */

@@ -74,7 +74,7 @@ export class SharedRouter {
       onStale: config.onStale,
       readsOnPrimary: config.readsOnPrimary,
       readsInTransactions: config.readsInTransactions,
-      functions: { allow: config.allow, deny: config.deny },
+      functions: { allow: config.allow, deny: config.deny, extensions: config.extensions },
       holdTimeoutMs: config.holdTimeoutMs,
       maxHeld: config.maxHeld,
       poolSize: NO_CONNECTION_LIMIT,

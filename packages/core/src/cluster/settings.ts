@@ -2,6 +2,7 @@
 // `schemas/settings-schema.ts`.
 
 import type { LogLevel } from './event-levels.ts';
+import type { ExtensionFunctions } from './extensions.ts';
 import type { FailoverConfig, FailoverProfile } from './failover-config.ts';
 import type { PostgresSettings } from './postgres-settings.ts';
 
@@ -44,6 +45,7 @@ export interface RoutingSettings {
   readonly allowFunctions: readonly string[];
   /** Functions that must run on the primary. */
   readonly denyFunctions: readonly string[];
+  readonly extensionFunctions: ExtensionFunctions;
   readonly roleConsistency: Readonly<Record<string, ConsistencyLevel>>;
   readonly databaseConsistency: Readonly<Record<string, ConsistencyLevel>>;
 }

@@ -6,6 +6,7 @@ import { parseBytes } from '../cluster/bytes.ts';
 import { findClosestName } from '../cluster/did-you-mean.ts';
 import { parseDuration } from '../cluster/duration.ts';
 import { LOG_LEVELS } from '../cluster/event-levels.ts';
+import { EXTENSION_FUNCTION_KEY, FUNCTION_BEHAVIORS } from '../cluster/extensions.ts';
 import {
   DEFAULT_FAILOVER_CONFIG,
   FAILOVER_PROFILES,
@@ -77,10 +78,24 @@ const nameList = z
   )
   .default([]);
 
-/** A YAML map, or comma-separated `name=level` pairs in an environment variable. */
+/** Accepts a YAML map, or comma-separated `name=value` pairs from an environment variable. */
+const toMap = (value: unknown): unknown =>
+  typeof value === 'string' ? Object.fromEntries(splitList(value).map(word => word.split('=', 2))) : value;
+
+const extensionFunctions = z
+  .preprocess(
+    toMap,
+    z.record(
+      z.string().regex(EXTENSION_FUNCTION_KEY),
+      oneOf(FUNCTION_BEHAVIORS),
+      'must be a map with keys such as extension/function, extension/schema.function or extension/prefix*',
+    ),
+  )
+  .default({});
+
 const consistencyLevelMap = z
   .preprocess(
-    value => (typeof value === 'string' ? Object.fromEntries(splitList(value).map(word => word.split('=', 2))) : value),
+    toMap,
     z.record(
       z.string().min(1, 'must not be empty').max(63, 'is too long'),
       oneOf(CONSISTENCY_LEVELS),
@@ -203,6 +218,9 @@ const routing = z.strictObject({
     .describe('Zone of the router: replicas of the same zone are preferred.'),
   allowFunctions: nameList.describe('Functions that may run on a replica although they are volatile or unknown.'),
   denyFunctions: nameList.describe('Functions that must run on the primary.'),
+  extensionFunctions: extensionFunctions.describe(
+    'What functions of extensions do despite their declarations, as extension/function=behavior.',
+  ),
   roleConsistency: consistencyLevelMap.describe('Consistency levels for the sessions of a role, as role=level.'),
   databaseConsistency: consistencyLevelMap.describe(
     'Consistency levels for the sessions of a database, as database=level.',

@@ -104,7 +104,7 @@ replica read read | select t.oid::regclass, 'a'::regtype from t
 replica read read | select random(), random(1, 6), random_normal()
 replica read read | select clock_timestamp(), timeofday()
 replica read read | select gen_random_uuid(), uuidv4(), uuidv7()
-replica read read | select uuid_generate_v4()
+primary function-unknown:uuid_generate_v4 read | select uuid_generate_v4()
 replica read read | select pg_sleep(0.1)
 replica read read | select pg_is_in_recovery()
 primary function-of-server:pg_catalog.pg_is_in_recovery read | select pg_catalog.pg_is_in_recovery()

@@ -5,6 +5,7 @@
 // The loop stops when the database is no longer used.
 
 import { performance } from 'node:perf_hooks';
+import type { ExtensionFunctions } from '@understudy/core/cluster';
 import {
   CatalogGraph,
   CatalogIndex,
@@ -47,6 +48,7 @@ export interface CatalogPollerOptions {
   /** Returns the servers that can be queried, the primary first. */
   readonly servers: () => readonly ServerAddress[];
   readonly open: (address: ServerAddress) => Promise<BackendConnection>;
+  readonly extensionFunctions?: () => ExtensionFunctions | undefined;
   /** Called after the copy of the catalog has changed. */
   readonly onUpdate: () => void;
   /** Called with the cause when the catalog has become unreadable, and with null when it is readable again. */
@@ -362,9 +364,14 @@ export class CatalogPoller {
       this.#needsPoll ||= hasSeenChange;
       throw error;
     }
-    this.graph = new CatalogGraph(this.#index);
-    this.#options.onUpdate();
+    this.renewGraph(this.#index);
     return true;
+  }
+
+  /** Discards all conclusions from the catalog. Call this also when `extensionFunctions` has changed. */
+  renewGraph(index: CatalogIndex | undefined = this.graph?.index): void {
+    if (index !== undefined) this.graph = new CatalogGraph(index, this.#options.extensionFunctions?.());
+    this.#options.onUpdate();
   }
 
   async #queryValue(connection: BackendConnection, sql: string): Promise<string | null> {

@@ -91,8 +91,7 @@ export class DatabaseRegistry {
    */
   onOptionsChanged(): void {
     Object.assign(this.#overrides, toFunctionOverrides(this.#options));
-    for (const { cachesByRole } of this.#databases.values())
-      for (const { classifier } of cachesByRole.values()) classifier.invalidate();
+    for (const { poller } of this.#databases.values()) poller.renewGraph();
   }
 
   /** Called when the topology has changed. */
@@ -130,6 +129,7 @@ export class DatabaseRegistry {
     const poller = new CatalogPoller({
       servers: this.#getServers,
       open: address => this.#openCatalogConnection(address, name, database),
+      extensionFunctions: () => this.#options.functions.extensions,
       onUpdate: () => {
         invalidateStatements(database.schemaVersions);
         for (const { catalog, classifier } of database.cachesByRole.values()) {

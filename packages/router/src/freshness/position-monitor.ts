@@ -277,7 +277,10 @@ export class WalPositionMonitor {
 
   async #connect(): Promise<BackendConnection> {
     try {
-      const connection = await connectAsRouterRole(this.server, this.#options, { member: this.server.id });
+      const connection = await connectAsRouterRole(this.server, this.#options, {
+        member: this.server.id,
+        readsDefaults: true,
+      });
       connection.socket.once('close', () => {
         if (this.#connection === connection) this.#connection = null;
         this.#timeline = null;

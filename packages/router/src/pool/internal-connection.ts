@@ -22,6 +22,8 @@ interface ConnectAttempt {
   /** The server ID to record on the connection. */
   readonly member?: string;
   readonly signal?: AbortSignal;
+  /** Overrides search_path only after the login, so that pg_settings.reset_val shows the server's value. */
+  readonly readsDefaults?: boolean;
 }
 
 /**
@@ -79,7 +81,7 @@ async function openInternalConnection(
   address: ServerAddress,
   { user, database, credential }: LoginTarget,
   { serverTls, connect = null, connectTimeoutMs }: InternalConnectOptions,
-  { member = '', signal }: ConnectAttempt,
+  { member = '', signal, readsDefaults }: ConnectAttempt,
 ): Promise<BackendConnection> {
   const connection = await BackendConnection.open({
     address,
@@ -91,7 +93,7 @@ async function openInternalConnection(
       ['database', database],
       ['application_name', 'understudy router'],
       ['client_encoding', 'UTF8'],
-      ['search_path', 'pg_catalog'],
+      ...(readsDefaults ? [] : [['search_path', 'pg_catalog'] as const]),
       // With JIT on, the server would spend seconds compiling the catalog queries, because the planner overestimates
       // their cost.
       ['jit', 'off'],
@@ -105,7 +107,7 @@ async function openInternalConnection(
   // The names depend on the server's version, so they cannot go into the startup message. The caller's first query is
   // pipelined behind these statements, and reports their failure or a lost connection.
   const major = Number.parseInt(connection.parameters.get('server_version') ?? '0', 10);
-  const statements = Object.entries(getInternalSessionSettings(major)).map(
+  const statements = Object.entries({ ...getInternalSessionSettings(major), search_path: 'pg_catalog' }).map(
     ([name, value]) => `SET ${name} = '${value}'`,
   );
   const onError = ({ severity, message }: ErrorFields): void => {

@@ -7,6 +7,8 @@ import {
   getSoleTransactionControl,
   getTransactionEndCommand,
   isQueryReplayable,
+  mayChangeSearchPath,
+  mayDependOnSearchPath,
   NO_HINTS,
   predictStatusAfterStatements,
   type QueryDestination,
@@ -89,6 +91,8 @@ interface RequestContent {
    * has changed since, the request must be classified again.
    */
   classifierGeneration: number;
+  /** The search path for which the texts were classified, or null for any path. */
+  searchPath: string | null;
   /** The individual SQL statements in `executedTexts`. */
   readonly statements: Statement[];
   /** The effects that the executed statements have on the session. */
@@ -113,6 +117,7 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number, 
     texts: [],
     executedTexts: [],
     classifierGeneration: -1,
+    searchPath: null,
     statements: [],
     effects: [],
     destination: 'session',
@@ -237,18 +242,24 @@ export function classifyAsWrite(request: ClientRequest): void {
   invalidateClassification(request);
 }
 
-/** Classifies the request again if the catalog has changed since its SQL texts were classified. */
-export function reclassifyRequest(clientRequest: ClientRequest, classifier: SqlClassifier): void {
+/** Classifies the request again if the catalog or the search path has changed since its SQL texts were classified. */
+export function reclassifyRequest(
+  clientRequest: ClientRequest,
+  classifier: SqlClassifier,
+  searchPath: string | null = clientRequest.searchPath,
+): void {
   const request = edit(clientRequest);
-  if (request.classifierGeneration === classifier.generation || request.texts.length === 0) return;
+  const hasNewPath = searchPath !== request.searchPath && request.texts.some(mayDependOnSearchPath);
+  request.searchPath = searchPath;
+  if ((request.classifierGeneration === classifier.generation && !hasNewPath) || request.texts.length === 0) return;
   const [texts, executedTexts] = [request.texts.splice(0), request.executedTexts.splice(0)];
   request.statements.length = 0;
   request.effects.length = 0;
-  for (const text of texts) {
-    classifier.reclassifyIfStale(text);
-    addSqlTextToRequest(request, text, false);
-  }
-  for (const text of executedTexts) addExecution(request, text);
+  const isInDoubt =
+    request.runsUnknownSql || texts.some(text => mayChangeSearchPath(classifier.forSearchPath(text, searchPath)));
+  const path = isInDoubt ? null : searchPath;
+  for (const text of texts) addSqlTextToRequest(request, classifier.forSearchPath(text, path), false);
+  for (const text of executedTexts) addExecution(request, classifier.forSearchPath(text, path));
 }
 
 function mergeDestinations(a: QueryDestination, b: QueryDestination): QueryDestination {

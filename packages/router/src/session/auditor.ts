@@ -1,7 +1,7 @@
 // Audits a session's backend after a transaction that may have changed session state. An audit queries the session's
 // settings and its pins (state such as temporary tables that ties the session to the backend).
 
-import { buildStatefulFunctionsQuery, type FunctionCall, getBuiltinCategory } from '@understudy/core/sql';
+import { buildFunctionKindsQuery, type FunctionCall, getBuiltinCategory, mayKeepState } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { quoteAsciiLiteral } from '../backend/settings-set.ts';
@@ -14,7 +14,7 @@ import type { ConnectionLoss } from '../recovery/connection-loss.ts';
 import { type ClientRequest, getUnresolvedCatalogNames } from '../requests/client-request.ts';
 import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
 
-type Components = SessionComponents<'catalog' | 'state' | 'backends'>;
+type Components = SessionComponents<'context' | 'catalog' | 'state' | 'backends'>;
 
 /** A transaction that calls this many functions that the cached catalog lacks pins its session. */
 const MAX_UNKNOWN_FUNCTIONS = 1_000;
@@ -133,10 +133,13 @@ export class SessionAuditor {
     const names = [...this.#unknownFunctionNames];
     this.#unknownFunctionNames.clear();
     if (names.length === 0) return;
-    const mayKeepState =
+    const { extensions } = this.#components.context.options.functions;
+    const keepsState =
       names.length >= MAX_UNKNOWN_FUNCTIONS ||
-      (await primary.query(buildStatefulFunctionsQuery(names.map(quoteAsciiLiteral)))).length > 0;
-    if (mayKeepState) this.#components.state.pins.add('state of an extension');
+      (await primary.query(buildFunctionKindsQuery(names.map(quoteAsciiLiteral)))).some(row =>
+        mayKeepState(row, extensions),
+      );
+    if (keepsState) this.#components.state.pins.add('state of an extension');
   }
 
   /**

@@ -20,6 +20,7 @@ import {
   isSyntacticallyRead,
   reclassifyRequest,
 } from '../requests/client-request.ts';
+import { SearchPathTracker } from '../state/search-path.ts';
 import type { SessionAuditor } from './auditor.ts';
 import { SessionCheckout } from './checkout.ts';
 import { runCursorCommand } from './cursor-buffering.ts';
@@ -64,6 +65,7 @@ export class RequestDispatcher {
   readonly #reads: ReadDispatcher;
   readonly #replicaTransaction: ReplicaTransactionDispatcher;
   readonly #keepalive: BackendKeepalive;
+  readonly #searchPath = new SearchPathTracker();
   readonly #pipelineGate = new PipelineGate();
 
   constructor(
@@ -107,7 +109,7 @@ export class RequestDispatcher {
     // 2. The catalog and the session's defaults may have changed since the request arrived.
     if (progress.sentMessageCount === 0) {
       state.settings.preserveLoginDefaults(backends.user.defaults.overrides);
-      reclassifyRequest(request, classifier);
+      reclassifyRequest(request, classifier, this.#searchPath.getPath(request, state, previous !== undefined));
       if (state.mustReparse(performance.now()) || state.settings.receivesLogMessages) progress.requireReparse();
     }
 

@@ -64,6 +64,7 @@ export async function explainRoute(
   );
   if (scope === 'transaction') state.applyDeferredControl(await classify(caches, 'BEGIN'));
   const request = await classify(caches, sql);
+  reclassifyRequest(request, caches.classifier, state.settings.getEffectiveValue('search_path'));
   const { parsed } = request.texts[0]!;
   const { topology } = context.topologyTracker;
   const primary = topology.primary.kind === 'open' ? topology.primary.server.id : null;

@@ -57,11 +57,12 @@ export class SessionSettings {
   }
 
   /**
-   * Returns the value that a setting has outside a transaction, in lowercase, at whichever level it was set. Returns
-   * null if the value is unknown. A startup parameter keeps the client's spelling, such as `yes` or `0s`.
+   * Returns the value that a setting has outside a transaction, at whichever level it was set, or null if it is
+   * unknown. Keywords are in lowercase. A startup parameter keeps the client's spelling, such as `yes` or `0s`.
    */
   getEffectiveValue(name: RoutingSettingName): string | null {
-    return this.#current.values.get(name)?.toLowerCase() ?? this.#getDefault(name);
+    const value = this.#current.values.get(name);
+    return (name === 'search_path' ? value : value?.toLowerCase()) ?? this.#getDefault(name);
   }
 
   get defaultIsolation(): string | null {

@@ -43,7 +43,11 @@ export function buildProxyOptions(
     replicaMaxLagMs: settings.routing.replicaMaxLagMs,
     replicaMaxLagBytes: settings.routing.replicaMaxLagBytes,
     zone: settings.routing.zone,
-    functions: { allow: settings.routing.allowFunctions, deny: settings.routing.denyFunctions },
+    functions: {
+      allow: settings.routing.allowFunctions,
+      deny: settings.routing.denyFunctions,
+      extensions: settings.routing.extensionFunctions,
+    },
     levels: { roles: settings.routing.roleConsistency, databases: settings.routing.databaseConsistency },
     workers: settings.proxy.workers,
     maxHeld: settings.proxy.maxHeld,

@@ -2,11 +2,13 @@
 //
 // Besides the objects (see catalog-index.ts), the graph has a node for each name, which depends on the objects that the
 // name can refer to. PostgreSQL records no dependencies for most function bodies, so a function depends on the names in
-// its source. The search path belongs to the client, so a name can refer to any schema that the role can use.
+// its source. A name can refer to any schema that the role can use. If the search path is known, a function's name can
+// refer only to the schemas on that path.
 //
 // A node is evaluated for a role, because a SECURITY DEFINER function resolves names as its owner. The key of a node in
-// the closure is therefore the role's OID, a space and the node's ID.
+// the closure is therefore the role's OID, the path's ID and the node's ID, separated by spaces.
 
+import { type ExtensionFunctions, type FunctionBehavior, findFunctionBehavior } from '../../cluster/extensions.ts';
 import { getCatalogTypeNames } from '../builtins/type-names.ts';
 import type { CatalogFunction, CatalogIndex, NamedObject } from './catalog-index.ts';
 import { type CodeSummary, summarizeCode } from './code-summary.ts';
@@ -25,6 +27,7 @@ import type { FunctionSourceAnalysis } from './function-source.ts';
 import { isMutableItself } from './mislabeled-immutable.ts';
 import { findOverloadsCalledBy } from './overloads.ts';
 import { UNRESTRICTED_ROLE } from './role-access.ts';
+import { ANY_PATH, type SearchPathId, SearchPaths } from './search-path.ts';
 
 /** The ID of a name's node is one of these letters followed by the name. */
 export const NameNode = { read: 'R', write: 'W', function: 'F', field: 'D', operator: 'O', type: 'T' } as const;
@@ -43,10 +46,10 @@ const MAX_SIZE_FOR_WILDCARDS = 10_000;
 /** Maximum number of objects shown in a dependency path. The reason that ends the path does not count. */
 const MAX_PATH_STEPS = 4;
 
-const toKey = (role: number, id: string): string => `${role} ${id}`;
-function fromKey(key: string): readonly [role: number, id: string] {
-  const at = key.indexOf(' ');
-  return [Number(key.slice(0, at)), key.slice(at + 1)];
+const toKey = (role: number, id: string, path: SearchPathId = ANY_PATH): string => `${role} ${path} ${id}`;
+function fromKey(key: string): readonly [role: number, id: string, path: SearchPathId] {
+  const [role = '', path = ''] = key.split(' ', 2);
+  return [Number(role), key.slice(role.length + path.length + 2), Number(path)];
 }
 
 /** Returns the ID of writing to a relation, given the ID of reading it. */
@@ -55,25 +58,29 @@ export const toWriteId = (id: string): string => `w${id.slice(1)}`;
 /** Computes and caches the effects of objects and names. A graph is valid until its index changes. */
 export class CatalogGraph {
   readonly index: CatalogIndex;
+  readonly searchPaths: SearchPaths;
+  readonly #extensionFunctions: ExtensionFunctions;
   readonly #effects = new DependencyClosure(key => this.#describe(...fromKey(key)));
-  readonly #mutability = new DependencyClosure(key => this.#describeMutability(...fromKey(key)));
+  readonly #mutability = new DependencyClosure(key => this.#describeMutability(key));
   readonly #schemaCounts = new Map<string, number>();
   readonly #summaries = new Map<number, CodeSummary>();
 
-  constructor(index: CatalogIndex) {
+  constructor(index: CatalogIndex, extensionFunctions: ExtensionFunctions = {}) {
+    this.searchPaths = new SearchPaths(index);
+    this.#extensionFunctions = extensionFunctions;
     this.index = index;
   }
 
   /** Returns the `EffectFlag`s of a node and of everything that it depends on. */
-  getFlags(role: number, id: string): number {
-    return this.#effects.getFlags(toKey(role, id));
+  getFlags(role: number, id: string, path: SearchPathId = ANY_PATH): number {
+    return this.#effects.getFlags(toKey(role, id, path));
   }
 
-  getEffects(role: number, id: string): TransitiveEffects {
-    const flags = this.getFlags(role, id);
+  getEffects(role: number, id: string, path: SearchPathId): TransitiveEffects {
+    const flags = this.getFlags(role, id, path);
     if (flags === 0) return NO_EFFECTS;
     return {
-      primaryReason: flags & EffectFlag.needsPrimary ? this.#formatPath(toKey(role, id)) : null,
+      primaryReason: flags & EffectFlag.needsPrimary ? this.#formatPath(toKey(role, id, path)) : null,
       sideEffects: findWorstSideEffect(flag => (flags & flag) !== 0),
       dependsOnTime: (flags & EffectFlag.dependsOnTime) !== 0,
       ...((flags & EffectFlag.unrepeatable) !== 0 && { isUnrepeatable: true }),
@@ -132,27 +139,16 @@ export class CatalogGraph {
     if (source.mayCallAnyFunction) yield ANY_FUNCTION;
   }
 
-  #describe(role: number, id: string): GraphNode {
+  #describe(role: number, id: string, path: SearchPathId): GraphNode {
     if (WILDCARDS.has(id) && this.index.graphSize > MAX_SIZE_FOR_WILDCARDS) {
       const { searchableFlags, otherFlags } = this.getSummary(role);
       return { flags: searchableFlags | otherFlags | EffectFlag.needsPrimary, dependencies: [] };
     }
-    const dependencies = this.#findDependencies(role, id).map(to => toKey(role, to));
+    const dependencies = this.#findDependencies(role, id, path).map(to => toKey(role, to, path));
     const object = this.index.functions.get(id);
-    if (object !== undefined) {
-      const runsAs = this.#getRoleInside(role, object);
-      // The dependencies of a function include its argument defaults, which run as the caller, and those of an
-      // SQL-standard body, which run as the definer.
-      if (runsAs !== role) for (const to of this.index.getDependencies(id)) dependencies.push(toKey(runsAs, to));
-      const called = findOverloadsCalledBy(this.index, object);
-      for (const to of object.analysis === null ? [] : this.findReferencedIds(object.analysis)) {
-        const overloads = to.startsWith(NameNode.function) ? called.get(to.slice(1)) : undefined;
-        if (overloads === undefined) dependencies.push(toKey(runsAs, to));
-        else for (const each of this.filterSearchable(runsAs, overloads)) dependencies.push(toKey(runsAs, each.id));
-      }
-    }
+    if (object !== undefined) for (const key of this.#findKeysInside(role, object, path)) dependencies.push(key);
     // The action of a foreign key runs as the owner of the referencing table (ri_triggers.c).
-    if (id.startsWith('c')) dependencies.push(toKey(UNRESTRICTED_ROLE, toWriteId(id)));
+    if (id.startsWith('c')) dependencies.push(toKey(UNRESTRICTED_ROLE, toWriteId(id), path));
     if (id === ANY_OBJECT)
       for (const each of this.filterSearchable(role, this.index.functions.values()))
         if (each.definer !== null && (each.analysis?.mayUseAnyRelation ?? true))
@@ -160,7 +156,31 @@ export class CatalogGraph {
     return { flags: this.#getOwnFlags(role, id), dependencies };
   }
 
-  #findDependencies(role: number, id: string): readonly string[] {
+  /** Yields the keys of the nodes that a function's body may use. */
+  *#findKeysInside(caller: number, object: CatalogFunction, callerPath: SearchPathId): IterableIterator<string> {
+    const { index } = this;
+    const { analysis } = object;
+    const [role, path] = [this.#getRoleInside(caller, object), this.#getPathInside(callerPath, object)];
+    // The dependencies of a function include its argument defaults, which run as the caller, and those of an
+    // SQL-standard body, which run as the definer.
+    if (role !== caller || path !== callerPath)
+      for (const to of index.getDependencies(object.id)) yield toKey(role, to, path);
+    // A known behavior replaces the analysis of the source.
+    if (analysis === null || (this.#findBehavior(object) ?? 'stateless') !== 'stateless') return;
+    const called = findOverloadsCalledBy(index, object);
+    // The analysis does not record qualifiers, so any word in the source may be the schema of any call.
+    const isReachable = (each: CatalogFunction): boolean =>
+      this.searchPaths.canFind(path, each) || analysis.identifiers.has(index.access.getSchemaName(each.schema) ?? '');
+    for (const to of this.findReferencedIds(analysis)) {
+      const name = to.slice(1);
+      if (!to.startsWith(NameNode.function) || (path === ANY_PATH && !called.has(name))) yield toKey(role, to, path);
+      else
+        for (const each of this.filterSearchable(role, called.get(name) ?? index.functions.named(name)))
+          if (isReachable(each)) yield toKey(role, each.id, path);
+    }
+  }
+
+  #findDependencies(role: number, id: string, path: SearchPathId = ANY_PATH): readonly string[] {
     const { relations, functions, operators, types, castTypes } = this.index;
     const toIds = (objects: Iterable<NamedObject>): string[] =>
       this.filterSearchable(role, objects).map(each => each.id);
@@ -182,9 +202,11 @@ export class CatalogGraph {
       case NameNode.write:
         return toIds(relations.named(name)).map(toWriteId);
       case NameNode.function:
-        return toIds(functions.named(name));
+        return toIds(functions.named(name).filter(each => this.searchPaths.canFind(path, each)));
       case NameNode.field:
-        return toIds(functions.named(name).filter(({ isCallableAsField }) => isCallableAsField));
+        return toIds(
+          functions.named(name).filter(each => each.isCallableAsField && this.searchPaths.canFind(path, each)),
+        );
       case NameNode.operator:
         return toIds(operators.named(name));
       case NameNode.type:
@@ -212,7 +234,8 @@ export class CatalogGraph {
   }
 
   /** The graph of calls between functions, in which the only flag means "not immutable". */
-  #describeMutability(role: number, id: string): GraphNode {
+  #describeMutability(key: string): GraphNode {
+    const [role, id] = fromKey(key);
     const object = this.index.functions.get(id);
     if (object === undefined)
       return { flags: 0, dependencies: this.#findDependencies(role, id).map(to => toKey(role, to)) };
@@ -220,7 +243,7 @@ export class CatalogGraph {
     const { calledNames = [], operators = [] } = object.analysis ?? {};
     const isRelationName = (name: string): boolean => this.#countSchemas(runsAs, NameNode.read + name) > 0;
     return {
-      flags: isMutableItself(object, isRelationName) ? 1 : 0,
+      flags: isMutableItself(object, this.#findBehavior(object), isRelationName) ? 1 : 0,
       dependencies: [
         ...[...calledNames].map(name => toKey(runsAs, NameNode.function + name)),
         ...[...operators].map(name => toKey(runsAs, NameNode.operator + name)),
@@ -232,6 +255,21 @@ export class CatalogGraph {
     return definer === null ? caller : this.index.access.resolveRole(definer);
   }
 
+  /**
+   * Dynamic SQL may name any schema. If the caller's path is unknown, other code may be changing it, and that would
+   * also override the function's SET clause.
+   */
+  #getPathInside(caller: SearchPathId, { analysis }: CatalogFunction): SearchPathId {
+    if (caller === ANY_PATH || analysis === null || analysis.mayUseAnyRelation) return ANY_PATH;
+    return analysis.searchPath === null ? caller : this.searchPaths.getId(analysis.searchPath);
+  }
+
+  #findBehavior({ extension, schema, name }: CatalogFunction): FunctionBehavior | null {
+    if (extension === null) return null;
+    const schemaName = this.index.access.getSchemaName(schema) ?? 'pg_temp';
+    return findFunctionBehavior({ extension, schema: schemaName, name }, this.#extensionFunctions);
+  }
+
   #getDirectEffects(id: string): DirectEffects {
     const { relations, functions, access } = this.index;
     const letter = id.charAt(0);
@@ -240,7 +278,7 @@ export class CatalogGraph {
     if (relation !== undefined)
       return (letter === 'r' ? getReadEffects : getWriteEffects)(relation, access.getSchemaName(relation.schema));
     const object = functions.get(id);
-    return object === undefined ? NO_DIRECT_EFFECTS : getDirectFunctionEffects(object);
+    return object === undefined ? NO_DIRECT_EFFECTS : getDirectFunctionEffects(object, this.#findBehavior(object));
   }
 
   #formatPath(key: string): string {

@@ -43,6 +43,8 @@ export interface CatalogFunction extends NamedObject {
   readonly isImmutable: boolean;
   readonly definer: number | null;
   readonly signature: Signature | null;
+  readonly extension: string | null;
+  readonly hasBuiltinTwin: boolean;
   readonly analysis: FunctionSourceAnalysis | null;
 }
 
@@ -183,6 +185,8 @@ export class CatalogIndex {
       isImmutable,
       definer,
       signature,
+      extension = null,
+      hasBuiltinTwin = false,
     ] of rows.functions) {
       const [id, analysis] = [this.#register(`f${oid}`), analyses.get(oid) ?? null];
       this.functions.add({
@@ -195,6 +199,8 @@ export class CatalogIndex {
         isImmutable,
         definer,
         signature,
+        extension,
+        hasBuiltinTwin,
         analysis,
       });
     }

@@ -15,6 +15,7 @@ import { EffectFlag, findWorstSideEffect } from './direct-effects.ts';
 import { analyzeFunctionSource } from './function-source.ts';
 import { type OverloadContext, OverloadFilter } from './overloads.ts';
 import { findParameterTypeFlags, type ParameterTypeFlags } from './parameter-types.ts';
+import { ANY_PATH, type SearchPathId } from './search-path.ts';
 
 /**
  * Combines the effects of two objects, for example two objects with the same name. For each kind of effect, the more
@@ -39,16 +40,27 @@ const NO_SETTINGS: ReadonlySet<string> = new Set();
 export class CatalogSnapshot implements CatalogLookup {
   readonly #graph: CatalogGraph;
   readonly #role: number;
+  readonly #path: SearchPathId;
+  readonly #snapshotsByPath = new Map<SearchPathId, CatalogSnapshot>();
   #summary: CodeSummary | null = null;
   #reachableFlags: number | null = null;
   readonly #overloadFilters = new WeakMap<OverloadContext, OverloadFilter>();
   /** Has at most one entry for each type of the database. */
   readonly #parameterTypeFlags = new Map<string | null, ParameterTypeFlags>();
 
-  /** @param roleName The role that the sessions logged in as. Null stands for any role. */
-  constructor(graph: CatalogGraph, roleName: string | null) {
+  /** @param role The name or OID of the role that the sessions logged in as. Null stands for any role. */
+  constructor(graph: CatalogGraph, role: string | number | null, path: SearchPathId = ANY_PATH) {
     this.#graph = graph;
-    this.#role = graph.index.access.resolveRole(roleName);
+    this.#role = graph.index.access.resolveRole(role);
+    this.#path = path;
+  }
+
+  withSearchPath(value: string): CatalogLookup | null {
+    const path = this.#graph.searchPaths.getId(value);
+    if (path === ANY_PATH) return null;
+    const snapshot = this.#snapshotsByPath.get(path) ?? new CatalogSnapshot(this.#graph, this.#role, path);
+    this.#snapshotsByPath.set(path, snapshot);
+    return snapshot;
   }
 
   get index(): CatalogIndex {
@@ -172,14 +184,17 @@ export class CatalogSnapshot implements CatalogLookup {
 
   getFunctionEffects({ schema, name }: FunctionCall, statement?: OverloadContext): TransitiveEffects | null {
     if (schema !== null && /^pg_temp(_\d+)?$/.test(schema)) return TEMPORARY_FUNCTION_EFFECTS;
-    const functions = this.#findCandidates(schema, this.#graph.index.functions.named(name));
+    const functions = this.#findCandidates(schema, this.#graph.index.functions.named(name)).filter(
+      each => schema !== null || this.#graph.searchPaths.canFind(this.#path, each),
+    );
     if (functions.length === 0) return null;
     const effects = this.#mergeEffectsOf(schema === null ? [NameNode.function + name] : functions.map(({ id }) => id));
     if (statement === undefined || (effects.primaryReason === null && effects.sideEffects === 'nothing'))
       return effects;
     const callable = this.#findCallable(functions, statement, statement.argumentShapes.get(name));
+    const hasOtherMeaning = getBuiltinCategory(name) !== null || statement.indirectionNames.has(name);
     // A call that no function accepts fails, unless the cached catalog lacks an overload.
-    return callable.length === 0 && getBuiltinCategory(name) === null ? effects : this.#mergeEffectsOf(callable);
+    return callable.length === 0 && !hasOtherMeaning ? effects : this.#mergeEffectsOf(callable);
   }
 
   /**
@@ -235,7 +250,10 @@ export class CatalogSnapshot implements CatalogLookup {
 
   getCodeBlockEffects(text: string): TransitiveEffects {
     const source = analyzeFunctionSource(text, 'plpgsql');
-    return mergeEffects(source, this.#mergeEffectsOf([...this.#graph.findReferencedIds(source)]));
+    // The names have lost their qualifiers, so the search path does not apply.
+    return [...this.#graph.findReferencedIds(source)]
+      .map(id => this.#graph.getEffects(this.#role, id, ANY_PATH))
+      .reduce(mergeEffects, mergeEffects(source, NO_EFFECTS));
   }
 
   /** Returns those of the objects that a name with this qualifier can refer to. */
@@ -257,7 +275,7 @@ export class CatalogSnapshot implements CatalogLookup {
   }
 
   #getEffects(id: string): TransitiveEffects {
-    return this.#graph.getEffects(this.#role, id);
+    return this.#graph.getEffects(this.#role, id, this.#path);
   }
 
   #mergeEffectsOf(ids: readonly string[]): TransitiveEffects {

@@ -6,7 +6,6 @@ import type { FunctionCall } from '../statement/parsed-query.ts';
 import type { ClassificationReasonCode } from '../statement/reasons.ts';
 import type { SideEffectLevel } from '../statement/side-effects.ts';
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
-import { REPLICA_SAFE_EXTENSION_FUNCTIONS } from './extensions.ts';
 import type { OverloadContext } from './overloads.ts';
 
 /**
@@ -29,6 +28,8 @@ export interface CatalogLookup {
   getCodeBlockEffects(source: string): TransitiveEffects;
   /** Returns true if a rewrite rule (CREATE RULE) may apply to a write to the relation. */
   mayRewriteWrite(schema: string | null, name: string): boolean;
+  /** Returns a lookup that finds only the functions on this search path, or null if the path cannot be interpreted. */
+  withSearchPath(value: string): CatalogLookup | null;
   /** The effects that any statement may have through implicit casts. */
   readonly implicitCastEffects: TransitiveEffects;
   /**
@@ -81,6 +82,7 @@ export const EMPTY_CATALOG_LOOKUP: CatalogLookup = {
   getFieldEffects: () => NO_EFFECTS,
   getCodeBlockEffects: () => ({ primaryReason: 'DO', sideEffects: 'state' }),
   mayRewriteWrite: () => false,
+  withSearchPath: () => null,
   implicitCastEffects: NO_EFFECTS,
   worstSideEffect: 'nothing',
   ddlSideEffects: 'nothing',
@@ -132,8 +134,7 @@ export function classifyFunction(
       return builtin;
   }
   if (call.schema !== null && /^pg_temp(_\d+)?$/.test(call.schema)) return primaryOnly('function-of-session');
-  if (userFunction === null)
-    return REPLICA_SAFE_EXTENSION_FUNCTIONS.has(call.name) ? REPLICA_SAFE_FUNCTION : UNKNOWN_FUNCTION;
+  if (userFunction === null) return UNKNOWN_FUNCTION;
   return userFunction.primaryReason === null
     ? MULTIPLEXABLE_FUNCTION
     : { kind: 'primary', code: 'function-leads', detail: userFunction.primaryReason };

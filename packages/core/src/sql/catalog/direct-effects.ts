@@ -1,10 +1,10 @@
 // The effects that a function, a relation or a built-in function has itself, apart from the objects that it uses.
 
+import { type ExtensionFunctions, type FunctionBehavior, findFunctionBehavior } from '../../cluster/extensions.ts';
 import { getLocalRelationScope, UNREPEATABLE_BUILTINS } from '../builtins/functions.ts';
 import type { SideEffectLevel } from '../statement/side-effects.ts';
 import type { CatalogFunction, CatalogRelation } from './catalog-index.ts';
 import { TRACED_FLAG } from './dependency-closure.ts';
-import { DYNAMIC_SQL_EXTENSION_FUNCTIONS, REPLICA_SAFE_EXTENSION_FUNCTIONS } from './extensions.ts';
 import {
   type FunctionSourceAnalysis,
   getBuiltinPrimaryOnlyReason,
@@ -13,6 +13,7 @@ import {
 import {
   CURRENT_TIME_CALL_MARKER,
   CURRVAL_CALL_MARKER,
+  type FunctionKind,
   type RelationKind,
   STATEMENT_TIMESTAMP_CALL_MARKER,
   UNREPEATABLE_CALL_MARKER,
@@ -130,15 +131,36 @@ export function getWriteEffects({ name, kind }: CatalogRelation, schemaName: str
     : NO_DIRECT_EFFECTS;
 }
 
-export function getDirectFunctionEffects({ name, kind, analysis }: CatalogFunction): DirectEffects {
+/** Returns true if a row of `buildFunctionKindsQuery` is a function that may keep state in the backend's memory. */
+export function mayKeepState(
+  [kind, extension, schema, name]: readonly (string | null)[],
+  additions: ExtensionFunctions = {},
+): boolean {
+  const behavior = extension && schema && name ? findFunctionBehavior({ extension, schema, name }, additions) : null;
+  const { flags } = getDirectFunctionEffects({ kind: kind as FunctionKind, analysis: null }, behavior);
+  return (flags & EffectFlag.permanentState) !== 0;
+}
+
+export function getDirectFunctionEffects(
+  { kind: declaredKind, analysis }: Pick<CatalogFunction, 'kind' | 'analysis'>,
+  behavior: FunctionBehavior | null,
+): DirectEffects {
+  const kindWithoutState = declaredKind === 'stateful' ? 'volatile' : declaredKind;
+  const kind = behavior === 'stateless' ? kindWithoutState : (behavior ?? declaredKind);
   switch (kind) {
     case 'trusted':
-      return DYNAMIC_SQL_EXTENSION_FUNCTIONS.has(name) ? effects('runs a text', 'state') : NO_DIRECT_EFFECTS;
+    case 'immutable':
+      return NO_DIRECT_EFFECTS;
+    case 'read':
+      return UNREPEATABLE_EFFECTS;
+    case 'primary':
+      return effects('may run any SQL', 'state');
     case 'source':
       return analysis === null ? effects('too long to be read', 'unknown', UNREAD) : getSourceEffects(analysis);
     case 'volatile':
-      return REPLICA_SAFE_EXTENSION_FUNCTIONS.has(name) ? UNREPEATABLE_EFFECTS : effects('volatile', 'state');
+      return effects('volatile', 'state');
     case 'stateful':
+    case 'session':
       return effects('may keep state for the session', 'permanent');
     case 'trigger':
       return effects('volatile');

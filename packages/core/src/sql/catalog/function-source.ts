@@ -77,6 +77,8 @@ export interface FunctionSourceAnalysis {
    * call on a connection.
    */
   readonly declaredNames: ReadonlySet<string>;
+  /** The value of the function's clause `SET search_path`, or null if it has none. */
+  readonly searchPath: string | null;
 }
 
 /** The language matters because `SELECT … INTO` assigns a variable in PL/pgSQL but creates a table in SQL. */
@@ -179,6 +181,7 @@ export function analyzeFunctionSource(
     calledNames,
     fieldNames,
     operators,
+    searchPath: settings.find(each => each.startsWith('search_path='))?.replace('search_path=', '') ?? null,
     typedCalls: findTypedCalls(tokens),
     customSettingNames: analyzer.customSettingNames,
     resetSettingNames: analyzer.resetSettingNames,
@@ -200,7 +203,7 @@ export function getBuiltinPrimaryOnlyReason(name: string): string | null {
 }
 
 /** A single pass over the tokens of a function body or, with the language `fragment`, of a piece of dynamic SQL. */
-class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls'> {
+class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'searchPath'> {
   readonly #tokens: readonly SqlToken[];
   readonly #language: SourceLanguage | 'fragment';
   readonly #functionAliases: ReadonlySet<string>;

@@ -48,6 +48,10 @@ export class LatestCatalogLookup implements CatalogLookup {
     return this.snapshot?.mayRewriteWrite(schema, name) ?? true;
   }
 
+  withSearchPath(value: string): CatalogLookup | null {
+    return this.snapshot?.withSearchPath(value) ?? null;
+  }
+
   get implicitCastEffects(): TransitiveEffects {
     return this.snapshot?.implicitCastEffects ?? NO_EFFECTS;
   }

@@ -1,8 +1,8 @@
 // Detects functions that are declared IMMUTABLE but are not. PostgreSQL folds their results into cached plans, so such
 // plans must not be shared between clients.
 
+import type { FunctionBehavior } from '../../cluster/extensions.ts';
 import type { CatalogFunction } from './catalog-index.ts';
-import { EFFECTIVELY_IMMUTABLE_FUNCTIONS } from './extensions.ts';
 
 /**
  * Returns true if a function can return different results for the same arguments because it reads the time, a setting,
@@ -10,10 +10,11 @@ import { EFFECTIVELY_IMMUTABLE_FUNCTIONS } from './extensions.ts';
  * as one of an extension, is judged by its declaration.
  */
 export function isMutableItself(
-  { name, kind, isImmutable, analysis }: CatalogFunction,
+  { kind, isImmutable, analysis }: CatalogFunction,
+  behavior: FunctionBehavior | null,
   isRelationName: (name: string) => boolean,
 ): boolean {
-  if (kind !== 'source') return !isImmutable && !EFFECTIVELY_IMMUTABLE_FUNCTIONS.has(name);
+  if (kind !== 'source') return !isImmutable && behavior !== 'immutable';
   if (analysis === null || analysis.dependsOnContext || analysis.mayUseAnyRelation) return true;
   const { identifiers } = analysis;
   return (identifiers.has('from') || identifiers.has('table')) && [...identifiers].some(isRelationName);

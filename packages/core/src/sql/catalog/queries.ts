@@ -7,7 +7,6 @@
 import { PRIMARY_ONLY_BUILTINS, UNREPEATABLE_BUILTINS } from '../builtins/functions.ts';
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
 import type { OidSpan } from './catalog-fingerprint.ts';
-import { STATEFUL_EXTENSION_FUNCTIONS, STATELESS_EXTENSIONS } from './extensions.ts';
 import { getBuiltinSideEffectLevel } from './function-source.ts';
 
 /**
@@ -40,7 +39,7 @@ const selectRelations = (inSpan: string): string =>
   );
 
 /**
- * How a function is treated, based on its pg_proc row.
+ * How a function is treated, based on its pg_proc row, unless cluster/extensions.ts knows better.
  *
  * - `source`: written in SQL or PL/pgSQL, so the source is analyzed.
  * - `trusted`: assumed to have no effects of its own. This covers immutable extension functions, stable extension
@@ -57,13 +56,13 @@ const selectRelations = (inSpan: string): string =>
  */
 export type FunctionKind = 'source' | 'trusted' | 'stateful' | 'volatile' | 'trigger' | 'opaque' | 'session-variables';
 
-/** Matches the variables of PL/Perl, PL/Python, PL/Tcl and PL/v8 that live as long as the connection. */
-const SESSION_VARIABLE_PATTERN = '_SHARED|\\m(GD|SD|global|our)\\M|globalThis';
+/** The pattern of the variables that live as long as the connection: in PL/Perl, or in PL/Python, PL/Tcl and PL/v8. */
+const SESSION_VARIABLE_PATTERN = `CASE WHEN l.lanname ~ 'perl' THEN '_SHARED|\\mour\\M' ELSE '\\m(GD|SD|global|globalThis)\\M' END`;
 
 /**
  * One function. `version` changes whenever the function does. `isCallableAsField` is true if the function can be called
  * with field notation (`row.name`). `definer` is the OID of the owner of a SECURITY DEFINER function, and otherwise
- * null.
+ * null. `hasBuiltinTwin` is true if a built-in function has the same name and accepts exactly the same calls.
  */
 export type FunctionRow = readonly [
   id: number,
@@ -76,6 +75,8 @@ export type FunctionRow = readonly [
   isImmutable: boolean,
   definer: number | null,
   signature: Signature | null,
+  extension?: string | null,
+  hasBuiltinTwin?: boolean,
 ];
 
 /**
@@ -123,24 +124,24 @@ const FUNCTION_KIND = `CASE WHEN p.oid < 16384 THEN 'volatile'
     OR p.prorettype = ANY('{internal,language_handler,fdw_handler}'::regtype[])
     OR p.oid = ANY(ARRAY(SELECT lanvalidator FROM pg_language UNION ALL SELECT fdwvalidator FROM pg_foreign_data_wrapper))) THEN 'trusted'
   WHEN e.extname IS NOT NULL AND l.lanname = 'c' AND p.prorettype <> ALL('{trigger,event_trigger}'::regtype[])
-    AND (p.proparallel = 'r' OR (p.proparallel = 'u' AND p.provolatile = 'v'))
-    AND (e.extname <> ALL('{${STATELESS_EXTENSIONS.join()}}') OR p.proname = ANY('{${STATEFUL_EXTENSION_FUNCTIONS.join()}}')) THEN 'stateful'
+    AND (p.proparallel = 'r' OR (p.proparallel = 'u' AND p.provolatile = 'v')) THEN 'stateful'
   WHEN e.extname IS NOT NULL AND p.provolatile = 'i' THEN 'trusted'
   WHEN l.lanname IN ('sql', 'plpgsql') THEN 'source'
   WHEN e.extname IS NOT NULL AND p.provolatile = 's' THEN 'trusted'
   WHEN e.extname IS NOT NULL THEN CASE p.prorettype WHEN 'trigger'::regtype THEN 'trigger' ELSE 'volatile' END
   WHEN l.lanname = 'internal' AND EXISTS (SELECT 1 FROM pg_proc own WHERE own.oid < 16384 AND own.prosrc = p.prosrc AND own.provolatile <> 'v') THEN 'trusted'
-  WHEN l.lanname NOT IN ('c', 'internal') AND p.prosrc ~ '${SESSION_VARIABLE_PATTERN}' THEN 'session-variables'
+  WHEN l.lanname NOT IN ('c', 'internal') AND p.prosrc ~ ${SESSION_VARIABLE_PATTERN} THEN 'session-variables'
   ELSE 'opaque' END`;
 
 /**
- * Builds a query that returns a row if a function with one of these names may keep state in the backend's memory. It is
- * for a client's idle connection, when the client has called functions that the router has not read yet.
+ * Builds a query for the kind, extension, schema and name of the functions with these names. It is for a client's
+ * idle connection, when the client has called functions that the router has not read yet.
  * @param quotedNames SQL string constants.
  */
-export const buildStatefulFunctionsQuery = (quotedNames: readonly string[]): string =>
-  `SET LOCAL search_path = pg_catalog, pg_temp; SELECT 1 FROM ${FUNCTIONS_WITH_EXTENSIONS}
-    WHERE p.proname = ANY(ARRAY[${quotedNames.join()}]::name[]) AND ${FUNCTION_KIND} IN ('stateful', 'session-variables') LIMIT 1`;
+export const buildFunctionKindsQuery = (quotedNames: readonly string[]): string =>
+  `SET LOCAL search_path = pg_catalog, pg_temp;
+    SELECT ${FUNCTION_KIND}, e.extname, (SELECT nspname FROM pg_namespace WHERE oid = p.pronamespace), p.proname FROM ${FUNCTIONS_WITH_EXTENSIONS}
+    WHERE p.proname = ANY(ARRAY[${quotedNames.join()}]::name[])`;
 
 /**
  * Lists the user-defined functions and the volatile built-in functions. The built-ins are included because a new
@@ -151,7 +152,9 @@ const selectFunctions = (inSpan: string): string =>
     `p.oid::int8, p.pronamespace::int8, p.proname,
     ${FUNCTION_KIND},
     p.xmin::text, p.pronargs > 0 AND p.pronargs - p.pronargdefaults <= 1 AND (t.typtype IN ('c', 'd', 'p') OR p.provariadic <> 0),
-    l.lanname, p.provolatile = 'i', CASE WHEN p.prosecdef THEN p.proowner::int8 END, ${FUNCTION_SIGNATURE}`,
+    l.lanname, p.provolatile = 'i', CASE WHEN p.prosecdef THEN p.proowner::int8 END, ${FUNCTION_SIGNATURE}, e.extname,
+    p.oid >= 16384 AND p.pronargdefaults = 0 AND p.provariadic = 0 AND p.proargnames IS NULL AND (SELECT count(*) > 0 FROM pg_proc own
+      WHERE own.proname = p.proname AND own.proargtypes = p.proargtypes AND own.pronamespace = 'pg_catalog'::regnamespace AND own.oid <> p.oid AND own.provariadic = 0)`,
     `${FUNCTIONS_WITH_EXTENSIONS} LEFT JOIN pg_type t ON t.oid = p.proargtypes[0]
     WHERE p.oid ${inSpan} AND (p.oid >= 16384 OR (p.provolatile = 'v' AND p.prokind = 'f' AND p.prorettype <> 'trigger'::regtype))`,
   );

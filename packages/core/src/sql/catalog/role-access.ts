@@ -59,6 +59,10 @@ export class RoleAccess {
     return this.#schemas.get(schema)?.[1] ?? null;
   }
 
+  hasRole(name: string): boolean {
+    return this.#roleIdsByName.has(name);
+  }
+
   /** Returns the OID of a role given by name or OID, or {@link UNRESTRICTED_ROLE} if it can use every schema. */
   resolveRole(role: string | number | null): number {
     const id = typeof role === 'string' ? this.#roleIdsByName.get(role) : role;

@@ -8,6 +8,7 @@ import {
   type FunctionRoutingOverrides,
   NO_FUNCTION_OVERRIDES,
 } from '../catalog/database-facts.ts';
+import { mayChangeSearchPath } from '../catalog/search-path.ts';
 import { Fingerprinter } from '../fingerprint/fingerprinter.ts';
 import { parseLeadingHints } from '../statement/hints.ts';
 import type { ParsedQuery } from '../statement/parsed-query.ts';
@@ -48,6 +49,8 @@ export class SqlClassifier {
   readonly #fingerprinter: Fingerprinter = new Fingerprinter();
   /** Filled on demand, because only sessions with temporary objects need it. */
   readonly #references = new WeakMap<StatementCacheEntry, StatementReferences>();
+  /** The results of {@link forSearchPath} in the current generation. */
+  readonly #entriesByPath = new Map<CatalogLookup, WeakMap<StatementCacheEntry, StatementCacheEntry>>();
   #catalogGeneration = 0;
 
   constructor(options: SqlClassifierOptions) {
@@ -102,6 +105,30 @@ export class SqlClassifier {
     statement.parsed = redirectToPrimary(statement.parsed, 'refused-read-only');
   }
 
+  /**
+   * Returns the current classification of a statement for a session with this value of search_path, or with any path
+   * if the value is null. The result is another entry if the path hides functions that would restrict the statement.
+   */
+  forSearchPath(statement: StatementCacheEntry, searchPath: string | null): StatementCacheEntry {
+    const general = statement.general ?? statement;
+    this.reclassifyIfStale(general);
+    const facts =
+      searchPath !== null && mayDependOnSearchPath(general) && this.#context.facts.withSearchPath(searchPath);
+    if (!facts) return general;
+    const entries = this.#entriesByPath.get(facts) ?? new WeakMap<StatementCacheEntry, StatementCacheEntry>();
+    const entry = entries.get(general) ?? this.#classifyWithPath(general, facts);
+    this.#entriesByPath.set(facts, entries.set(general, entry));
+    return entry;
+  }
+
+  #classifyWithPath(general: StatementCacheEntry, facts: CatalogLookup): StatementCacheEntry {
+    const { fingerprint, hash, parsed: before } = general;
+    const parsed = this.#classify(decodeUtf8(fingerprint, 0, fingerprint.length), { ...this.#context, facts });
+    if (parsed === null || mayChangeSearchPath({ parsed })) return general;
+    if (parsed.destination === before.destination && parsed.sideEffects === before.sideEffects) return general;
+    return { ...createCacheEntry(fingerprint, hash, parsed, this.#catalogGeneration), general };
+  }
+
   /** Returns true for a plain read that cannot observe the temporary relations and types with these names. */
   avoidsTemporaryObjects(statement: StatementCacheEntry, names: ReadonlySet<string>, index: CatalogIndex): boolean {
     const { parsed, fingerprint } = statement;
@@ -127,6 +154,7 @@ export class SqlClassifier {
    */
   invalidate(): void {
     this.#catalogGeneration++;
+    this.#entriesByPath.clear();
   }
 
   /** Increases with each {@link invalidate}. A classification from an older generation must be refreshed before use. */
@@ -181,13 +209,13 @@ export class SqlClassifier {
   }
 
   /** Parses and classifies a fingerprint. Returns null if the parser fails. */
-  #classify(sql: string): ParsedQuery | null {
+  #classify(sql: string, context: ClassificationContext = this.#context): ParsedQuery | null {
     const hints = parseLeadingHints(sql);
     // The parser rejects an empty text, but the server accepts it.
-    if (sql === '') return buildParsedQuery({ stmts: [] }, hints, this.#context);
+    if (sql === '') return buildParsedQuery({ stmts: [] }, hints, context);
     try {
       const tree = this.#parser.parse(quotePrimaryKeywordInSetRoute(sql));
-      if (tree !== null) return buildParsedQuery(tree, hints, this.#context);
+      if (tree !== null) return buildParsedQuery(tree, hints, context);
     } catch {
       return null;
     }
@@ -197,6 +225,11 @@ export class SqlClassifier {
     return buildFallbackClassification('unparsable', sideEffects, hints);
   }
 }
+
+/** Returns false if {@link SqlClassifier.forSearchPath} gives this entry for every path. */
+export const mayDependOnSearchPath = ({ parsed, fingerprint, general }: StatementCacheEntry): boolean =>
+  general !== undefined ||
+  (fingerprint.length > 0 && (parsed.sideEffects !== 'nothing' || parsed.reason.code.endsWith('-leads')));
 
 /** Adapts a classification from an older catalog, so that it is safe whatever the statement's names now refer to. */
 function distrustCatalogFacts(parsed: ParsedQuery): ParsedQuery {

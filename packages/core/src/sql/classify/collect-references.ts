@@ -280,7 +280,7 @@ function recordIndirection(references: StatementReferences, name: string): void 
   references.indirectionNames.add(name);
   if ((getBuiltinCategory(name) ?? 'multiplexable') !== 'multiplexable')
     references.calls.push({ schema: null, name, constantArguments: [] });
-  addShapes(references.argumentShapes, name, [ANY_ARGUMENTS]);
+  addShapes(references.argumentShapes, name, [toOperandShape('untyped')]);
 }
 
 /**

@@ -3,7 +3,7 @@
 
 import type { CatalogLookup } from '../catalog/database-facts.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
-import { isRecord } from '../syntax/parse-tree.ts';
+import { getListField, isRecord } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
 
 /**
@@ -33,6 +33,12 @@ export function getDdlSideEffects(type: string, fields: ParseNode, facts: Catalo
   return levels.reduce(maxSideEffectLevel, 'state');
 }
 
+const COLUMN_LISTS: ReadonlySet<string> = new Set(['keys', 'including', 'fk_attrs', 'pk_attrs', 'va_cols']);
+
+/** A qualified column reference is not included, because `row.name` may call a function. */
+const namesOnlyColumns = (field: string, value: unknown): boolean =>
+  COLUMN_LISTS.has(field) || (field === 'ColumnRef' && isRecord(value) && getListField(value, 'fields').length === 1);
+
 /** Returns the names and string constants in a parse tree. Each kind of command keeps its names in other fields. */
 function collectStrings(root: ParseNode): ReadonlySet<string> {
   const strings = new Set<string>();
@@ -41,6 +47,7 @@ function collectStrings(root: ParseNode): ReadonlySet<string> {
     const node = stack.pop();
     if (!isRecord(node) && !Array.isArray(node)) continue;
     for (const [field, value] of Object.entries(node)) {
+      if (namesOnlyColumns(field, value)) continue;
       if (typeof value !== 'string') stack.push(value);
       else if (field === 'sval' || field === 'relname') strings.add(value);
     }

@@ -65,7 +65,7 @@ export function resolveReferencedObjectEffects(
   for (const name of references.types) applyEffects('type-leads', facts.getTypeEffects(name));
   for (const name of references.fieldNames) applyEffects('function-leads', facts.getFieldEffects(name));
   for (const name of references.indirectionNames)
-    applyEffects('function-leads', facts.getFunctionEffects({ schema: null, name }) ?? NO_EFFECTS);
+    applyEffects('function-leads', facts.getFunctionEffects({ schema: null, name }, references) ?? NO_EFFECTS);
   applyEffects('cast-leads', facts.implicitCastEffects);
   sideEffects = maxSideEffectLevel(sideEffects, getWriteSideEffects(references.writtenRelations, facts));
   const [firstUnknownRelation] = unknownRelations;

@@ -34,6 +34,8 @@ export interface StatementCacheEntry {
   /** The classifier counts catalog changes. This is the count at the time when `parsed` was computed. */
   catalogGeneration: number;
   readonly runStats: StatementRunStats;
+  /** If the classification holds only for one search path, the entry that holds for any path. */
+  readonly general?: StatementCacheEntry;
 }
 
 /**

@@ -124,6 +124,7 @@ export const ROUTING_SETTING_NAMES = [
   'transaction_timeout',
   'lock_timeout',
   'client_min_messages',
+  'search_path',
 ] as const;
 
 export type RoutingSettingName = (typeof ROUTING_SETTING_NAMES)[number];

@@ -1,14 +1,18 @@
 // Tests each kind of object that extensions create, with contrib modules and plain SQL.
 
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { sql } from '../../../../../test/support/postgres-fixture.ts';
+import { eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, type ProxyFixture, startProxyFixture } from '../../../../../test/support/proxy-fixture.ts';
 import { define, routeOf, valueOf } from './routes.ts';
+
+const ASIDE_FIRST = '"Aside", pg_catalog, public';
 
 let fixture: ProxyFixture;
 
 beforeAll(async () => {
-  fixture = await startProxyFixture(1);
+  fixture = await startProxyFixture(1, {
+    functions: { allow: [], deny: [], extensions: { 'seg/seg_low*': 'session' } },
+  });
   await define(
     fixture,
     `CREATE EXTENSION pg_trgm; CREATE EXTENSION pgcrypto; CREATE EXTENSION seg; CREATE EXTENSION tsm_system_rows;
@@ -32,7 +36,16 @@ beforeAll(async () => {
      CREATE FUNCTION measure(x anyelement) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN upper(x); END';
      CREATE FUNCTION shout(x text) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN upper(x); END';
      CREATE FUNCTION upper(mood) RETURNS bool RETURN noted();
-     CREATE TABLE moods (m mood[]); CREATE TABLE whims (w whim); CREATE TABLE odds (o odd)`,
+     CREATE TABLE moods (m mood[]); CREATE TABLE whims (w whim); CREATE TABLE odds (o odd);
+     CREATE SCHEMA "Aside"; GRANT USAGE ON SCHEMA "Aside" TO PUBLIC;
+     CREATE FUNCTION "Aside".version() RETURNS text RETURN false AND noted();
+     CREATE FUNCTION "Aside".key(anyelement) RETURNS text LANGUAGE sql AS 'SELECT public.noted()::text';
+     CREATE FUNCTION value(int, int) RETURNS bool RETURN noted();
+     CREATE FUNCTION unqualified() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN version(); END';
+     CREATE FUNCTION qualified() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN "Aside".version(); END';
+     CREATE FUNCTION own_path() RETURNS text SET search_path = "Aside", pg_catalog LANGUAGE sql AS 'SELECT version()';
+     CREATE FUNCTION step_aside() RETURNS text LANGUAGE sql AS $$ SELECT set_config('search_path', '${ASIDE_FIRST}', true) $$;
+     CREATE ROLE aside LOGIN PASSWORD 'pw'; ALTER ROLE aside SET search_path = ${ASIDE_FIRST}`,
   );
 });
 afterAll(() => fixture?.close());
@@ -72,6 +85,50 @@ test.each([
   const types = Object.assign([oid], { getTypeParser: () => String });
   await c.query({ text, values: [null], types } as never);
   expect(String(await valueOf(c, 'SHOW understudy.last_route')).startsWith('n1') ? 'primary' : 'replica').toBe(server);
+});
+
+test.each([
+  ['replica', ['SELECT version(), unqualified()']],
+  ['replica', [`SELECT e.key, e.value FROM json_each('{}') e`]],
+  ['replica', ['SET search_path = "Aside"', 'SELECT version()']],
+  ['replica', ['BEGIN', 'SELECT 1', 'SELECT version()']],
+  ['replica', [`SET search_path = ${ASIDE_FIRST}`, 'RESET ALL', 'SELECT version()']],
+  ['primary', ['SELECT "Aside".version()']],
+  ['primary', ['SELECT qualified()']],
+  ['primary', ['SELECT own_path()']],
+  ['primary', ['SELECT step_aside(), unqualified()']],
+  ['primary', ['SET search_path = "Aside"', 'SELECT n.key FROM abs(1) n']],
+  ['primary', [`SET search_path = ${ASIDE_FIRST}`, 'SELECT unqualified()']],
+  ['primary', ['BEGIN', `SET LOCAL search_path = ${ASIDE_FIRST}`, 'SELECT 1', 'SELECT version()']],
+  ['primary', ['BEGIN READ ONLY', 'SELECT step_aside()', 'SELECT version()']],
+])('the search path decides which function is meant, so the %s runs %j', async (server, texts) => {
+  const c = await connectClient(fixture);
+  for (const text of texts.slice(0, -1)) await c.query(text);
+  expect(await routeOf(c, texts.at(-1)!)).toMatch(server === 'replica' ? /^replica$/ : /^n1.*(noted|in a transaction)/);
+  await c.end();
+});
+
+test('the search path of a role or of the cluster counts too', async () => {
+  const aside = await connectClient(fixture, { user: 'aside', password: 'pw' });
+  expect(await routeOf(aside, 'SELECT version()')).toMatch(/noted/);
+  const c = await connectClient(fixture);
+  for (const [path, route] of [
+    [ASIDE_FIRST, 'noted'],
+    ['DEFAULT', 'replica'],
+  ] as const) {
+    await sql(fixture.primary, `ALTER SYSTEM SET search_path = ${path}`);
+    await sql(fixture.primary, 'SELECT pg_reload_conf()');
+    await eventually(async () => (await routeOf(c, 'SELECT version()')).includes(route), `the route has ${route}`);
+  }
+});
+
+test('the configuration can say that an immutable function keeps state', async () => {
+  const c = await connectClient(fixture);
+  await c.query('CREATE TABLE bounds (seg_lower int CHECK (seg_lower > 0), UNIQUE (seg_lower))');
+  await define(fixture, '');
+  expect(await routeOf(c, "SELECT seg_upper('1')")).toBe('replica');
+  await c.query("SELECT seg_lower('1')");
+  expect(await routeOf(c, 'SELECT 1')).toMatch(/^n1.*has state/);
 });
 
 test("pg_trgm's set_limit() follows its session to a replica", async () => {

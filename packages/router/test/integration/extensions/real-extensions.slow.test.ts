@@ -175,6 +175,45 @@ describe.runIf(has('postgresql-15', 'postgis', 'hypopg'))('PostGIS and HypoPG', 
   testFailover('UPDATE place SET g = st_point(2, 2, 4326) WHERE st_srid(g) = 4326');
 });
 
+describe.runIf(has('postgresql-15', 'hll', 'orafce', 'pgrouting', 'pgq', 'plpython3u'))(
+  'misleading declarations',
+  () => {
+    beforeAll(async () => {
+      fixture = await startProxyOn(await startTestCluster(1, {}, DEBIAN_BIN), {});
+      await define(
+        fixture,
+        `CREATE EXTENSION hll; CREATE EXTENSION orafce; CREATE EXTENSION pgrouting CASCADE; CREATE EXTENSION pgq;
+       CREATE EXTENSION plpython3u; SELECT pgq.create_queue('mail');
+       CREATE FUNCTION rate() RETURNS int LANGUAGE plpython3u AS 'return 20  # our rate'`,
+      );
+    });
+    afterAll(() => fixture?.close());
+
+    test.each([
+      ['SELECT hll_set_defaults(8, 5, 0, 1)', 'SELECT hll_log2m(hll_empty())'],
+      ['SELECT dbms_random.seed(7)', "SELECT dbms_random.string('U', 20)"],
+    ])('%s holds for its session and for no other', async (setter, read) => {
+      const [mine, other] = [await connectClient(fixture), await connectClient(fixture)];
+      const direct = await connectClient(fixture, { port: fixture.primary.spec.settings.port });
+      for (const c of [mine, direct]) await c.query(setter);
+      const expected = await valueOf(direct, read);
+      expect(await valueOf(other, read)).not.toBe(expected);
+      expect(await valueOf(mine, `/* understudy:primary */ ${read}`)).toBe(expected);
+    });
+
+    test.each([
+      "SELECT version(), random(), e.value FROM json_each('{}') e",
+      "SELECT * FROM pgr_dijkstra('SELECT 1 AS id, 1 AS source, 2 AS target, 1.0 AS cost', 1, 2)",
+      "SELECT pgq.insert_event('mail', 'a', 'b')",
+      'SELECT rate()',
+    ])('%s does not pin its session', async text => {
+      const c = await connectClient(fixture);
+      await c.query(text);
+      expect(await routeOf(c, 'SELECT 1')).toBe('replica');
+    });
+  },
+);
+
 describe.runIf(has('micromamba'))('pgvector', () => {
   let directory: string;
   beforeAll(() => {
