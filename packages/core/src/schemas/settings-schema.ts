@@ -6,6 +6,7 @@ import { parseBytes } from '../cluster/bytes.ts';
 import { findClosestName } from '../cluster/did-you-mean.ts';
 import { parseDuration } from '../cluster/duration.ts';
 import { LOG_LEVELS } from '../cluster/event-levels.ts';
+import { EXTENSION_FUNCTION_KEY, FUNCTION_BEHAVIORS } from '../cluster/extensions.ts';
 import {
   DEFAULT_FAILOVER_CONFIG,
   FAILOVER_PROFILES,
@@ -77,12 +78,25 @@ const nameList = z
   )
   .default([]);
 
-/** A YAML map, or comma-separated `name=value` pairs in an environment variable. */
+/** Accepts a YAML map, or comma-separated `name=value` pairs from an environment variable. */
+const toMap = (value: unknown): unknown =>
+  typeof value === 'string' ? Object.fromEntries(splitList(value).map(word => word.split('=', 2))) : value;
+
+const extensionFunctions = z
+  .preprocess(
+    toMap,
+    z.record(
+      z.string().regex(EXTENSION_FUNCTION_KEY),
+      oneOf(FUNCTION_BEHAVIORS),
+      'must be a map with keys such as extension/function, extension/schema.function or extension/prefix*',
+    ),
+  )
+  .default({});
+
 const nameMap = <Value extends string>(values: z.ZodType<Value>, noun: string) =>
   z
     .preprocess(
-      value =>
-        typeof value === 'string' ? Object.fromEntries(splitList(value).map(word => word.split('=', 2))) : value,
+      toMap,
       z.record(
         z.string().min(1, 'must not be empty').max(63, 'is too long'),
         values,
@@ -207,6 +221,9 @@ const routing = z.strictObject({
     .describe('Zone of the router: replicas of the same zone are preferred.'),
   allowFunctions: nameList.describe('Functions that may run on a replica although they are volatile or unknown.'),
   denyFunctions: nameList.describe('Functions that must run on the primary.'),
+  extensionFunctions: extensionFunctions.describe(
+    'What functions of extensions do despite their declarations, as extension/function=behavior.',
+  ),
   roleConsistency: consistencyLevelMap.describe('Consistency levels for the sessions of a role, as role=level.'),
   roleReplicas: nameMap(z.string('must be the ID of a member').min(1, 'must not be empty'), 'members').describe(
     'Replicas that serve the reads of certain roles and of no others, as role=member.',
