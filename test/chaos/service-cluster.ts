@@ -147,7 +147,12 @@ export class ServiceCluster {
   async #start(size: number): Promise<void> {
     // With their images in memory, the disks are independent of each other, as those of several machines are.
     expectSuccess(await run('mount', ['-t', 'tmpfs', '-o', 'size=75%,mode=755', 'understudy-chaos', this.parent]));
-    const factory = new MemberServiceFactory(this.parent, this.#etcd.endpoints, { provider: 'embedded' }, 'postgres');
+    const factory = await MemberServiceFactory.create(
+      this.parent,
+      this.#etcd.endpoints,
+      { provider: 'embedded' },
+      'postgres',
+    );
     for (let i = 1; i <= size; i++) {
       const id = `n${i}`;
       this.#members.push(await factory.write(id, null, { initialMembers: size, data: this.#data(id) }));

@@ -142,15 +142,15 @@ describeOnMachines('the three-machine guide', [], () => {
     await whenHealthy(4);
     expectSuccess(
       await type(
-        `UNDERSTUDY_TOKEN=${secrets().token} understudy backup create --ca understudy-machines/ca/ca.crt --url https://10.0.0.4:8008`,
+        `UNDERSTUDY_TOKEN=${(await secrets()).token} understudy backup create --ca understudy-machines/ca/ca.crt --url https://10.0.0.4:8008`,
       ),
     );
   });
 
   it('every password and the token are rotated, and the old ones stop working', async () => {
-    const before = secrets();
+    const before = await secrets();
     await follow('New secrets', []);
-    const after = secrets();
+    const after = await secrets();
     const isRotated = async ({ user, password }: { user: string; password: string }): Promise<true | null> =>
       passwordMatchesVerifier(
         await queryOn(1, `select rolpassword from pg_authid where rolname = '${user}'`),

@@ -55,7 +55,7 @@ describeOnMachines('a cluster in two zones', [], () => {
     const login = {
       host: network.address(FLOATING),
       user: 'postgres',
-      password: reader.secrets().superuser,
+      password: (await reader.secrets()).superuser,
       database: 'postgres',
     };
     writer = new DirectWriter({ ...login, connectionTimeoutMillis: 2000, query_timeout: 5000 }, [5432]);

@@ -62,7 +62,7 @@ export function createDocRunner() {
       addressOf(Number(n) + (region === '2' ? 10 : 0)),
     );
   const written = (...path: string[]): string => join(trusted, 'understudy-machines', ...path);
-  const secrets = (): ClusterSecrets => readSecrets(written('ca', 'secrets.json'));
+  const secrets = (): Promise<ClusterSecrets> => readSecrets(written('ca', 'secrets.json'));
   /** Appends to a machine's member.yaml before it is copied there. */
   const edit = (n: number, lines: string): void => appendFileSync(written(addressOf(n), 'member.yaml'), `${lines}\n`);
   const inSection = (section: string): readonly CommandBlock[] => blocks.filter(block => block.section === section);
@@ -121,7 +121,7 @@ export function createDocRunner() {
   const statusAt = async (n: number): Promise<StatusDocument | null> => {
     const fetchStatus = createFetchWithCa(readFileSync(written('ca', 'ca.crt'), 'utf8'));
     const response = await fetchStatus(`https://${addressOf(n)}:8008/status`, {
-      headers: { authorization: `Bearer ${secrets().token}` },
+      headers: { authorization: `Bearer ${(await secrets()).token}` },
       signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS),
     });
     const body = await response.json();
@@ -148,7 +148,8 @@ export function createDocRunner() {
     );
 
   /** Runs one statement through a machine's proxy, and returns the result as `psql -At` prints it. */
-  const query = async (n: number, text: string, password = secrets().superuser): Promise<string> => {
+  const query = async (n: number, text: string, password?: string): Promise<string> => {
+    password ??= (await secrets()).superuser;
     const login = { host: addressOf(n), user: 'postgres', password, database: 'postgres' };
     const client = new pg.Client({
       ...login,

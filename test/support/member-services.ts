@@ -119,11 +119,21 @@ export class MemberServiceFactory {
   #machineTls: object | null = null;
 
   /** `superuserRole` is the name of the superuser role that Understudy manages. */
-  constructor(directory: string, etcd: readonly string[], programs: Programs, superuserRole: string) {
+  static async create(
+    directory: string,
+    etcd: readonly string[],
+    programs: Programs,
+    superuserRole: string,
+  ): Promise<MemberServiceFactory> {
+    const secrets = await createSecrets(join(directory, 'secrets.json'), superuserRole);
+    return new MemberServiceFactory(directory, etcd, programs, secrets);
+  }
+
+  private constructor(directory: string, etcd: readonly string[], programs: Programs, secrets: ClusterSecrets) {
     this.#directory = directory;
     this.#etcd = etcd;
     this.#programs = programs;
-    this.#secrets = createSecrets(join(directory, 'secrets.json'), superuserRole);
+    this.#secrets = secrets;
   }
 
   /** Enables mutual TLS between the members, with certificates like those that `understudy init` writes. */

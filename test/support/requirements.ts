@@ -16,7 +16,7 @@ export const DEBIAN_GOPATH = '/usr/share/gocode';
 
 /** Programs that every test may use without declaring them. */
 const BASIC_PROGRAMS =
-  'npm npx sh bash env cat chmod cp dirname grep head kill ln locale ls mkdir mv rm sed seq sleep tail touch true wc'.split(
+  'npm npx sh bash env cat chmod cp dirname grep head kill ln locale ls mkdir mkfifo mv rm sed seq sleep tail touch true wc'.split(
     ' ',
   );
 

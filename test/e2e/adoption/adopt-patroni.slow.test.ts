@@ -27,7 +27,7 @@ describe.runIf(has('etcd', 'patroni', 'patronictl', 'postgresql-15'))('a cluster
     chmodSync(directory, 0o755);
     etcd = await EtcdCluster.start(1);
     patroni = await PatroniCluster.start(new URL(etcd.endpoints[0]!).host, ['p1', 'p2']);
-    const services = new MemberServiceFactory(
+    const services = await MemberServiceFactory.create(
       directory,
       etcd.endpoints,
       { provider: 'system', binDir: DEBIAN_BIN },

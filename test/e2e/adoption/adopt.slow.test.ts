@@ -34,7 +34,7 @@ describe.runIf(has('etcd', 'postgresql-15'))('a manually configured cluster', ()
 
   beforeAll(async () => {
     [etcd, unmanaged] = await Promise.all([EtcdCluster.start(1), UnmanagedCluster.prepare()]);
-    const services = new MemberServiceFactory(
+    const services = await MemberServiceFactory.create(
       unmanaged.directory,
       etcd.endpoints,
       { provider: 'system', binDir: DEBIAN_BIN },

@@ -22,7 +22,7 @@ describe.runIf(has('etcd'))('a cluster created by Understudy', () => {
   beforeAll(async () => {
     chmodSync(directory, 0o755);
     etcd = await EtcdCluster.start(1);
-    const services = new MemberServiceFactory(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
+    const services = await MemberServiceFactory.create(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
     await services.useTls();
     members = [await services.write('n1', null), await services.write('n2', null)];
     for (const member of members) member.start();

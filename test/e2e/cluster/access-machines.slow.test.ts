@@ -23,7 +23,7 @@ it.runIf(has('etcd') && process.platform === 'linux')(
     const directory = mkdtempSync(join(tmpdir(), 'understudy-access-'));
     chmodSync(directory, 0o755);
     const etcd = await EtcdCluster.start(1);
-    const services = new MemberServiceFactory(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
+    const services = await MemberServiceFactory.create(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
     await services.useTls();
     const write = (name: string) => services.write(name, null, { initialMembers: 3 });
     const [n1, n2, n3, n4] = [await write('n1'), await write('n2'), await write('n3'), await write('n4')];

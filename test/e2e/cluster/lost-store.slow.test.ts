@@ -28,7 +28,7 @@ it.runIf(has('etcd'))('a member with an empty disk runs no initdb when etcd is e
   const directory = mkdtempSync(join(tmpdir(), 'understudy-lost-store-'));
   chmodSync(directory, 0o755);
   const etcd = await EtcdCluster.start(1);
-  const services = new MemberServiceFactory(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
+  const services = await MemberServiceFactory.create(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
   const n1 = await services.write('n1', null, { initialMembers: 2 });
   const n2 = await services.write('n2', null, { initialMembers: 2 });
   onTestFinished(async () => {

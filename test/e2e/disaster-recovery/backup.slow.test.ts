@@ -145,12 +145,12 @@ describe('an archive', () => {
   it('stops no server for a restore that cannot succeed, and allows one restore at a time', async () => {
     const { postmasterPid } = primaryOf(await cluster.waitUntilHealthy());
     const paths = clusterPaths(cluster.data);
-    const lock = lockDirectory(paths.restoreLock);
+    const lock = await lockDirectory(paths.restoreLock);
     expect(await command('restore', '--to', 'latest', '--yes')).toMatchObject({
       code: 6,
       stderr: expect.stringContaining('Another `') as string,
     });
-    lock.release();
+    await lock.release();
     renameSync(paths.preRestore, `${paths.preRestore}-aside`);
     writeFileSync(paths.preRestore, 'in the way');
     const failed = await command('restore', '--to', new Date().toISOString(), '--yes');

@@ -26,7 +26,7 @@ it.runIf(has('etcd'))('a restore keeps the settings, and reaches a member that w
   const directory = mkdtempSync(join(tmpdir(), 'understudy-restore-machines-'));
   chmodSync(directory, 0o755);
   const etcd = await EtcdCluster.start(1);
-  const services = new MemberServiceFactory(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
+  const services = await MemberServiceFactory.create(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
   const write = (name: string) =>
     services.write(name, null, { initialMembers: 3, backups: { to: join(directory, 'archive') } });
   const [n1, n2, n3] = [await write('n1'), await write('n2'), await write('n3')];

@@ -27,7 +27,12 @@ describe.runIf(has('etcd'))('a standby cluster of services', () => {
     chmodSync(directory, 0o755);
     etcds.push(await EtcdCluster.start(1), await EtcdCluster.start(1));
     const [eastEtcd, westEtcd] = etcds as [EtcdCluster, EtcdCluster];
-    const services = new MemberServiceFactory(directory, eastEtcd.endpoints, { provider: 'embedded' }, 'postgres');
+    const services = await MemberServiceFactory.create(
+      directory,
+      eastEtcd.endpoints,
+      { provider: 'embedded' },
+      'postgres',
+    );
     await services.useTls();
     east = [await services.write('e1', null), await services.write('e2', null)];
     for (const member of east) member.start();

@@ -69,7 +69,7 @@ describe.runIf(has('etcd'))('a cluster whose etcd', () => {
     directory = mkdtempSync(join(tmpdir(), 'understudy-outage-'));
     chmodSync(directory, 0o755);
     etcd = await EtcdCluster.start(2);
-    const services = new MemberServiceFactory(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
+    const services = await MemberServiceFactory.create(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
     primary = await services.write('n1', null, { initialMembers: 2 });
     replica = await services.write('n2', null, { initialMembers: 2 });
     for (const member of [primary, replica]) member.start();

@@ -47,7 +47,7 @@ describe.runIf(has('etcd'))('a socket-activated proxy', () => {
       attemptTimeoutMs: 1000,
     };
     await (await EtcdStore.open(options, threeMembers))?.close();
-    createSecrets(join(directory, 'secrets.json'));
+    await createSecrets(join(directory, 'secrets.json'));
     const written = { name: 'p1', data: 'data', host: '127.0.0.1', port: await freePort(), secrets: 'secrets.json' };
     writeFileSync(join(directory, 'proxy.yaml'), JSON.stringify({ ...written, etcd: { endpoints: etcd.endpoints } }));
   });

@@ -217,7 +217,7 @@ export class Agent {
   /** Runs the loop until `stop` or `stopDeciding` is called. */
   async run(): Promise<void> {
     const { server, promotionMarker } = this.#deps;
-    if (promotionMarker.exists) {
+    if (await promotionMarker.exists()) {
       await server.fence();
       await promotionMarker.remove();
       this.#emit(

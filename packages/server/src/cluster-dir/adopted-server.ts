@@ -7,6 +7,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
 import { isAdopted } from '../postgres/config/adoption-record.ts';
+import { isAccessible } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { type ClusterPaths, memberDirectory } from './paths.ts';
 
@@ -34,16 +35,16 @@ export function readAdoptedServerFile({ adoptedServerFile: path }: ClusterPaths)
 }
 
 /** Writes the record with mode 0600, because a setting such as archive_command may contain a password. */
-export function writeAdoptedServerFile(paths: ClusterPaths, server: AdoptedServer): void {
-  writeFileDurably(paths.adoptedServerFile, `${JSON.stringify(server, null, 2)}\n`, 0o600);
+export async function writeAdoptedServerFile(paths: ClusterPaths, server: AdoptedServer): Promise<void> {
+  await writeFileDurably(paths.adoptedServerFile, `${JSON.stringify(server, null, 2)}\n`, 0o600);
 }
 
 /**
  * Returns true if the server's files are still set up for this cluster, and false after `understudy release` has handed
  * the server back.
  */
-export function isAdoptedServerStillManaged(paths: ClusterPaths, { member }: AdoptedServer): boolean {
-  return isAdopted(memberDirectory(paths, member));
+export async function isAdoptedServerStillManaged(paths: ClusterPaths, { member }: AdoptedServer): Promise<boolean> {
+  return await isAdopted(memberDirectory(paths, member));
 }
 
 /**
@@ -51,9 +52,9 @@ export function isAdoptedServerStillManaged(paths: ClusterPaths, { member }: Ado
  * delete the user's data, such as `restore`. It also guards against `destroy`, which would delete the synchronous
  * standbys and thus block commits on the adopted server.
  */
-export function requireNoManagedAdoptedServer(paths: ClusterPaths, command: string): void {
+export async function requireNoManagedAdoptedServer(paths: ClusterPaths, command: string): Promise<void> {
   const server = readAdoptedServerFile(paths);
-  if (server !== null && isAdoptedServerStillManaged(paths, server))
+  if (server !== null && (await isAdoptedServerStillManaged(paths, server)))
     throw new UnderstudyError('adopted-server', { command, id: server.member, path: server.dataDirectory });
 }
 
@@ -61,10 +62,11 @@ export function requireNoManagedAdoptedServer(paths: ClusterPaths, command: stri
  * Checks that a cluster with an adopted server may start. Throws `adoption-unfinished` if the adoption is incomplete,
  * and `server-returned` if `understudy release` has handed the server back to the user.
  */
-export function requireAdoptedServerStartable(paths: ClusterPaths): void {
+export async function requireAdoptedServerStartable(paths: ClusterPaths): Promise<void> {
   const server = readAdoptedServerFile(paths);
   if (server === null) return;
-  if (!existsSync(paths.state)) throw new UnderstudyError('adoption-unfinished', { path: server.dataDirectory });
-  if (!isAdoptedServerStillManaged(paths, server))
+  if (!(await isAccessible(paths.state)))
+    throw new UnderstudyError('adoption-unfinished', { path: server.dataDirectory });
+  if (!(await isAdoptedServerStillManaged(paths, server)))
     throw new UnderstudyError('server-returned', { path: server.dataDirectory });
 }

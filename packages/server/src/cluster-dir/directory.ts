@@ -1,11 +1,12 @@
 // Inspects and creates a cluster's directory. A marker file identifies the directory as Understudy's, so that no
 // command modifies or deletes foreign data.
 
-import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, statfsSync } from 'node:fs';
+import { chmod, mkdir, readdir, readFile, statfs } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
+import { filterAccessible, isAccessible } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { ensureIgnoredByGit, GIT_IGNORE_FILE } from './git-ignore.ts';
 import type { ClusterPaths } from './paths.ts';
@@ -50,24 +51,24 @@ export type ClusterDirectoryStatus =
  * Returns `new` if the directory is missing or unused, and `ours` if it holds an Understudy cluster. Modifies nothing.
  * Throws `not-our-directory`, `plain-data-directory`, `state-corrupt` or `state-newer`.
  */
-export function inspectClusterDirectory(paths: ClusterPaths): ClusterDirectoryStatus {
-  if (!existsSync(paths.root)) return { kind: 'new' };
+export async function inspectClusterDirectory(paths: ClusterPaths): Promise<ClusterDirectoryStatus> {
+  if (!(await isAccessible(paths.root))) return { kind: 'new' };
   let entries: string[];
   try {
-    entries = readdirSync(paths.root);
+    entries = await readdir(paths.root);
   } catch (error) {
     throw new UnderstudyError('not-our-directory', { path: paths.root }, { cause: error });
   }
   // These are created before the marker is written, so a directory that has nothing else is still new.
   if (entries.every(name => ['log', 'run', GIT_IGNORE_FILE].includes(name))) return { kind: 'new' };
   if (entries.includes('PG_VERSION')) throw new UnderstudyError('plain-data-directory', { path: paths.root });
-  if (!existsSync(paths.marker)) throw new UnderstudyError('not-our-directory', { path: paths.root });
-  return { kind: 'ours', marker: readMarker(paths.marker) };
+  if (!(await isAccessible(paths.marker))) throw new UnderstudyError('not-our-directory', { path: paths.root });
+  return { kind: 'ours', marker: await readMarker(paths.marker) };
 }
 
-function readMarker(path: string): MarkerFileContent {
+async function readMarker(path: string): Promise<MarkerFileContent> {
   try {
-    const value = JSON.parse(readFileSync(path, 'utf8')) as { schema?: unknown };
+    const value = JSON.parse(await readFile(path, 'utf8')) as { schema?: unknown };
     if (typeof value.schema === 'number' && value.schema > 1)
       throw new UnderstudyError('state-newer', { path, found: value.schema });
     return schema.parse(value);
@@ -78,10 +79,10 @@ function readMarker(path: string): MarkerFileContent {
 }
 
 /** Throws `disk-full` if the disk has no room for `memberCount` new members, each with `dataBytes` of data. */
-export function requireDiskSpace(root: string, memberCount: number, dataBytes: number = 0): void {
+export async function requireDiskSpace(root: string, memberCount: number, dataBytes: number = 0): Promise<void> {
   let existingAncestor = root;
-  while (!existsSync(existingAncestor)) existingAncestor = dirname(existingAncestor);
-  const { bavail, bsize } = statfsSync(existingAncestor);
+  while (!(await isAccessible(existingAncestor))) existingAncestor = dirname(existingAncestor);
+  const { bavail, bsize } = await statfs(existingAncestor);
   const free = bavail * bsize;
   const needed = memberCount * (NEW_MEMBER_DISK_BYTES + dataBytes);
   if (free < needed)
@@ -100,45 +101,50 @@ function formatMegabytes(bytes: number): string {
  * Creates a directory and its missing parents with mode 0711, regardless of the umask, so that PostgreSQL's account can
  * traverse but not list them.
  */
-export function ensureTraversableDirectory(path: string): void {
-  if (existsSync(path)) return;
-  ensureTraversableDirectory(dirname(path));
-  mkdirSync(path, { recursive: true });
-  chmodSync(path, 0o711);
+export async function ensureTraversableDirectory(path: string): Promise<void> {
+  if (await isAccessible(path)) return;
+  await ensureTraversableDirectory(dirname(path));
+  await mkdir(path, { recursive: true });
+  await chmod(path, 0o711);
 }
 
-export function writeDirectoryMarker(paths: ClusterPaths, marker: MarkerFileContent): void {
-  ensureIgnoredByGit(paths.root);
-  writeFileDurably(paths.marker, `${JSON.stringify(marker, null, 2)}\n`, 0o644);
+export async function writeDirectoryMarker(paths: ClusterPaths, marker: MarkerFileContent): Promise<void> {
+  await ensureIgnoredByGit(paths.root);
+  await writeFileDurably(paths.marker, `${JSON.stringify(marker, null, 2)}\n`, 0o644);
 }
 
 /**
  * Returns true if any member has a complete PostgreSQL data directory. If such a directory exists but the state file
  * does not, the cluster is not new: its state was lost.
  */
-export function hasMemberDataDirectory(paths: ClusterPaths): boolean {
-  return (
-    existsSync(paths.members) &&
-    readdirSync(paths.members).some(id => existsSync(join(paths.members, id, 'data', 'PG_VERSION')))
-  );
+export async function hasMemberDataDirectory(paths: ClusterPaths): Promise<boolean> {
+  const ids = (await isAccessible(paths.members)) ? await readdir(paths.members) : [];
+  return (await filterAccessible(ids.map(id => join(paths.members, id, 'data', 'PG_VERSION')))).length > 0;
 }
 
 /**
  * Returns true if the directory holds a cluster with data, or a cluster built around an adopted server. The leftovers
  * of an interrupted copy or restore do not count.
  */
-export function hasClusterData(paths: ClusterPaths): boolean {
-  if (existsSync(paths.adoptedServerFile)) return true;
-  return hasMemberDataDirectory(paths) && (existsSync(paths.state) || !existsSync(paths.copyMarker));
+export async function hasClusterData(paths: ClusterPaths): Promise<boolean> {
+  if (await isAccessible(paths.adoptedServerFile)) return true;
+  return (
+    (await hasMemberDataDirectory(paths)) &&
+    ((await isAccessible(paths.state)) || !(await isAccessible(paths.copyMarker)))
+  );
 }
 
 /** Throws `wrong-pg-version` if a member's data directory has a different major version than the binaries. */
-export function requireMatchingMajorVersion(paths: ClusterPaths, major: number, binariesVersion: string): void {
-  if (!existsSync(paths.members)) return;
-  for (const id of readdirSync(paths.members)) {
+export async function requireMatchingMajorVersion(
+  paths: ClusterPaths,
+  major: number,
+  binariesVersion: string,
+): Promise<void> {
+  if (!(await isAccessible(paths.members))) return;
+  for (const id of await readdir(paths.members)) {
     const file = join(paths.members, id, 'data', 'PG_VERSION');
-    if (!existsSync(file)) continue;
-    const found = readFileSync(file, 'utf8').trim();
+    if (!(await isAccessible(file))) continue;
+    const found = (await readFile(file, 'utf8')).trim();
     if (found !== String(major))
       throw new UnderstudyError('wrong-pg-version', {
         path: join(paths.members, id, 'data'),

@@ -1,37 +1,40 @@
 // A PID-file lock that gives one process exclusive use of a cluster directory. The file records the holder's PID and
 // start time, so that a lock left by a dead process can be taken over safely.
 
-import { linkSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
+import { link, readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { UnderstudyError } from '@understudy/core/cluster';
 
 /** A held lock on a cluster directory. */
 export interface DirectoryLock {
-  release(): void;
+  release(): Promise<void>;
 }
 
 const MAX_ATTEMPTS = 5;
+/** Gives concurrent calls in one process their own temporary files. */
+let callCount = 0;
 
 /**
  * Takes the lock, or throws `already-running`. If the previous holder has exited without unlocking, the lock is taken
  * over.
  */
-export function lockDirectory(path: string): DirectoryLock {
+export async function lockDirectory(path: string): Promise<DirectoryLock> {
   const content = `${process.pid} ${readProcStat(process.pid)?.startTicks ?? ''}\n`;
-  const tempPath = `${path}.${process.pid}`;
-  writeFileSync(tempPath, content, { mode: 0o600 });
+  const tempPath = `${path}.${process.pid}-${++callCount}`;
+  await writeFile(tempPath, content, { mode: 0o600 });
   try {
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
       // Create the lock file as a hard link to the temporary file. The link appears atomically with its content, so no
       // process ever reads an empty lock file.
-      if (tryLink(tempPath, path) || takeOverStaleLock(path, tempPath))
+      if ((await tryLink(tempPath, path)) || (await takeOverStaleLock(path, tempPath)))
         return { release: () => removeLockIfUnchanged(path, content) };
-      const holder = findLockHolderPid(path);
+      const holder = await readLockHolderPid(path);
       if (holder !== null) throw new UnderstudyError('already-running', { pid: holder });
     }
   } finally {
-    rmSync(tempPath, { force: true });
+    await rm(tempPath, { force: true });
   }
-  throw new UnderstudyError('already-running', { pid: findLockHolderPid(path) ?? 0 });
+  throw new UnderstudyError('already-running', { pid: (await readLockHolderPid(path)) ?? 0 });
 }
 
 /**
@@ -44,43 +47,48 @@ export function lockDirectory(path: string): DirectoryLock {
  * 3. The winner reads the lock file again, and replaces the file only if its content is unchanged. A change would mean
  *    that another process took over first.
  */
-function takeOverStaleLock(path: string, tempPath: string): boolean {
-  const staleContent = readOrNull(path);
+async function takeOverStaleLock(path: string, tempPath: string): Promise<boolean> {
+  const staleContent = await readOrNull(path);
   if (staleContent === null || parseLivePid(staleContent) !== null) return false;
   const claimPaths: string[] = [];
   for (let deadHolder = staleContent; claimPaths.length < MAX_ATTEMPTS; ) {
     const claimPath = `${path}.after.${deadHolder.trim().replace(/\D+/g, '-')}`;
     claimPaths.push(claimPath);
-    if (tryLink(tempPath, claimPath))
-      return replaceLockIfStaleAndRemoveClaims(path, staleContent, tempPath, claimPaths);
-    const claimant = readOrNull(claimPath);
+    if (await tryLink(tempPath, claimPath))
+      return await replaceLockIfStaleAndRemoveClaims(path, staleContent, tempPath, claimPaths);
+    const claimant = await readOrNull(claimPath);
     if (claimant === null || parseLivePid(claimant) !== null) return false;
     deadHolder = claimant;
   }
   return false;
 }
 
-function replaceLockIfStaleAndRemoveClaims(
+async function replaceLockIfStaleAndRemoveClaims(
   path: string,
   staleContent: string,
   tempPath: string,
   claimPaths: readonly string[],
-): boolean {
-  const isStale = readOrNull(path) === staleContent;
+): Promise<boolean> {
+  const isStale = (await readOrNull(path)) === staleContent;
   if (isStale) {
     const replacementPath = `${tempPath}.next`;
-    linkSync(tempPath, replacementPath);
-    renameSync(replacementPath, path);
+    await link(tempPath, replacementPath);
+    await rename(replacementPath, path);
   }
-  for (const claimPath of isStale ? claimPaths : claimPaths.slice(-1)) rmSync(claimPath, { force: true });
+  for (const claimPath of isStale ? claimPaths : claimPaths.slice(-1)) await rm(claimPath, { force: true });
   return isStale;
 }
 
 /**
  * Returns the PID of the live process that holds the lock, or null. The recorded start time guards against PID reuse.
  */
+export async function readLockHolderPid(path: string): Promise<number | null> {
+  return parseLivePid((await readOrNull(path)) ?? '');
+}
+
+/** Like `readLockHolderPid`, but blocks the process. It is for commands that do not serve. */
 export function findLockHolderPid(path: string): number | null {
-  return parseLivePid(readOrNull(path) ?? '');
+  return parseLivePid(readOrNullSync(path) ?? '');
 }
 
 function parseLivePid(text: string): number | null {
@@ -101,9 +109,9 @@ export function isProcessAlive(pid: number): boolean {
   return readProcStat(pid)?.state !== 'Z';
 }
 
-function tryLink(from: string, to: string): boolean {
+async function tryLink(from: string, to: string): Promise<boolean> {
   try {
-    linkSync(from, to);
+    await link(from, to);
     return true;
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error;
@@ -111,11 +119,15 @@ function tryLink(from: string, to: string): boolean {
   }
 }
 
-function removeLockIfUnchanged(path: string, content: string): void {
-  if (readOrNull(path) === content) rmSync(path, { force: true });
+async function removeLockIfUnchanged(path: string, content: string): Promise<void> {
+  if ((await readOrNull(path)) === content) await rm(path, { force: true });
 }
 
-function readOrNull(path: string): string | null {
+function readOrNull(path: string): Promise<string | null> {
+  return readFile(path, 'utf8').catch(() => null);
+}
+
+function readOrNullSync(path: string): string | null {
   try {
     return readFileSync(path, 'utf8');
   } catch {
@@ -129,7 +141,7 @@ function readOrNull(path: string): string | null {
  * read, as on systems without /proc.
  */
 function readProcStat(pid: number): { state: string; startTicks: string } | null {
-  const stat = readOrNull(`/proc/${pid}/stat`);
+  const stat = readOrNullSync(`/proc/${pid}/stat`);
   if (stat === null) return null;
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
   return { state: fields[0]!, startTicks: fields[19]! };

@@ -1,11 +1,12 @@
 // Stops PostgreSQL servers that are still running without their supervisor or agent.
 
-import { existsSync, readdirSync } from 'node:fs';
+import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { resolveDataDirectory } from '../postgres/config/adoption-record.ts';
 import { memberPaths, stagingDirectoryPath } from '../postgres/formats/layout.ts';
 import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
 import { listServerProcesses } from '../postgres/index.ts';
+import { filterAccessible, isAccessible } from '../postgres/os/files.ts';
 import { ProgressTimer } from '../postgres/os/progress.ts';
 import { sleep } from '../waiting.ts';
 import { isProcessAlive } from './lock.ts';
@@ -19,11 +20,10 @@ const POLL_MS = 20;
  */
 export async function stopOrphanedServers(directory: string, timeoutMs = 30_000): Promise<number> {
   const { members, upgradeStaging } = clusterPaths(directory);
-  const parents = [members, upgradeStaging].filter(parent => existsSync(parent));
-  return await stopServersInDirectories(
-    parents.flatMap(parent => readdirSync(parent).map(id => join(parent, id))),
-    timeoutMs,
-  );
+  const directories: string[] = [];
+  for (const parent of await filterAccessible([members, upgradeStaging]))
+    directories.push(...(await readdir(parent)).map(id => join(parent, id)));
+  return await stopServersInDirectories(directories, timeoutMs);
 }
 
 /** Like `stopOrphanedServers`, but only for the members in the given directories. */
@@ -54,7 +54,7 @@ export async function stopServersInDirectories(
 export async function waitForStoppingServers(directory: string, timeoutMs: number): Promise<boolean> {
   const { members } = clusterPaths(directory);
   const postmasters: number[] = [];
-  for (const id of existsSync(members) ? readdirSync(members) : []) {
+  for (const id of (await isAccessible(members)) ? await readdir(members) : []) {
     const file = await resolveDataDirectory(join(members, id))
       .then(readPostmasterPidFile)
       .catch(() => null);

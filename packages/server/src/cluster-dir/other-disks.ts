@@ -1,11 +1,13 @@
 // Finds the members' directories that an operator has put on other disks. A restore and a major upgrade build the new
 // data in the cluster's directory, and keep the previous data intact, so only a linked pg_wal passes to the new data.
 
-import { existsSync, lstatSync, readdirSync, readlinkSync, statSync } from 'node:fs';
+import { lstat, readdir, readlink, stat } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { transferWalLocation } from '../postgres/datadir/wal-location.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
 import { choosePostgresOsAccount } from '../postgres/os/account.ts';
+import { errnoOf } from '../postgres/os/errors.ts';
+import { isAccessible } from '../postgres/os/files.ts';
 import type { ClusterPaths } from './paths.ts';
 
 export interface DirectoryOnOtherDisk {
@@ -15,42 +17,56 @@ export interface DirectoryOnOtherDisk {
 }
 
 /** Returns the links and mount points among the members' directories, their data directories and their pg_wal. */
-export function listDirectoriesOnOtherDisks({ members }: ClusterPaths): readonly DirectoryOnOtherDisk[] {
-  const ids = statSync(members, { throwIfNoEntry: false }) ? readdirSync(members) : [];
-  const candidates = ids
+export async function listDirectoriesOnOtherDisks({ members }: ClusterPaths): Promise<readonly DirectoryOnOtherDisk[]> {
+  const candidates = (await listMemberIds(members))
     .map(id => memberPaths(join(members, id)))
-    .filter(({ memberDirectory }) => statSync(memberDirectory, { throwIfNoEntry: false })?.isDirectory())
     .flatMap(({ memberDirectory, dataDirectory }) => [memberDirectory, dataDirectory, join(dataDirectory, 'pg_wal')]);
-  return [members, ...candidates].flatMap((path): DirectoryOnOtherDisk[] => {
-    const stats = lstatSync(path, { throwIfNoEntry: false });
-    if (stats?.isSymbolicLink()) return [{ path, linkTarget: readlinkSync(path) }];
-    return stats && stats.dev !== statSync(dirname(path)).dev ? [{ path, linkTarget: null }] : [];
-  });
+  const found: DirectoryOnOtherDisk[] = [];
+  for (const path of [members, ...candidates]) {
+    const stats = await lstat(path).catch(nullIfMissing);
+    if (stats?.isSymbolicLink()) found.push({ path, linkTarget: await readlink(path) });
+    else if (stats && stats.dev !== (await stat(dirname(path))).dev) found.push({ path, linkTarget: null });
+  }
+  return found;
+}
+
+function nullIfMissing(error: unknown): null {
+  if (errnoOf(error) === 'ENOENT' || errnoOf(error) === 'ENOTDIR') return null;
+  throw error;
+}
+
+async function listMemberIds(members: string): Promise<readonly string[]> {
+  const ids: string[] = [];
+  for (const id of (await readdir(members).catch(nullIfMissing)) ?? [])
+    if ((await stat(join(members, id)).catch(nullIfMissing))?.isDirectory()) ids.push(id);
+  return ids;
 }
 
 const isLinkedWal = ({ path, linkTarget }: DirectoryOnOtherDisk): boolean =>
   linkTarget !== null && basename(path) === 'pg_wal';
 
 /** Returns the bytes that `transferWalLocations` would copy into the cluster's directory. */
-export function measureLinkedWal(paths: ClusterPaths): number {
-  return listDirectoriesOnOtherDisks(paths)
-    .filter(directory => isLinkedWal(directory) && existsSync(directory.path))
-    .flatMap(({ path }) => readdirSync(path).map(name => statSync(join(path, name), { throwIfNoEntry: false })))
-    .reduce((sum, stats) => sum + (stats?.size ?? 0), 0);
+export async function measureLinkedWal(paths: ClusterPaths): Promise<number> {
+  let bytes = 0;
+  for (const { path } of (await listDirectoriesOnOtherDisks(paths)).filter(isLinkedWal))
+    for (const name of (await isAccessible(path)) ? await readdir(path) : []) {
+      const stats = await stat(join(path, name)).catch(nullIfMissing);
+      bytes += stats?.size ?? 0;
+    }
+  return bytes;
 }
 
 /** Calls `transferWalLocation` for each member, after the members' directories were moved to `previousMembers`. */
 export async function transferWalLocations(previousMembers: string, members: string): Promise<void> {
-  if (!existsSync(previousMembers)) return;
+  if (!(await isAccessible(previousMembers))) return;
   const account = await choosePostgresOsAccount();
-  for (const id of readdirSync(previousMembers))
-    if (statSync(join(previousMembers, id), { throwIfNoEntry: false })?.isDirectory())
-      await transferWalLocation(account, memberPaths(join(previousMembers, id)), memberPaths(join(members, id)));
+  for (const id of await listMemberIds(previousMembers))
+    await transferWalLocation(account, memberPaths(join(previousMembers, id)), memberPaths(join(members, id)));
 }
 
 /** Returns one warning for each directory that stays with the previous data, to be shown before that is replaced. */
-export function describeDirectoriesOnOtherDisks(paths: ClusterPaths): readonly string[] {
-  return listDirectoriesOnOtherDisks(paths)
+export async function describeDirectoriesOnOtherDisks(paths: ClusterPaths): Promise<readonly string[]> {
+  return (await listDirectoriesOnOtherDisks(paths))
     .filter(directory => !isLinkedWal(directory))
     .map(
       ({ path, linkTarget }) =>

@@ -2,14 +2,15 @@
 // from being given to another cluster, and `understudy list` shows it. A cluster runs without it.
 
 import { createHash } from 'node:crypto';
-import { existsSync, mkdirSync, readdirSync, readFileSync, realpathSync, rmSync } from 'node:fs';
+import { mkdir, readdir, readFile, realpath, rm } from 'node:fs/promises';
 import { homedir } from 'node:os';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
+import { isAccessible } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { pollUntil } from '../waiting.ts';
-import { type DirectoryLock, findLockHolderPid, lockDirectory } from './lock.ts';
+import { type DirectoryLock, lockDirectory, readLockHolderPid } from './lock.ts';
 import { clusterPaths } from './paths.ts';
 
 export interface ClusterPorts {
@@ -40,20 +41,20 @@ function registryDirectory(): string {
   return join(process.env['XDG_STATE_HOME'] || join(homedir(), '.local', 'state'), 'understudy', 'clusters');
 }
 
-const toRealPath = (path: string): string => (existsSync(path) ? realpathSync(path) : path);
+const toRealPath = async (path: string): Promise<string> => ((await isAccessible(path)) ? await realpath(path) : path);
 const entryName = (directory: string): string => `${createHash('sha256').update(directory).digest('hex')}.json`;
 const listPorts = ({ ports }: RegisteredCluster): readonly number[] => [ports.router, ports.http, ...ports.members];
 
 /** Returns the clusters that still exist, sorted by directory. */
-export function listRegisteredClusters(): readonly RegisteredCluster[] {
-  return listEntryFiles()
-    .flatMap(file => readEntry(file) ?? [])
-    .sort((a, b) => a.directory.localeCompare(b.directory));
+export async function listRegisteredClusters(): Promise<readonly RegisteredCluster[]> {
+  const entries: (RegisteredCluster | null)[] = [];
+  for (const file of await listEntryFiles()) entries.push(await readEntry(file));
+  return entries.filter(entry => entry !== null).sort((a, b) => a.directory.localeCompare(b.directory));
 }
 
 /** Returns the ports of all other clusters, except those that the cluster in `directory` has registered as well. */
-export function listPortsOfOtherClusters(directory: string): ReadonlySet<number> {
-  const [clusters, realPath] = [listRegisteredClusters(), toRealPath(directory)];
+export async function listPortsOfOtherClusters(directory: string): Promise<ReadonlySet<number>> {
+  const [clusters, realPath] = [await listRegisteredClusters(), await toRealPath(directory)];
   const ownPorts = new Set(clusters.filter(cluster => cluster.directory === realPath).flatMap(listPorts));
   return new Set(clusters.flatMap(listPorts).filter(port => !ownPorts.has(port)));
 }
@@ -70,40 +71,41 @@ export async function registerCluster<T extends Omit<RegisteredCluster, 'directo
   const lock = await lockRegistry().catch((error: Error) => onFailure(error.message));
   if (!lock) return await choose(null);
   try {
-    const realPath = toRealPath(directory);
+    const realPath = await toRealPath(directory);
     const file = join(registryDirectory(), entryName(realPath));
-    const chosen = await choose(readEntry(file));
+    const chosen = await choose(await readEntry(file));
     try {
-      for (const other of listEntryFiles()) if (readEntry(other) === null) rmSync(other, { force: true });
-      if (chosen !== null) writeFileDurably(file, `${JSON.stringify({ directory: realPath, ...chosen })}\n`);
+      for (const other of await listEntryFiles())
+        if ((await readEntry(other)) === null) await rm(other, { force: true });
+      if (chosen !== null) await writeFileDurably(file, `${JSON.stringify({ directory: realPath, ...chosen })}\n`);
     } catch (error) {
       onFailure((error as Error).message);
     }
     return chosen;
   } finally {
-    lock.release();
+    await lock.release();
   }
 }
 
 async function lockRegistry(): Promise<DirectoryLock> {
-  mkdirSync(registryDirectory(), { recursive: true, mode: 0o700 });
+  await mkdir(registryDirectory(), { recursive: true, mode: 0o700 });
   const path = join(registryDirectory(), 'lock');
-  const tryLock = (): DirectoryLock | null => {
+  const tryLock = async (): Promise<DirectoryLock | null> => {
     try {
-      return lockDirectory(path);
+      return await lockDirectory(path);
     } catch (error) {
       if (error instanceof UnderstudyError) return null;
       throw error;
     }
   };
   const lock = await pollUntil(tryLock, { timeoutMs: LOCK_TIMEOUT_MS, intervalMs: LOCK_POLL_MS });
-  if (!lock) throw new Error(`process ${findLockHolderPid(path)} holds ${path}`);
+  if (!lock) throw new Error(`process ${await readLockHolderPid(path)} holds ${path}`);
   return lock;
 }
 
-function listEntryFiles(): readonly string[] {
+async function listEntryFiles(): Promise<readonly string[]> {
   try {
-    const names = readdirSync(registryDirectory()).filter(name => name.endsWith('.json'));
+    const names = (await readdir(registryDirectory())).filter(name => name.endsWith('.json'));
     return names.map(name => join(registryDirectory(), name));
   } catch {
     return [];
@@ -111,11 +113,11 @@ function listEntryFiles(): readonly string[] {
 }
 
 /** Returns null if the entry is unreadable or its cluster is gone. A cluster has its lock before its marker file. */
-function readEntry(file: string): RegisteredCluster | null {
+async function readEntry(file: string): Promise<RegisteredCluster | null> {
   try {
-    const entry = schema.parse(JSON.parse(readFileSync(file, 'utf8')));
+    const entry = schema.parse(JSON.parse(await readFile(file, 'utf8')));
     const paths = clusterPaths(entry.directory);
-    return existsSync(paths.marker) || findLockHolderPid(paths.lock) !== null ? entry : null;
+    return (await isAccessible(paths.marker)) || (await readLockHolderPid(paths.lock)) !== null ? entry : null;
   } catch {
     return null;
   }

@@ -18,8 +18,8 @@ export interface RuntimeFileContents {
   readonly startedAtMs: number;
 }
 
-export function writeRuntimeFile(path: string, info: RuntimeFileContents): void {
-  writeFileDurably(path, `${JSON.stringify(info, null, 2)}\n`, 0o600);
+export async function writeRuntimeFile(path: string, info: RuntimeFileContents): Promise<void> {
+  await writeFileDurably(path, `${JSON.stringify(info, null, 2)}\n`, 0o600);
 }
 
 /** Returns null if the file is missing or unreadable. */

@@ -1,10 +1,11 @@
 // Generates, reads and rotates secrets.json, which holds the passwords of Understudy's roles and the API token.
 
 import { randomBytes } from 'node:crypto';
-import { existsSync, readFileSync } from 'node:fs';
+import { readFile } from 'node:fs/promises';
 import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
 import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
+import { isAccessible } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 
 /**
@@ -83,11 +84,11 @@ export function selectApplicationLogin({ application, superuserRole, superuser }
  * Creates the secrets file. If the cluster is created from another cluster's data, its roles already have passwords,
  * which the caller passes as `existingPasswords`. The API token is always newly generated.
  */
-export function createSecrets(
+export async function createSecrets(
   path: string,
   superuserRole: string = DEFAULT_SUPERUSER,
   existingPasswords: Omit<ClusterSecrets, 'token'> | null = null,
-): ClusterSecrets {
+): Promise<ClusterSecrets> {
   const passwords: Omit<ClusterSecrets, 'token'> = existingPasswords ?? {
     superuser: generatePassword(),
     superuserRole,
@@ -102,7 +103,7 @@ export function createSecrets(
     token: generatePassword(),
     ...(passwords.application && { application: passwords.application }),
   };
-  writeFileDurably(path, `${JSON.stringify(secrets, null, 2)}\n`, 0o600);
+  await writeFileDurably(path, `${JSON.stringify(secrets, null, 2)}\n`, 0o600);
   return secrets;
 }
 
@@ -110,8 +111,11 @@ export function createSecrets(
  * Adds a new generation to the file. The scope `except-superuser` leaves the superuser's password unchanged, because
  * applications may be using it. Throws `state-corrupt`.
  */
-export function rotateSecrets(path: string, scope: 'except-superuser' | 'all' = 'except-superuser'): void {
-  const { generation, newest, earlier } = readSecretGenerations(path);
+export async function rotateSecrets(
+  path: string,
+  scope: 'except-superuser' | 'all' = 'except-superuser',
+): Promise<void> {
+  const { generation, newest, earlier } = await readSecretGenerations(path);
   const superuser = scope === 'all' ? generatePassword() : newest.superuser;
   const next = {
     ...newest,
@@ -125,7 +129,7 @@ export function rotateSecrets(path: string, scope: 'except-superuser' | 'all' = 
     generation: generation + 1,
     earlier: [newest, ...earlier].slice(0, MAX_EARLIER_GENERATIONS),
   };
-  writeFileDurably(path, `${JSON.stringify(content, null, 2)}\n`, 0o600);
+  await writeFileDurably(path, `${JSON.stringify(content, null, 2)}\n`, 0o600);
 }
 
 /**
@@ -140,15 +144,15 @@ export function selectActiveSecrets(
 }
 
 /** Returns the newest generation. Throws like `readSecretGenerations`. */
-export function readSecrets(path: string): ClusterSecrets {
-  return readSecretGenerations(path).newest;
+export async function readSecrets(path: string): Promise<ClusterSecrets> {
+  return (await readSecretGenerations(path)).newest;
 }
 
 /** Reads all generations. Throws `state-corrupt` if the file is missing or unreadable. */
-export function readSecretGenerations(path: string): SecretGenerations {
+export async function readSecretGenerations(path: string): Promise<SecretGenerations> {
   try {
-    if (!existsSync(path)) throw new Error('it is missing');
-    const { generation, earlier, ...newest } = secretsFileSchema.parse(JSON.parse(readFileSync(path, 'utf8')));
+    if (!(await isAccessible(path))) throw new Error('it is missing');
+    const { generation, earlier, ...newest } = secretsFileSchema.parse(JSON.parse(await readFile(path, 'utf8')));
     return { generation, newest, earlier };
   } catch (error) {
     // Do not pass on a JSON.parse error message, because it quotes the file and would leak secrets.

@@ -23,16 +23,16 @@ export interface RestoredMemberDirectory {
  * the emptied members directory. The cluster directory must be locked. Until `commitDataSwap` is called,
  * `rollBackDataSwap` can undo the swap, even after a crash.
  */
-export function beginDataSwap(
+export async function beginDataSwap(
   { swapMarker, members, state }: SwapPaths,
   replacement: RestoredMemberDirectory,
   previousDataDirectory: string,
-): void {
-  ensureTraversableDirectory(previousDataDirectory);
-  writeFileDurably(join(previousDataDirectory, 'state.json'), readFileSync(state, 'utf8'));
-  writeFileDurably(swapMarker, previousDataDirectory);
+): Promise<void> {
+  await ensureTraversableDirectory(previousDataDirectory);
+  await writeFileDurably(join(previousDataDirectory, 'state.json'), readFileSync(state, 'utf8'));
+  await writeFileDurably(swapMarker, previousDataDirectory);
   renameSync(members, join(previousDataDirectory, 'members'));
-  ensureTraversableDirectory(members);
+  await ensureTraversableDirectory(members);
   renameSync(replacement.directory, join(members, replacement.id));
 }
 
@@ -59,7 +59,7 @@ export async function finishDataSwap({ swapMarker, members }: SwapPaths): Promis
  * Undoes an uncommitted swap: deletes the swapped-in data, and puts back the previous member directories and state
  * file. Does nothing if there is no uncommitted swap. The cluster directory must be locked.
  */
-export function rollBackDataSwap({ swapMarker, members, state }: SwapPaths): void {
+export async function rollBackDataSwap({ swapMarker, members, state }: SwapPaths): Promise<void> {
   if (!existsSync(swapMarker)) return;
   const previousDataDirectory = readFileSync(swapMarker, 'utf8');
   const savedMembersDirectory = join(previousDataDirectory, 'members');
@@ -67,7 +67,7 @@ export function rollBackDataSwap({ swapMarker, members, state }: SwapPaths): voi
     rmSync(members, { recursive: true, force: true });
     renameSync(savedMembersDirectory, members);
   }
-  writeFileDurably(state, readFileSync(join(previousDataDirectory, 'state.json'), 'utf8'));
+  await writeFileDurably(state, readFileSync(join(previousDataDirectory, 'state.json'), 'utf8'));
   rmSync(swapMarker);
   rmSync(previousDataDirectory, { recursive: true, force: true });
 }

@@ -1,13 +1,14 @@
 // Loads or generates the TLS certificate that the router presents to clients.
 
 import { X509Certificate } from 'node:crypto';
-import { chmodSync, existsSync, mkdirSync, readFileSync } from 'node:fs';
+import { chmod, mkdir, readFile } from 'node:fs/promises';
 import { hostname, networkInterfaces } from 'node:os';
 import { join } from 'node:path';
 import { createSecureContext } from 'node:tls';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
 import type { CertificateWithKey } from '../certificates/authority.ts';
+import { isAccessible } from '../postgres/os/files.ts';
 import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 
@@ -32,11 +33,11 @@ export async function loadRouterTls(
   if (!isTlsEnabled) return null;
   const keyPair: CertificateWithKey =
     cert !== null && key !== null
-      ? { cert: readPem(cert), key: readPem(key) }
+      ? { cert: await readPem(cert), key: await readPem(key) }
       : await ensureGeneratedCertificate(directory, cluster, host, nowMs);
   const tlsOptions = {
     ...keyPair,
-    clientCa: clientCa === null ? null : readPem(clientCa),
+    clientCa: clientCa === null ? null : await readPem(clientCa),
     isClientCertOptional: tls.clientCert === 'by-rule',
     required: mode === 'require',
   };
@@ -74,9 +75,9 @@ function parseCertificates(pem: string): readonly X509Certificate[] {
   return blocks.map(block => new X509Certificate(block));
 }
 
-function readPem(path: string): string {
+async function readPem(path: string): Promise<string> {
   try {
-    return readFileSync(path, 'utf8');
+    return await readFile(path, 'utf8');
   } catch (error) {
     throw new UnderstudyError('bad-certificate', { path, why: (error as Error).message }, { cause: error });
   }
@@ -95,10 +96,10 @@ async function ensureGeneratedCertificate(
   const { createCertificateAuthority, issueRouterCertificate, getSubjectAltNames } = await import(
     '../certificates/authority.ts'
   );
-  if (!existsSync(directory)) mkdirSync(directory, { recursive: true });
+  if (!(await isAccessible(directory))) await mkdir(directory, { recursive: true });
   // Make the directory world-readable, because clients need to copy the CA certificate. The private key files have mode
   // 0600.
-  chmodSync(directory, 0o755);
+  await chmod(directory, 0o755);
   const authority = await loadOrCreateCertificate(
     directory,
     'ca',
@@ -121,8 +122,8 @@ async function loadOrCreateCertificate(
   create: () => Promise<CertificateWithKey>,
 ): Promise<CertificateWithKey> {
   const [certPath, keyPath] = [join(directory, `${name}.crt`), join(directory, `${name}.key`)];
-  if (existsSync(certPath) && existsSync(keyPath)) {
-    const found = { cert: readPem(certPath), key: readPem(keyPath) };
+  if ((await isAccessible(certPath)) && (await isAccessible(keyPath))) {
+    const found = { cert: await readPem(certPath), key: await readPem(keyPath) };
     try {
       if (isValid(found.cert)) return found;
     } catch (error) {
@@ -130,8 +131,8 @@ async function loadOrCreateCertificate(
     }
   }
   const created = await create();
-  writeFileDurably(keyPath, created.key, 0o600);
-  writeFileDurably(certPath, created.cert, 0o644);
+  await writeFileDurably(keyPath, created.key, 0o600);
+  await writeFileDurably(certPath, created.cert, 0o644);
   return created;
 }
 

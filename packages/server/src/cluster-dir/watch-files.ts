@@ -1,16 +1,12 @@
 // Polls files that may be replaced while in use, such as certificates and secrets, and applies their new content.
 
-import { readFile } from 'node:fs/promises';
-
 /** The default polling interval. The PostgreSQL server's certificate files are checked at the same interval. */
 const POLL_INTERVAL_MS = 10_000;
 
 /** Callbacks for reading and applying a set of watched files. */
 export interface FileWatchCallbacks<Content extends object> {
-  /** The files that `read` reads. It may block, so it is called only when one of them has changed. */
-  readonly paths: readonly (string | null)[];
   /** Returns the current content. Throws if a file cannot be read. */
-  read(): Content;
+  read(): Promise<Content>;
   /** Puts new content into use. If the content cannot be used, this callback must throw and change nothing. */
   apply(content: Content): void | Promise<void>;
   /**
@@ -27,24 +23,19 @@ export interface FileWatchCallbacks<Content extends object> {
  */
 export function watchFiles<Content extends object>(
   initialContent: Content,
-  { paths, read, apply, warn, intervalMs }: FileWatchCallbacks<Content>,
+  { read, apply, warn, intervalMs }: FileWatchCallbacks<Content>,
 ): () => void {
   let appliedJson = JSON.stringify(initialContent);
-  let appliedText: string | null = null;
   let lastWarning = '';
   let isApplying = false;
   const check = async (): Promise<void> => {
     if (isApplying) return;
     isApplying = true;
     try {
-      let text = '';
-      for (const path of paths) if (path !== null) text += await readFile(path, 'utf8').catch(String);
-      if (text === appliedText && lastWarning === '') return;
-      const content = read();
+      const content = await read();
       const currentJson = JSON.stringify(content);
       if (currentJson !== appliedJson) await apply(content);
       appliedJson = currentJson;
-      appliedText = text;
       lastWarning = '';
     } catch (error) {
       const reason = (error as Error).message;

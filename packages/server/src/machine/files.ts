@@ -46,26 +46,26 @@ interface MemberOrProxyYaml {
 }
 
 /** Reads the machine's configuration directory. Throws `no-machine-files` or `bad-config`. */
-export function readMachineConfig(directory: string): MachineConfig {
+export async function readMachineConfig(directory: string): Promise<MachineConfig> {
   const components = MACHINE_COMPONENTS.filter(component => existsSync(join(directory, `${component}.yaml`)));
   if (components.length === 0) throw new UnderstudyError('no-machine-files', { path: directory });
-  const etcdNode = components.includes('etcd') ? readEtcdNode(join(directory, 'etcd.yaml')) : null;
+  const etcdNode = components.includes('etcd') ? await readEtcdNode(join(directory, 'etcd.yaml')) : null;
   const service = components.find(component => component !== 'etcd');
   const etcdEndpoints = service
-    ? readYaml<MemberOrProxyYaml>(join(directory, `${service}.yaml`)).etcd.endpoints
-    : deriveClientUrls(etcdNode!);
-  const readText = (name: string): string => readReferencedFile(join(directory, name));
+    ? (await readYaml<MemberOrProxyYaml>(join(directory, `${service}.yaml`))).etcd.endpoints
+    : await deriveClientUrls(etcdNode!);
+  const readText = (name: string): Promise<string> => readReferencedFile(join(directory, name));
   return {
     directory,
     components,
     etcdNode,
     etcdEndpoints,
-    tls: { ca: readText('ca.crt'), cert: readText('machine.crt'), key: readText('machine.key') },
+    tls: { ca: await readText('ca.crt'), cert: await readText('machine.crt'), key: await readText('machine.key') },
   };
 }
 
-function readEtcdNode(file: string): EtcdNodeConfig {
-  const content = readYaml<EtcdYaml>(file);
+async function readEtcdNode(file: string): Promise<EtcdNodeConfig> {
+  const content = await readYaml<EtcdYaml>(file);
   const dataDirectory = content['data-dir'];
   return {
     file,
@@ -82,17 +82,17 @@ function readEtcdNode(file: string): EtcdNodeConfig {
  * configuration file lists only the nodes' peer URLs. Every node is assumed to use the same client port as the local
  * node.
  */
-function deriveClientUrls({ file, clientUrl }: EtcdNodeConfig): readonly string[] {
+async function deriveClientUrls({ file, clientUrl }: EtcdNodeConfig): Promise<readonly string[]> {
   const { port } = new URL(clientUrl);
-  const { 'initial-cluster': nodes } = readYaml<EtcdYaml>(file);
+  const { 'initial-cluster': nodes } = await readYaml<EtcdYaml>(file);
   return nodes
     .split(',')
     .map(entry => new URL(entry.slice(entry.indexOf('=') + 1)))
     .map(url => `${url.protocol}//${url.hostname}:${port}`);
 }
 
-function readYaml<Content>(file: string): Content {
-  const document = parseDocument(readReferencedFile(file));
+async function readYaml<Content>(file: string): Promise<Content> {
+  const document = parseDocument(await readReferencedFile(file));
   const [error] = document.errors;
   if (error) throw new UnderstudyError('bad-config', { path: file, why: error.message });
   return document.toJS() as Content;

@@ -50,10 +50,10 @@ export async function generateMachineDirectories(
   if (!hasAuthority) {
     writeSecret(caPaths.key, authority.key);
     writeFileSync(caPaths.cert, authority.cert);
-    createSecrets(secretsPath, superuserRole);
+    await createSecrets(secretsPath, superuserRole);
   }
-  if (mode === 'rotate') rotateSecrets(secretsPath, 'except-superuser');
-  if (mode === 'rotate-all') rotateSecrets(secretsPath, 'all');
+  if (mode === 'rotate') await rotateSecrets(secretsPath, 'except-superuser');
+  if (mode === 'rotate-all') await rotateSecrets(secretsPath, 'all');
   const addresses = listMachineAddresses(layout);
   const files = new EditPreservingFileWriter(directory);
   for (const address of addresses) {

@@ -7,8 +7,8 @@ import { watchFiles } from '../cluster-dir/watch-files.ts';
 import { readTlsFiles, type TlsFiles } from '../settings/service.ts';
 
 /** Reads and validates the API's certificate and key. Throws `bad-config`. */
-export function loadApiTls(files: TlsFiles): ApiTlsCredentials {
-  const { cert, key } = readTlsFiles(files);
+export async function loadApiTls(files: TlsFiles): Promise<ApiTlsCredentials> {
+  const { cert, key } = await readTlsFiles(files);
   try {
     createSecureContext({ cert, key });
   } catch (error) {
@@ -28,7 +28,6 @@ export function watchApiCertificate(
   warn: (message: string) => void,
 ): () => void {
   return watchFiles(current, {
-    paths: Object.values(files),
     read: () => loadApiTls(files),
     apply: tls => api.replaceCertificate(tls),
     warn: reason => warn(`The API goes on with its certificate as it was: ${reason}`),

@@ -5,7 +5,7 @@ import { readFileSync, watch } from 'node:fs';
 import { readFile } from 'node:fs/promises';
 import type { StatusDocument } from '../api/types.ts';
 import { readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
-import { findLockHolderPid } from '../cluster-dir/lock.ts';
+import { readLockHolderPid } from '../cluster-dir/lock.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { flushLogs } from '../log/background-writer.ts';
 import { errnoOf } from '../postgres/os/errors.ts';
@@ -34,7 +34,8 @@ export function whenDirectoryDeleted(paths: ClusterPaths, signal: AbortSignal): 
     };
     // A read may hang on a stalled disk, so only one runs at a time.
     const checks = new CoalescingWriter<void>(async () => {
-      if ((await hasLostMarker()) && !signal.aborted && findLockHolderPid(paths.lock) !== process.pid) resolve();
+      if ((await hasLostMarker()) && (await readLockHolderPid(paths.lock)) !== process.pid && !signal.aborted)
+        resolve();
     });
     const check = (): void => void checks.put();
     const timer = setInterval(check, POLL_INTERVAL_MS).unref();

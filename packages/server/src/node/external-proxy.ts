@@ -18,7 +18,7 @@ import { runProxyWorker } from '../proxy/workers/serve.ts';
 import { createSingleWorkerContext } from '../proxy/workers/worker-context.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import { openChannel } from '../store/link.ts';
-import { sleep } from '../waiting.ts';
+import { SerialQueue, sleep } from '../waiting.ts';
 import type { ServiceContext } from './member-service.ts';
 import { buildProxyOptions } from './proxy-options.ts';
 import { checkExternalServer, decideProxyReadiness } from './server-check.ts';
@@ -56,7 +56,7 @@ export interface ExternalProxyConfig {
 export async function runProxyForExternalServers(
   config: ExternalProxyConfig,
   { stopSignal, info }: Pick<ServiceContext, 'stopSignal' | 'info'>,
-  readConfig: () => ExternalProxyConfig,
+  readConfig: () => Promise<ExternalProxyConfig>,
 ): Promise<void> {
   const tls = await loadTls(config);
   const secrets = await waitForServers(config, stopSignal, info);
@@ -76,11 +76,14 @@ export async function runProxyForExternalServers(
       code === 0 ? resolve() : reject(new UnderstudyError('internal-error', { why: 'the proxy has ended' })),
     );
   });
+  const reloads = new SerialQueue();
   reloadOnSignalOrFileChange(config.file, stopSignal, () => {
-    void readUpdatedProxyOptions(config, readConfig, secrets).then(
-      options => send({ kind: 'reload', options }),
-      (error: Error) => info(`The proxy keeps its current settings: ${error.message}`),
-    );
+    void reloads
+      .run(() => readUpdatedProxyOptions(config, readConfig, secrets))
+      .then(
+        options => send({ kind: 'reload', options }),
+        (error: Error) => info(`The proxy keeps its current settings: ${error.message}`),
+      );
   });
   const stopRequested = new Promise<void>(resolve =>
     stopSignal.addEventListener('abort', () => resolve(), { once: true }),
@@ -157,10 +160,10 @@ function loadTls({ settings }: ExternalProxyConfig): Promise<ClientTlsOptions | 
 
 async function readUpdatedProxyOptions(
   initialConfig: ExternalProxyConfig,
-  readConfig: () => ExternalProxyConfig,
+  readConfig: () => Promise<ExternalProxyConfig>,
   secrets: VerifierSource,
 ): Promise<ProxyOptions> {
-  const config = readConfig();
+  const config = await readConfig();
   const { passwords } = config;
   const nextSecrets: VerifierSource =
     passwords === null || initialConfig.passwords === null ? secrets : { kind: 'users', passwords };

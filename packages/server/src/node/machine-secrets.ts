@@ -23,10 +23,14 @@ export class MachineSecrets {
   #generations: SecretGenerations;
 
   /** Throws `state-corrupt` if the file cannot be read. */
-  constructor(path: string, store: EtcdStore) {
+  static async open(path: string, store: EtcdStore): Promise<MachineSecrets> {
+    return new MachineSecrets(path, store, await readSecretGenerations(path));
+  }
+
+  private constructor(path: string, store: EtcdStore, generations: SecretGenerations) {
     this.#path = path;
     this.#store = store;
-    this.#generations = readSecretGenerations(path);
+    this.#generations = generations;
   }
 
   get current(): ClusterSecrets {
@@ -65,9 +69,8 @@ export class MachineSecrets {
       onReport: () => undefined,
     });
     const unwatchFile = watchFiles(this.#generations, {
-      paths: [this.#path],
-      read: () => {
-        const file = readSecretGenerations(this.#path);
+      read: async () => {
+        const file = await readSecretGenerations(this.#path);
         // Reject a file that lacks the secrets in use, such as an outdated file or another cluster's file. With the
         // wrong secrets, this machine could not log in to the other members. If this machine runs the primary, it would
         // also set the roles' passwords from the wrong file, which would lock out all other machines.

@@ -39,13 +39,13 @@ export interface MajorUpgradeContext {
  */
 export async function performRequestedUpgrade(context: MajorUpgradeContext): Promise<void> {
   const { supervisor, paths, store, report } = context;
-  const request = readUpgradeRecord(paths);
+  const request = await readUpgradeRecord(paths);
   if (request?.step !== 'check' || request.failure !== undefined) return;
   const { major } = request.to;
   let record = request;
-  const begin = (step: UpgradeStep, changes: Partial<UpgradeRecord> = {}): void => {
+  const begin = async (step: UpgradeStep, changes: Partial<UpgradeRecord> = {}): Promise<void> => {
     context.signal.throwIfAborted();
-    record = writeUpgradeRecord(paths, { ...record, ...changes, step });
+    record = await writeUpgradeRecord(paths, { ...record, ...changes, step });
   };
   const requireUnchangedCluster = (): void => {
     const blocker = findUpgradeStateBlocker(store.current.state, request.member);
@@ -55,19 +55,19 @@ export async function performRequestedUpgrade(context: MajorUpgradeContext): Pro
     const { provider, binDir = null } = request.to;
     const installation = await findOrInstallPostgres({ provider, binDir, postgresMajor: major });
     requireUnchangedCluster();
-    begin('hold');
+    await begin('hold');
     report(`The upgrade to PostgreSQL ${major} begins. New statements wait in the router.`);
     await drainPrimary(context, request);
     // A consumer may have created its slot again since the check.
     await requireNothingLeftBehind(paths, store.current.state);
-    begin('stop');
+    await begin('stop');
     await supervisor.suspendServers();
     store.forgetReports();
     requireUnchangedCluster();
-    begin('convert');
+    await begin('convert');
     const data = await convert(context, request, installation);
     requireUnchangedCluster();
-    begin('swap', { data });
+    await begin('swap', { data });
     context.useInstallation(installation);
     report(`The data of ${request.member} was upgraded to PostgreSQL ${major}. The replicas are copied again.`);
   } catch (error) {
@@ -79,7 +79,7 @@ export async function performRequestedUpgrade(context: MajorUpgradeContext): Pro
   }
   await recoverUpgrade(paths, store, record);
   if (!context.signal.aborted) supervisor.resumeServers();
-  if (record.failure !== undefined) writeUpgradeRecord(paths, { ...record, step: 'check' });
+  if (record.failure !== undefined) await writeUpgradeRecord(paths, { ...record, step: 'check' });
 }
 
 /**
@@ -105,7 +105,7 @@ async function convert(
   installation: PostgresInstallation,
 ): Promise<NonNullable<UpgradeRecord['data']>> {
   const { member } = record;
-  const target = buildTargetSpec(paths, member, installation, settings.postgres);
+  const target = await buildTargetSpec(paths, member, installation, settings.postgres);
   const oldDataDirectory = memberPaths(memberDirectory(paths, member)).dataDirectory;
   // The configuration may have changed since the check.
   await copyConfigurationToTarget(target, oldDataDirectory);

@@ -44,11 +44,12 @@ export interface ServiceContext {
 export interface MemberResources extends PostgresInstallation {
   readonly paths: ClusterPaths;
   readonly secrets: MachineSecrets;
+  readonly sourcePassword: Pick<AgentOptions['credentials'], 'source'>;
   /** The address that PostgreSQL listens on. */
   readonly listenHost: string;
   readonly store: EtcdStore;
   /** Reads the configuration file again. */
-  readonly readConfig: () => ServiceSettings;
+  readonly readConfig: () => Promise<ServiceSettings>;
 }
 
 /** Joins the cluster, and runs the member until it is stopped, removed or released. Throws UnderstudyError. */
@@ -82,7 +83,8 @@ export async function superviseMember(
         [machineTls, config.etcdTls]
           .flatMap(files => (files === null ? [] : [files.ca, files.cert]))
           .filter(file => file !== null),
-      etcd: () => fetchEtcdNodeStatus(config.etcd.endpoints, etcdOptionsWithCurrentCertificates(config).tls),
+      etcd: async () =>
+        fetchEtcdNodeStatus(config.etcd.endpoints, (await etcdOptionsWithCurrentCertificates(config)).tls),
     },
     apiTls: config.httpTls === 'machine' && machineTls ? { files: machineTls, warn } : null,
     storeContact: () => ({
@@ -145,7 +147,7 @@ export async function superviseMember(
   reloadOnSignalOrFileChange(
     config.configPath,
     stopSignal,
-    cause => void supervisor.reload(() => resources.readConfig().settings, cause),
+    cause => void supervisor.reload(async () => (await resources.readConfig()).settings, cause),
   );
   // A member traces only changes of primary, because statements pass through the proxies.
   const tracing = readTraceSettings(process.env);

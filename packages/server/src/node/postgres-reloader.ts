@@ -28,10 +28,10 @@ export class PostgresSettingsReloader {
   }
 
   /** Sends changed settings to the agents. Reloads run one at a time, and invalid settings are reported as an event. */
-  reload(readSettings: () => Settings): Promise<void> {
+  reload(readSettings: () => Promise<Settings>): Promise<void> {
     this.#reloadQueue = this.#reloadQueue
       .then(async () => {
-        await this.#applyIfChanged(readSettings());
+        await this.#applyIfChanged(await readSettings());
         this.problem = null;
       })
       .catch((error: Error) => {

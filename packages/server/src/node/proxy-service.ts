@@ -39,18 +39,18 @@ export interface ProxyServiceContext extends ServiceContext {
 export async function runProxy(
   config: ServiceSettings,
   context: ProxyServiceContext,
-  readConfig: () => ServiceSettings,
+  readConfig: () => Promise<ServiceSettings>,
 ): Promise<void> {
   const paths = clusterPaths(config.settings.data);
   // Fail on unreadable secrets before creating directories or waiting for the store.
-  readSecrets(config.secretsPath);
-  for (const folder of [paths.root, paths.run, paths.log]) ensureTraversableDirectory(folder);
-  const lock = lockDirectory(paths.lock);
+  await readSecrets(config.secretsPath);
+  for (const folder of [paths.root, paths.run, paths.log]) await ensureTraversableDirectory(folder);
+  const lock = await lockDirectory(paths.lock);
   try {
     // The router uses a saved view only after etcd or a commit on the primary has confirmed it.
     const saved = readRouterView(paths, config.etcd.prefix);
     const store = saved
-      ? await EtcdStore.resume(etcdOptionsWithCurrentCertificates(config), saved.state, saved.reports)
+      ? await EtcdStore.resume(await etcdOptionsWithCurrentCertificates(config), saved.state, saved.reports)
       : await openStoreWithRetry(
           config,
           { kind: 'wait', reason: 'there is no cluster in it yet' },
@@ -61,14 +61,21 @@ export async function runProxy(
     const stopWatching = watchEtcdCertificate(store, config, message => context.log.warn(message));
     const stopMirroring = mirrorRouterViewToDisk(paths, config.etcd.prefix, store, context.log);
     try {
-      await superviseProxy(config, context, store, new MachineSecrets(config.secretsPath, store), paths, readConfig);
+      await superviseProxy(
+        config,
+        context,
+        store,
+        await MachineSecrets.open(config.secretsPath, store),
+        paths,
+        readConfig,
+      );
     } finally {
       stopMirroring();
       stopWatching();
       await store.close();
     }
   } finally {
-    lock.release();
+    await lock.release();
   }
 }
 
@@ -78,11 +85,12 @@ async function superviseProxy(
   store: EtcdStore,
   secrets: MachineSecrets,
   paths: ClusterPaths,
-  readConfig: () => ServiceSettings,
+  readConfig: () => Promise<ServiceSettings>,
 ): Promise<void> {
   const settings = withActivatedSocketAddress(configuredSettings, socket);
   const tls = await loadRouterTls(settings, paths.tls, Date.now());
-  const serverTls = (): BackendTlsCredentials | null => (machineTls ? readTlsFiles(machineTls) : null);
+  const serverTls = async (): Promise<BackendTlsCredentials | null> =>
+    machineTls ? await readTlsFiles(machineTls) : null;
   const routerPassword = secrets.current.router;
   let drainedSwitchoverId: string | null = null;
   const onEvent = (event: UnsavedEvent): void => {
@@ -91,7 +99,7 @@ async function superviseProxy(
   };
   const proxy = new ProxyProcess({
     proxy: {
-      ...buildProxyOptions(settings, settings.port, routerPassword, tls, serverTls()),
+      ...buildProxyOptions(settings, settings.port, routerPassword, tls, await serverTls()),
       host: await resolveListenAddress(settings.host),
     },
     failover: settings.failover,
@@ -140,7 +148,12 @@ async function superviseProxy(
   reloadOnSignalOrFileChange(
     configPath,
     stopSignal,
-    cause => void routerReloader.reload(proxy, () => withActivatedSocketAddress(readConfig().settings, socket), cause),
+    cause =>
+      void routerReloader.reload(
+        proxy,
+        async () => withActivatedSocketAddress((await readConfig()).settings, socket),
+        cause,
+      ),
   );
   const stopWatching = secrets.watch(log, () =>
     proxy.setPasswords(

@@ -19,7 +19,7 @@ export interface RouterSettingsReloaderOptions {
    * Reads the certificates for connecting to the servers; called at every reload. Returns null for unencrypted
    * connections.
    */
-  readonly serverTls: () => BackendTlsCredentials | null;
+  readonly serverTls: () => Promise<BackendTlsCredentials | null>;
   readonly onEvent: (event: UnsavedEvent) => void;
 }
 
@@ -40,10 +40,10 @@ export class RouterSettingsReloader {
    * Applies the settings that can change at runtime. Reloads run one at a time. If the new settings are invalid, the
    * router keeps the old ones and a warning event is emitted.
    */
-  reload(proxy: ProxyProcess, readSettings: () => Settings, cause: ReloadCause): Promise<void> {
+  reload(proxy: ProxyProcess, readSettings: () => Promise<Settings>, cause: ReloadCause): Promise<void> {
     this.#reloadQueue = this.#reloadQueue
       .then(async () => {
-        await this.#reload(proxy, readSettings(), cause);
+        await this.#reload(proxy, await readSettings(), cause);
         this.problem = null;
       })
       .catch((error: Error) => {
@@ -65,7 +65,7 @@ export class RouterSettingsReloader {
         port,
         routerPassword,
         await loadRouterTls(settings, tlsDirectory, Date.now()),
-        serverTls(),
+        await serverTls(),
       ),
     );
     this.#settings = settings;

@@ -1,7 +1,7 @@
 // Startup of `understudy member`: checks the configuration, locks the directory, waits for the store and then runs the
 // member.
 
-import { existsSync, rmSync } from 'node:fs';
+import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import {
@@ -18,12 +18,14 @@ import { isPortFree } from '../cluster-dir/ports.ts';
 import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { readAdoptionRecord } from '../postgres/index.ts';
+import { isAccessible } from '../postgres/os/files.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
 import { describeBinariesForMarker, findOrInstallPostgres, withRecordedBinaries } from '../provision/binaries.ts';
 import { planBootstrap } from '../provision/bootstrap.ts';
 import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
 import { type BootstrapPlan, formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
+import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { loadApiTls } from './api-certificate.ts';
@@ -36,33 +38,34 @@ import { serveStartupApi } from './startup-api.ts';
 export async function runMemberService(
   config: ServiceSettings,
   context: ServiceContext,
-  readConfig: () => ServiceSettings,
+  readConfig: () => Promise<ServiceSettings>,
 ): Promise<void> {
   const paths = clusterPaths(config.settings.data);
-  const secrets = readSecrets(config.secretsPath);
+  const secrets = await readSecrets(config.secretsPath);
   // Validate the API's certificate before changing anything, so that a misconfigured member does not join the cluster.
-  if (config.httpTls === 'machine' && config.machineTls) loadApiTls(config.machineTls);
-  const marker = existsSync(paths.marker) ? inspectClusterDirectory(paths) : null;
+  if (config.httpTls === 'machine' && config.machineTls) await loadApiTls(config.machineTls);
+  const marker = (await isAccessible(paths.marker)) ? await inspectClusterDirectory(paths) : null;
   const installation = await findOrInstallPostgres(
     marker?.kind === 'ours' ? withRecordedBinaries(config, marker.marker) : config.settings,
     ({ state, message }) => state !== 'progress' && context.info(`${config.name}: ${message}.`),
   );
   const { provider, account } = installation;
   await requireValidPostgresSettings(installation, config.settings, config.configPath);
-  requireMatchingMajorVersion(paths, provider.version.major, provider.version.text);
-  for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureTraversableDirectory(folder);
+  await requireMatchingMajorVersion(paths, provider.version.major, provider.version.text);
+  for (const folder of [paths.root, paths.run, paths.log, paths.members]) await ensureTraversableDirectory(folder);
   for (const changedDirectory of await grantTraverseAccess(account, paths.root))
     context.info(
       `${changedDirectory} was closed to the account ${account?.name}, which runs PostgreSQL: that account can now traverse it.`,
     );
-  const lock = lockDirectory(paths.lock);
+  const lock = await lockDirectory(paths.lock);
   try {
-    writeDirectoryMarker(paths, {
+    await writeDirectoryMarker(paths, {
       ...createDirectoryMarker(config.settings, provider),
       ...describeBinariesForMarker(installation),
     });
     const listenHost = await resolveListenAddress(config.settings.host);
-    const agent = buildAgentOptions(config, { paths, secrets, provider, listenHost });
+    const sourcePassword = await readStandbySourcePassword(config.settings);
+    const agent = buildAgentOptions(config, { paths, secrets, sourcePassword, provider, listenHost });
     const store = await connectToStore(
       config,
       onProgress => planBootstrap(config, { ...installation, paths, agent }, onProgress, context.stopSignal),
@@ -71,16 +74,17 @@ export async function runMemberService(
     if (!store) return;
     const stopWatching = watchEtcdCertificate(store, config, message => context.log.warn(message));
     try {
-      rmSync(paths.copyMarker, { force: true });
+      await rm(paths.copyMarker, { force: true });
       if (store.current.state.released?.done.includes(config.name))
         throw new UnderstudyError('cluster-released', { cluster: config.settings.cluster });
       await requireFreePortIfNoData(paths, config);
       await superviseMember(config, context, {
         paths,
-        secrets: new MachineSecrets(config.secretsPath, store),
+        secrets: await MachineSecrets.open(config.secretsPath, store),
         provider,
         account,
         listenHost,
+        sourcePassword,
         store,
         readConfig,
       });
@@ -90,7 +94,7 @@ export async function runMemberService(
     }
   } finally {
     removeRuntimeFile(paths.runtimeFile);
-    lock.release();
+    await lock.release();
   }
 }
 
@@ -100,7 +104,7 @@ export async function runMemberService(
  */
 async function connectToStore(
   config: ServiceSettings,
-  createBootstrapPlan: (onProgress: (activity: string) => void) => BootstrapPlan,
+  createBootstrapPlan: (onProgress: (activity: string) => void) => Promise<BootstrapPlan>,
   { stopSignal, info }: ServiceContext,
 ): Promise<EtcdStore | null> {
   const api = await serveStartupApi(config);
@@ -109,7 +113,7 @@ async function connectToStore(
     info(`${config.name}: ${activity}.`);
   };
   try {
-    return await openStoreWithRetry(config, createBootstrapPlan(onProgress), stopSignal, reason => {
+    return await openStoreWithRetry(config, await createBootstrapPlan(onProgress), stopSignal, reason => {
       api.setReason(reason);
       info(formatStoreWaitMessage(config, reason));
     });
@@ -128,7 +132,7 @@ async function requireFreePortIfNoData(
 ): Promise<void> {
   const directory = memberDirectory(paths, name);
   if (
-    existsSync(join(directory, 'data')) ||
+    (await isAccessible(join(directory, 'data'))) ||
     (await readAdoptionRecord(directory)) !== null ||
     (await isPortFree(host, port).catch(() => true))
   )

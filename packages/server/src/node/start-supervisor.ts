@@ -6,6 +6,7 @@ import { buildAgentOptions } from '../provision/agent-options.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PrepareClusterOptions, prepareNewOrExistingCluster } from '../provision/prepare-cluster.ts';
+import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { EventLog } from '../status/event-log.ts';
 import { performRequestedUpgrade } from './major-upgrade.ts';
@@ -32,6 +33,7 @@ export async function startSupervisor(
   options: PrepareClusterOptions,
 ): Promise<Supervisor> {
   const { settings, configPath } = loadedSettings;
+  const sourcePassword = await readStandbySourcePassword(settings);
   const cluster = await prepareNewOrExistingCluster(loadedSettings, directory, options);
   const { paths, isNewCluster, recoveryOutcome } = cluster;
   const events = new EventLog(paths.events);
@@ -87,6 +89,7 @@ export async function startSupervisor(
         {
           ...cluster,
           provider,
+          sourcePassword,
           listenHost: host,
           membersOnMachine: Object.keys(cluster.store.current.state.members).length,
         },
@@ -112,9 +115,9 @@ export async function startSupervisor(
       await upgrading;
     },
     afterStop: () =>
-      cluster.store.close().finally(() => {
+      cluster.store.close().finally(async () => {
         removeRuntimeFile(paths.runtimeFile);
-        cluster.lock.release();
+        await cluster.lock.release();
         process.off('SIGUSR2', onUpgradeRequest);
       }),
   });

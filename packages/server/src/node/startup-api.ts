@@ -35,7 +35,7 @@ export async function serveStartupApi(config: ServiceSettings): Promise<StartupA
   const { name, settings, httpTls, machineTls, etcd } = config;
   const state = readStateCopy(clusterPaths(settings.data));
   const target = state && {
-    endpoint: localEndpoint(settings, selectActiveSecrets(readSecretGenerations(config.secretsPath), state)),
+    endpoint: localEndpoint(settings, selectActiveSecrets(await readSecretGenerations(config.secretsPath), state)),
     mayCommitAlone: Object.keys(state.members).every(id => id === name),
   };
   const roleCheck = new LocalRoleCheck();
@@ -64,7 +64,7 @@ export async function serveStartupApi(config: ServiceSettings): Promise<StartupA
       return c.json({ member: name, role, state: 'running', timeline: null, lagBytes: null, message });
     });
   app.all('*', c => c.json(toErrorResponse(new UnderstudyError('store-unreachable', { why: waitReason })), 503));
-  const tls = httpTls === 'machine' && machineTls ? loadApiTls(machineTls) : null;
+  const tls = httpTls === 'machine' && machineTls ? await loadApiTls(machineTls) : null;
   const api: ApiServer = await serveApi(
     app,
     { host: await resolveListenAddress(settings.httpHost), port: settings.httpPort },

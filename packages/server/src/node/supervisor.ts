@@ -1,8 +1,8 @@
 // Runs one machine of a cluster: serves the HTTP API, and keeps the agents, the proxy and the archiver running as child
 // processes. `understudy up` gives it a store in a file and all members; `understudy member` gives it etcd and one.
 
-import { existsSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
+import { basename } from 'node:path';
 import {
   type ClusterState,
   type MemberId,
@@ -25,6 +25,7 @@ import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import { isWildcardAddress, loadRouterTls } from '../cluster-dir/tls.ts';
 import { flushLogs } from '../log/background-writer.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
+import { isAccessible } from '../postgres/os/files.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { claimMemberPort } from '../provision/cluster-ports.ts';
@@ -33,7 +34,7 @@ import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import { findUnconfirmedUpgrade } from '../provision/upgrade/record.ts';
 import { describeUnappliedSettings } from '../settings/changes.ts';
 import { DEFAULT_CONFIG_FILE } from '../settings/file.ts';
-import type { ReloadCause } from '../settings/reloads.ts';
+import { type ReloadCause, watchDirectory } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import { ClusterView } from '../status/cluster-view.ts';
 import type { EventLog } from '../status/event-log.ts';
@@ -41,6 +42,7 @@ import type { InfrastructureProbes } from '../status/resource-usage-cache.ts';
 import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.ts';
 import type { StoreContact } from '../status/status-inputs.ts';
 import type { StoreWithCurrentState } from '../store/cached-store.ts';
+import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
 import { monotonicMs, sleep } from '../waiting.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
@@ -125,10 +127,14 @@ export class Supervisor {
   #stopping: Promise<void> | null = null;
   /** True while no agent and no archiver may start. */
   #isSuspended = false;
-  /** While this is false, the status needs no disk. An upgrade begins with `suspendServers`. */
-  #mayHaveUpgradeRecord = true;
-  /** The `restoredTimeline` of the last state. Restored data is in place before the state names its timeline. */
-  #restoredTimeline: number | undefined;
+  /** A copy in memory, because the status must not wait for a disk. */
+  #unconfirmedUpgrade: StatusDocument['unconfirmedUpgrade'];
+  readonly #upgradeRecordReads = new CoalescingWriter<void>(async () => {
+    this.#unconfirmedUpgrade = await findUnconfirmedUpgrade(this.#options.paths);
+  });
+  readonly #runtimeFileWrites = new CoalescingWriter<void>(() => this.#writeRuntimeFile());
+  /** What is known about each path at which a restore may have left data. */
+  readonly #restoredData = new Map<string, 'checking' | 'present' | 'absent'>();
   #onDrained: (operationId: string) => void = () => undefined;
   #resolveStopped: (code: number) => void = () => undefined;
 
@@ -144,7 +150,7 @@ export class Supervisor {
       port: ports.router,
       routerPassword: options.secrets().router,
       tlsDirectory: paths.tls,
-      serverTls: () => null,
+      serverTls: async () => null,
       onEvent: event => this.#emit(event),
     });
     this.#postgresReloader = new PostgresSettingsReloader(settings.postgres, {
@@ -181,12 +187,17 @@ export class Supervisor {
    * start fails, everything is stopped again.
    */
   async start(): Promise<void> {
-    const { store, remoteRouters, ports } = this.#options;
+    const { store, remoteRouters, ports, paths } = this.#options;
     try {
+      const watcher = watchDirectory(paths.root, name => {
+        if (name === basename(paths.upgradeRecord)) void this.#upgradeRecordReads.put();
+      });
+      this.#stopWatchers.push(() => watcher?.close());
+      await this.#upgradeRecordReads.put();
       await this.#startApi();
       this.#stopWatchers.push(store.watch(this.#createStoreListener()));
+      await this.#runtimeFileWrites.put();
       if (remoteRouters === null) await this.#startProxy();
-      this.#writeRuntimeFile();
       this.#reportStep('api', `the API listens on port ${this.#api?.port}`);
       if (this.#proxy === null) return;
       await this.#proxy.listening;
@@ -210,8 +221,9 @@ export class Supervisor {
       archive: this.#archiver?.status ?? null,
       storeContact: storeContact?.() ?? null,
     });
-    if (!this.#isSuspended) this.#mayHaveUpgradeRecord &&= existsSync(paths.upgradeRecord);
-    const unconfirmedUpgrade = this.#mayHaveUpgradeRecord && findUnconfirmedUpgrade(paths);
+    const unconfirmedUpgrade = this.#unconfirmedUpgrade;
+    // Not every file system notifies of the record's removal.
+    if (unconfirmedUpgrade) void this.#upgradeRecordReads.put();
     return {
       ...status,
       ...(this.#settingsWarning !== null && { settingsWarning: this.#settingsWarning }),
@@ -245,7 +257,6 @@ export class Supervisor {
   /** Stops the servers, their agents and the archiver until `resumeServers`. The router and the API keep running. */
   async suspendServers(): Promise<void> {
     this.#isSuspended = true;
-    this.#mayHaveUpgradeRecord = true;
     await this.#stopMembers();
     for (const id of this.#members.keys()) this.#view.removeMember(id);
     this.#members.clear();
@@ -255,6 +266,7 @@ export class Supervisor {
 
   resumeServers(): void {
     this.#isSuspended = false;
+    void this.#upgradeRecordReads.put();
     this.#reconcileMembers(this.#options.store.current.state);
     this.#reconcileArchiver();
   }
@@ -268,18 +280,22 @@ export class Supervisor {
       member.setCredentials(credentials);
       this.#archiver?.setCredentials(credentials);
     }
-    this.#writeRuntimeFile();
+    this.#runtimeFileWrites
+      .put()
+      .catch((error: Error) =>
+        this.#emit(createUnsavedEvent('action-failed', null, `The API token could not be saved: ${error.message}`)),
+      );
   }
 
   /**
    * Applies those settings of the router and the servers that can change without a restart, and reports the result as
    * events. No client is disconnected.
    */
-  async reload(readSettings: () => Settings, cause: ReloadCause): Promise<void> {
+  async reload(readSettings: () => Promise<Settings>, cause: ReloadCause): Promise<void> {
     const { settings, configPath } = this.#options;
     let latest = settings;
-    await this.#postgresReloader.reload(() => {
-      latest = readSettings();
+    await this.#postgresReloader.reload(async () => {
+      latest = await readSettings();
       return latest;
     });
     if (this.#proxy !== null) await this.#routerReloader.reload(this.#proxy, readSettings, cause);
@@ -412,15 +428,29 @@ export class Supervisor {
     for (const id of this.#members.keys()) if (!state.members[id]) this.#removeMember(id);
     if (this.#stopping || this.#isSuspended) return;
     const timeline = state.restoredTimeline;
-    const isNewRestore = timeline !== this.#restoredTimeline;
-    this.#restoredTimeline = timeline;
     for (const spec of Object.values(state.members).sort((a, b) => (a.id < b.id ? -1 : 1))) {
       if (!this.#isLocal(spec.id) || this.#pendingWork.has(spec.id)) continue;
-      if (this.#members.has(spec.id) && !isNewRestore) continue;
-      if (timeline && existsSync(restorePaths(memberDirectory(this.#options.paths, spec.id), timeline).restored))
-        this.#completeRestore(spec.id, timeline);
-      else if (!this.#members.has(spec.id)) this.#startMember(spec);
+      const restoredData = timeline ? this.#findRestoredData(spec.id, timeline) : 'absent';
+      if (timeline && restoredData === 'present') this.#completeRestore(spec.id, timeline);
+      else if (restoredData === 'absent' && !this.#members.has(spec.id)) this.#startMember(spec);
     }
+  }
+
+  /**
+   * Looks for restored data in the background, and then reconciles the members again. `absent` is final, because the
+   * data is in place before the state names its timeline. `present` is returned once for each check.
+   */
+  #findRestoredData(id: MemberId, timeline: number): 'checking' | 'present' | 'absent' {
+    const path = restorePaths(memberDirectory(this.#options.paths, id), timeline).restored;
+    const known = this.#restoredData.get(path);
+    if (known === 'present') this.#restoredData.delete(path);
+    if (known !== undefined) return known;
+    this.#restoredData.set(path, 'checking');
+    void isAccessible(path).then(isPresent => {
+      this.#restoredData.set(path, isPresent ? 'present' : 'absent');
+      this.#reconcileMembers(this.#options.store.current.state);
+    });
+    return 'checking';
   }
 
   #isLocal(id: MemberId): boolean {
@@ -572,15 +602,15 @@ export class Supervisor {
       version,
       ...(localMember !== null && { member: localMember }),
     });
-    const tls = apiTls && loadApiTls(apiTls.files);
+    const tls = apiTls && (await loadApiTls(apiTls.files));
     const host = localMember === null ? settings.httpHost : await resolveListenAddress(settings.httpHost);
     this.#api = await serveApi(app, { host, port: ports.http }, tls, this.operator);
     if (apiTls && tls) this.#stopWatchers.push(watchApiCertificate(this.#api, apiTls.files, tls, apiTls.warn));
   }
 
-  #writeRuntimeFile(): void {
+  async #writeRuntimeFile(): Promise<void> {
     const { paths, ports, secrets, settings, apiTls } = this.#options;
-    writeRuntimeFile(paths.runtimeFile, {
+    await writeRuntimeFile(paths.runtimeFile, {
       pid: process.pid,
       http: { host: this.#apiHost, port: this.#api?.port ?? ports.http, ...(apiTls && { ca: apiTls.files.ca }) },
       router: { host: settings.host, port: ports.router },

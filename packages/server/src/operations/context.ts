@@ -108,13 +108,13 @@ export class OperationContext {
    * in the message.
    */
   async waitUntil(
-    condition: () => boolean,
+    condition: () => boolean | Promise<boolean>,
     description: string,
     timeoutMs: number,
     onTimeout?: () => Promise<void>,
   ): Promise<void> {
     const deadlineAtMs = performance.now() + timeoutMs;
-    while (!condition()) {
+    while (!(await condition())) {
       if (performance.now() > deadlineAtMs) {
         await onTimeout?.();
         throw new UnderstudyError('timed-out', { what: description, limitMs: timeoutMs });

@@ -19,15 +19,15 @@ import { EmbeddedStore } from '../store/embedded.ts';
  */
 export async function demoteStoppedCluster(directory: string, standbyOf: string, isDryRun: boolean): Promise<string> {
   const paths = clusterPaths(directory);
-  const content = inspectClusterDirectory(paths);
+  const content = await inspectClusterDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: directory });
-  requireNoManagedAdoptedServer(paths, 'demote');
-  const lock = lockDirectory(paths.lock);
+  await requireNoManagedAdoptedServer(paths, 'demote');
+  const lock = await lockDirectory(paths.lock);
   try {
-    const store = EmbeddedStore.open(paths.state);
+    const store = await EmbeddedStore.open(paths.state);
     const { revision, state } = store.current;
     const source = requireDemotable(state, standbyOf);
-    const password = readSecrets(paths.secrets).replication;
+    const password = (await readSecrets(paths.secrets)).replication;
     const requirements = {
       systemId: state.systemId,
       major: content.marker.major,
@@ -43,6 +43,6 @@ export async function demoteStoppedCluster(directory: string, standbyOf: string,
     await store.close();
     return `${message} Start it with \`understudy up\`.`;
   } finally {
-    lock.release();
+    await lock.release();
   }
 }

@@ -296,7 +296,7 @@ export class OperationRunner implements ClusterFacade {
   async #checkSourceCluster(standbyOf: string): Promise<void> {
     const { secrets, settings, machineTls, major } = this.#deps;
     const { systemId, name } = this.state();
-    const password = readStandbySourcePassword(settings).source ?? secrets().replication;
+    const password = (await readStandbySourcePassword(settings)).source ?? secrets().replication;
     await checkSourceCluster(parseStandbyOfOption(standbyOf), {
       password,
       tls: machineTls,

@@ -52,7 +52,7 @@ export async function stopManagingAdoptedServer(
     if (id !== server.member) await removeReplica(context, id, null, timeoutMs);
   await stopManagingAllMembers(context, timeoutMs);
   await context.waitUntil(
-    () => !isAdoptedServerStillManaged(paths, server),
+    async () => !(await isAdoptedServerStillManaged(paths, server)),
     `The release of ${server.member}`,
     timeoutMs,
   );

@@ -24,7 +24,7 @@ import { buildMemberSpec } from './membership.ts';
 /** Adopts the server as this machine's member. Throws UnderstudyError. */
 export async function adoptAsClusterMember(config: ServiceSettings, request: AdoptRequest): Promise<AdoptionReport> {
   const paths = clusterPaths(config.settings.data);
-  const secrets = readSecrets(config.secretsPath);
+  const secrets = await readSecrets(config.secretsPath);
   const store: AdoptionStore = {
     paths,
     secrets,
@@ -45,8 +45,8 @@ export async function adoptAsClusterMember(config: ServiceSettings, request: Ado
           ...compareReplicaSettings(serverSettings, primarySettings),
         ],
         steps: describeSteps(config, server),
-        prepareDirectory: () => {
-          writeDirectoryMarker(paths, createDirectoryMarker(config.settings, provider));
+        prepareDirectory: async () => {
+          await writeDirectoryMarker(paths, createDirectoryMarker(config.settings, provider));
           return secrets;
         },
         createCluster: () => createCluster(config, state, server, setup.promisedTerm),

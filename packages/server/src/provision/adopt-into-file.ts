@@ -49,10 +49,10 @@ export async function adoptAsSingleMachineCluster(
   paths: ClusterPaths,
   request: AdoptRequest,
 ): Promise<AdoptionReport> {
-  requireNoCluster(paths);
+  await requireNoCluster(paths);
   const store: AdoptionStore = {
     paths,
-    secrets: existsSync(paths.secrets) ? readSecrets(paths.secrets) : NO_SECRETS,
+    secrets: existsSync(paths.secrets) ? await readSecrets(paths.secrets) : NO_SECRETS,
     configPath: loadedSettings.configPath,
     configure: async (dataDirectory, isResumed) => {
       if (`${paths.root}/`.startsWith(`${dataDirectory}/`))
@@ -71,8 +71,8 @@ export async function adoptAsSingleMachineCluster(
 const adoptionRefusedError = (reason: string): UnderstudyError =>
   new UnderstudyError('adoption-refused', { why: reason });
 
-function requireNoCluster(paths: ClusterPaths): void {
-  if (inspectClusterDirectory(paths).kind === 'new') return;
+async function requireNoCluster(paths: ClusterPaths): Promise<void> {
+  if ((await inspectClusterDirectory(paths)).kind === 'new') return;
   if (existsSync(paths.state) || (existsSync(paths.members) && !existsSync(paths.adoptedServerFile)))
     throw adoptionRefusedError(
       `${paths.root} already contains a cluster. Start it with \`understudy up\`, or choose another directory with --data`,
@@ -106,21 +106,23 @@ async function planSingleMachineCluster(
         settings.replicas,
         Number((await connection.query(TOTAL_SIZE_SQL))[0]?.[0]?.['bytes']),
       ),
-    prepareDirectory: () => {
+    prepareDirectory: async () => {
       // Another command may have created a cluster before the lock was taken.
-      requireNoCluster(paths);
-      writeDirectoryMarker(paths, {
+      await requireNoCluster(paths);
+      await writeDirectoryMarker(paths, {
         ...createDirectoryMarker(settings, provider),
         binDir: provider.binDirectory,
         port: ports.router,
         httpPort: ports.http,
       });
-      writeAdoptedServerFile(paths, {
+      await writeAdoptedServerFile(paths, {
         member: ADOPTED_MEMBER_ID,
         dataDirectory: record.dataDirectory,
         settings: selectSettingsInheritedByReplicas({ ...inheritedConfig.fileSettings, ...record.commandLineSettings }),
       });
-      return existsSync(paths.secrets) ? readSecrets(paths.secrets) : createSecrets(paths.secrets, SUPERUSER_ROLE);
+      return existsSync(paths.secrets)
+        ? await readSecrets(paths.secrets)
+        : await createSecrets(paths.secrets, SUPERUSER_ROLE);
     },
     // The cluster has the members that `understudy up` would create, and the adopted server is the first of them.
     createCluster: async () => {
@@ -129,7 +131,7 @@ async function planSingleMachineCluster(
       const { systemId, replication } = inspectedServer;
       const primary = { name, spec, durability, systemId, timeline: replication.timeline, promisedTerm: 0 };
       const state = createAdoptedState(null, { ...primary, atMs: Date.now() });
-      await EmbeddedStore.create(paths.state, { ...state, members: { ...members, [spec.id]: spec } }).close();
+      await (await EmbeddedStore.create(paths.state, { ...state, members: { ...members, [spec.id]: spec } })).close();
     },
   };
 }

@@ -32,6 +32,7 @@ import { type AdoptionContext, adoptPrimary, adoptReplica, disableDebianAutostar
 import { buildAgentOptions, type MemberServerConfig } from './agent-options.ts';
 import { findOrInstallPostgres, type PostgresInstallation } from './binaries.ts';
 import { requireValidPostgresSettings } from './prepare-cluster.ts';
+import { readStandbySourcePassword } from './standby-source.ts';
 
 /** Timeout of a whole adoption, including the waits for replication. */
 const ADOPTION_TIMEOUT_MS = 300_000;
@@ -90,7 +91,7 @@ export interface AdoptionPlan extends Pick<AdoptionReport, 'findings' | 'steps'>
   /** Throws if the machine cannot hold the cluster. Called unless a finding refuses the adoption. */
   readonly requireResources?: () => Promise<void>;
   /** Writes the files of the locked cluster directory, and returns the cluster's secrets. */
-  readonly prepareDirectory: () => ClusterSecrets;
+  readonly prepareDirectory: () => Promise<ClusterSecrets>;
   /** Stores the first state, with the server as the primary. */
   readonly createCluster: () => Promise<void>;
 }
@@ -151,12 +152,18 @@ async function applyPlan(
   { onProgress }: AdoptRequest,
 ): Promise<void> {
   const { config, provider, account, record, state, inspectedServer } = inputs;
-  for (const folder of [paths.root, paths.run, paths.log]) ensureTraversableDirectory(folder);
-  const lock = lockDirectory(paths.lock);
+  for (const folder of [paths.root, paths.run, paths.log]) await ensureTraversableDirectory(folder);
+  const lock = await lockDirectory(paths.lock);
   try {
-    const secrets = plan.prepareDirectory();
-    ensureTraversableDirectory(paths.members);
-    const options = buildAgentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
+    const secrets = await plan.prepareDirectory();
+    await ensureTraversableDirectory(paths.members);
+    const options = buildAgentOptions(config, {
+      paths,
+      secrets,
+      sourcePassword: await readStandbySourcePassword(config.settings),
+      provider,
+      listenHost: config.settings.host,
+    });
     const spec = await prepareServerSpec(options, provider, account, record);
     await writeAdoptionRecord(account, options.directory, record);
     await writeSettingsForClones(spec, record, inputs.serverSettings);
@@ -172,7 +179,7 @@ async function applyPlan(
     // The state is written last, because an agent can start as soon as it exists.
     if (createsCluster) await plan.createCluster();
   } finally {
-    lock.release();
+    await lock.release();
   }
 }
 

@@ -3,10 +3,9 @@
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ClusterPaths, COPIED_BINARIES_DIRECTORY, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
-import type { PostgresProvider } from '../postgres/index.ts';
+import type { Credentials, PostgresProvider } from '../postgres/index.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { buildServerDefaults } from './server-defaults.ts';
-import { readStandbySourcePassword } from './standby-source.ts';
 
 /** The part of a member's configuration that concerns its PostgreSQL server. */
 export type MemberServerConfig = Pick<ServiceSettings, 'name' | 'settings' | 'applyDelayMs' | 'machineTls'>;
@@ -14,6 +13,8 @@ export type MemberServerConfig = Pick<ServiceSettings, 'name' | 'settings' | 'ap
 interface MachineResources {
   readonly paths: ClusterPaths;
   readonly secrets: ClusterSecrets;
+  /** The result of `readStandbySourcePassword`. */
+  readonly sourcePassword: Pick<Credentials, 'source'>;
   readonly provider: PostgresProvider;
   /** The address that PostgreSQL listens on. */
   readonly listenHost: string;
@@ -24,7 +25,7 @@ interface MachineResources {
 /** Combines the member's configuration file and secrets into the agent's options. */
 export function buildAgentOptions(
   { name, settings, applyDelayMs, machineTls }: MemberServerConfig,
-  { paths, secrets, provider, listenHost, membersOnMachine = 1 }: MachineResources,
+  { paths, secrets, sourcePassword, provider, listenHost, membersOnMachine = 1 }: MachineResources,
 ): AgentOptions {
   const { superuser, superuserRole, replication, router } = secrets;
   return {
@@ -35,7 +36,7 @@ export function buildAgentOptions(
     provider:
       provider.kind === 'embedded' ? { kind: 'embedded' } : { kind: 'system', binDirectory: provider.binDirectory },
     binaryCopyDirectory: COPIED_BINARIES_DIRECTORY,
-    credentials: { superuser, superuserRole, replication, router, ...readStandbySourcePassword(settings) },
+    credentials: { superuser, superuserRole, replication, router, ...sourcePassword },
     failover: settings.failover,
     extraIdleIntervalMs: { primary: 0, replica: 0 },
     postgres: settings.postgres,

@@ -1,9 +1,7 @@
 // Finds the PostgreSQL binaries and the account that runs them. Installs the binaries first if their provider needs
 // that.
 
-import { spawnSync } from 'node:child_process';
-import { existsSync } from 'node:fs';
-import { delimiter, isAbsolute, join } from 'node:path';
+import { delimiter, dirname, isAbsolute, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import type { MarkerFileContent } from '../cluster-dir/directory.ts';
 import { COPIED_BINARIES_DIRECTORY } from '../cluster-dir/paths.ts';
@@ -16,6 +14,8 @@ import {
   prepareEmbeddedInstallation,
 } from '../postgres/install/provider.ts';
 import { choosePostgresOsAccount, type OsAccount } from '../postgres/os/account.ts';
+import { runCommand } from '../postgres/os/command.ts';
+import { filterAccessible, isAccessible } from '../postgres/os/files.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 
 /** The binaries and the operating system account that PostgreSQL runs with. */
@@ -101,7 +101,7 @@ export async function findOrInstallPostgres(
     progress({ kind: 'step', step: 'install', state, message });
   try {
     const account = await choosePostgresOsAccount();
-    const [first, ...fallbacks] = listBinarySources(settings);
+    const [first, ...fallbacks] = await listBinarySources(settings);
     let firstUnfit: UnfitInstallationError | undefined;
     for (let source = first!; ; ) {
       let provider: PostgresProvider | null = null;
@@ -125,12 +125,16 @@ export async function findOrInstallPostgres(
 }
 
 /** Returns the sources to try, in order. */
-export function listBinarySources({ provider, binDir, postgresMajor }: BinarySettings): readonly BinarySource[] {
+export async function listBinarySources({
+  provider,
+  binDir,
+  postgresMajor,
+}: BinarySettings): Promise<readonly BinarySource[]> {
   if (provider !== 'auto') return [provider];
   if (binDir !== null) return ['system'];
   return [
-    ...(findSystemBinDirectory(postgresMajor ?? DEFAULT_MAJOR) === null ? [] : (['system'] as const)),
-    ...(findCondaInstaller() === null ? [] : (['conda'] as const)),
+    ...((await findSystemBinDirectory(postgresMajor ?? DEFAULT_MAJOR)) === null ? [] : (['system'] as const)),
+    ...((await findCondaInstaller()) === null ? [] : (['conda'] as const)),
     'embedded',
   ];
 }
@@ -139,13 +143,14 @@ export function listBinarySources({ provider, binDir, postgresMajor }: BinarySet
  * If PostgreSQL would first have to be installed from conda-forge, returns the major version and the installer program
  * (null if none is found). Otherwise returns null.
  */
-export function planCondaInstall(
+export async function planCondaInstall(
   settings: BinarySettings,
   account: OsAccount | null,
-): { major: number; installer: string | null } | null {
+): Promise<{ major: number; installer: string | null } | null> {
   const major = settings.postgresMajor ?? DEFAULT_MAJOR;
-  if (listBinarySources(settings)[0] !== 'conda' || existsSync(condaEnvironmentPath(major, account))) return null;
-  return { major, installer: findCondaInstaller() };
+  if ((await listBinarySources(settings))[0] !== 'conda' || (await isAccessible(condaEnvironmentPath(major, account))))
+    return null;
+  return { major, installer: await findCondaInstaller() };
 }
 
 async function prepareBinaries(
@@ -164,11 +169,11 @@ async function prepareBinaries(
   if (source === 'system') {
     const wantedMajor = provider === 'auto' ? major : postgresMajor;
     return await inspectSystemInstallation(
-      binDir ?? findSystemBinDirectory(wantedMajor) ?? findAnyBinDirectory(),
+      binDir ?? (await findSystemBinDirectory(wantedMajor)) ?? (await findAnyBinDirectory()),
       account,
     );
   }
-  if (existsSync(condaEnvironmentPath(major, account)))
+  if (await isAccessible(condaEnvironmentPath(major, account)))
     return await inspectSystemInstallation(await ensureCondaBinaries(major, account), account);
   const description = `PostgreSQL ${major} from conda-forge`;
   report('begin', `installing ${description}`);
@@ -189,25 +194,27 @@ const listVersionedDirectories = (major: number): readonly string[] => [
   `/Applications/Postgres.app/Contents/Versions/${major}/bin`,
 ];
 
-const hasServer = (directory: string): boolean => existsSync(join(directory, 'postgres'));
+const filterWithServer = async (directories: readonly string[]): Promise<readonly string[]> =>
+  (await filterAccessible(directories.map(directory => join(directory, 'postgres')))).map(dirname);
 
 /** The directories that may hold any version. */
 const listUnversionedDirectories = (): readonly string[] =>
   ['/usr/local/pgsql/bin', '/usr/bin', ...(process.env['PATH'] ?? '').split(delimiter)].filter(isAbsolute);
 
 /** Returns the directory of this major version, or of the newest installed one if `major` is null. */
-function findSystemBinDirectory(major: number | null): string | null {
+async function findSystemBinDirectory(major: number | null): Promise<string | null> {
   const majors = major === null ? [19, 18, 17, 16, 15, 14] : [major];
-  const isWantedVersion = (directory: string): boolean => {
-    const { stdout } = spawnSync(join(directory, 'postgres'), ['--version'], { encoding: 'utf8', timeout: 5000 });
-    return majors.includes(Number(/\) (\d+)/.exec(stdout ?? '')?.[1]));
-  };
-  return (
-    majors.flatMap(listVersionedDirectories).find(hasServer) ??
-    listUnversionedDirectories().filter(hasServer).find(isWantedVersion) ??
-    null
-  );
+  const [versioned] = await filterWithServer(majors.flatMap(listVersionedDirectories));
+  if (versioned !== undefined) return versioned;
+  for (const directory of await filterWithServer(listUnversionedDirectories())) {
+    const output = await runCommand(null, join(directory, 'postgres'), ['--version'], { timeoutMs: 5000 }).catch(
+      () => null,
+    );
+    if (majors.includes(Number(/\) (\d+)/.exec(output?.stdout ?? '')?.[1]))) return directory;
+  }
+  return null;
 }
 
 /** The inspection of this directory then names the version that is installed instead, or says that there is none. */
-const findAnyBinDirectory = (): string => listUnversionedDirectories().find(hasServer) ?? '/usr/lib/postgresql';
+const findAnyBinDirectory = async (): Promise<string> =>
+  (await filterWithServer(listUnversionedDirectories()))[0] ?? '/usr/lib/postgresql';

@@ -2,7 +2,6 @@
 // cluster state (optionally after restoring data from an archive) or waits.
 
 import { randomUUID } from 'node:crypto';
-import { existsSync } from 'node:fs';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import type { AgentOptions } from '../agent/messages.ts';
 import { prepareServerSpec } from '../agent/server-spec.ts';
@@ -15,6 +14,7 @@ import { readSecretGenerations } from '../cluster-dir/secrets.ts';
 import { readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { readControlFile } from '../postgres/formats/control-file.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
+import { isAccessible } from '../postgres/os/files.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
@@ -33,18 +33,18 @@ interface MemberResources extends PostgresInstallation {
  * Decides whether this member creates the cluster or waits, for the case that etcd has no cluster state. `onProgress`
  * receives descriptions of slow steps.
  */
-export function planBootstrap(
+export async function planBootstrap(
   config: ServiceSettings,
   resources: MemberResources,
   onProgress: (activity: string) => void,
   signal: AbortSignal,
-): BootstrapPlan {
+): Promise<BootstrapPlan> {
   const { name, initialMembers, restore, settings } = config;
   // A member belonged to a cluster before if it has voted in an election (`promisedTerm` > 0), or if it still has both
   // its directory and a saved cluster state that names a primary. Such a member must not create a new cluster, because
   // that would lose data that only the other members have.
   const { savedState, promisedTerm } = readPersistedMemberState(resources.paths, name);
-  if (promisedTerm > 0 || (savedState?.rule && existsSync(resources.agent.directory)))
+  if (promisedTerm > 0 || (savedState?.rule && (await isAccessible(resources.agent.directory))))
     return {
       kind: 'wait',
       reason: `etcd has no cluster, but ${name} was a member of one. If etcd has lost its data, run \`understudy machine recover\` on one machine`,
@@ -72,7 +72,7 @@ export function planBootstrap(
         id: randomUUID(),
         creation,
         systemId,
-        secretsGeneration: readSecretGenerations(config.secretsPath).generation,
+        secretsGeneration: (await readSecretGenerations(config.secretsPath)).generation,
       },
       buildMemberSpec(config),
     );
@@ -95,12 +95,13 @@ async function restoreData(
   const origin = await resolveDataOrigin({ kind: 'archive', from, target: at, backupId: backup });
   // Data left by an earlier attempt may have been restored to another recovery target. No cluster has used that data,
   // so it is safe to remove.
-  if (existsSync(paths.copyMarker)) await removeMemberDirectory(agent.directory);
+  if (await isAccessible(paths.copyMarker)) await removeMemberDirectory(agent.directory);
   const spec = await prepareServerSpec(agent, provider, account, null);
-  if (existsSync(spec.paths.dataDirectory)) throw new UnderstudyError('restore-into-existing', { path: paths.root });
+  if (await isAccessible(spec.paths.dataDirectory))
+    throw new UnderstudyError('restore-into-existing', { path: paths.root });
   if (origin.kind === 'archive')
-    requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
-  writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
+    await requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
+  await writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
   const progress: ProgressListener = step => {
     if (step.kind === 'step' && (step.state === 'begin' || step.state === 'done')) onProgress(step.message);
   };

@@ -25,7 +25,7 @@ export async function claimClusterPorts(
   const { settings, sources } = loadedSettings;
   const report = (message: string): void => progress({ kind: 'step', step: 'router', state: 'done', message });
   const choose = async (): Promise<ClusterPorts> => {
-    const foreignPorts = listPortsOfOtherClusters(paths.root);
+    const foreignPorts = await listPortsOfOtherClusters(paths.root);
     const existing = Object.values(state?.members ?? {});
     const ownPorts = existing.map(({ port }) => port);
     const { router, http } = await chooseClusterPorts(loadedSettings, marker, ownPorts, foreignPorts);
@@ -64,7 +64,11 @@ export async function claimMemberPort(
   await registerCluster(
     paths.root,
     async entry => {
-      port = await choosePort(settings.host, request, new Set([...usedPorts, ...listPortsOfOtherClusters(paths.root)]));
+      port = await choosePort(
+        settings.host,
+        request,
+        new Set([...usedPorts, ...(await listPortsOfOtherClusters(paths.root))]),
+      );
       return entry && { ...entry, ports: { ...entry.ports, members: [...new Set([...entry.ports.members, port])] } };
     },
     // The start of the cluster has reported that the registry cannot be written.

@@ -11,10 +11,10 @@ type EtcdSettings = Pick<ServiceSettings, 'etcd' | 'etcdTls'>;
  * Returns the etcd options with the current contents of the certificate files. If the files cannot be read, the options
  * keep the certificates that were read when the settings were loaded.
  */
-export function etcdOptionsWithCurrentCertificates({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
+export async function etcdOptionsWithCurrentCertificates({ etcd, etcdTls }: EtcdSettings): Promise<EtcdStoreOptions> {
   if (etcdTls === null) return etcd;
   try {
-    return { ...etcd, tls: readEtcdTlsFiles(etcdTls) };
+    return { ...etcd, tls: await readEtcdTlsFiles(etcdTls) };
   } catch {
     return etcd;
   }
@@ -32,7 +32,6 @@ export function watchEtcdCertificate(
 ): () => void {
   if (etcdTls === null || etcd.tls === null) return () => undefined;
   return watchFiles<EtcdTls>(etcd.tls, {
-    paths: Object.values(etcdTls),
     read: () => readEtcdTlsFiles(etcdTls),
     apply: tls => store.useTls(tls),
     warn: reason => warn(`etcd is shown the certificate as it was: ${reason}`),

@@ -1,6 +1,5 @@
 // Replaces the data directory of one member whose server is stopped.
 
-import { existsSync } from 'node:fs';
 import { rename, rm } from 'node:fs/promises';
 import { resolveDataDirectory } from '../postgres/config/adoption-record.ts';
 import { copySettingsFiles } from '../postgres/config/settings-files.ts';
@@ -9,7 +8,7 @@ import { memberPaths } from '../postgres/formats/layout.ts';
 import { fenceServer } from '../postgres/instance/fence.ts';
 import { moveTablespacesAside } from '../postgres/instance/tablespaces.ts';
 import type { OsAccount } from '../postgres/os/account.ts';
-import { syncDirectory } from '../postgres/os/files.ts';
+import { isAccessible, syncDirectory } from '../postgres/os/files.ts';
 
 const FENCE_TIMEOUT_MS = 10_000;
 
@@ -34,7 +33,7 @@ export async function swapInMemberData(
   const paths = memberPaths(memberDirectory);
   const { dataDirectory } = paths;
   const { restored, previous } = restorePaths(memberDirectory, timeline);
-  if (existsSync(dataDirectory)) {
+  if (await isAccessible(dataDirectory)) {
     await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
     // The configuration may have changed since the data was staged, and the restore must not change who may connect.
     await copySettingsFiles(account, dataDirectory, restored);
@@ -51,7 +50,7 @@ export async function swapInMemberData(
  */
 export async function setMemberDataAside(memberDirectory: string, isOnlyMemberOnHost: boolean): Promise<void> {
   const dataDirectory = await resolveDataDirectory(memberDirectory);
-  if (!existsSync(dataDirectory)) return;
+  if (!(await isAccessible(dataDirectory))) return;
   const paths = { ...memberPaths(memberDirectory), dataDirectory };
   await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
   await saveWalLocation(paths);

@@ -27,7 +27,7 @@ export async function openStoreWithRetry(
   let lastMessage = '';
   while (!signal.aborted) {
     const storeOrReason = await EtcdStore.open(
-      etcdOptionsWithCurrentCertificates(config),
+      await etcdOptionsWithCurrentCertificates(config),
       bootstrap.kind === 'create' ? bootstrap.createState : null,
     ).catch((error: unknown) => {
       if (error instanceof EtcdError) return error.message;

@@ -107,12 +107,12 @@ export async function prepareNewOrExistingCluster(
 ): Promise<PreparedCluster> {
   const { origin } = options;
   const paths = clusterPaths(directory);
-  if (origin !== null && hasClusterData(paths))
+  if (origin !== null && (await hasClusterData(paths)))
     throw new UnderstudyError('restore-into-existing', { path: paths.root });
   if (origin === null && !existsSync(paths.state)) requireNoUnfinishedCopy(paths, loadedSettings.settings);
   await recoverInterruptedUpgrade(paths);
-  const content = inspectClusterDirectory(paths);
-  requireAdoptedServerStartable(paths);
+  const content = await inspectClusterDirectory(paths);
+  await requireAdoptedServerStartable(paths);
   const isNew = content.kind === 'new';
   const inspectedOrigin = origin === null ? null : await resolveDataOrigin(origin);
   const server = inspectedOrigin?.kind === 'server' ? inspectedOrigin.server : null;
@@ -130,27 +130,28 @@ export async function prepareNewOrExistingCluster(
   });
   const { version } = installation.provider;
   // The files of an unfinished first start are not synced, so PG_VERSION may be empty. They are removed below.
-  if (hasClusterData(paths)) requireMatchingMajorVersion(paths, version.major, version.text);
+  if (await hasClusterData(paths)) await requireMatchingMajorVersion(paths, version.major, version.text);
   if (inspectedOrigin?.kind === 'archive' && originMajor && originMajor !== version.major)
     throw new UnderstudyError('backup-version', {
       why: `it is of PostgreSQL ${originMajor}, and the programs are ${version.text}`,
     });
-  if (isNew || server !== null) requireDiskSpace(paths.root, loadedSettings.settings.replicas + 1, server?.bytes ?? 0);
+  if (isNew || server !== null)
+    await requireDiskSpace(paths.root, loadedSettings.settings.replicas + 1, server?.bytes ?? 0);
   if (resolvedOrigin?.kind === 'archive')
-    requireDiskSpace(paths.root, 1, await estimateRestoreBytes(resolvedOrigin.archive, resolvedOrigin.plan));
+    await requireDiskSpace(paths.root, 1, await estimateRestoreBytes(resolvedOrigin.archive, resolvedOrigin.plan));
   if (isNew) {
     if (loadedSettings.settings.standby.of !== null)
       await requireUsableStandbySource(loadedSettings.settings, installation, options);
     await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, loadedSettings.settings));
     await chooseClusterPorts(loadedSettings, null);
   }
-  for (const folder of [paths.root, paths.run, paths.log]) ensureTraversableDirectory(folder);
-  const lock = lockDirectory(paths.lock);
+  for (const folder of [paths.root, paths.run, paths.log]) await ensureTraversableDirectory(folder);
+  const lock = await lockDirectory(paths.lock);
   try {
     // Clean up after a killed supervisor or an interrupted restore.
     removeImportCutoverFiles(paths);
     clearRestartRequest(paths);
-    rollBackDataSwap(paths);
+    await rollBackDataSwap(paths);
     await finishDataSwap(paths);
     if (findLockHolderPid(paths.restoreLock) === null) await removeStagedRestore(paths);
     return {
@@ -166,7 +167,7 @@ export async function prepareNewOrExistingCluster(
       )),
     };
   } catch (error) {
-    lock.release();
+    await lock.release();
     throw error;
   }
 }
@@ -199,30 +200,30 @@ async function createOrResumeCluster(
 ): Promise<Pick<PreparedCluster, 'store' | 'secrets' | 'ports' | 'isNewCluster' | 'recoveryOutcome'>> {
   const { settings } = loadedSettings;
   const { provider, account } = installation;
-  const content = inspectClusterDirectory(paths);
+  const content = await inspectClusterDirectory(paths);
   const directoryMarker = content.kind === 'ours' ? content.marker : null;
   const isNewCluster = directoryMarker === null || !existsSync(paths.state);
   // An event log shows that a cluster has run here, even if its data is elsewhere or on a disk that is not mounted.
   const hasRun = existsSync(paths.events);
   if (isNewCluster && !hasRun && existsSync(paths.copyMarker)) await removeMemberDirectories(paths);
-  if (isNewCluster && (hasRun || hasMemberDataDirectory(paths)))
+  if (isNewCluster && (hasRun || (await hasMemberDataDirectory(paths))))
     throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
   const existing = isNewCluster
     ? null
-    : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
+    : { store: await EmbeddedStore.open(paths.state), secrets: await readSecrets(paths.secrets) };
   const previous = { marker: directoryMarker, state: existing?.store.current.state ?? null };
   const ports = await claimClusterPorts(loadedSettings, paths, previous, progress);
   // Copying the initial data from the origin may be interrupted. A later start without an origin would then silently
   // create an empty cluster. The file `paths.copyMarker` makes such a start fail instead. It is removed once the copy
   // is complete.
-  if (isNewCluster && origin !== null) writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
+  if (isNewCluster && origin !== null) await writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
   const createsDatabase = isNewCluster && isInitializedHere(settings, origin);
   const hasChosenDatabase = createsDatabase && wantsInitialDatabase(settings);
   if (createsDatabase) {
     const files = settings.init === null ? '' : ` with ${settings.init}`;
-    writeFileDurably(paths.copyMarker, `${hasChosenDatabase ? CHOSEN_DATABASE : EMPTY_DATABASE}${files}\n`);
+    await writeFileDurably(paths.copyMarker, `${hasChosenDatabase ? CHOSEN_DATABASE : EMPTY_DATABASE}${files}\n`);
   }
-  writeDirectoryMarker(paths, {
+  await writeDirectoryMarker(paths, {
     schema: 1,
     cluster: directoryMarker?.cluster ?? settings.cluster,
     createdAtMs: directoryMarker?.createdAtMs ?? Date.now(),
@@ -230,7 +231,7 @@ async function createOrResumeCluster(
     port: ports.router,
     httpPort: ports.http,
   });
-  ensureTraversableDirectory(paths.members);
+  await ensureTraversableDirectory(paths.members);
   if (existing) {
     // The previous start may have been killed right after it had stored the state.
     rmSync(paths.copyMarker, { force: true });
@@ -239,15 +240,15 @@ async function createOrResumeCluster(
   }
   const passwords = hasChosenDatabase
     ? generatePasswordsWithLogin(settings)
-    : readStandbySourceAndSecrets(settings).secrets;
-  const secrets = createSecrets(paths.secrets, DEFAULT_SUPERUSER, passwords);
+    : (await readStandbySourceAndSecrets(settings)).secrets;
+  const secrets = await createSecrets(paths.secrets, DEFAULT_SUPERUSER, passwords);
   const state = {
     ...(await createSingleMachineState(settings, ports)),
     ...initialStandbyClusterState(settings),
     archive: resolveArchiveSpec(undefined, loadedSettings.settings),
   };
   if (origin === null && !createsDatabase) {
-    const store = EmbeddedStore.create(paths.state, state);
+    const store = await EmbeddedStore.create(paths.state, state);
     rmSync(paths.copyMarker, { force: true });
     return { store, secrets, ports, isNewCluster, recoveryOutcome: null };
   }
@@ -272,7 +273,7 @@ async function createOrResumeCluster(
   const { systemId, timeline } = await readControlFile(spec.paths.dataDirectory);
   const creation = { initdb: true, members: 1 + replicaIds.length };
   // Agents choose the first primary only if a single member has data.
-  const store = EmbeddedStore.create(
+  const store = await EmbeddedStore.create(
     paths.state,
     createsDatabase
       ? withFirstPrimary({ ...state, creation }, { primary: primary!, copies, systemId, timeline, wallMs: Date.now() })
@@ -298,7 +299,7 @@ async function prepareFirstMember(
 ): Promise<ServerSpec> {
   const [first] = Object.values(state.members);
   const directory = memberDirectory(paths, first!.id);
-  ensureTraversableDirectory(directory);
+  await ensureTraversableDirectory(directory);
   await chownToAccount(account, directory);
   const settings = {
     ...DEFAULT_SETTINGS,

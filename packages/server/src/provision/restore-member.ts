@@ -21,7 +21,7 @@ const MAX_ATTEMPTS = 20;
 /** Throws `restore-refused`, `cluster-paused` or `store-unreachable` unless this member may restore its cluster now. */
 export async function requireMemberCanRestore(config: ServiceSettings): Promise<void> {
   const { name, settings } = config;
-  if (isAdopted(memberDirectory(clusterPaths(settings.data), name)))
+  if (await isAdopted(memberDirectory(clusterPaths(settings.data), name)))
     throw new UnderstudyError('restore-refused', {
       why: `${name} is an adopted server, whose files are not Understudy's. Switch over to a member that Understudy created, and run the command there`,
     });

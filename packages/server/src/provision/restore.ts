@@ -105,7 +105,7 @@ async function useClusterArchive(
   paths: ClusterPaths,
   use: (archive: Archive) => Promise<void>,
 ): Promise<{ state: ClusterState; from: string }> {
-  const state = existsSync(paths.state) ? EmbeddedStore.open(paths.state).current.state : readStateCopy(paths);
+  const state = existsSync(paths.state) ? (await EmbeddedStore.open(paths.state)).current.state : readStateCopy(paths);
   if (!existsSync(paths.marker) || state === null) throw new UnderstudyError('no-cluster', { path: paths.root });
   const from = state.archive?.to;
   if (!from) throw new UnderstudyError('no-archive', { path: paths.root });
@@ -151,18 +151,22 @@ export async function stageRestore(
       moment: describeRecoveryTarget(origin.target),
       why: `the cluster then ran PostgreSQL ${origin.major}, and a restore cannot cross a major upgrade; \`understudy fork --at\` can`,
     });
-  const content = inspectClusterDirectory(paths);
+  const content = await inspectClusterDirectory(paths);
   const marker = content.kind === 'ours' ? content.marker : null;
   const installation = await findOrInstallPostgres(marker === null ? settings : binarySettingsFromMarker(marker));
-  requireMatchingMajorVersion(paths, installation.provider.version.major, installation.provider.version.text);
+  await requireMatchingMajorVersion(paths, installation.provider.version.major, installation.provider.version.text);
   await removeStagedRestore(paths);
   // Check the free space first, because filling the disk would also disrupt the running cluster.
-  requireDiskSpace(paths.root, 1, (await estimateRestoreBytes(origin.archive, origin.plan)) + measureLinkedWal(paths));
+  await requireDiskSpace(
+    paths.root,
+    1,
+    (await estimateRestoreBytes(origin.archive, origin.plan)) + (await measureLinkedWal(paths)),
+  );
   const directory = stagingDirectory(plan);
-  ensureTraversableDirectory(directory);
+  await ensureTraversableDirectory(directory);
   await chownToAccount(installation.account, directory);
   const { host, port } = primaryOrFirstMember(state);
-  const credentials = readSecrets(secretsPath);
+  const credentials = await readSecrets(secretsPath);
   const spec = {
     ...installation,
     paths: memberPaths(directory),
@@ -196,9 +200,9 @@ export async function removeStagedRestore({ restoreStaging }: ClusterPaths): Pro
  * Takes the lock that allows only one restore at a time, since restores share the staging directory. Throws
  * `restore-running`.
  */
-export function acquireRestoreLock({ restoreLock, root }: ClusterPaths): DirectoryLock {
+export async function acquireRestoreLock({ restoreLock, root }: ClusterPaths): Promise<DirectoryLock> {
   try {
-    return lockDirectory(restoreLock);
+    return await lockDirectory(restoreLock);
   } catch (error) {
     if (!(error instanceof UnderstudyError && error.code === 'already-running')) throw error;
     throw new UnderstudyError('restore-running', { path: root, ...error.details }, { cause: error });
@@ -219,7 +223,7 @@ export async function checkCanSwapInRestoredData(
     // stays on a lower timeline.
     await origin.archive.recordRestore({ timeline: recovered.timeline, atMs: Date.now() });
     const trialDirectory = join(paths.preRestore, 'trial');
-    ensureTraversableDirectory(trialDirectory);
+    await ensureTraversableDirectory(trialDirectory);
     copyFileSync(paths.state, join(trialDirectory, 'state.json'));
     await rm(trialDirectory, { recursive: true });
   });
@@ -236,9 +240,9 @@ export async function checkCanSwapInRestoredData(
  */
 export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }: StagedRestore): Promise<string> {
   const { paths, origin } = plan;
-  const lock = lockDirectory(paths.lock);
+  const lock = await lockDirectory(paths.lock);
   try {
-    const store = EmbeddedStore.open(paths.state);
+    const store = await EmbeddedStore.open(paths.state);
     const { state, revision } = store.current;
     if ((state.rule?.timeline ?? 0) >= recovered.timeline)
       throw new UnderstudyError('set-back-overtaken', { path: paths.root });
@@ -250,7 +254,7 @@ export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }:
       // The configuration may have changed since the data was staged, and the restore must not change who may connect.
       await copySettingsFiles(spec.account, primaryDataDirectory(paths, state), spec.paths.dataDirectory);
       const { systemId: recoveredSystemId } = await readControlFile(spec.paths.dataDirectory);
-      beginDataSwap(
+      await beginDataSwap(
         paths,
         { id: primaryOrFirstMember(plan.state).id, directory: stagingDirectory(plan) },
         preRestoreDirectory,
@@ -262,10 +266,10 @@ export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }:
     await finishDataSwap(paths);
     return preRestoreDirectory;
   } catch (error) {
-    rollBackDataSwap(paths);
+    await rollBackDataSwap(paths);
     throw error;
   } finally {
-    lock.release();
+    await lock.release();
   }
 }
 

@@ -1,7 +1,7 @@
 // Reads the settings that describe a standby cluster's source (the cluster that it replicates from), and checks that
 // the source is reachable and compatible.
 
-import { readFileSync } from 'node:fs';
+import { readFile } from 'node:fs/promises';
 import {
   type ClusterState,
   formatSourceAddress,
@@ -38,10 +38,10 @@ const CHECK_TIMEOUT_MS = 5000;
  * secrets because it replicates the source's roles. Both fields are null for an ordinary cluster. Throws `bad-option`
  * or `state-corrupt`.
  */
-export function readStandbySourceAndSecrets({ standby }: Settings): {
+export async function readStandbySourceAndSecrets({ standby }: Settings): Promise<{
   readonly source: SourceConnectionSpec | null;
   readonly secrets: ClusterSecrets | null;
-} {
+}> {
   if (standby.of === null) return { source: null, secrets: null };
   if (standby.secrets === null)
     throw new UnderstudyError('bad-option', {
@@ -49,7 +49,7 @@ export function readStandbySourceAndSecrets({ standby }: Settings): {
       why: 'is missing: the standby needs the passwords in the secrets.json of the source',
       command: 'up',
     });
-  return { source: parseStandbyOfOption(standby.of), secrets: readSecrets(standby.secrets) };
+  return { source: parseStandbyOfOption(standby.of), secrets: await readSecrets(standby.secrets) };
 }
 
 /** Returns the `standby` field of a new cluster's state, or an empty object for an ordinary cluster. */
@@ -69,10 +69,10 @@ export function parseStandbyOfOption(text: string): SourceConnectionSpec {
  * Reads the password of a dedicated replication role at the source. Returns an empty object if the cluster's own
  * replication password is used. Throws `bad-config`.
  */
-export function readStandbySourcePassword({ standby }: Settings): Pick<Credentials, 'source'> {
+export async function readStandbySourcePassword({ standby }: Settings): Promise<Pick<Credentials, 'source'>> {
   if (standby.passwordFile === null) return {};
   try {
-    return { source: readFileSync(standby.passwordFile, 'utf8').trim() };
+    return { source: (await readFile(standby.passwordFile, 'utf8')).trim() };
   } catch (error) {
     throw new UnderstudyError(
       'bad-config',
@@ -104,9 +104,9 @@ export async function requireUsableStandbySource(
       why: 'cannot be used with --standby-of, which copies the source',
       command: 'up',
     });
-  const { source, secrets } = readStandbySourceAndSecrets(settings);
+  const { source, secrets } = await readStandbySourceAndSecrets(settings);
   if (source === null || secrets === null) return;
-  const password = readStandbySourcePassword(settings).source ?? secrets.replication;
+  const password = (await readStandbySourcePassword(settings)).source ?? secrets.replication;
   const server = await checkSourceCluster(source, {
     password,
     tls: null,

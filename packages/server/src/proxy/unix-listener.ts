@@ -1,7 +1,7 @@
 // The router's Unix socket, which has the name that PostgreSQL's clients expect for the router's port.
 
 import { once } from 'node:events';
-import { mkdirSync, rmSync } from 'node:fs';
+import { mkdir, rm } from 'node:fs/promises';
 import { connect, createServer, type Server, type Socket } from 'node:net';
 import { resolve } from 'node:path';
 import { socketPath } from '../postgres/client/unix-socket.ts';
@@ -14,8 +14,8 @@ export async function listenOnUnixSocket(
 ): Promise<Server> {
   const path = socketPath(resolve(directory), port);
   if (path === null) throw new Error(`the path ${resolve(directory)} is too long for a Unix socket`);
-  mkdirSync(directory, { recursive: true });
-  if (await isLeftOver(path)) rmSync(path, { force: true });
+  await mkdir(directory, { recursive: true });
+  if (await isLeftOver(path)) await rm(path, { force: true });
   const server = createServer({ pauseOnConnect: true }, onConnection);
   await once(server.listen({ path, backlog: 1024, readableAll: true, writableAll: true }), 'listening');
   return server;

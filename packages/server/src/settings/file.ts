@@ -1,6 +1,6 @@
 // Reads YAML configuration files and the files that they refer to.
 
-import { readFileSync } from 'node:fs';
+import { readFile } from 'node:fs/promises';
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { parseDocument } from 'yaml';
@@ -20,9 +20,9 @@ export interface ConfigFile {
  * Reads the given file, or understudy.yaml if `fileName` is null. Returns null if that default file does not exist.
  * Throws `bad-config`.
  */
-export function readConfigFile(cwd: string, fileName: string | null): ConfigFile | null {
+export async function readConfigFile(cwd: string, fileName: string | null): Promise<ConfigFile | null> {
   const path = resolve(cwd, fileName ?? DEFAULT_CONFIG_FILE);
-  const text = readText(path, fileName !== null);
+  const text = await readText(path, fileName !== null);
   if (text === null) return null;
   const document = parseDocument(text, { uniqueKeys: true });
   const problem = document.errors[0];
@@ -36,17 +36,17 @@ export function readConfigFile(cwd: string, fileName: string | null): ConfigFile
 }
 
 /** Reads a file that a configuration refers to, such as a certificate. Throws `bad-config`. */
-export function readReferencedFile(path: string): string {
+export async function readReferencedFile(path: string): Promise<string> {
   try {
-    return readFileSync(path, 'utf8');
+    return await readFile(path, 'utf8');
   } catch (error) {
     throw new UnderstudyError('bad-config', { path, why: (error as Error).message }, { cause: error });
   }
 }
 
-function readText(path: string, mustExist: boolean): string | null {
+async function readText(path: string, mustExist: boolean): Promise<string | null> {
   try {
-    const text = readFileSync(path, 'utf8');
+    const text = await readFile(path, 'utf8');
     if (text.length > MAX_FILE_BYTES) throw new Error(`it is larger than ${MAX_FILE_BYTES} bytes`);
     return text;
   } catch (error) {

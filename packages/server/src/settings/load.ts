@@ -32,9 +32,10 @@ export interface LoadedSettings {
 
 /**
  * Loads the settings. Flags override the environment, which overrides the file, which overrides the defaults. Throws
- * `bad-option`, `unknown-key` or `bad-config`.
+ * `bad-option`, `unknown-key` or `bad-config`. The file is read unless `givenFile` is passed.
  */
-export function loadSettings(input: SettingsInput, file: ConfigFile | null = readSettingsFile(input)): LoadedSettings {
+export async function loadSettings(input: SettingsInput, givenFile?: ConfigFile | null): Promise<LoadedSettings> {
+  const file = givenFile === undefined ? await readSettingsFile(input) : givenFile;
   const merged: Record<string, unknown> = structuredClone(file?.content ?? {});
   const sources = new Map<string, SettingSource>();
   recordFileKeys(merged, '', sources);
@@ -50,8 +51,8 @@ export function loadSettings(input: SettingsInput, file: ConfigFile | null = rea
 /**
  * Reads the file that the flag or the environment names, or else the default file if it exists. Throws `bad-config`.
  */
-export function readSettingsFile({ cwd, configPath, env }: SettingsInput): ConfigFile | null {
-  return readConfigFile(cwd, configPath ?? (env['UNDERSTUDY_CONFIG'] || null));
+export async function readSettingsFile({ cwd, configPath, env }: SettingsInput): Promise<ConfigFile | null> {
+  return await readConfigFile(cwd, configPath ?? (env['UNDERSTUDY_CONFIG'] || null));
 }
 
 function recordFileKeys(

@@ -44,7 +44,7 @@ export function reloadOnSignalOrFileChange(
  * with a new inode. Returns null if the watch cannot be created, for example because the system's limit on watches is
  * reached. Reloading by SIGHUP still works in that case.
  */
-function watchDirectory(directory: string, onFileChange: (name: string | null) => void): FSWatcher | null {
+export function watchDirectory(directory: string, onFileChange: (name: string | null) => void): FSWatcher | null {
   try {
     const watcher = watch(directory, { persistent: false }, (_event, name) => onFileChange(name));
     watcher.on('error', () => watcher.close());

@@ -147,12 +147,12 @@ export interface ServiceSettings {
  * Reads the configuration file of a member or proxy. Environment variables override the file. Throws `bad-config` or
  * `unknown-key`.
  */
-export function loadServiceSettings(
+export async function loadServiceSettings(
   cwd: string,
   fileName: string,
   env: Readonly<Record<string, string | undefined>>,
-): ServiceSettings {
-  const { path: file, content } = readConfigFile(cwd, fileName)!;
+): Promise<ServiceSettings> {
+  const { path: file, content } = (await readConfigFile(cwd, fileName))!;
   const serviceKeys: Record<string, unknown> = {};
   const commonKeys: Record<string, unknown> = {};
   for (const [key, value] of Object.entries(content))
@@ -194,11 +194,11 @@ export function loadServiceSettings(
     etcd: {
       endpoints: etcd.endpoints,
       prefix: `/understudy/${settings.cluster}/`,
-      tls: etcdTls && readEtcdTlsFiles(etcdTls),
+      tls: etcdTls && (await readEtcdTlsFiles(etcdTls)),
       login:
         etcd.user === undefined || etcd.passwordFile === undefined
           ? null
-          : { user: etcd.user, password: readReferencedFile(resolvePath(etcd.passwordFile)).trim() },
+          : { user: etcd.user, password: (await readReferencedFile(resolvePath(etcd.passwordFile))).trim() },
       attemptTimeoutMs: Math.ceil(settings.failover.leaseMs / ATTEMPTS_PER_LEASE),
     },
     etcdTls,
@@ -210,13 +210,13 @@ export function loadServiceSettings(
 }
 
 /** Returns the current content of this machine's certificate files. Throws `bad-config`. */
-export function readTlsFiles({ ca, cert, key }: TlsFiles): TlsFiles {
-  return { ca: readReferencedFile(ca), cert: readReferencedFile(cert), key: readReferencedFile(key) };
+export async function readTlsFiles({ ca, cert, key }: TlsFiles): Promise<TlsFiles> {
+  return { ca: await readReferencedFile(ca), cert: await readReferencedFile(cert), key: await readReferencedFile(key) };
 }
 
 /** Returns the current content of the certificate files for etcd. Throws `bad-config`. */
-export function readEtcdTlsFiles({ ca, cert, key }: EtcdTlsFiles): EtcdTls {
-  return { ca: readReferencedFile(ca), cert: readOptionalFile(cert), key: readOptionalFile(key) };
+export async function readEtcdTlsFiles({ ca, cert, key }: EtcdTlsFiles): Promise<EtcdTls> {
+  return { ca: await readReferencedFile(ca), cert: await readOptionalFile(cert), key: await readOptionalFile(key) };
 }
 
 function parseCommonSettings(commonKeys: Record<string, unknown>, file: string): Settings {
@@ -235,6 +235,6 @@ function setKey(target: Record<string, unknown>, key: string, value: string): vo
   else target[topLevelKey] = { ...(target[topLevelKey] as object | undefined), [nestedKey]: value };
 }
 
-function readOptionalFile(file: string | null): string | null {
-  return file === null ? null : readReferencedFile(file);
+async function readOptionalFile(file: string | null): Promise<string | null> {
+  return file === null ? null : await readReferencedFile(file);
 }

@@ -1,17 +1,17 @@
 // Reads the `--users` file, which a proxy uses when it runs in front of servers that Understudy does not manage. The
 // file has the format of PgBouncer's auth_file.
 
-import { readFileSync } from 'node:fs';
+import { readFile } from 'node:fs/promises';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { parseScramVerifier } from '@understudy/wire';
 
 const MAX_FILE_BYTES = 4 * 1024 * 1024;
 
 /** Reads roles and passwords from a file with one `"name" "password"` pair per line. Throws `bad-config`. */
-export function readUsersFile(path: string): Readonly<Record<string, string>> {
+export async function readUsersFile(path: string): Promise<Readonly<Record<string, string>>> {
   let text: string;
   try {
-    text = readFileSync(path, 'utf8');
+    text = await readFile(path, 'utf8');
   } catch (error) {
     throw new UnderstudyError('bad-config', { path, why: (error as Error).message }, { cause: error });
   }

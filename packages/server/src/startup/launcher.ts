@@ -5,6 +5,7 @@ import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { dirname } from 'node:path';
 import { Script } from 'node:vm';
+import { Worker, workerData } from 'node:worker_threads';
 import { readCacheEntry, writeCacheEntry } from './cache.ts';
 
 /** A program has usually started by then. The cache gets the functions that have run so far. */
@@ -24,14 +25,24 @@ export function launch({ file, digest }: BundledProgram, variant = ''): unknown 
   const cachedData = readCacheEntry(key) ?? undefined;
   const script = new Script(readFileSync(file, 'latin1'), { filename: file, ...(cachedData && { cachedData }) });
   let needsSaving = cachedData === undefined || script.cachedDataRejected;
-  const save = (): void => {
-    if (needsSaving) writeCacheEntry(key, () => script.createCachedData());
-    needsSaving = false;
-  };
   // A program that has failed may have compiled little.
-  process.on('exit', exitCode => exitCode === 0 && save());
-  setTimeout(save, STARTED_AFTER_MS).unref();
+  process.on(
+    'exit',
+    exitCode => exitCode === 0 && needsSaving && writeCacheEntry(key, () => script.createCachedData()),
+  );
+  setTimeout(() => {
+    if (needsSaving) saveInThread(key, script.createCachedData());
+    needsSaving = false;
+  }, STARTED_AFTER_MS).unref();
   const module = { exports: {} };
   script.runInThisContext()(module, createRequire(file), file, dirname(file));
   return module.exports;
 }
+
+/** A running program must not wait for a disk, so this module runs again in a thread that writes the entry. */
+function saveInThread(key: string, code: Buffer): void {
+  // Without the entry, the next start is only slower.
+  new Worker(new URL(import.meta.url), { workerData: { cacheEntry: { key, code } } }).on('error', () => undefined);
+}
+
+if (workerData?.cacheEntry) writeCacheEntry(workerData.cacheEntry.key, () => Buffer.from(workerData.cacheEntry.code));

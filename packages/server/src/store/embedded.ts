@@ -1,7 +1,6 @@
 // The store of a single-machine cluster, which keeps the cluster state in a file.
 
-import { existsSync, readFileSync } from 'node:fs';
-import { rename, rm, writeFile } from 'node:fs/promises';
+import { readFile, rename, rm, stat, writeFile } from 'node:fs/promises';
 import {
   type ClusterState,
   type CompareAndSwapResult,
@@ -16,7 +15,7 @@ import {
 import { parseClusterState } from '@understudy/core/schemas';
 import { SerialQueue } from '../waiting.ts';
 import { StoreCache } from './cache.ts';
-import { writeFileDurably, writeFileDurablyAsync } from './durable-file.ts';
+import { writeFileDurably } from './durable-file.ts';
 
 /**
  * A store backed by a file, which only the supervisor writes (with fsync). Compare-and-swap needs no file lock, because
@@ -34,16 +33,16 @@ export class EmbeddedStore implements Store {
   }
 
   /** Creates the state file, which must not exist yet. */
-  static create(path: string, state: ClusterState): EmbeddedStore {
-    if (existsSync(path)) throw new UnderstudyError('not-our-directory', { path });
+  static async create(path: string, state: ClusterState): Promise<EmbeddedStore> {
+    if (await stat(path).catch(() => null)) throw new UnderstudyError('not-our-directory', { path });
     const store = new EmbeddedStore(path, { revision: 1, state });
-    writeFileDurably(path, formatStateFile(store.current));
+    await writeFileDurably(path, formatStateFile(store.current));
     return store;
   }
 
   /** Opens an existing state file. Throws `state-corrupt` or `state-newer` without modifying it. */
-  static open(path: string): EmbeddedStore {
-    return new EmbeddedStore(path, readStateFile(path));
+  static async open(path: string): Promise<EmbeddedStore> {
+    return new EmbeddedStore(path, await readStateFile(path));
   }
 
   /** The current state, from memory. */
@@ -97,7 +96,7 @@ export class EmbeddedStore implements Store {
     const previous = this.current;
     const versioned = { revision: previous.revision + 1, state };
     const saved = this.#savePrevious(previous);
-    await writeFileDurablyAsync(this.#path, formatStateFile(versioned)).finally(() => saved);
+    await writeFileDurably(this.#path, formatStateFile(versioned)).finally(() => saved);
     this.#cache.applyState(versioned);
     return versioned;
   }
@@ -117,10 +116,10 @@ export class EmbeddedStore implements Store {
 const formatStateFile = (versioned: VersionedState): string => `${stringifyWithLsns(versioned)}\n`;
 
 /** Reads and validates a state file. Throws `state-corrupt` or `state-newer`. */
-export function readStateFile(path: string): VersionedState {
+export async function readStateFile(path: string): Promise<VersionedState> {
   let document: unknown;
   try {
-    document = parseJsonWithLsns(readFileSync(path, 'utf8'));
+    document = parseJsonWithLsns(await readFile(path, 'utf8'));
   } catch (error) {
     throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
   }

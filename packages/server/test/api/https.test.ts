@@ -122,7 +122,9 @@ describe('a renewed certificate', () => {
   test('is used for new connections, and an invalid one is ignored with a single warning', async () => {
     vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] });
     const warnings: string[] = [];
-    const end = watchApiCertificate(api.server, api.files, loadApiTls(api.files), message => warnings.push(message));
+    const end = watchApiCertificate(api.server, api.files, await loadApiTls(api.files), message =>
+      warnings.push(message),
+    );
     const renewed = await api.renew();
     expect(await presentedFingerprint()).not.toBe(fingerprint(renewed));
     // The files are read in the background, and a poll is skipped while the previous one runs.

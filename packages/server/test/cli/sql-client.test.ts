@@ -31,7 +31,10 @@ it('aligns a result as psql does', () => {
   );
 });
 
-it("prefers Understudy's variables to Docker's", () => {
+it("prefers Understudy's variables to Docker's", async () => {
   const env = { POSTGRES_USER: 'a', POSTGRES_DB: 'b', UNDERSTUDY_DATABASE: 'c' };
-  expect(withDockerVariables({ env, cwd: '/' })).toMatchObject({ UNDERSTUDY_USER: 'a', UNDERSTUDY_DATABASE: 'c' });
+  expect(await withDockerVariables({ env, cwd: '/' })).toMatchObject({
+    UNDERSTUDY_USER: 'a',
+    UNDERSTUDY_DATABASE: 'c',
+  });
 });

@@ -3,15 +3,9 @@
 
 import { lockDirectory } from '../../src/cluster-dir/lock.ts';
 
-process.once('message', (paths: readonly string[]) => {
-  const won = paths.filter(path => {
-    try {
-      lockDirectory(path);
-      return true;
-    } catch {
-      return false;
-    }
-  });
+process.once('message', async (paths: readonly string[]) => {
+  const won: string[] = [];
+  for (const path of paths) if (await lockDirectory(path).catch(() => null)) won.push(path);
   process.send?.({ won });
 });
 // Stay alive, because locks are held only while the process lives. The test kills it.

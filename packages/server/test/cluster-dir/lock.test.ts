@@ -14,18 +14,18 @@ async function deadPid(): Promise<number> {
   return child.pid!;
 }
 
-test('a lock is taken once, names its process and is free again after release', () => {
+test('a lock is taken once, names its process and is free again after release', async () => {
   const path = join(testDirectory(), 'lock');
   expect(findLockHolderPid(path)).toBeNull();
-  const lock = lockDirectory(path);
+  const lock = await lockDirectory(path);
   expect(findLockHolderPid(path)).toBe(process.pid);
   expect(statSync(path).mode & 0o777).toBe(0o600);
-  expect(() => lockDirectory(path)).toThrow(
+  await expect(lockDirectory(path)).rejects.toThrow(
     expect.objectContaining({ code: 'already-running', details: { pid: process.pid } }),
   );
-  lock.release();
+  await lock.release();
   expect(findLockHolderPid(path)).toBeNull();
-  lockDirectory(path).release();
+  await (await lockDirectory(path)).release();
   expect(readdirSync(join(path, '..'))).toEqual([]);
 });
 
@@ -40,26 +40,26 @@ test.each<[string, () => Promise<string> | string]>([
   const path = join(testDirectory(), 'lock');
   writeFileSync(path, await content());
   expect(findLockHolderPid(path)).toBeNull();
-  lockDirectory(path);
+  await lockDirectory(path);
   expect(findLockHolderPid(path)).toBe(process.pid);
 });
 
-test('a lock of a live process without a recorded start time is respected', () => {
+test('a lock of a live process without a recorded start time is respected', async () => {
   const path = join(testDirectory(), 'lock');
   writeFileSync(path, `${process.ppid}\n`);
-  expect(() => lockDirectory(path)).toThrow(`process ${process.ppid}`);
+  await expect(lockDirectory(path)).rejects.toThrow(`process ${process.ppid}`);
 });
 
-test('a lock that was taken over is not released by its previous holder', () => {
+test('a lock that was taken over is not released by its previous holder', async () => {
   const path = join(testDirectory(), 'lock');
-  const lock = lockDirectory(path);
+  const lock = await lockDirectory(path);
   writeFileSync(path, `${process.ppid}\n`);
-  lock.release();
+  await lock.release();
   expect(readFileSync(path, 'utf8')).toBe(`${process.ppid}\n`);
 });
 
-test('a missing directory fails with ENOENT', () => {
-  expect(() => lockDirectory(join(testDirectory(), 'missing', 'lock'))).toThrow('ENOENT');
+test('a missing directory fails with ENOENT', async () => {
+  await expect(lockDirectory(join(testDirectory(), 'missing', 'lock'))).rejects.toThrow('ENOENT');
 });
 
 test('a zombie process counts as dead', async () => {

@@ -10,7 +10,7 @@ import { threeMembers } from '../store/fixture.ts';
 test('the copy of the state keeps its revision, which does not become a part of the state', async () => {
   const paths = clusterPaths(mkdtempSync(join(tmpdir(), 'understudy-copy-')));
   onTestFinished(() => rmSync(paths.root, { recursive: true }));
-  const store = EmbeddedStore.create(paths.state, threeMembers());
+  const store = await EmbeddedStore.create(paths.state, threeMembers());
   onTestFinished(mirrorStateToDisk(paths, store, console));
   await vi.waitUntil(() => readStateCopy(paths), 30_000);
   expect(readPersistedMemberState(paths, 'n1')).toEqual({

@@ -30,28 +30,28 @@ const expectRolledBack = (paths: ClusterPaths): void => {
   expect([join(paths.members, 'n2'), keptOf(paths), paths.swapMarker].map(existsSync)).toEqual([true, false, false]);
 };
 
-test('an uncommitted swap is rolled back, including the state', () => {
+test('an uncommitted swap is rolled back, including the state', async () => {
   const paths = clusterWithEarlierData();
-  beginDataSwap(paths, next(paths), keptOf(paths));
+  await beginDataSwap(paths, next(paths), keptOf(paths));
   expect(dataOf(paths)).toBe('earlier');
   writeFileSync(paths.state, 'earlier');
-  rollBackDataSwap(paths);
+  await rollBackDataSwap(paths);
   expectRolledBack(paths);
 });
 
-test('a swap that failed midway is rolled back', () => {
+test('a swap that failed midway is rolled back', async () => {
   const paths = clusterWithEarlierData();
   renameSync(paths.restoreStaging, `${paths.restoreStaging}-gone`);
-  expect(() => beginDataSwap(paths, next(paths), keptOf(paths))).toThrow(/ENOENT/);
-  rollBackDataSwap(paths);
+  await expect(beginDataSwap(paths, next(paths), keptOf(paths))).rejects.toThrow(/ENOENT/);
+  await rollBackDataSwap(paths);
   expectRolledBack(paths);
 });
 
 test('a committed swap is not rolled back', async () => {
   const paths = clusterWithEarlierData();
-  beginDataSwap(paths, next(paths), keptOf(paths));
+  await beginDataSwap(paths, next(paths), keptOf(paths));
   await commitDataSwap(paths);
-  rollBackDataSwap(paths);
+  await rollBackDataSwap(paths);
   expect(dataOf(paths)).toBe('earlier');
   expect(existsSync(join(keptOf(paths), 'members', 'n2'))).toBe(true);
 });

@@ -45,8 +45,8 @@ test('each address gets the files of its components, and a certificate from the 
 test('the services accept the generated files and agree on the cluster', async () => {
   const directory = testDirectory();
   await generateMachineDirectories(directory, LAYOUT, 'new');
-  const member = loadServiceSettings(join(directory, 'db3.example'), 'member.yaml', {});
-  const proxy = loadServiceSettings(join(directory, '10.0.0.2'), 'proxy.yaml', {});
+  const member = await loadServiceSettings(join(directory, 'db3.example'), 'member.yaml', {});
+  const proxy = await loadServiceSettings(join(directory, '10.0.0.2'), 'proxy.yaml', {});
   expect(member).toMatchObject({
     httpTls: 'machine',
     machineTls: { cert: join(directory, 'db3.example', 'machine.crt') },

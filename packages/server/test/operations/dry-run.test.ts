@@ -44,9 +44,9 @@ const FAR_AHEAD = 20n << 20n;
 const spec = (id: string, change: Partial<MemberSpec> = {}): MemberSpec =>
   memberSpec(id, { host: '127.0.0.1', port: 1, ...change });
 
-function serve({ state, reports, where = 'here' }: Cluster) {
+async function serve({ state, reports, where = 'here' }: Cluster) {
   const directory = testDirectory();
-  const store = EmbeddedStore.create(join(directory, 'state.json'), state);
+  const store = await EmbeddedStore.create(join(directory, 'state.json'), state);
   const parsed = parseSettings({ memberPort: 40_000 });
   if (!parsed.ok) throw new Error('The settings are invalid.');
   const view = new ClusterView(store, parsed.settings);
@@ -89,7 +89,7 @@ function serve({ state, reports, where = 'here' }: Cluster) {
 
 /** Returns the outcomes of the dry run and of the operation: `allowed`, or the error's code and message. */
 async function compare(cluster: Cluster, [query, route, body]: Request) {
-  const { app, runner, store } = serve(cluster);
+  const { app, runner, store } = await serve(cluster);
   const format = (error: ErrorResponse['error'] | null | undefined): string =>
     error && error.code !== 'timed-out' ? `${error.code}: ${error.message}` : 'allowed';
   const planResponse = await app.request(`/plan?${query}`, { headers: HEADERS });
@@ -163,7 +163,7 @@ test('a demotion checks its source, and the dry run therefore needs the token', 
   const query = `kind=demote&standbyOf=${encodeURIComponent(standbyOf)}`;
   const { dryRun, real } = await compare(cluster, [query, 'POST /demote', { standbyOf }]);
   expect([dryRun, real]).toEqual([expect.stringMatching(/^source-unusable/), dryRun]);
-  const { app, runner } = serve(cluster);
+  const { app, runner } = await serve(cluster);
   expect((await app.request(`/plan?${query}`, { headers: { host: 'localhost' } })).status).toBe(401);
   runner.close();
 });

@@ -18,9 +18,9 @@ function settingsOf(input: Record<string, unknown>) {
   return parsed.settings;
 }
 
-function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
+async function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
   const directory = testDirectory();
-  const store = EmbeddedStore.create(join(directory, 'state.json'), { ...threeMembers(), rule: RULE, ...change });
+  const store = await EmbeddedStore.create(join(directory, 'state.json'), { ...threeMembers(), rule: RULE, ...change });
   const events = new EventLog(join(directory, 'events.jsonl'));
   const secrets = { superuser: 'p/w', superuserRole: 'postgres', replication: 'r', router: 'x', token: 't' };
   let sequence = 0;
@@ -53,7 +53,7 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
   return { operator: made, store, events };
 }
 
-type Fixture = ReturnType<typeof operator>;
+type Fixture = Awaited<ReturnType<typeof operator>>;
 
 /** Acts like an agent: removes the intent from the state, then emits the events. */
 async function settle(
@@ -72,7 +72,7 @@ async function settle(
 
 describe('a change of the primary', () => {
   test('returns the new primary', async () => {
-    const made = operator();
+    const made = await operator();
     const pending = made.operator.perform(SWITCHOVER, 10_000);
     await settle(
       made,
@@ -84,7 +84,7 @@ describe('a change of the primary', () => {
   });
 
   test('fails if it is refused, even when the event arrives after the state change', async () => {
-    const made = operator();
+    const made = await operator();
     const pending = made.operator.perform(SWITCHOVER, 10_000);
     const refused = expect(pending).rejects.toMatchObject({ code: 'intent-refused', message: 'n2 is too far behind.' });
     await settle(made, state => state, 'n2 is too far behind.', 100);
@@ -92,7 +92,7 @@ describe('a change of the primary', () => {
   });
 
   test('succeeds even if the agent died before it sent the event', async () => {
-    const made = operator();
+    const made = await operator();
     const pending = made.operator.perform(SWITCHOVER, 10_000);
     await until(() => made.store.current.state.intent !== null, 'the stored intent');
     const { revision, state } = made.store.current;
@@ -105,14 +105,14 @@ describe('a change of the primary', () => {
   });
 
   test('is withdrawn on timeout if no agent has started it', async () => {
-    const made = operator();
+    const made = await operator();
     await expect(made.operator.perform(SWITCHOVER, 30)).rejects.toMatchObject({ code: 'timed-out' });
     expect(made.store.current.state.intent).toBeNull();
     expect(made.events.eventsAfter(0, 10).map(({ kind }) => kind)).toEqual(['switchover-requested', 'intent-refused']);
   });
 
   test('is not withdrawn on timeout once its election has begun', async () => {
-    const made = operator();
+    const made = await operator();
     const pending = made.operator.perform(SWITCHOVER, 300);
     const late = expect(pending).rejects.toMatchObject({ code: 'timed-out' });
     await until(() => made.store.current.state.intent !== null, 'the stored intent');
@@ -135,7 +135,7 @@ describe('a change of the primary', () => {
     ['to an unknown member', {}, 'n9', 'unknown-member'],
     ['to the primary itself', {}, 'n1', 'intent-refused'],
   ])('%s is refused at once and changes nothing', async (_when, change, to, code) => {
-    const made = operator(change);
+    const made = await operator(change);
     await expect(made.operator.perform({ kind: 'switchover', to }, 10_000)).rejects.toMatchObject({ code });
     expect(made.store.current.revision).toBe(1);
   });
@@ -143,7 +143,7 @@ describe('a change of the primary', () => {
 
 describe('members', () => {
   test('that are added concurrently get distinct IDs and ports', async () => {
-    const made = operator();
+    const made = await operator();
     const late = Promise.allSettled([1, 2, 3].map(() => made.operator.perform({ kind: 'add-replica' }, 0)));
     await late;
     const members = Object.values(made.store.current.state.members);
@@ -155,19 +155,19 @@ describe('members', () => {
     ['add-replica', { kind: 'add-replica' }],
     ['remove-replica', { kind: 'remove-replica', id: 'n3' }],
   ] as const)('cannot change while the cluster is paused: %s', async (_what, request) => {
-    const made = operator({ paused: { atMs: 1 } });
+    const made = await operator({ paused: { atMs: 1 } });
     await expect(made.operator.perform(request, 0)).rejects.toMatchObject({ code: 'cluster-paused' });
     expect(made.store.current.revision).toBe(1);
   });
 
   test('the primary is not removed', async () => {
-    await expect(operator().operator.perform({ kind: 'remove-replica', id: 'n1' }, 0)).rejects.toMatchObject({
+    await expect((await operator()).operator.perform({ kind: 'remove-replica', id: 'n1' }, 0)).rejects.toMatchObject({
       code: 'remove-primary',
     });
   });
 
   test('a removed member is marked as leaving until the agents drop it from the state', async () => {
-    const made = operator();
+    const made = await operator();
     const removal = made.operator.perform({ kind: 'remove-replica', id: 'n3' }, 10_000);
     await until(() => made.store.current.state.members['n3']?.lifecycle === 'leaving', 'the mark');
     const { revision, state } = made.store.current;
@@ -178,13 +178,13 @@ describe('members', () => {
 });
 
 test('pause and resume are idempotent', async () => {
-  const made = operator();
+  const made = await operator();
   for (const kind of ['pause', 'pause', 'resume', 'resume'] as const) await made.operator.perform({ kind }, 0);
   expect(made.store.current.state.paused).toBeNull();
   expect(made.events.eventsAfter(0, 10).map(({ kind }) => kind)).toEqual(['paused', 'resumed']);
 });
 
-test('addresses and passwords are escaped in URLs', () => {
-  expect(operator({}, '::1').operator.url('router')).toBe('postgres://postgres:p%2Fw@[::1]:5432/postgres');
-  expect(operator().operator.url('primary')).toBe('postgres://postgres:p%2Fw@127.0.0.1:1/postgres');
+test('addresses and passwords are escaped in URLs', async () => {
+  expect((await operator({}, '::1')).operator.url('router')).toBe('postgres://postgres:p%2Fw@[::1]:5432/postgres');
+  expect((await operator()).operator.url('primary')).toBe('postgres://postgres:p%2Fw@127.0.0.1:1/postgres');
 });

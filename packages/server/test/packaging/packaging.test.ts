@@ -94,7 +94,7 @@ describe('packaging files', () => {
     }
   });
 
-  test('the Kubernetes manifests are consistent, and their configuration is valid', () => {
+  test('the Kubernetes manifests are consistent, and their configuration is valid', async () => {
     const documents = parseAllDocuments(read('kubernetes/understudy.yaml')).map(document => {
       expect(document.errors).toEqual([]);
       return document.toJS() as {
@@ -141,7 +141,7 @@ describe('packaging files', () => {
           .replaceAll('/etc/understudy-secret/', '')
           .replaceAll('__POD__', 'understudy-member-0'),
       );
-      const { name, machineTls, httpTls } = loadServiceSettings(directory, file, {});
+      const { name, machineTls, httpTls } = await loadServiceSettings(directory, file, {});
       expect([name, machineTls?.cert, httpTls]).toEqual([
         'n1',
         join(directory, 'understudy-member-0.crt'),

@@ -34,55 +34,55 @@ const ROLLBACK: UpgradeRecord = { ...SWAP, step: 'roll-back', rolledBackAtMs: 2 
 let paths: ClusterPaths;
 afterEach(() => rmSync(paths.root, { recursive: true }));
 
-function describeCluster(): unknown[] {
-  const content = inspectClusterDirectory(paths);
-  const { systemId, upgradingTo } = readStateFile(paths.state).state;
+async function describeCluster(): Promise<unknown[]> {
+  const content = await inspectClusterDirectory(paths);
+  const { systemId, upgradingTo } = (await readStateFile(paths.state)).state;
   const { major, binDir } = content.kind === 'ours' ? content.marker : { major: 0, binDir: '' };
-  return [readdirSync(paths.members), major, binDir, systemId, upgradingTo, readUpgradeRecord(paths)?.step];
+  return [readdirSync(paths.members), major, binDir, systemId, upgradingTo, (await readUpgradeRecord(paths))?.step];
 }
 
-function createConvertedCluster(): EmbeddedStore {
+async function createConvertedCluster(): Promise<EmbeddedStore> {
   paths = clusterPaths(mkdtempSync(join(tmpdir(), 'upgrade-')));
   for (const path of [paths.run, paths.preRestore, join(paths.members, 'old'), join(paths.upgradeStaging, 'new')])
     mkdirSync(path, { recursive: true });
-  writeDirectoryMarker(paths, { schema: 1, cluster: 'main', createdAtMs: 0, port: 1, httpPort: 2, ...SWAP.from });
+  await writeDirectoryMarker(paths, { schema: 1, cluster: 'main', createdAtMs: 0, port: 1, httpPort: 2, ...SWAP.from });
   const durability = { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 } as const;
   const state = createInitialState('main', [createMemberSpec('n1', '127.0.0.1', 3)], durability);
-  return EmbeddedStore.create(paths.state, { ...state, systemId: '17', upgradingTo: 18 });
+  return await EmbeddedStore.create(paths.state, { ...state, systemId: '17', upgradingTo: 18 });
 }
 
 it.each([0, 1, 2, 'all'] as const)('finishes a swap and a rollback after %s of their renames', async done => {
-  createConvertedCluster();
+  await createConvertedCluster();
   const interruptAndRecover = async (record: UpgradeRecord, replacement: string, keepAt: string): Promise<void> => {
-    writeUpgradeRecord(paths, record);
+    await writeUpgradeRecord(paths, record);
     if (done === 'all') await recoverInterruptedUpgrade(paths);
     if (done === 1 || done === 2) renameSync(paths.members, keepAt);
     if (done === 2) renameSync(replacement, paths.members);
-    writeUpgradeRecord(paths, record);
+    await writeUpgradeRecord(paths, record);
     await recoverInterruptedUpgrade(paths);
   };
   const previous = join(paths.upgrade, 'previous-members');
 
   await interruptAndRecover(SWAP, paths.upgradeStaging, previous);
-  expect(describeCluster()).toEqual([['new'], 18, undefined, '18', undefined, 'analyze']);
+  expect(await describeCluster()).toEqual([['new'], 18, undefined, '18', undefined, 'analyze']);
   await interruptAndRecover(ROLLBACK, previous, rolledBackDirectory(paths, ROLLBACK));
-  expect(describeCluster()).toEqual([['old'], 17, '/17', '17', undefined, undefined]);
+  expect(await describeCluster()).toEqual([['old'], 17, '/17', '17', undefined, undefined]);
   expect(readdirSync(rolledBackDirectory(paths, ROLLBACK))).toEqual(['new']);
 });
 
 it('undoes a conversion that has filled the disk', async () => {
-  const store = createConvertedCluster();
+  const store = await createConvertedCluster();
   const write = store.compareAndSwap.bind(store);
   vi.spyOn(store, 'compareAndSwap').mockImplementation((...args) =>
     existsSync(paths.upgradeStaging) ? Promise.reject(new Error('no space left on device')) : write(...args),
   );
-  await recoverUpgrade(paths, store, writeUpgradeRecord(paths, { ...SWAP, step: 'convert' }));
-  expect(describeCluster()).toEqual([['old'], 17, '/17', '17', undefined, undefined]);
+  await recoverUpgrade(paths, store, await writeUpgradeRecord(paths, { ...SWAP, step: 'convert' }));
+  expect(await describeCluster()).toEqual([['old'], 17, '/17', '17', undefined, undefined]);
 });
 
-it('an unreadable record counts as an unconfirmed upgrade to an unknown version', () => {
-  createConvertedCluster();
-  expect(findUnconfirmedUpgrade(paths)).toBeUndefined();
+it('an unreadable record counts as an unconfirmed upgrade to an unknown version', async () => {
+  await createConvertedCluster();
+  expect(await findUnconfirmedUpgrade(paths)).toBeUndefined();
   writeFileSync(paths.upgradeRecord, '{"step":');
-  expect(findUnconfirmedUpgrade(paths)).toEqual({ to: null, directory: paths.upgrade });
+  expect(await findUnconfirmedUpgrade(paths)).toEqual({ to: null, directory: paths.upgrade });
 });

@@ -23,9 +23,9 @@ function input(overrides: Partial<SettingsInput>): SettingsInput {
   return { flags: {}, env: {}, cwd: directoryWith(null), command: 'up', configPath: null, ...overrides };
 }
 
-function errorOf(overrides: Partial<SettingsInput>): UnderstudyError {
+async function errorOf(overrides: Partial<SettingsInput>): Promise<UnderstudyError> {
   try {
-    loadSettings(input(overrides));
+    await loadSettings(input(overrides));
   } catch (error) {
     if (error instanceof UnderstudyError) return error;
     throw error;
@@ -34,8 +34,8 @@ function errorOf(overrides: Partial<SettingsInput>): UnderstudyError {
 }
 
 describe('loadSettings', () => {
-  it('prefers flags over environment over file over defaults, and records each source', () => {
-    const loaded = loadSettings(
+  it('prefers flags over environment over file over defaults, and records each source', async () => {
+    const loaded = await loadSettings(
       input({
         cwd: directoryWith('port: 1111\nreplicas: 3\nhttpPort: 3333\nfailover:\n  leaseMs: 900\n'),
         env: {
@@ -62,36 +62,38 @@ describe('loadSettings', () => {
     expect(loaded.sources.get('failover.leaseMs')).toBe('file');
   });
 
-  it('works without a file, and with an empty one', () => {
-    expect(loadSettings(input({})).configPath).toBeNull();
-    expect(loadSettings(input({ cwd: directoryWith('# nothing\n') })).settings.port).toBe(5432);
+  it('works without a file, and with an empty one', async () => {
+    expect((await loadSettings(input({}))).configPath).toBeNull();
+    expect((await loadSettings(input({ cwd: directoryWith('# nothing\n') }))).settings.port).toBe(5432);
   });
 
-  it('names the flag, the variable or the key of a bad value', () => {
-    expect(errorOf({ flags: { replicas: '16' } }).message).toBe(
+  it('names the flag, the variable or the key of a bad value', async () => {
+    expect((await errorOf({ flags: { replicas: '16' } })).message).toBe(
       '--replicas: must be a whole number from 0 to 15, not 16.',
     );
-    expect(errorOf({ env: { UNDERSTUDY_HTTP_PORT: 'x' } }).message).toContain('UNDERSTUDY_HTTP_PORT: must be');
-    const inFile = errorOf({ cwd: directoryWith('durability: sync\n') });
+    expect((await errorOf({ env: { UNDERSTUDY_HTTP_PORT: 'x' } })).message).toContain('UNDERSTUDY_HTTP_PORT: must be');
+    const inFile = await errorOf({ cwd: directoryWith('durability: sync\n') });
     expect([inFile.code, inFile.exitCode]).toEqual(['bad-config', 2]);
     expect(inFile.message).toContain('durability must be one of quorum, async');
   });
 
-  it('refuses unknown keys with the nearest name', () => {
-    const inFile = errorOf({ cwd: directoryWith('replica: 3\n') });
+  it('refuses unknown keys with the nearest name', async () => {
+    const inFile = await errorOf({ cwd: directoryWith('replica: 3\n') });
     expect([inFile.code, inFile.exitCode]).toEqual(['unknown-key', 2]);
     expect(inFile.message).toMatch(/Unknown setting replica in .*understudy\.yaml\. Did you mean replicas\?/);
-    expect(errorOf({ cwd: directoryWith('failover:\n  hangTimoutMs: 3\n') }).message).toContain(
+    expect((await errorOf({ cwd: directoryWith('failover:\n  hangTimoutMs: 3\n') })).message).toContain(
       'Did you mean failover.hangTimeoutMs?',
     );
-    expect(errorOf({ env: { UNDERSTUDY_REPLICS: '3' } }).message).toContain('Did you mean UNDERSTUDY_REPLICAS?');
+    expect((await errorOf({ env: { UNDERSTUDY_REPLICS: '3' } })).message).toContain(
+      'Did you mean UNDERSTUDY_REPLICAS?',
+    );
   });
 
-  it('refuses a file that is missing, not YAML, or not a map', () => {
-    expect(errorOf({ configPath: 'nowhere.yaml' }).code).toBe('bad-config');
-    expect(errorOf({ cwd: directoryWith('port: [1, 2\n') }).code).toBe('bad-config');
-    expect(errorOf({ cwd: directoryWith('- port\n') }).message).toContain('keys and values');
-    expect(errorOf({ cwd: directoryWith('port: 1\nport: 2\n') }).code).toBe('bad-config');
+  it('refuses a file that is missing, not YAML, or not a map', async () => {
+    expect((await errorOf({ configPath: 'nowhere.yaml' })).code).toBe('bad-config');
+    expect((await errorOf({ cwd: directoryWith('port: [1, 2\n') })).code).toBe('bad-config');
+    expect((await errorOf({ cwd: directoryWith('- port\n') })).message).toContain('keys and values');
+    expect((await errorOf({ cwd: directoryWith('port: 1\nport: 2\n') })).code).toBe('bad-config');
   });
 
   it('names variables after keys', () => {

@@ -11,15 +11,15 @@ import { testDirectory, threeMembers } from '../store/fixture.ts';
 
 const MINIMAL = 'name: n1\nsecrets: secrets.json\netcd: { endpoints: ["http://10.0.0.1:2379"] }\n';
 
-function load(text: string, env: Record<string, string> = {}) {
+async function load(text: string, env: Record<string, string> = {}) {
   const directory = testDirectory();
   writeFileSync(join(directory, 'member.yaml'), text);
-  return { directory, settings: loadServiceSettings(directory, 'member.yaml', env) };
+  return { directory, settings: await loadServiceSettings(directory, 'member.yaml', env) };
 }
 
-function refusalOf(text: string): string {
+async function refusalOf(text: string): Promise<string> {
   try {
-    load(text);
+    await load(text);
   } catch (error) {
     if (error instanceof UnderstudyError) return `${error.code}: ${error.message}`;
   }
@@ -27,8 +27,8 @@ function refusalOf(text: string): string {
 }
 
 describe("a service's configuration file", () => {
-  test("needs a name, secrets and etcd, and resolves paths against the file's directory", () => {
-    const { directory, settings } = load(`${MINIMAL}data: data\nhost: 10.0.0.1\nfailover: { leaseMs: 2000 }\n`);
+  test("needs a name, secrets and etcd, and resolves paths against the file's directory", async () => {
+    const { directory, settings } = await load(`${MINIMAL}data: data\nhost: 10.0.0.1\nfailover: { leaseMs: 2000 }\n`);
     expect(settings).toMatchObject({
       name: 'n1',
       secretsPath: join(directory, 'secrets.json'),
@@ -50,11 +50,11 @@ describe("a service's configuration file", () => {
     });
   });
 
-  test('is overridden by the environment', () => {
-    expect(load(MINIMAL, { UNDERSTUDY_HTTP_PORT: '9000' }).settings.settings.httpPort).toBe(9000);
+  test('is overridden by the environment', async () => {
+    expect((await load(MINIMAL, { UNDERSTUDY_HTTP_PORT: '9000' })).settings.settings.httpPort).toBe(9000);
   });
 
-  test('reads the credentials for etcd from files', () => {
+  test('reads the credentials for etcd from files', async () => {
     const directory = testDirectory();
     mkdirSync(join(directory, 'tls'));
     for (const [name, text] of [
@@ -67,7 +67,7 @@ describe("a service's configuration file", () => {
     const etcd =
       'endpoints: ["https://a:2379"], ca: tls/ca.crt, cert: tls/m.crt, key: tls/m.key, user: u, passwordFile: password';
     writeFileSync(join(directory, 'p.yaml'), `name: p1\nsecrets: s.json\netcd: { ${etcd} }\n`);
-    expect(loadServiceSettings(directory, 'p.yaml', {}).etcd).toMatchObject({
+    expect((await loadServiceSettings(directory, 'p.yaml', {})).etcd).toMatchObject({
       tls: { ca: 'CA', cert: 'CERT', key: 'KEY' },
       login: { user: 'u', password: 'secret' },
     });
@@ -85,15 +85,15 @@ describe("a service's configuration file", () => {
       'machineTls names no certificate',
     ],
     ['a certificate that is not there', MINIMAL.replace(' }', ', ca: nowhere.crt }'), 'bad-config'],
-  ])('is refused with %s', (_what, text, code) => {
-    expect(refusalOf(text)).toMatch(code);
+  ])('is refused with %s', async (_what, text, code) => {
+    expect(await refusalOf(text)).toMatch(code);
   });
 
-  test('suggests a correction for a misspelt key', () => {
-    expect(refusalOf(`${MINIMAL}priorty: 1\n`)).toContain('priority');
+  test('suggests a correction for a misspelt key', async () => {
+    expect(await refusalOf(`${MINIMAL}priorty: 1\n`)).toContain('priority');
   });
 
-  test.each(['member', 'proxy'] as const)('has an example that is valid as generated: %s', kind => {
+  test.each(['member', 'proxy'] as const)('has an example that is valid as generated: %s', async kind => {
     const directory = testDirectory();
     for (const name of ['ca.crt', 'machine.crt', 'machine.key']) writeFileSync(join(directory, name), 'PEM');
     const text = formatExampleConfig(kind);
@@ -103,52 +103,53 @@ describe("a service's configuration file", () => {
       join(directory, 'b.yaml'),
       text.replaceAll(/^# (?=[ ]*[a-zA-Z]+:( |$))/gm, '').replaceAll(/^ {2}(user|passwordFile):.*$/gm, ''),
     );
-    const { configPath: _a, ...asGenerated } = loadServiceSettings(directory, 'a.yaml', {});
-    const { configPath: _b, ...uncommented } = loadServiceSettings(directory, 'b.yaml', {});
+    const { configPath: _a, ...asGenerated } = await loadServiceSettings(directory, 'a.yaml', {});
+    const { configPath: _b, ...uncommented } = await loadServiceSettings(directory, 'b.yaml', {});
     expect(uncommented).toEqual(asGenerated);
   });
 });
 
-test('a cascading replica names another member', () => {
-  expect(buildMemberSpec(load(`${MINIMAL}follows: n2\n`).settings)).toMatchObject({ follows: 'n2' });
-  expect(buildMemberSpec(load(MINIMAL).settings)).toMatchObject({ follows: null });
-  expect(refusalOf(`${MINIMAL}follows: n1\n`)).toContain('follows names this member itself');
-  expect(refusalOf(`${MINIMAL}follows: N 2\n`)).toContain('follows must be the name of a member');
+test('a cascading replica names another member', async () => {
+  expect(buildMemberSpec((await load(`${MINIMAL}follows: n2\n`)).settings)).toMatchObject({ follows: 'n2' });
+  expect(buildMemberSpec((await load(MINIMAL)).settings)).toMatchObject({ follows: null });
+  expect(await refusalOf(`${MINIMAL}follows: n1\n`)).toContain('follows names this member itself');
+  expect(await refusalOf(`${MINIMAL}follows: N 2\n`)).toContain('follows must be the name of a member');
 });
 
-test('a delayed replica serves no reads unless its file sets a weight', () => {
-  const specFrom = (text: string): MemberSpec => buildMemberSpec(load(`${MINIMAL}${text}`).settings);
-  expect(specFrom('')).toMatchObject({ applyDelayMs: 0, readWeight: 100 });
-  expect(specFrom('applyDelayMs: 3600000\n')).toMatchObject({ applyDelayMs: 3_600_000, readWeight: 0 });
-  expect(specFrom('applyDelayMs: 3600000\nreadWeight: 50\n')).toMatchObject({ readWeight: 50 });
-  expect(refusalOf(`${MINIMAL}applyDelayMs: 1h\n`)).toContain('bad-config');
+test('a delayed replica serves no reads unless its file sets a weight', async () => {
+  const specFrom = async (text: string): Promise<MemberSpec> =>
+    buildMemberSpec((await load(`${MINIMAL}${text}`)).settings);
+  expect(await specFrom('')).toMatchObject({ applyDelayMs: 0, readWeight: 100 });
+  expect(await specFrom('applyDelayMs: 3600000\n')).toMatchObject({ applyDelayMs: 3_600_000, readWeight: 0 });
+  expect(await specFrom('applyDelayMs: 3600000\nreadWeight: 50\n')).toMatchObject({ readWeight: 50 });
+  expect(await refusalOf(`${MINIMAL}applyDelayMs: 1h\n`)).toContain('bad-config');
 });
 
 describe('a member that starts', () => {
-  const configuredSpec = (): MemberSpec =>
-    buildMemberSpec(load(`${MINIMAL}host: 10.0.0.9\nmemberPort: 5433\nzone: west\n`).settings);
+  const configuredSpec = async (): Promise<MemberSpec> =>
+    buildMemberSpec((await load(`${MINIMAL}host: 10.0.0.9\nmemberPort: 5433\nzone: west\n`)).settings);
 
-  test('updates its address and keeps its lifecycle', () => {
+  test('updates its address and keeps its lifecycle', async () => {
     const before = threeMembers();
     const leaving = {
       ...before,
       members: { ...before.members, n1: { ...before.members['n1']!, lifecycle: 'leaving' as const } },
     };
-    expect(withMemberUpserted(leaving, configuredSpec()).members['n1']).toMatchObject({
+    expect(withMemberUpserted(leaving, await configuredSpec()).members['n1']).toMatchObject({
       host: '10.0.0.9',
       zone: 'west',
       lifecycle: 'leaving',
     });
-    expect(withMemberUpserted(before, configuredSpec()).members['n2']).toBe(before.members['n2']);
+    expect(withMemberUpserted(before, await configuredSpec()).members['n2']).toBe(before.members['n2']);
   });
 
-  test('changes nothing if the state is up to date', () => {
-    const once = withMemberUpserted(threeMembers(), configuredSpec());
-    expect(withMemberUpserted(once, configuredSpec())).toBe(once);
+  test('changes nothing if the state is up to date', async () => {
+    const once = withMemberUpserted(threeMembers(), await configuredSpec());
+    expect(withMemberUpserted(once, await configuredSpec())).toBe(once);
   });
 
-  test('is refused if the cluster has the maximum number of members', () => {
-    const spec = configuredSpec();
+  test('is refused if the cluster has the maximum number of members', async () => {
+    const spec = await configuredSpec();
     let state = threeMembers();
     for (let i = 4; i <= 16; i++) state = withMemberUpserted(state, { ...spec, id: `n${i}` });
     expect(() => withMemberUpserted(state, { ...spec, id: 'n17' })).toThrow(UnderstudyError);
@@ -159,11 +160,11 @@ describe('a member that starts', () => {
 test('a member with an invalid certificate does not start and creates no files', async () => {
   const directory = testDirectory();
   for (const name of ['ca.crt', 'machine.crt', 'machine.key']) writeFileSync(join(directory, name), 'PEM');
-  createSecrets(join(directory, 'secrets.json'));
+  await createSecrets(join(directory, 'secrets.json'));
   const tls = 'data: data\nhttpTls: machine\nmachineTls: { ca: ca.crt, cert: machine.crt, key: machine.key }\n';
   writeFileSync(join(directory, 'member.yaml'), `${MINIMAL}${tls}`);
-  const load = (): ServiceSettings => loadServiceSettings(directory, 'member.yaml', {});
+  const load = (): Promise<ServiceSettings> => loadServiceSettings(directory, 'member.yaml', {});
   const context = { version: '0', stopSignal: AbortSignal.abort(), log: null as never, info: () => undefined };
-  await expect(runMemberService(load(), context, load)).rejects.toThrow(/machine\.crt is not valid/);
+  await expect(runMemberService(await load(), context, load)).rejects.toThrow(/machine\.crt is not valid/);
   expect(existsSync(join(directory, 'data'))).toBe(false);
 });

@@ -15,26 +15,26 @@ import { EmbeddedStore } from '../../src/store/embedded.ts';
 import { RecordingListener, testStoreContract } from './contract.ts';
 import { makeReport, testDirectory, threeMembers } from './fixture.ts';
 
-const newStore = (): { readonly store: EmbeddedStore; readonly path: string } => {
+const newStore = async (): Promise<{ readonly store: EmbeddedStore; readonly path: string }> => {
   const path = join(testDirectory(), 'state.json');
-  return { store: EmbeddedStore.create(path, threeMembers()), path };
+  return { store: await EmbeddedStore.create(path, threeMembers()), path };
 };
 
 const pausedAt = (atMs: number) => ({ ...threeMembers(), paused: { atMs } });
 
 describe('the embedded store', () => {
-  testStoreContract(() => newStore().store);
+  testStoreContract(async () => (await newStore()).store);
 
   test('accepts only one of two changes of the same revision in one tick', async () => {
-    const { store, path } = newStore();
+    const { store, path } = await newStore();
     const [first, second] = [store.compareAndSwap(1, pausedAt(1)), store.compareAndSwap(1, pausedAt(2))];
     expect((await first).kind).toBe('done');
     expect(await second).toEqual({ kind: 'conflict', current: { revision: 2, state: pausedAt(1) } });
-    expect(EmbeddedStore.open(path).current).toEqual({ revision: 2, state: pausedAt(1) });
+    expect((await EmbeddedStore.open(path)).current).toEqual({ revision: 2, state: pausedAt(1) });
   });
 
   test('never delivers an older state after a newer one when a listener changes the state', async () => {
-    const { store } = newStore();
+    const { store } = await newStore();
     const [before, after] = [new RecordingListener(), new RecordingListener()];
     store.watch(before);
     store.watch({
@@ -51,7 +51,7 @@ describe('the embedded store', () => {
   });
 
   test('does not deliver the report of a removed member', async () => {
-    const { store } = newStore();
+    const { store } = await newStore();
     await store.publishReport(makeReport('n3'));
     const { n3: _gone, ...members } = threeMembers().members;
     await store.compareAndSwap(1, { ...threeMembers(), members });
@@ -63,24 +63,24 @@ describe('the embedded store', () => {
 
 describe('the state file', () => {
   test('is up to date when a change resolves, and is readable only by its owner', async () => {
-    const { store, path } = newStore();
+    const { store, path } = await newStore();
     await store.compareAndSwap(1, pausedAt(1));
-    expect(EmbeddedStore.open(path).current).toEqual({ revision: 2, state: pausedAt(1) });
+    expect((await EmbeddedStore.open(path)).current).toEqual({ revision: 2, state: pausedAt(1) });
     expect(statSync(path).mode & 0o777).toBe(0o600);
   });
 
   test('has the previous state beside it', async () => {
-    const { store, path } = newStore();
+    const { store, path } = await newStore();
     await store.compareAndSwap(1, pausedAt(1));
     await store.compareAndSwap(2, pausedAt(2));
-    expect(EmbeddedStore.open(`${path}.previous`).current).toEqual({ revision: 2, state: pausedAt(1) });
+    expect((await EmbeddedStore.open(`${path}.previous`)).current).toEqual({ revision: 2, state: pausedAt(1) });
     expect(readdirSync(join(path, '..')).sort()).toEqual(['state.json', 'state.json.previous']);
   });
 
-  test('is not created over an existing file', () => {
-    const { path } = newStore();
+  test('is not created over an existing file', async () => {
+    const { path } = await newStore();
     const before = readFileSync(path, 'utf8');
-    expect(() => EmbeddedStore.create(path, pausedAt(1))).toThrow(UnderstudyError);
+    await expect(EmbeddedStore.create(path, pausedAt(1))).rejects.toThrow(UnderstudyError);
     expect(readFileSync(path, 'utf8')).toBe(before);
   });
 
@@ -88,7 +88,7 @@ describe('the state file', () => {
     const directory = join(testDirectory(), 'inner');
     mkdirSync(directory);
     const path = join(directory, 'state.json');
-    const store = EmbeddedStore.create(path, threeMembers());
+    const store = await EmbeddedStore.create(path, threeMembers());
     await store.compareAndSwap(1, pausedAt(1));
     const listener = new RecordingListener();
     store.watch(listener);
@@ -98,25 +98,25 @@ describe('the state file', () => {
     expect(listener.revisions).toEqual([2]);
     mkdirSync(directory);
     expect((await store.compareAndSwap(2, pausedAt(3))).kind).toBe('done');
-    expect(EmbeddedStore.open(path).current).toEqual({ revision: 3, state: pausedAt(3) });
+    expect((await EmbeddedStore.open(path)).current).toEqual({ revision: 3, state: pausedAt(3) });
   });
 
   test('is recreated from memory if it was deleted', async () => {
-    const { store, path } = newStore();
+    const { store, path } = await newStore();
     rmSync(path);
     expect((await store.compareAndSwap(1, pausedAt(1))).kind).toBe('done');
-    expect(EmbeddedStore.open(path).current.revision).toBe(2);
+    expect((await EmbeddedStore.open(path)).current.revision).toBe(2);
   });
 
   test('is changed even if the previous state cannot be saved', async () => {
-    const { store, path } = newStore();
+    const { store, path } = await newStore();
     mkdirSync(join(`${path}.previous`, 'in-the-way'), { recursive: true });
     expect((await store.compareAndSwap(1, pausedAt(1))).kind).toBe('done');
     expect(readdirSync(join(path, '..')).sort()).toEqual(['state.json', 'state.json.previous']);
   });
 
   test('is not written through a planted symbolic link', async () => {
-    const { store, path } = newStore();
+    const { store, path } = await newStore();
     const target = join(path, '..', 'precious');
     writeFileSync(target, 'precious');
     symlinkSync(target, `${path}.new`);
@@ -126,11 +126,11 @@ describe('the state file', () => {
   });
 
   const good = stringifyWithLsns({ revision: 3, state: pausedAt(1) });
-  const thrownBy = (content: string | Buffer | null): UnderstudyError => {
+  const thrownBy = async (content: string | Buffer | null): Promise<UnderstudyError> => {
     const path = join(testDirectory(), 'state.json');
     if (content !== null) writeFileSync(path, content);
     try {
-      EmbeddedStore.open(path);
+      await EmbeddedStore.open(path);
     } catch (error) {
       if (content !== null) expect(readFileSync(path)).toEqual(Buffer.from(content));
       return error as UnderstudyError;
@@ -138,10 +138,10 @@ describe('the state file', () => {
     throw new Error('it was opened');
   };
 
-  test('is opened if it is well formed', () => {
+  test('is opened if it is well formed', async () => {
     const path = join(testDirectory(), 'state.json');
     writeFileSync(path, good);
-    expect(EmbeddedStore.open(path).current).toEqual({ revision: 3, state: pausedAt(1) });
+    expect((await EmbeddedStore.open(path)).current).toEqual({ revision: 3, state: pausedAt(1) });
   });
 
   test.each<[string, string | Buffer | null]>([
@@ -161,25 +161,29 @@ describe('the state file', () => {
       'with a position that is none',
       stringifyWithLsns({ revision: 1, state: pausedAt(1) }).replace('"main"', '"lsn:zz"'),
     ],
-  ])('that is %s is rejected with a reason and left unchanged', (_what, content) => {
-    const error = thrownBy(content);
+  ])('that is %s is rejected with a reason and left unchanged', async (_what, content) => {
+    const error = await thrownBy(content);
     expect(error).toBeInstanceOf(UnderstudyError);
     expect(error.code).toBe('state-corrupt');
     expect(error.message).not.toContain('{');
   });
 
-  test('with a newer schema is rejected as state-newer', () => {
-    expect(thrownBy(stringifyWithLsns({ revision: 1, state: { ...pausedAt(1), schema: 2 } })).code).toBe('state-newer');
+  test('with a newer schema is rejected as state-newer', async () => {
+    expect((await thrownBy(stringifyWithLsns({ revision: 1, state: { ...pausedAt(1), schema: 2 } }))).code).toBe(
+      'state-newer',
+    );
   });
 
-  test('with unknown keys from a later release is read with those keys', () => {
+  test('with unknown keys from a later release is read with those keys', async () => {
     const later = { ...pausedAt(1), extra: 1 };
     const path = join(testDirectory(), 'state.json');
     writeFileSync(path, stringifyWithLsns({ revision: 1, state: later }));
-    expect(EmbeddedStore.open(path).current.state).toEqual(later);
+    expect((await EmbeddedStore.open(path)).current.state).toEqual(later);
   });
 
-  test('with an invalid field is rejected with the path of that field', () => {
-    expect(thrownBy(stringifyWithLsns({ revision: 1, state: { ...pausedAt(1), name: 7 } })).message).toContain('name:');
+  test('with an invalid field is rejected with the path of that field', async () => {
+    expect((await thrownBy(stringifyWithLsns({ revision: 1, state: { ...pausedAt(1), name: 7 } }))).message).toContain(
+      'name:',
+    );
   });
 });

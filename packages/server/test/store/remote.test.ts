@@ -10,17 +10,18 @@ import { serveStore } from '../../src/store/serve.ts';
 import { RecordingListener, testStoreContract } from './contract.ts';
 import { createLinkPair, makeReport, testDirectory, threeMembers, until } from './fixture.ts';
 
-const embedded = (): EmbeddedStore => EmbeddedStore.create(join(testDirectory(), 'state.json'), threeMembers());
+const embedded = (): Promise<EmbeddedStore> =>
+  EmbeddedStore.create(join(testDirectory(), 'state.json'), threeMembers());
 
 describe('the remote store', () => {
-  testStoreContract(() => {
+  testStoreContract(async () => {
     const [clientEnd, serverEnd] = createLinkPair();
-    serveStore(embedded(), serverEnd);
+    serveStore(await embedded(), serverEnd);
     return new RemoteStore(clientEnd);
   });
 
   test("two clients see each other's updates", async () => {
-    const store = embedded();
+    const store = await embedded();
     const remotes = [1, 2].map(() => {
       const [clientEnd, serverEnd] = createLinkPair();
       serveStore(store, serverEnd);
@@ -38,7 +39,7 @@ describe('the remote store', () => {
   });
 
   test('passes on errors from the served store', async () => {
-    const store = embedded();
+    const store = await embedded();
     const [clientEnd, serverEnd] = createLinkPair();
     serveStore(store, serverEnd);
     const remote = new RemoteStore(clientEnd);
@@ -81,7 +82,7 @@ describe('the remote store', () => {
 
 describe('serveStore', () => {
   test('stops forwarding updates when the link closes', async () => {
-    const store = embedded();
+    const store = await embedded();
     const sent: unknown[] = [];
     let close = (): void => undefined;
     const serverEnd: IpcLink = {
@@ -122,7 +123,7 @@ describe('serveStore', () => {
         });
       },
     };
-    const store = embedded();
+    const store = await embedded();
     serveStore(store, openChannel(counted, 'store'));
     const alarms = ['x'.repeat(10_000)];
     for (let sequence = 1; sequence <= 2000; sequence++) {
@@ -144,7 +145,7 @@ describe('serveStore', () => {
       onMessage: () => undefined,
       onClose: () => undefined,
     };
-    const store = embedded();
+    const store = await embedded();
     serveStore(store, slow);
     for (let sequence = 1; sequence <= 10; sequence++) await store.publishReport(makeReport('n1', { sequence }));
     for (let atMs = 1; atMs <= 10; atMs++) await store.compareAndSwap(atMs, { ...threeMembers(), paused: { atMs } });

@@ -4,7 +4,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { writeFileDurablyAsync } from '../../store/durable-file.ts';
+import { writeFileDurably } from '../../store/durable-file.ts';
 
 /**
  * The file that holds a member's promised term. The file is written with fsync before the member reports the promise.
@@ -36,7 +36,7 @@ export class PromisedTermFile {
     if (term < this.#term)
       throw new RangeError(`the record of changes of the primary cannot go back from ${this.#term} to ${term}`);
     if (term === this.#term) return;
-    await writeFileDurablyAsync(this.#path, `${JSON.stringify({ term })}\n`);
+    await writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);
     this.#term = term;
   }
 }

@@ -1,9 +1,9 @@
 // A marker file that protects against a promotion that was interrupted by a crash of the agent.
 
-import { existsSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { writeFileDurablyAsync } from '../../store/durable-file.ts';
+import { isAccessible } from '../../postgres/os/files.ts';
+import { writeFileDurably } from '../../store/durable-file.ts';
 
 /**
  * Marks a promotion that has started and is not known to have finished. PostgreSQL may still complete such a promotion
@@ -17,13 +17,13 @@ export class PromotionMarker {
     this.#path = join(memberDirectory, 'promoting.json');
   }
 
-  get exists(): boolean {
-    return existsSync(this.#path);
+  async exists(): Promise<boolean> {
+    return await isAccessible(this.#path);
   }
 
   /** The marker is on disk when this resolves. */
   async write(term: number): Promise<void> {
-    await writeFileDurablyAsync(this.#path, `${JSON.stringify({ term })}\n`);
+    await writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);
   }
 
   async remove(): Promise<void> {

@@ -1,6 +1,7 @@
 // Archive storage in Amazon S3 or a compatible object store.
 
 import { readFileSync } from 'node:fs';
+import { readFile } from 'node:fs/promises';
 import {
   DeleteObjectCommand,
   GetObjectCommand,
@@ -163,7 +164,7 @@ export class S3Storage implements ArchiveStorage {
     } catch (error) {
       if (error instanceof ArchiveError) throw error;
       // The operator may have corrected the key file.
-      this.#customerKey = readCustomerKey(this.#address);
+      this.#customerKey = await rereadCustomerKey(this.#address);
       const isFull = httpStatus(error) === 507 || /Quota|StorageFull/.test((error as Error).name);
       const reason = `${(error as Error).name}: ${(error as Error).message}`;
       throw new ArchiveError(isFull ? 'archive-full' : 'archive-unreachable', `${this.displayName}${name}: ${reason}`, {
@@ -181,10 +182,19 @@ function encryptionParameters({ encryption }: S3Address): Encryption {
   };
 }
 
-function readCustomerKey({ encryption }: S3Address): CustomerKey {
+async function rereadCustomerKey(address: S3Address): Promise<CustomerKey> {
+  if (address.encryption.kind !== 'customer-key') return {};
+  const [result] = await Promise.allSettled([readFile(address.encryption.file, 'utf8')]);
+  return readCustomerKey(address, () => {
+    if (result.status === 'rejected') throw result.reason;
+    return result.value;
+  });
+}
+
+function readCustomerKey({ encryption }: S3Address, read = (path: string) => readFileSync(path, 'utf8')): CustomerKey {
   if (encryption.kind !== 'customer-key') return {};
   try {
-    const key = Buffer.from(readFileSync(encryption.file, 'utf8').trim(), 'base64');
+    const key = Buffer.from(read(encryption.file).trim(), 'base64');
     if (key.length !== 32) throw new Error('it holds no 32 bytes in Base64 (openssl rand -base64 32)');
     return { SSECustomerAlgorithm: 'AES256', SSECustomerKey: key.toString('base64') };
   } catch (error) {

@@ -48,14 +48,14 @@ export async function findLocalCluster(
   let loadedSettings: LoadedSettings;
   let isFileBroken = false;
   try {
-    loadedSettings = loadSettings(input);
+    loadedSettings = await loadSettings(input);
   } catch (error) {
     const env = options.data === undefined ? selectLocationVariables(context.env) : {};
     try {
-      loadedSettings = loadSettings({ ...input, env });
+      loadedSettings = await loadSettings({ ...input, env });
     } catch {
       if (!mayGuess && options.data === undefined) throw error;
-      loadedSettings = loadLocationSettings({ ...input, env });
+      loadedSettings = await loadLocationSettings({ ...input, env });
       isFileBroken = true;
     }
     if (!options.json) context.terminal.err(`warning: ${(error as Error).message}\n`);
@@ -64,7 +64,7 @@ export async function findLocalCluster(
   if (!mayGuess || cluster.supervisorPid !== null || (loadedSettings.sources.get('data') ?? 'file') !== 'file')
     return cluster;
   if (!isFileBroken && existsSync(cluster.paths.marker)) return cluster;
-  const startedHere = listRegisteredClusters().filter(({ project }) => project === context.cwd);
+  const startedHere = (await listRegisteredClusters()).filter(({ project }) => project === context.cwd);
   const running = startedHere.map(({ directory }) => inspectLocalCluster(directory));
   return running.find(({ supervisorPid }) => supervisorPid !== null) ?? cluster;
 }
@@ -77,13 +77,13 @@ function selectLocationVariables(env: SettingsInput['env']): SettingsInput['env'
 }
 
 /** Takes from a broken file only the keys that locate the cluster, if they can be read. */
-function loadLocationSettings(input: SettingsInput): LoadedSettings {
+async function loadLocationSettings(input: SettingsInput): Promise<LoadedSettings> {
   try {
-    const { path, content } = readSettingsFile(input)!;
+    const { path, content } = (await readSettingsFile(input))!;
     const entries = Object.entries(content).filter(([key]) => key === 'data' || key === 'cluster');
-    return loadSettings(input, { path, content: Object.fromEntries(entries) });
+    return await loadSettings(input, { path, content: Object.fromEntries(entries) });
   } catch {
-    return loadSettings(input, null);
+    return await loadSettings(input, null);
   }
 }
 

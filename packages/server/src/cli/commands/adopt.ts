@@ -43,7 +43,7 @@ export async function run(context: CommandContext, options: AdoptOptions): Promi
       why: 'cannot be used with the options for one machine',
       command: 'adopt',
     });
-  const report = await adoptAsClusterMember(loadServiceConfig(context, options, 'adopt'), request);
+  const report = await adoptAsClusterMember(await loadServiceConfig(context, options, 'adopt'), request);
   const exitCode = reportOutcome(context, options, report);
   if (report.outcome === 'adopted' && !options.json)
     terminal.out(
@@ -61,7 +61,7 @@ async function adoptAndStartSingleMachineCluster(
   options: AdoptOptions,
   request: AdoptRequest,
 ): Promise<ExitCode> {
-  const loadedSettings = loadUpSettings(context, options);
+  const loadedSettings = await loadUpSettings(context, options);
   const { path } = await chooseNewClusterDirectory(loadedSettings, context.cwd);
   const report = await adoptAsSingleMachineCluster(loadedSettings, clusterPaths(path), request);
   if (report.outcome !== 'adopted') return reportOutcome(context, options, report);

@@ -23,7 +23,7 @@ export async function run(context: CommandContext, options: DemoteOptions): Prom
       help: 'understudy demote --help',
     });
   if (findRemoteUrl(context, options) === undefined) {
-    const loadedSettings = loadSettings({
+    const loadedSettings = await loadSettings({
       flags: { data: options.data },
       env: context.env,
       cwd: context.cwd,

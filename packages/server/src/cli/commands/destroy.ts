@@ -23,8 +23,9 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
   const { paths } = cluster;
   if (!existsSync(paths.root)) throw new UnderstudyError('no-cluster', { path: paths.root });
   // Never delete a directory that lacks Understudy's marker file.
-  if (inspectClusterDirectory(paths).kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
-  requireNoManagedAdoptedServer(paths, 'destroy');
+  if ((await inspectClusterDirectory(paths)).kind === 'new')
+    throw new UnderstudyError('no-cluster', { path: paths.root });
+  await requireNoManagedAdoptedServer(paths, 'destroy');
   if (options.dryRun) {
     const { steps } = await planClusterStop(cluster);
     const deletionStep = `The data of all members, the secrets, the logs and the events in ${paths.root} are permanently deleted. Backups in other places stay.`;
@@ -50,7 +51,7 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
   await stopCluster(cluster, text => {
     if (!options.json) context.terminal.err(`${text}\n`);
   });
-  const remainingFiles = removeClusterFiles(paths);
+  const remainingFiles = await removeClusterFiles(paths);
   const message =
     remainingFiles.length === 0
       ? `${paths.root} was deleted.`
@@ -76,7 +77,7 @@ function removeEmptyDirectory(path: string): void {
  * directory. The marker file, which identifies a cluster directory, is removed last, so that an interrupted `destroy`
  * can be run again.
  */
-export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
+export async function removeClusterFiles(paths: ClusterPaths): Promise<readonly string[]> {
   const {
     members,
     preRestore,
@@ -113,7 +114,7 @@ export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
     marker,
   ])
     rmSync(path, { recursive: true, force: true });
-  removeGitIgnoreFile(paths.root);
+  await removeGitIgnoreFile(paths.root);
   const remainingFiles = readdirSync(paths.root);
   if (remainingFiles.length === 0) removeEmptyDirectory(paths.root);
   return remainingFiles.slice(0, MAX_LISTED_FILES).map(name => join(paths.root, name));

@@ -65,7 +65,7 @@ export async function run(
 }
 
 async function* checkMachine(context: CommandContext, options: CommonCliOptions): AsyncGenerator<DoctorResult> {
-  const loadedSettings = loadSettings({
+  const loadedSettings = await loadSettings({
     flags: { data: options.data },
     env: context.env,
     cwd: context.cwd,

@@ -33,7 +33,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
   const { paths } =
     options.config === undefined
       ? await findLocalCluster(context, options, 'fork')
-      : inspectLocalCluster(loadServiceConfig(context, options, 'fork').settings.data);
+      : inspectLocalCluster((await loadServiceConfig(context, options, 'fork')).settings.data);
   const target = parseRecoveryTargetOption(options.at, '--at', 'fork');
   const { state, origin } =
     target.kind === 'newest'
@@ -42,7 +42,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
   const directory = options.into === undefined ? findUnusedForkPath(paths.root) : resolve(context.cwd, options.into);
   if (existsSync(directory) && readdirSync(directory).length > 0)
     throw new UnderstudyError('restore-into-existing', { path: directory });
-  const usedPorts = new Set(listPortsOfOtherClusters(directory));
+  const usedPorts = new Set(await listPortsOfOtherClusters(directory));
   const nextPort = async (): Promise<string> => {
     const chosen = await choosePort(HOST, { port: FIRST_PORT, explicit: false, flag: '--port' }, usedPorts);
     usedPorts.add(chosen);
@@ -66,7 +66,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
     ...(options.backup === undefined ? [] : ['--backup', options.backup]),
     '--fork-of',
     primaryDataDirectory(paths, state),
-    ...buildBinaryArgs(paths, origin.major),
+    ...(await buildBinaryArgs(paths, origin.major)),
   ];
   const json = options.json ?? false;
   const args = ['up', '--data', directory, '--replicas', '1', '--backups-to', 'none', ...addressArgs, ...restoreArgs];
@@ -78,14 +78,14 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
   } catch (error) {
     const { paths: forkPaths, supervisorPid } = inspectLocalCluster(directory);
     // Delete the incomplete fork, unless its supervisor is running. A running fork may only be slow to become healthy.
-    if (supervisorPid === null && existsSync(directory)) removeClusterFiles(forkPaths);
+    if (supervisorPid === null && existsSync(directory)) await removeClusterFiles(forkPaths);
     return reportFailure(error, forkContext.terminal, json);
   }
 }
 
 /** Returns the options of `up` that select the cluster's own binaries, unless the backup has another version. */
-function buildBinaryArgs(paths: ClusterPaths, backupMajor: number | null): readonly string[] {
-  const content = inspectClusterDirectory(paths);
+async function buildBinaryArgs(paths: ClusterPaths, backupMajor: number | null): Promise<readonly string[]> {
+  const content = await inspectClusterDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
   const { provider, major, binDir } = content.marker;
   if (backupMajor !== null && backupMajor !== major) return ['--provider', 'auto', '--postgres', String(backupMajor)];

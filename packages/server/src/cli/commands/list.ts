@@ -23,7 +23,7 @@ const COLUMNS: readonly TableColumn<ListedCluster>[] = [
 ];
 
 export async function run({ terminal }: CommandContext, { json }: CommonCliOptions): Promise<ExitCode> {
-  const clusters = await Promise.all(listRegisteredClusters().map(describeCluster));
+  const clusters = await Promise.all((await listRegisteredClusters()).map(describeCluster));
   if (json) terminal.out(`${JSON.stringify({ clusters }, null, 2)}\n`);
   else if (clusters.length === 0) terminal.out('This account has no cluster on this machine.\n');
   else terminal.out(`${formatTable(clusters, COLUMNS, terminal.columns()).join('\n')}\n`);

@@ -7,8 +7,8 @@ import type { CommandContext } from '../context/command-context.ts';
 import { createServiceContext, loadServiceConfig, type ServiceOptions } from '../options/service.ts';
 
 export async function run(context: CommandContext, options: ServiceOptions): Promise<ExitCode> {
-  const reloadSettings = (): ServiceSettings => loadServiceConfig(context, options, 'member');
-  const settings = reloadSettings();
+  const reloadSettings = (): Promise<ServiceSettings> => loadServiceConfig(context, options, 'member');
+  const settings = await reloadSettings();
   await runMemberService(settings, createServiceContext(context, settings, 'member'), reloadSettings);
   return EXIT_CODES.ok;
 }

@@ -40,8 +40,8 @@ export async function run(context: CommandContext, options: ProxyCommandOptions)
     const why = `--${unexpectedOption.replaceAll(/[A-Z]/g, letter => `-${letter.toLowerCase()}`)} can only be used with --servers or --patroni; otherwise set it in the configuration file`;
     throw new UnderstudyError('bad-usage', { why, help: 'understudy proxy --help' });
   }
-  const reloadSettings = (): ServiceSettings => loadServiceConfig(context, options, 'proxy');
-  const settings = reloadSettings();
+  const reloadSettings = (): Promise<ServiceSettings> => loadServiceConfig(context, options, 'proxy');
+  const settings = await reloadSettings();
   const socket = takeActivatedSocket(process.env, process.pid);
   await runProxy(settings, { ...createServiceContext(context, settings, 'proxy'), socket }, reloadSettings);
   return EXIT_CODES.ok;
@@ -52,7 +52,7 @@ async function runForExternalServers(
   context: CommandContext,
   options: ProxyCommandOptions,
 ): Promise<ExitCode> {
-  const { config, loadedSettings } = loadExternalProxyConfig(context, options, discovery);
+  const { config, loadedSettings } = await loadExternalProxyConfig(context, options, discovery);
   const socket = takeActivatedSocket(process.env, process.pid);
   const { host, port } = await chooseListenAddress(socket, config.settings, loadedSettings.sources.has('port'));
   const withAddress = (proxyConfig: ExternalProxyConfig): ExternalProxyConfig => ({
@@ -60,7 +60,8 @@ async function runForExternalServers(
     listenFd: socket?.fd ?? null,
     settings: { ...proxyConfig.settings, host, port },
   });
-  const reload = (): ExternalProxyConfig => withAddress(loadExternalProxyConfig(context, options, discovery).config);
+  const reload = async (): Promise<ExternalProxyConfig> =>
+    withAddress((await loadExternalProxyConfig(context, options, discovery)).config);
   await runProxyForExternalServers(
     withAddress(config),
     createServiceContext(context, { settings: config.settings, name: `${host}:${port}` }, 'proxy'),

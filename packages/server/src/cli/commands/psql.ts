@@ -19,7 +19,7 @@ export async function run(context: CommandContext, options: PsqlOptions): Promis
   const cluster = findRemoteUrl(context, options) ? null : await findLocalCluster(context, options, 'psql');
   const api = cluster ? createLocalClient(cluster) : await connectToApi(context, options, 'psql');
   const url = await api.connectionUrl(options.role);
-  const directory = cluster && inspectClusterDirectory(cluster.paths);
+  const directory = cluster && (await inspectClusterDirectory(cluster.paths));
   const marker = directory?.kind === 'ours' ? directory.marker : null;
   const major = marker?.major ?? (await fetchServerMajor(api));
   const psql = options.builtIn ? null : await findPsql(marker, major, context.env['PATH'] ?? '');

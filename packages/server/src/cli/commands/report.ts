@@ -99,7 +99,7 @@ async function collectSecrets(context: CommandContext, options: ReportCommandOpt
   if (findRemoteUrl(context, options) !== undefined) return environmentSecrets;
   try {
     const { paths } = await findLocalCluster(context, options, 'report');
-    const { newest, earlier } = readSecretGenerations(paths.secrets);
+    const { newest, earlier } = await readSecretGenerations(paths.secrets);
     return [
       ...environmentSecrets,
       ...[newest, ...earlier].flatMap(({ superuser, replication, router, token }) => [

@@ -52,18 +52,18 @@ export interface RestoreCommandOptions extends ServiceOptions {
  * undone and asks for confirmation. Only after that is the cluster's data replaced with the staged data.
  */
 export async function run(context: CommandContext, options: RestoreCommandOptions): Promise<ExitCode> {
-  const member = options.config === undefined ? null : loadServiceConfig(context, options, 'restore');
+  const member = options.config === undefined ? null : await loadServiceConfig(context, options, 'restore');
   let cluster = member
     ? inspectLocalCluster(member.settings.data)
     : await findLocalCluster(context, options, 'restore');
   const { paths } = cluster;
   if (member === null && isMemberOfMultiMachineCluster(paths))
     throw badOption('--config', "is missing: on several machines, name the member's configuration file");
-  requireNoManagedAdoptedServer(paths, 'restore');
+  await requireNoManagedAdoptedServer(paths, 'restore');
   const { to, before } = options;
   if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
   if (member) await requireMemberCanRestore(member);
-  for (const warning of describeDirectoriesOnOtherDisks(paths)) context.terminal.err(`${warning}\n`);
+  for (const warning of await describeDirectoriesOnOtherDisks(paths)) context.terminal.err(`${warning}\n`);
   if (to !== undefined && options.dryRun) {
     const plan = await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore'), options.backup);
     return printPlan(context, options, {
@@ -80,7 +80,7 @@ export async function run(context: CommandContext, options: RestoreCommandOption
       path: paths.root,
     });
   if (!existsSync(paths.marker)) throw new UnderstudyError('no-cluster', { path: paths.root });
-  const lock = acquireRestoreLock(paths);
+  const lock = await acquireRestoreLock(paths);
   const signal = context.trapInterrupts();
   let restoredTerm: number | null = null;
   try {
@@ -116,7 +116,7 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   } finally {
     await removeStagedRestore(paths);
     // The supervisor waits for this lock to be released before it restarts the cluster.
-    lock.release();
+    await lock.release();
   }
   if (restoredTerm !== null)
     return await waitForRestoredPrimary(paths, restoredTerm, context, options.json ?? false, signal);
@@ -130,13 +130,13 @@ async function prepareRestore(
 ): Promise<PreparedRestore> {
   const { settings } =
     member ??
-    loadSettings({
+    (await loadSettings({
       flags: {},
       env: context.env,
       cwd: context.cwd,
       command: 'restore',
       configPath: null,
-    });
+    }));
   const view = createProgressView(context.terminal);
   const stageOptions = {
     settings,

@@ -20,7 +20,7 @@ export async function run(context: CommandContext, { command, ...options }: RunO
     const api = await connectToApi(context, options, 'run');
     return await runConnectedProgram(context, await api.connectionUrl('router'), command);
   }
-  const directory = await findClusterDirectory(loadUpSettings(context, options), context.cwd);
+  const directory = await findClusterDirectory(await loadUpSettings(context, options), context.cwd);
   const wasRunning = inspectLocalCluster(directory).supervisorPid !== null;
   const flags = Object.entries(options).flatMap(([name, value]) =>
     typeof value === 'string' ? [`--${name.replaceAll(/[A-Z]/g, letter => `-${letter.toLowerCase()}`)}=${value}`] : [],

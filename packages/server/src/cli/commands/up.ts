@@ -30,20 +30,25 @@ export async function run(
       why: '`up` can only start a cluster on this machine',
       command: 'up',
     });
-  const loadedSettings = loadUpSettings(context, options);
+  const loadedSettings = await loadUpSettings(context, options);
   const { path, fallbackReason } = await chooseNewClusterDirectory(loadedSettings, context.cwd);
   if (fallbackReason !== null && !options.background)
     context.terminal.err(`The data goes to ${path}, because ${fallbackReason}.\n`);
   const json = options.json ?? false;
   let origin = parseDataOrigin(context, options);
-  if (origin !== null && hasClusterData(clusterPaths(path))) {
+  if (origin !== null && (await hasClusterData(clusterPaths(path)))) {
     if (!options.background) throw new UnderstudyError('restore-into-existing', { path });
     // This process is a detached supervisor that was killed and then restarted with its original arguments. The data
     // was already restored during the first run, so ignore the restore options.
     origin = null;
   }
   if (!options.background)
-    for (const notice of listInitialDatabaseNotices(loadedSettings, clusterPaths(path), origin !== null, context.env))
+    for (const notice of await listInitialDatabaseNotices(
+      loadedSettings,
+      clusterPaths(path),
+      origin !== null,
+      context.env,
+    ))
       context.terminal.err(`${notice}\n`);
   if (options.claimArchive && !options.background)
     await (await import('../../provision/restore.ts')).claimClusterArchive(clusterPaths(path));

@@ -76,12 +76,12 @@ export async function run(context: CommandContext, options: UpgradeCommandOption
   if (options.url ?? (options.data === undefined && context.env['UNDERSTUDY_URL'])) throw refuse(SEVERAL_MACHINES);
   const cluster = await findLocalCluster(context, options, 'upgrade');
   const { paths } = cluster;
-  const content = inspectClusterDirectory(paths);
+  const content = await inspectClusterDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
   if (!existsSync(paths.state)) throw refuse(SEVERAL_MACHINES);
-  requireNoManagedAdoptedServer(paths, 'upgrade --postgres');
+  await requireNoManagedAdoptedServer(paths, 'upgrade --postgres');
   const print = (text: string): void => (options.json ? undefined : context.terminal.err(`${text}\n`));
-  const lock = acquireRestoreLock(paths);
+  const lock = await acquireRestoreLock(paths);
   const signal = context.trapInterrupts();
   const invocation = { context, options, cluster, paths, marker: content.marker, signal, print };
   try {
@@ -89,7 +89,7 @@ export async function run(context: CommandContext, options: UpgradeCommandOption
     await rollBack(invocation);
   } finally {
     // After a rollback, the supervisor waits for this lock before it restarts the cluster.
-    lock.release();
+    await lock.release();
   }
   if (options.dryRun) return EXIT_CODES.ok;
   return await waitForRestartAndPrintConnectionInfo(cluster, context, options.json ?? false, signal);
@@ -100,7 +100,7 @@ async function upgrade(invocation: Invocation): Promise<ExitCode> {
   if (!/^1[5-9]$/.test(options.postgres!)) throw badOption('--postgres', 'it must be a major version from 15 to 19');
   const major = Number(options.postgres);
   const status = await createLocalClient(cluster).status();
-  const previous = readUpgradeRecord(paths);
+  const previous = await readUpgradeRecord(paths);
   if (previous !== null && previous.failure === undefined && !['check', 'confirm'].includes(previous.step)) {
     if (previous.to.major !== major || previous.step === 'roll-back')
       throw refuse(`the upgrade to PostgreSQL ${previous.to.major} needs --confirm or --rollback first`);
@@ -108,7 +108,7 @@ async function upgrade(invocation: Invocation): Promise<ExitCode> {
     return await awaitUpgrade(invocation);
   }
   if (major <= marker.major) throw refuse(`the cluster already runs PostgreSQL ${marker.major}`);
-  const { state } = readStateFile(paths.state);
+  const { state } = await readStateFile(paths.state);
   const blocker = findUpgradeStateBlocker(state, status.primary ?? '');
   if (blocker !== null || !status.ready) throw refuse(blocker ?? `the cluster is not healthy: ${status.summary}`);
   await removeUpgrade(paths);
@@ -116,19 +116,19 @@ async function upgrade(invocation: Invocation): Promise<ExitCode> {
     print(`Checking the upgrade from PostgreSQL ${marker.major} to ${major}…`);
     const checked = await check(invocation, major);
     if (state.archive?.to) await requireWorkingArchive(cluster);
-    for (const warning of [...checked.warnings, ...describeDirectoriesOnOtherDisks(paths)])
+    for (const warning of [...checked.warnings, ...(await describeDirectoriesOnOtherDisks(paths))])
       invocation.context.terminal.err(`${warning}\n`);
-    const steps = describeUpgrade(invocation, checked);
+    const steps = await describeUpgrade(invocation, checked);
     if (options.dryRun) {
       await removeUpgrade(paths);
       return showSteps(invocation, steps);
     }
     await requireConsent(invocation, steps, 'pauses all clients');
     // The shutdown checkpoint then has little to write while clients wait.
-    await queryRows(primaryEndpoint(paths, state), 'CHECKPOINT');
+    await queryRows(await primaryEndpoint(paths, state), 'CHECKPOINT');
     invocation.signal.throwIfAborted();
     if (findLockHolderPid(paths.lock) !== cluster.supervisorPid) throw refuse('the cluster was stopped meanwhile');
-    writeUpgradeRecord(paths, checked.record);
+    await writeUpgradeRecord(paths, checked.record);
   } catch (error) {
     await removeUpgrade(paths);
     throw error instanceof UnderstudyError ? error : refuse((error as Error).message);
@@ -138,7 +138,10 @@ async function upgrade(invocation: Invocation): Promise<ExitCode> {
   return await awaitUpgrade(invocation);
 }
 
-function check({ context, options, paths, marker, signal, print }: Invocation, major: number): Promise<CheckedUpgrade> {
+async function check(
+  { context, options, paths, marker, signal, print }: Invocation,
+  major: number,
+): Promise<CheckedUpgrade> {
   const { env, cwd } = context;
   const { provider = 'auto', binDir } = options;
   if (provider !== 'auto' && provider !== 'system' && provider !== 'conda')
@@ -149,9 +152,10 @@ function check({ context, options, paths, marker, signal, print }: Invocation, m
     major,
     provider,
     signal,
-    state: readStateFile(paths.state).state,
+    state: (await readStateFile(paths.state)).state,
     binDir: binDir === undefined ? null : resolve(cwd, binDir),
-    operatorSettings: loadSettings({ flags: {}, env, cwd, command: 'upgrade', configPath: null }).settings.postgres,
+    operatorSettings: (await loadSettings({ flags: {}, env, cwd, command: 'upgrade', configPath: null })).settings
+      .postgres,
     password: env['PGPASSWORD'],
     progress: ({ message }) => print(message),
   });
@@ -165,8 +169,11 @@ async function requireWorkingArchive(cluster: LocalCluster): Promise<void> {
     throw refuse('WAL is not being archived; `understudy status` says why');
 }
 
-function describeUpgrade({ paths }: Invocation, { record, dataBytes }: CheckedUpgrade): readonly string[] {
-  const { members, durability, archive } = readStateFile(paths.state).state;
+async function describeUpgrade(
+  { paths }: Invocation,
+  { record, dataBytes }: CheckedUpgrade,
+): Promise<readonly string[]> {
+  const { members, durability, archive } = (await readStateFile(paths.state)).state;
   const untilFirstReplica = durability.whenAlone === 'block' ? 'writes wait' : 'commits are on one server only';
   return [
     'The router lets open transactions end and makes new statements wait, each for at most routing.holdTimeoutMs.',
@@ -188,7 +195,7 @@ async function awaitUpgrade(invocation: Invocation): Promise<ExitCode> {
   print('Upgrading…');
   const requestDeadlineAtMs = performance.now() + REQUEST_TIMEOUT_MS;
   let record = await pollSupervisor(invocation, async () => {
-    const current = readUpgradeRecord(paths);
+    const current = await readUpgradeRecord(paths);
     if (current?.step === 'check' && performance.now() > requestDeadlineAtMs) {
       rmSync(paths.upgradeRecord);
       throw new UnderstudyError('upgrade-failed', { why: 'the supervisor did not begin it' });
@@ -239,7 +246,7 @@ async function gatherStatistics({ paths, signal }: Invocation, record: UpgradeRe
   if (record.step !== 'analyze') return record;
   const { provider, binDir = null, major } = record.to;
   const installation = await findOrInstallPostgres({ provider, binDir, postgresMajor: major });
-  const { host, port, user, password } = primaryEndpoint(paths, readStateFile(paths.state).state);
+  const { host, port, user, password } = await primaryEndpoint(paths, (await readStateFile(paths.state)).state);
   const { exitCode, stderr } = await runCommand(
     installation.account,
     join(installation.provider.binDirectory, 'vacuumdb'),
@@ -257,26 +264,26 @@ async function gatherStatistics({ paths, signal }: Invocation, record: UpgradeRe
     },
   );
   if (exitCode !== 0) throw new UnderstudyError('upgrade-unfinished', { why: `vacuumdb failed: ${stderr.trim()}` });
-  return writeUpgradeRecord(paths, { ...record, step: 'await-confirmation' });
+  return await writeUpgradeRecord(paths, { ...record, step: 'await-confirmation' });
 }
 
 async function confirmUpgrade(invocation: Invocation): Promise<ExitCode> {
   const { options, cluster, paths } = invocation;
-  const record = requireUnconfirmedUpgrade(paths, 'confirm');
+  const record = await requireUnconfirmedUpgrade(paths, 'confirm');
   // The old data is the only second copy until the replicas are back.
   const status = await createLocalClient(cluster).status();
   if (!status.ready) throw refuse(`the old data is kept until the cluster is healthy: ${status.summary}`);
   const steps = [`The data of PostgreSQL ${record.from.major} is deleted. A rollback is then no longer possible.`];
   if (options.dryRun) return showSteps(invocation, steps);
   await requireConsent(invocation, steps, 'deletes the data of the previous version');
-  writeUpgradeRecord(paths, { ...(await gatherStatistics(invocation, record)), step: 'confirm' });
+  await writeUpgradeRecord(paths, { ...(await gatherStatistics(invocation, record)), step: 'confirm' });
   await removeUpgrade(paths);
   return finish(invocation, `The upgrade to PostgreSQL ${record.to.major} is confirmed, and the old data is deleted.`);
 }
 
 async function rollBack(invocation: Invocation): Promise<void> {
   const { options, cluster, paths, print } = invocation;
-  const record = { rolledBackAtMs: Date.now(), ...requireUnconfirmedUpgrade(paths, 'roll-back') };
+  const record = { rolledBackAtMs: Date.now(), ...(await requireUnconfirmedUpgrade(paths, 'roll-back')) };
   const { provider, binDir = null, major } = record.from;
   await findOrInstallPostgres({ provider, binDir, postgresMajor: major });
   const steps = [
@@ -287,13 +294,13 @@ async function rollBack(invocation: Invocation): Promise<void> {
   if (options.dryRun) return void showSteps(invocation, steps);
   await requireConsent(invocation, steps, 'undoes what was committed since the upgrade');
   await stopClusterForRestore(cluster, print);
-  const rollback = writeUpgradeRecord(paths, { ...record, step: 'roll-back', rolledBackAtMs: Date.now() });
+  const rollback = await writeUpgradeRecord(paths, { ...record, step: 'roll-back', rolledBackAtMs: Date.now() });
   await recoverInterruptedUpgrade(paths);
   print(`The cluster is back on PostgreSQL ${major}. The newer data is in ${rolledBackDirectory(paths, rollback)}.`);
 }
 
-function requireUnconfirmedUpgrade(paths: ClusterPaths, step: 'confirm' | 'roll-back'): UpgradeRecord {
-  const record = readUpgradeRecord(paths);
+async function requireUnconfirmedUpgrade(paths: ClusterPaths, step: 'confirm' | 'roll-back'): Promise<UpgradeRecord> {
+  const record = await readUpgradeRecord(paths);
   if (record === null || record.failure !== undefined) throw refuse('no upgrade is waiting for a decision');
   if (isUpgradeUnconfirmed(record.step) || (record.step === step && step === 'confirm')) return record;
   throw refuse(`the upgrade is in its step "${record.step}". If the cluster is not running, \`understudy up\` ends it`);

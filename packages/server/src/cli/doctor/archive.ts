@@ -12,7 +12,7 @@ import { type DoctorCheck, failedResult, passedResult } from './check.ts';
  */
 export const checkArchiveIsWritable: DoctorCheck = async ({ loadedSettings, cluster }) => {
   const storedLocation = existsSync(cluster.paths.state)
-    ? EmbeddedStore.open(cluster.paths.state).current.state.archive?.to
+    ? (await EmbeddedStore.open(cluster.paths.state)).current.state.archive?.to
     : null;
   const archiveLocation = loadedSettings.settings.backups.to ?? storedLocation ?? null;
   if (archiveLocation === null || archiveLocation === 'none')

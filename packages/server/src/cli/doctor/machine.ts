@@ -26,12 +26,12 @@ interface ProcessReport {
 }
 
 /** Checks for glibc. The embedded and conda-forge PostgreSQL binaries are linked against glibc, which Alpine lacks. */
-export const checkLibc: DoctorCheck = ({ loadedSettings }) => {
+export const checkLibc: DoctorCheck = async ({ loadedSettings }) => {
   const { glibcVersionRuntime } = (process.report.getReport() as unknown as ProcessReport).header;
   if (process.platform !== 'linux') return passedResult('libc', 'not Linux: nothing to check');
   if (glibcVersionRuntime) return passedResult('libc', `glibc ${glibcVersionRuntime}`);
   const action = 'Install PostgreSQL 14 to 19 and use --provider system, or use an image with glibc (Debian).';
-  const [source] = listBinarySources(loadedSettings.settings);
+  const [source] = await listBinarySources(loadedSettings.settings);
   return source === 'system'
     ? passedResult('libc', 'no glibc, but it is not needed')
     : failedResult('libc', `no glibc (musl?): PostgreSQL of the provider ${source} cannot run here`, action);

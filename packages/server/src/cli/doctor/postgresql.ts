@@ -41,9 +41,9 @@ export const checkOsAccount: DoctorCheck = async () => {
  * installer is present.
  */
 export const checkPostgresBinaries: DoctorCheck = async context => {
-  const settings = effectiveSettings(context);
+  const settings = await effectiveSettings(context);
   try {
-    const installPlan = planCondaInstall(settings, await choosePostgresOsAccount());
+    const installPlan = await planCondaInstall(settings, await choosePostgresOsAccount());
     if (installPlan?.installer === null)
       return failedResult(
         'programs',
@@ -74,19 +74,19 @@ export const checkPostgresBinaries: DoctorCheck = async context => {
  * Returns the settings with which to look for PostgreSQL. If a cluster exists, they select the binaries that the
  * cluster uses. Errors in reading the cluster directory are ignored here, because `checkDataDirectory` reports them.
  */
-function effectiveSettings({ loadedSettings, cluster }: DoctorContext): Settings {
+async function effectiveSettings({ loadedSettings, cluster }: DoctorContext): Promise<Settings> {
   try {
-    const content = inspectClusterDirectory(cluster.paths);
+    const content = await inspectClusterDirectory(cluster.paths);
     return content.kind === 'ours' ? withRecordedBinaries(loadedSettings, content.marker) : loadedSettings.settings;
   } catch {
     return loadedSettings.settings;
   }
 }
 
-export const checkDataDirectory: DoctorCheck = ({ cluster }) => {
+export const checkDataDirectory: DoctorCheck = async ({ cluster }) => {
   const { paths, supervisorPid } = cluster;
   try {
-    const { kind } = inspectClusterDirectory(paths);
+    const { kind } = await inspectClusterDirectory(paths);
     if (kind === 'new') return passedResult('data', `${paths.root} is empty or new`);
     return passedResult(
       'data',
@@ -142,7 +142,7 @@ async function checkListener(
       'Read the newest lines in its log directory.',
     );
   }
-  const port = preferredPort(context, key);
+  const port = await preferredPort(context, key);
   if (await isPortFree(host, port)) return passedResult(name, `${port} on ${host} is free`);
   return warningResult(
     name,
@@ -155,10 +155,10 @@ async function checkListener(
  * Returns the port that `up` would try first: the configured port, or else the port that the cluster used last time, or
  * else the default.
  */
-function preferredPort({ loadedSettings, cluster }: DoctorContext, key: 'port' | 'httpPort'): number {
+async function preferredPort({ loadedSettings, cluster }: DoctorContext, key: 'port' | 'httpPort'): Promise<number> {
   if (loadedSettings.sources.has(key)) return loadedSettings.settings[key];
   try {
-    const content = inspectClusterDirectory(cluster.paths);
+    const content = await inspectClusterDirectory(cluster.paths);
     return content.kind === 'ours' ? content.marker[key] : loadedSettings.settings[key];
   } catch {
     return loadedSettings.settings[key];

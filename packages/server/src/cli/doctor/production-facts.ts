@@ -18,7 +18,7 @@ export async function gatherProductionFacts(
   const client = await connectToApi(context, options, 'doctor');
   const status = await client.status();
   const isRemote = options.url !== undefined || (options.data === undefined && Boolean(context.env['UNDERSTUDY_URL']));
-  const directory = isRemote ? null : inspectClusterDirectory(clusterPaths(status.dataDirectory));
+  const directory = isRemote ? null : await inspectClusterDirectory(clusterPaths(status.dataDirectory));
   return {
     status,
     usage: await client.resourceUsage(),

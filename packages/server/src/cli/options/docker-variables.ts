@@ -18,11 +18,15 @@ export const IGNORED_DOCKER_VARIABLES: readonly string[] = [
 ];
 
 /** Understudy's own variables take precedence. NAME_FILE names a file with the value. Throws `bad-config`. */
-export function withDockerVariables({ env, cwd }: Pick<CommandContext, 'env' | 'cwd'>): CommandContext['env'] {
-  const readValue = (name: string): string | undefined => {
+export async function withDockerVariables({
+  env,
+  cwd,
+}: Pick<CommandContext, 'env' | 'cwd'>): Promise<CommandContext['env']> {
+  const readValue = async (name: string): Promise<string | undefined> => {
     const file = env[`${name}_FILE`];
-    return env[name] || (file ? readReferencedFile(resolve(cwd, file)).replace(/[\r\n]+$/, '') : undefined);
+    return env[name] || (file ? (await readReferencedFile(resolve(cwd, file))).replace(/[\r\n]+$/, '') : undefined);
   };
-  const entries = Object.entries(OWN_NAMES).map(([name, ownName]) => [ownName, env[ownName] || readValue(name)]);
-  return { ...env, ...Object.fromEntries(entries) };
+  const result = { ...env };
+  for (const [name, ownName] of Object.entries(OWN_NAMES)) result[ownName] ||= await readValue(name);
+  return result;
 }

@@ -69,13 +69,13 @@ function parseAddressesOption(option: string, text: string, defaultPort?: number
  * Loads the configuration of a proxy for external servers. Throws `bad-option`, `bad-config`, `unknown-key` or
  * `bad-usage`.
  */
-export function loadExternalProxyConfig(
+export async function loadExternalProxyConfig(
   context: CommandContext,
   options: ProxyCommandOptions,
   source: ServerDiscoveryConfig,
-): { readonly config: ExternalProxyConfig; readonly loadedSettings: LoadedSettings } {
+): Promise<{ readonly config: ExternalProxyConfig; readonly loadedSettings: LoadedSettings }> {
   const { port, host, consistency, tlsMode, tlsCert, tlsKey, tlsClientCa } = options;
-  const loadedSettings = loadSettings({
+  const loadedSettings = await loadSettings({
     flags: {
       port,
       host,
@@ -98,7 +98,7 @@ export function loadExternalProxyConfig(
   const config = {
     source,
     router: { user: options.routerUser ?? ROUTER_ROLE, password, database: options.routerDatabase ?? 'postgres' },
-    passwords: options.users === undefined ? null : readUsersFile(resolve(context.cwd, options.users)),
+    passwords: options.users === undefined ? null : await readUsersFile(resolve(context.cwd, options.users)),
     settings: { ...loadedSettings.settings, data: resolve(context.cwd, loadedSettings.settings.data) },
     listenFd: null,
     file: loadedSettings.configPath,

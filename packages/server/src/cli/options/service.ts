@@ -13,18 +13,18 @@ export interface ServiceOptions extends CommonCliOptions {
 }
 
 /** Loads the file named by --config or UNDERSTUDY_CONFIG. Throws `bad-usage`, `bad-config` or `unknown-key`. */
-export function loadServiceConfig(
+export async function loadServiceConfig(
   context: CommandContext,
   options: ServiceOptions,
   command: 'member' | 'proxy' | 'adopt' | 'restore' | 'fork',
-): ServiceSettings {
+): Promise<ServiceSettings> {
   const file = options.config ?? context.env['UNDERSTUDY_CONFIG'];
   if (!file)
     throw new UnderstudyError('bad-usage', {
       why: 'A configuration file is missing',
       help: `understudy ${command} --help`,
     });
-  return loadServiceSettings(context.cwd, file, context.env);
+  return await loadServiceSettings(context.cwd, file, context.env);
 }
 
 /** Creates the context of a service, which logs to stderr and stops on SIGINT or SIGTERM. */

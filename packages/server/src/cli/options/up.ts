@@ -49,9 +49,9 @@ export interface UpOptions extends CommonCliOptions {
   readonly background?: boolean;
 }
 
-export function loadUpSettings(context: CommandContext, options: UpOptions): LoadedSettings {
+export async function loadUpSettings(context: CommandContext, options: UpOptions): Promise<LoadedSettings> {
   const { data, port, httpPort, host, httpHost, replicas, durability, consistency, provider, binDir } = options;
-  return loadSettings({
+  return await loadSettings({
     flags: {
       data,
       port,
@@ -81,7 +81,7 @@ export function loadUpSettings(context: CommandContext, options: UpOptions): Loa
       'tls.key': options.tlsKey,
       'tls.clientCa': options.tlsClientCa,
     },
-    env: withDockerVariables(context),
+    env: await withDockerVariables(context),
     cwd: context.cwd,
     command: 'up',
     configPath: options.config ?? null,

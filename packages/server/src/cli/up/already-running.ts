@@ -45,7 +45,7 @@ export async function handleAlreadyRunningCluster(
     });
   const client = new ApiClient(apiUrl(runtime), runtime.token);
   context.terminal.err(`This cluster is already running (supervisor process ${runtime.pid}).\n`);
-  requireNoRestartNeeded(loadedSettings, directory, runtime);
+  await requireNoRestartNeeded(loadedSettings, directory, runtime);
   warnAboutIgnoredPorts(loadedSettings, runtime, context);
   if (loadedSettings.sources.get('replicas') === 'flag')
     await addMissingReplicas(client, loadedSettings.settings.replicas, context);
@@ -69,12 +69,12 @@ async function waitUntilReadyOrStalled(client: ApiClient): Promise<void> {
  * Throws `needs-restart` if a flag changes a setting that takes effect only when the cluster starts. Without this
  * check, the flag would be silently ignored.
  */
-function requireNoRestartNeeded(
+async function requireNoRestartNeeded(
   { settings, sources }: LoadedSettings,
   directory: string,
   { router }: RuntimeFileContents,
-): void {
-  const { archive, durability } = readStateFile(clusterPaths(directory).state).state;
+): Promise<void> {
+  const { archive, durability } = (await readStateFile(clusterPaths(directory).state)).state;
   const options = [
     {
       option: '--backups-to',

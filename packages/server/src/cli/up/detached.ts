@@ -33,8 +33,8 @@ export async function startDetached(
   args: readonly string[] = process.argv.slice(2),
 ): Promise<ExitCode> {
   const paths = clusterPaths(directory);
-  inspectClusterDirectory(paths);
-  ensureTraversableDirectory(paths.log);
+  await inspectClusterDirectory(paths);
+  await ensureTraversableDirectory(paths.log);
   const logFile = join(paths.log, 'supervisor.log');
   const view = createProgressView(context.terminal);
   const child = spawnSupervisor(args, logFile);

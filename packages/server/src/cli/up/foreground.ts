@@ -31,7 +31,7 @@ export interface ForegroundOptions {
   /** Where a new cluster gets its initial data. Null if the cluster starts empty. */
   readonly origin: DataOrigin | null;
   /** Reads the settings again. */
-  readonly reloadSettings: () => LoadedSettings;
+  readonly reloadSettings: () => Promise<LoadedSettings>;
 }
 
 /**
@@ -49,7 +49,7 @@ export async function runForeground(
   await runSupervisorOnce({ loadedSettings, directory, context, options, interruptSignal });
   while (await waitForRequestedRestart(clusterPaths(directory), interruptSignal))
     await runSupervisorOnce({
-      loadedSettings: withoutBinarySettings(reloadSettingsOrKeepPrevious(loadedSettings, options)),
+      loadedSettings: withoutBinarySettings(await reloadSettingsOrKeepPrevious(loadedSettings, options)),
       directory,
       context,
       options: { ...options, origin: null },
@@ -61,12 +61,12 @@ export async function runForeground(
  * Reloads the settings. If the configuration file has become unreadable, returns the previous settings, so that the
  * cluster still restarts.
  */
-function reloadSettingsOrKeepPrevious(
+async function reloadSettingsOrKeepPrevious(
   previousSettings: LoadedSettings,
   { reloadSettings }: ForegroundOptions,
-): LoadedSettings {
+): Promise<LoadedSettings> {
   try {
-    return reloadSettings();
+    return await reloadSettings();
   } catch {
     return previousSettings;
   }
@@ -121,7 +121,7 @@ async function runSupervisorOnce({
     reloadOnSignalOrFileChange(
       loadedSettings.configPath ?? resolve(context.cwd, DEFAULT_CONFIG_FILE),
       runEnded.signal,
-      cause => void supervisor.reload(() => options.reloadSettings().settings, cause),
+      cause => void supervisor.reload(async () => (await options.reloadSettings()).settings, cause),
     );
     await Promise.race([
       announceWhenHealthy(supervisor, loadedSettings.settings, context, options, () => view.end()),

@@ -15,15 +15,16 @@ const LOGIN_KEYS = ['user', 'password', 'database'] as const;
  * Returns the sentences to print. Throws `bad-option` if one of the flags is combined with data from elsewhere
  * (`hasOrigin`, or a standby cluster).
  */
-export function listInitialDatabaseNotices(
+export async function listInitialDatabaseNotices(
   { settings, sources }: LoadedSettings,
   paths: ClusterPaths,
   hasOrigin: boolean,
   env: CommandContext['env'],
-): readonly string[] {
+): Promise<readonly string[]> {
   if (existsSync(paths.state)) {
     const given = LOGIN_KEYS.filter(key => settings[key] !== null);
-    const differing = given.filter(key => settings[key] !== selectApplicationLogin(readSecrets(paths.secrets))[key]);
+    const login = given.length === 0 ? null : selectApplicationLogin(await readSecrets(paths.secrets));
+    const differing = given.filter(key => settings[key] !== login?.[key]);
     return [
       ...differing.map(key => `The cluster exists and keeps its ${key}: the given one applies only to a new cluster.`),
       ...(settings.init === null ? [] : [`The cluster exists, so the SQL in ${settings.init} is not run.`]),

@@ -1,17 +1,16 @@
 // Administrative connections to a PostgreSQL server, used by agents and commands. They have hard timeouts, try fallback
 // logins and databases, ignore user-defined session defaults, and translate driver errors into PostgresError codes.
 
-import { readFileSync } from 'node:fs';
 import type { Socket } from 'node:net';
-import type { ConnectionOptions as TlsConnectionOptions } from 'node:tls';
 import { getInternalSessionSettings, type SourceTlsSettings } from '@understudy/core/cluster';
 import pg from 'pg';
-import { monotonicMs } from '../../waiting.ts';
+import { monotonicMs, raceTimeout } from '../../waiting.ts';
 import type { OsAccount } from '../os/account.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { formatSessionOptions } from './conninfo.ts';
 import { AGENT_DATABASE, DEFAULT_SUPERUSER, type RoleCredentials } from './credentials.ts';
 import type { TlsFilePaths } from './tls-files.ts';
+import { loadTlsOptions, type TlsOptions } from './tls-options.ts';
 import { createPeerAuthSocket } from './unix-socket.ts';
 
 /** The address and login for an administrative connection to a server. */
@@ -113,6 +112,7 @@ export async function withConnection<T>(
  * Databases to try, in order, so that the agent can still connect if one of them is dropped or disallows connections.
  */
 const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'template1'];
+const TLS_FILES_TIMEOUT_MS = 60_000;
 
 /**
  * Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If the
@@ -120,12 +120,16 @@ const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'templat
  */
 export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<ReusableConnection> {
   const deadlineAtMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
+  const tlsTimeoutMs = options.timeoutMs ?? TLS_FILES_TIMEOUT_MS;
   let firstError: unknown = null;
   const { fallbacks = [], ...preferred } = endpoint;
   const databases = endpoint.database === undefined ? LOGIN_DATABASES : [endpoint.database];
   for (const candidate of [preferred, ...fallbacks.map(other => ({ ...preferred, isSuperuser: false, ...other }))]) {
+    const ssl = candidate.tls ? await raceTimeout(loadTlsOptions(candidate.tls), tlsTimeoutMs) : false;
+    if (ssl === null)
+      throw new PostgresError('server-unresponsive', `the TLS files could not be read within ${tlsTimeoutMs} ms`);
     for (const database of databases) {
-      const connection = new ReusableConnection(candidate, database, options.applicationName);
+      const connection = new ReusableConnection(candidate, ssl, database, options.applicationName);
       const timeoutMs = deadlineAtMs === null ? null : Math.max(1, deadlineAtMs - monotonicMs());
       try {
         await connection.runWithTimeout({ ...options, timeoutMs }, () => connection.connect());
@@ -162,11 +166,11 @@ class ReusableConnection implements Connection {
   #abortReason: unknown = null;
   #isBroken = false;
 
-  constructor(endpoint: Endpoint, database: string, applicationName: string = ADMIN_APPLICATION_NAME) {
+  constructor(endpoint: Endpoint, ssl: TlsOptions, database: string, applicationName: string = ADMIN_APPLICATION_NAME) {
     this.#endpoint = endpoint;
     this.login = { user: endpoint.user ?? DEFAULT_SUPERUSER, password: endpoint.password, database };
     this.socket = createPeerAuthSocket(endpoint.peerAccount ?? null);
-    this.client = createPgClient(endpoint, database, applicationName, this.socket);
+    this.client = createPgClient(endpoint, ssl, database, applicationName, this.socket);
     // The error needs no further handling here, because the query in progress, if any, rejects with it.
     this.client.on('error', () => {
       this.#isBroken = true;
@@ -252,18 +256,20 @@ const SUPERUSER_SESSION_SETTINGS = {
   log_min_duration_statement: '-1',
 };
 
-function createPgClient(endpoint: Endpoint, database: string, applicationName: string, socket: Socket): pg.Client {
+function createPgClient(
+  endpoint: Endpoint,
+  ssl: TlsOptions,
+  database: string,
+  applicationName: string,
+  socket: Socket,
+): pg.Client {
   const config: pg.ClientConfig & { replication: string } = {
     host: endpoint.host,
     port: endpoint.port,
     user: endpoint.user ?? DEFAULT_SUPERUSER,
     password: endpoint.password,
     database,
-    ssl: endpoint.tls
-      ? 'mode' in endpoint.tls
-        ? sourceClusterTlsOptions(endpoint.tls)
-        : memberTlsOptions(endpoint.tls)
-      : false,
+    ssl,
     application_name: applicationName,
     options: formatSessionOptions({
       client_encoding: 'UTF8',
@@ -275,35 +281,6 @@ function createPgClient(endpoint: Endpoint, database: string, applicationName: s
     stream: () => socket,
   };
   return new pg.Client(config);
-}
-
-/**
- * Mirrors the TLS settings of replication (see memberTlsConnectionOptions): any certificate signed by the cluster's CA
- * identifies a machine of the cluster, so the host name is not checked.
- */
-function memberTlsOptions({ ca, cert, key }: TlsFilePaths): TlsConnectionOptions {
-  return {
-    ca: readFileSync(ca, 'utf8'),
-    cert: readFileSync(cert, 'utf8'),
-    key: readFileSync(key, 'utf8'),
-    minVersion: 'TLSv1.2',
-    checkServerIdentity: () => undefined,
-  };
-}
-
-/**
- * Returns the TLS options for a libpq sslmode, as used for the source of a standby cluster. As in libpq, `require`
- * verifies the server's certificate only if `rootCert` is given.
- */
-function sourceClusterTlsOptions({ mode, rootCert, cert, key }: SourceTlsSettings): TlsConnectionOptions | false {
-  if (mode === 'disable') return false;
-  return {
-    ...(rootCert === null ? {} : { ca: readFileSync(rootCert, 'utf8') }),
-    ...(cert === null || key === null ? {} : { cert: readFileSync(cert, 'utf8'), key: readFileSync(key, 'utf8') }),
-    minVersion: 'TLSv1.2',
-    ...(mode === 'require' && rootCert === null ? { rejectUnauthorized: false } : {}),
-    ...(mode === 'verify-full' ? {} : { checkServerIdentity: () => undefined }),
-  };
 }
 
 function unresponsiveError({ host, port }: Endpoint, timeoutMs: number): PostgresError {

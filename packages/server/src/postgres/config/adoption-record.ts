@@ -1,13 +1,12 @@
 // Reads and writes adopted.json. The file marks a member as an adopted server (an existing server that Understudy took
 // over), and records what `understudy release` needs to hand the server back.
 
-import { existsSync } from 'node:fs';
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
-import { writeFileAtomically } from '../os/files.ts';
+import { isAccessible, writeFileAtomically } from '../os/files.ts';
 import type { AdoptionRecord } from './adoption-record-schema.ts';
 
 export type { AdoptionRecord };
@@ -27,13 +26,13 @@ export async function readAdoptionRecord(memberDirectory: string): Promise<Adopt
 }
 
 /** True if the member has an adoption record. */
-export function isAdopted(memberDirectory: string): boolean {
-  return existsSync(recordPath(memberDirectory));
+export async function isAdopted(memberDirectory: string): Promise<boolean> {
+  return await isAccessible(recordPath(memberDirectory));
 }
 
 /** Returns the member's data directory, whether or not its server was adopted. Throws `state-corrupt`. */
 export async function resolveDataDirectory(memberDirectory: string): Promise<string> {
-  const record = isAdopted(memberDirectory) ? await readAdoptionRecord(memberDirectory) : null;
+  const record = (await isAdopted(memberDirectory)) ? await readAdoptionRecord(memberDirectory) : null;
   return record?.dataDirectory ?? join(memberDirectory, 'data');
 }
 

@@ -2,7 +2,6 @@
 // manifest.
 
 import { createHash } from 'node:crypto';
-import { closeSync, fchownSync, openSync, writeFileSync } from 'node:fs';
 import { mkdir, open, symlink } from 'node:fs/promises';
 import { dirname, join, normalize } from 'node:path';
 import type { Readable } from 'node:stream';
@@ -24,6 +23,8 @@ export type TarEntryIterator = ReturnType<Extract[typeof Symbol.asyncIterator]>;
  * Files up to this size are written in one call. That covers nearly all of the thousand or so files in a new cluster.
  */
 const SMALL_FILE_BYTES = 256 * 1024;
+/** A call spends most of its time on the way to and from the thread pool, so several files are written at once. */
+const SMALL_FILES_AT_ONCE = 4;
 
 /**
  * Unpacks a tar stream into `directory` without fsync, and returns the digest of every file by path. `tablespacePaths`
@@ -38,6 +39,12 @@ export async function unpackArchive(
 ): Promise<Map<string, FileDigest>> {
   const digests = new Map<string, FileDigest>();
   const blockWriter = new BlockWriter();
+  const smallFiles = new Map<string, Buffer>();
+  const writeSmallFiles = async (): Promise<void> => {
+    const writes = [...smallFiles].map(([path, bytes]) => writeSmallFile(account, path, bytes));
+    smallFiles.clear();
+    await Promise.all(writes).finally(() => Promise.allSettled(writes));
+  };
   const entries = 'next' in archive ? archive : archive[Symbol.asyncIterator]();
   for await (const entry of { [Symbol.asyncIterator]: () => entries }) {
     const oid =
@@ -57,14 +64,15 @@ export async function unpackArchive(
       continue;
     }
     const content = entry as AsyncIterable<Buffer>;
-    const isSmall = entry.header.size <= SMALL_FILE_BYTES;
-    digests.set(
-      path,
-      isSmall
-        ? writeSmallFile(account, target, await readAll(content))
-        : await writeLargeFile(account, target, content, blockWriter),
-    );
+    if (entry.header.size > SMALL_FILE_BYTES) {
+      digests.set(path, await writeLargeFile(account, target, content, blockWriter));
+      continue;
+    }
+    const bytes = await readAll(content);
+    digests.set(path, { size: bytes.length, sha256: createHash('sha256').update(bytes).digest('hex') });
+    if (smallFiles.set(target, bytes).size === SMALL_FILES_AT_ONCE) await writeSmallFiles();
   }
+  await writeSmallFiles();
   return digests;
 }
 
@@ -129,19 +137,14 @@ async function readAll(content: AsyncIterable<Buffer>): Promise<Buffer> {
   return Buffer.concat(chunks);
 }
 
-/**
- * Writes synchronously, because the four system calls only touch the page cache. Going through Node.js's thread pool
- * would make the calls twenty times slower.
- */
-function writeSmallFile(account: OsAccount | null, path: string, content: Buffer): FileDigest {
-  const fd = openSync(path, 'w', 0o600);
+async function writeSmallFile(account: OsAccount | null, path: string, content: Buffer): Promise<void> {
+  const file = await open(path, 'w', 0o600);
   try {
-    if (account) fchownSync(fd, account.uid, account.gid);
-    writeFileSync(fd, content);
+    if (account) await file.chown(account.uid, account.gid);
+    await file.writeFile(content);
   } finally {
-    closeSync(fd);
+    await file.close();
   }
-  return { size: content.length, sha256: createHash('sha256').update(content).digest('hex') };
 }
 
 async function writeLargeFile(

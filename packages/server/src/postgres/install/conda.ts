@@ -1,12 +1,12 @@
 // Installs PostgreSQL from conda-forge with micromamba, mamba or conda.
 
-import { existsSync } from 'node:fs';
 import { mkdir, readlink, realpath, rename, rm, symlink } from 'node:fs/promises';
 import { basename, delimiter, dirname, join } from 'node:path';
 import { userCacheDirectory } from '../../startup/cache.ts';
 import type { OsAccount } from '../os/account.ts';
 import { type CommandResult, runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
+import { isAccessible } from '../os/files.ts';
 
 /** The supported installers, in order of preference. All three take the same arguments. */
 const INSTALLERS = ['micromamba', 'mamba', 'conda'];
@@ -21,9 +21,11 @@ export function condaEnvironmentPath(major: number, account: OsAccount | null): 
 }
 
 /** Returns the first known installer that is on the PATH, or null. */
-export function findCondaInstaller(): string | null {
+export async function findCondaInstaller(): Promise<string | null> {
   const directories = (process.env['PATH'] ?? '').split(delimiter).filter(directory => directory !== '');
-  return INSTALLERS.find(name => directories.some(directory => existsSync(join(directory, name)))) ?? null;
+  for (const name of INSTALLERS)
+    for (const directory of directories) if (await isAccessible(join(directory, name))) return name;
+  return null;
 }
 
 /**
@@ -33,7 +35,7 @@ export function findCondaInstaller(): string | null {
 export async function ensureCondaBinaries(major: number, account: OsAccount | null): Promise<string> {
   const environment = condaEnvironmentPath(major, account);
   const binDirectory = join(environment, 'bin');
-  if (!existsSync(join(binDirectory, 'postgres'))) await installInto(environment, `postgresql=${major}`);
+  if (!(await isAccessible(join(binDirectory, 'postgres')))) await installInto(environment, `postgresql=${major}`);
   return binDirectory;
 }
 
@@ -72,7 +74,7 @@ export async function installCondaPackage(environment: string, name: string): Pr
 }
 
 async function runInstaller(command: readonly string[], directory: string, packageSpec: string): Promise<void> {
-  const installer = findCondaInstaller();
+  const installer = await findCondaInstaller();
   if (installer === null) {
     const reason = `none of ${INSTALLERS.join(', ')} is installed, and one of them is needed for --provider conda`;
     throw new PostgresError('binaries-not-found', reason);

@@ -2,7 +2,6 @@
 // cases, reports when the postmaster exits.
 
 import { spawn } from 'node:child_process';
-import { existsSync } from 'node:fs';
 import { readdir, realpath, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatSocketDirectories, isSocketFile, socketDirectory } from '../client/unix-socket.ts';
@@ -12,6 +11,7 @@ import type { PostgresProvider } from '../install/provider.ts';
 import type { OsAccount } from '../os/account.ts';
 import { postgresEnvironment, spawnOptionsForAccount } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
+import { filterAccessible } from '../os/files.ts';
 import { findProcess, listServerProcesses, type ProcessInfo } from '../os/processes.ts';
 import { openPostmasterLog } from './log-file.ts';
 
@@ -49,8 +49,8 @@ export async function spawnPostmaster(
   await removeSocketAndLockFiles(paths.memberDirectory);
   const memberSocketDirectory = socketDirectory(paths.memberDirectory);
   // A missing directory, such as one under /run after a reboot, would keep the server from starting.
-  const existingDirectories = extraSocketDirectories.filter(
-    directory => directory !== memberSocketDirectory && existsSync(directory),
+  const existingDirectories = await filterAccessible(
+    extraSocketDirectories.filter(directory => directory !== memberSocketDirectory),
   );
   const socketDirectories = formatSocketDirectories(
     memberSocketDirectory === null ? existingDirectories : [memberSocketDirectory, ...existingDirectories],

@@ -2,10 +2,10 @@
 // runs as. If it is null, file ownership is not changed.
 
 import { execFile } from 'node:child_process';
-import { randomBytes } from 'node:crypto';
-import { chmod, type FileHandle, mkdir, open, readdir, rename, rm, stat, writeFile } from 'node:fs/promises';
+import { access, chmod, mkdir, open, readdir, stat } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
+import { replaceFile, syncDirectory } from '../../atomic-file.ts';
 import { chownToAccount, type OsAccount } from './account.ts';
 import { withSystemPath } from './command.ts';
 import { errnoOf } from './errors.ts';
@@ -19,22 +19,7 @@ export async function writeFileAtomically(
   path: string,
   content: string | Buffer,
 ): Promise<void> {
-  const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
-  try {
-    const file = await open(tempPath, 'wx', 0o600);
-    try {
-      await file.writeFile(content);
-      await file.sync();
-    } finally {
-      await file.close();
-    }
-    await chownToAccount(account, tempPath);
-    await rename(tempPath, path);
-  } catch (error) {
-    await rm(tempPath, { force: true });
-    throw error;
-  }
-  await syncDirectory(dirname(path));
+  await replaceFile(path, content, { owner: account });
 }
 
 /**
@@ -45,33 +30,10 @@ export async function writeFileAtomically(
  * Use it only for files that are rewritten at every server start.
  */
 export async function replaceFileWithoutFsync(account: OsAccount | null, path: string, content: string): Promise<void> {
-  const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
-  try {
-    await writeFile(tempPath, content, { mode: 0o600, flag: 'wx' });
-    await chownToAccount(account, tempPath);
-    await rename(tempPath, path);
-  } catch (error) {
-    await rm(tempPath, { force: true });
-    throw error;
-  }
+  await replaceFile(path, content, { owner: account, isDurable: false });
 }
 
-/** Makes creations, renames and removals in a directory durable. */
-export async function syncDirectory(path: string): Promise<void> {
-  let directory: FileHandle;
-  try {
-    directory = await open(path, 'r');
-  } catch (error) {
-    // Windows cannot open directories, and does not need this sync.
-    if (errnoOf(error) === 'EISDIR' || errnoOf(error) === 'EPERM') return;
-    throw error;
-  }
-  try {
-    await directory.sync();
-  } finally {
-    await directory.close();
-  }
-}
+export { syncDirectory };
 
 /**
  * Creates a directory that only the account may enter. Missing parent directories are created with mode 0711, so that
@@ -103,6 +65,21 @@ export async function exists(path: string): Promise<boolean> {
     if (errnoOf(error) === 'ENOENT' || errnoOf(error) === 'ENOTDIR') return false;
     throw error;
   }
+}
+
+/** Like `exists`, but returns false after any error. */
+export function isAccessible(path: string): Promise<boolean> {
+  return access(path).then(
+    () => true,
+    () => false,
+  );
+}
+
+/** Returns those of the paths that are accessible, in their order. */
+export async function filterAccessible(paths: readonly string[]): Promise<string[]> {
+  const found: string[] = [];
+  for (const path of paths) if (await isAccessible(path)) found.push(path);
+  return found;
 }
 
 /**

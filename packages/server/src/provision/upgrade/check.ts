@@ -1,7 +1,6 @@
 // The first step of a major upgrade, which runs while the cluster serves clients: finds the programs, creates the new
 // version's empty data directory, and checks that the data can be moved into it.
 
-import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { type ClusterState, type PostgresSettings, type Settings } from '@understudy/core/cluster';
 import { listUpgradeBlockers } from '@understudy/core/failover';
@@ -20,6 +19,7 @@ import {
 } from '../../postgres/datadir/pg-upgrade.ts';
 import { memberPaths } from '../../postgres/formats/layout.ts';
 import { chownToAccount } from '../../postgres/os/account.ts';
+import { isAccessible } from '../../postgres/os/files.ts';
 import {
   binarySettingsFromMarker,
   describeBinariesForMarker,
@@ -55,11 +55,11 @@ export interface CheckedUpgrade {
 export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgrade> {
   const { paths, marker, state, major, signal } = request;
   const member = state.rule!.primary;
-  const endpoint = primaryEndpoint(paths, state);
+  const endpoint = await primaryEndpoint(paths, state);
   await requireNothingLeftBehind(paths, state);
   const { format, dataBytes } = await inspectPrimary(endpoint);
   const memberCount = Object.keys(state.members).length;
-  requireDiskSpace(paths.root, memberCount, dataBytes + measureLinkedWal(paths) / memberCount);
+  await requireDiskSpace(paths.root, memberCount, dataBytes + (await measureLinkedWal(paths)) / memberCount);
   const installation = await findInstallationWithTools(request, major);
   const old =
     marker.provider === 'embedded'
@@ -69,8 +69,8 @@ export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgr
   const { operatorSettings } = request;
   const options = { ...installation, operatorSettings, signal, method: 'major-upgrade' } as const;
   const warnings = await requireCompatibleInstallation(endpoint, options, () => undefined, Error);
-  const target = buildTargetSpec(paths, member, installation, operatorSettings);
-  ensureTraversableDirectory(target.paths.memberDirectory);
+  const target = await buildTargetSpec(paths, member, installation, operatorSettings);
+  await ensureTraversableDirectory(target.paths.memberDirectory);
   await chownToAccount(target.account, target.paths.memberDirectory);
   await initializeUpgradeTarget(target, format);
   const oldDataDirectory = memberPaths(memberDirectory(paths, member)).dataDirectory;
@@ -90,12 +90,12 @@ export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgr
 
 /** Throws an error that names the parts of the running cluster that the upgraded one would lack. */
 export async function requireNothingLeftBehind(paths: ClusterPaths, state: ClusterState): Promise<void> {
-  const list = (sql: string): Promise<readonly string[]> => queryColumn(primaryEndpoint(paths, state), sql);
+  const list = async (sql: string): Promise<readonly string[]> => queryColumn(await primaryEndpoint(paths, state), sql);
   const blockers = listUpgradeBlockers({
     logicalSlots: await list("SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'"),
     subscriptions: await list('SELECT subname FROM pg_subscription'),
     tablespaces: await list("SELECT spcname FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')"),
-    mountPoints: listDirectoriesOnOtherDisks(paths).flatMap(({ path, linkTarget }) =>
+    mountPoints: (await listDirectoriesOnOtherDisks(paths)).flatMap(({ path, linkTarget }) =>
       linkTarget === null ? path : [],
     ),
   });
@@ -103,9 +103,9 @@ export async function requireNothingLeftBehind(paths: ClusterPaths, state: Clust
 }
 
 /** Returns the agent role's login to the primary. */
-export function primaryEndpoint(paths: ClusterPaths, { rule, members }: ClusterState): Endpoint {
+export async function primaryEndpoint(paths: ClusterPaths, { rule, members }: ClusterState): Promise<Endpoint> {
   const { host, port } = members[rule!.primary]!;
-  return { host, port, protocol: 'sql', ...superuserLoginWithFallbacks(readSecrets(paths.secrets)) };
+  return { host, port, protocol: 'sql', ...superuserLoginWithFallbacks(await readSecrets(paths.secrets)) };
 }
 
 /** Runs one statement, and returns its rows. */
@@ -118,7 +118,7 @@ async function findInstallationWithTools(
   { provider, binDir, marker, progress }: UpgradeRequest,
   major: number,
 ): Promise<FoundInstallation> {
-  const sources = listBinarySources({ provider, binDir, postgresMajor: major })
+  const sources = (await listBinarySources({ provider, binDir, postgresMajor: major }))
     .filter(source => source !== 'embedded')
     .toSorted((a, b) => Number(b === marker.provider) - Number(a === marker.provider));
   const problems = ['the npm build lacks them'];
@@ -126,7 +126,7 @@ async function findInstallationWithTools(
     try {
       const found = await findOrInstallPostgres({ provider: source, binDir, postgresMajor: major }, progress);
       const { binDirectory, version } = found.provider;
-      if (version.major === major && existsSync(join(binDirectory, 'pg_upgrade'))) return found;
+      if (version.major === major && (await isAccessible(join(binDirectory, 'pg_upgrade')))) return found;
       problems.push(`${binDirectory} has ${version.major === major ? 'no pg_upgrade' : `PostgreSQL ${version.text}`}`);
     } catch (error) {
       problems.push((error as Error).message.replace(/\.$/, ''));

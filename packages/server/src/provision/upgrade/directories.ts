@@ -1,8 +1,7 @@
 // The changes that a major upgrade makes to a cluster's directory: swap, roll back and discard. Each can be repeated
 // after a crash at any point.
 
-import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
-import { rm } from 'node:fs/promises';
+import { readdir, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { stringifyWithLsns } from '@understudy/core/cluster';
 import { buildRolledBackState, buildUpgradedState, decideUpgradeRecovery } from '@understudy/core/failover';
@@ -17,7 +16,7 @@ import { transferWalLocations } from '../../cluster-dir/other-disks.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { memberPaths } from '../../postgres/formats/layout.ts';
 import { killLeftoverServer, removeMemberDirectory } from '../../postgres/instance/fence.ts';
-import { syncDirectory } from '../../postgres/os/files.ts';
+import { isAccessible, syncDirectory } from '../../postgres/os/files.ts';
 import { writeFileDurably } from '../../store/durable-file.ts';
 import { EmbeddedStore, readStateFile } from '../../store/embedded.ts';
 import { type RecordedBinaries, readUpgradeRecord, type UpgradeRecord, writeUpgradeRecord } from './record.ts';
@@ -31,13 +30,13 @@ export const rolledBackDirectory = ({ preRestore }: ClusterPaths, { to, rolledBa
 
 /** Completes or undoes an interrupted upgrade, so that the cluster can start. Throws `already-running`. */
 export async function recoverInterruptedUpgrade(paths: ClusterPaths): Promise<void> {
-  if (!existsSync(paths.upgradeRecord)) return;
-  const lock = lockDirectory(paths.lock);
+  if (!(await isAccessible(paths.upgradeRecord))) return;
+  const lock = await lockDirectory(paths.lock);
   try {
-    const store = EmbeddedStore.open(paths.state);
-    await recoverUpgrade(paths, store, readUpgradeRecord(paths)!).finally(() => store.close());
+    const store = await EmbeddedStore.open(paths.state);
+    await recoverUpgrade(paths, store, (await readUpgradeRecord(paths))!).finally(() => store.close());
   } finally {
-    lock.release();
+    await lock.release();
   }
 }
 
@@ -53,54 +52,55 @@ export async function recoverUpgrade(paths: ClusterPaths, store: EmbeddedStore, 
   const { upgradingTo, ...state } = store.current.state;
   if (upgradingTo !== undefined) await store.update(() => state);
   // A failure stays recorded until the waiting command has read it.
-  if (record.failure === undefined) rmSync(paths.upgradeRecord);
+  if (record.failure === undefined) await rm(paths.upgradeRecord);
 }
 
 /** Deletes the staging directory and the data that was kept for a rollback. */
 export async function discardUpgradeData({ upgrade, upgradeStaging }: ClusterPaths): Promise<void> {
-  if (existsSync(upgradeStaging))
-    for (const id of readdirSync(upgradeStaging)) await removeMemberDirectory(join(upgradeStaging, id));
+  if (await isAccessible(upgradeStaging))
+    for (const id of await readdir(upgradeStaging)) await removeMemberDirectory(join(upgradeStaging, id));
   await rm(upgrade, { recursive: true, force: true });
 }
 
 async function stopAllServers(paths: ClusterPaths): Promise<void> {
   await stopOrphanedServers(paths.root);
-  if (!existsSync(paths.members)) return;
-  for (const id of readdirSync(paths.members))
+  if (!(await isAccessible(paths.members))) return;
+  for (const id of await readdir(paths.members))
     await killLeftoverServer(memberPaths(join(paths.members, id)).dataDirectory);
 }
 
 async function swapInUpgradedData(paths: ClusterPaths, store: EmbeddedStore, record: UpgradeRecord): Promise<void> {
   const data = record.data!;
-  if (existsSync(paths.upgradeStaging)) await replaceMembers(paths, paths.upgradeStaging, previousMembers(paths));
+  if (await isAccessible(paths.upgradeStaging))
+    await replaceMembers(paths, paths.upgradeStaging, previousMembers(paths));
   await transferWalLocations(previousMembers(paths), paths.members);
-  recordBinaries(paths, record.to);
+  await recordBinaries(paths, record.to);
   if (store.current.state.systemId !== data.systemId) {
-    writeFileDurably(previousState(paths), stringifyWithLsns(store.current));
+    await writeFileDurably(previousState(paths), stringifyWithLsns(store.current));
     await store.update(state => buildUpgradedState(state, data));
   }
-  writeUpgradeRecord(paths, { ...record, step: 'analyze' });
+  await writeUpgradeRecord(paths, { ...record, step: 'analyze' });
 }
 
 async function swapInPreviousData(paths: ClusterPaths, store: EmbeddedStore, record: UpgradeRecord): Promise<void> {
-  if (existsSync(previousMembers(paths)))
+  if (await isAccessible(previousMembers(paths)))
     await replaceMembers(paths, previousMembers(paths), rolledBackDirectory(paths, record));
   await transferWalLocations(rolledBackDirectory(paths, record), paths.members);
-  recordBinaries(paths, record.from);
+  await recordBinaries(paths, record.from);
   // The saved state is deleted only after it has been put back.
-  if (!existsSync(previousState(paths))) return;
-  const saved = readStateFile(previousState(paths)).state;
+  if (!(await isAccessible(previousState(paths)))) return;
+  const saved = (await readStateFile(previousState(paths))).state;
   await store.update(state => buildRolledBackState(saved, state, record.rolledBackAtMs!));
 }
 
 async function replaceMembers({ members, root }: ClusterPaths, replacement: string, keepAt: string): Promise<void> {
-  ensureTraversableDirectory(dirname(keepAt));
-  if (!existsSync(keepAt)) renameSync(members, keepAt);
-  renameSync(replacement, members);
+  await ensureTraversableDirectory(dirname(keepAt));
+  if (!(await isAccessible(keepAt))) await rename(members, keepAt);
+  await rename(replacement, members);
   for (const directory of [dirname(keepAt), dirname(replacement), root]) await syncDirectory(directory);
 }
 
-function recordBinaries(paths: ClusterPaths, binaries: RecordedBinaries): void {
-  const content = inspectClusterDirectory(paths);
-  if (content.kind === 'ours') writeDirectoryMarker(paths, { ...content.marker, binDir: undefined, ...binaries });
+async function recordBinaries(paths: ClusterPaths, binaries: RecordedBinaries): Promise<void> {
+  const content = await inspectClusterDirectory(paths);
+  if (content.kind === 'ours') await writeDirectoryMarker(paths, { ...content.marker, binDir: undefined, ...binaries });
 }

@@ -1,6 +1,6 @@
 // The record of a major upgrade, from which the command and the supervisor learn its current step.
 
-import { existsSync, readFileSync } from 'node:fs';
+import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
 import { isUpgradeUnconfirmed, type UpgradedData, type UpgradeStep } from '@understudy/core/failover';
@@ -10,6 +10,7 @@ import { readSecrets } from '../../cluster-dir/secrets.ts';
 import { DEFAULT_SETTINGS } from '../../postgres/config/settings.ts';
 import type { ServerSpec } from '../../postgres/config/spec.ts';
 import { memberPaths } from '../../postgres/formats/layout.ts';
+import { isAccessible } from '../../postgres/os/files.ts';
 import { writeFileDurably } from '../../store/durable-file.ts';
 import type { PostgresInstallation } from '../binaries.ts';
 
@@ -33,35 +34,38 @@ export interface UpgradeRecord {
 }
 
 /** Returns null if no upgrade is in progress or unconfirmed. Throws `state-corrupt`. */
-export function readUpgradeRecord({ upgradeRecord: path }: ClusterPaths): UpgradeRecord | null {
-  if (!existsSync(path)) return null;
+export async function readUpgradeRecord({ upgradeRecord: path }: ClusterPaths): Promise<UpgradeRecord | null> {
+  if (!(await isAccessible(path))) return null;
   try {
-    return JSON.parse(readFileSync(path, 'utf8')) as UpgradeRecord;
+    return JSON.parse(await readFile(path, 'utf8')) as UpgradeRecord;
   } catch (error) {
     throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
   }
 }
 
 /** Writes the record durably, and returns it. */
-export function writeUpgradeRecord({ upgradeRecord }: ClusterPaths, record: UpgradeRecord): UpgradeRecord {
-  writeFileDurably(upgradeRecord, `${JSON.stringify(record, null, 2)}\n`);
+export async function writeUpgradeRecord(
+  { upgradeRecord }: ClusterPaths,
+  record: UpgradeRecord,
+): Promise<UpgradeRecord> {
+  await writeFileDurably(upgradeRecord, `${JSON.stringify(record, null, 2)}\n`);
   return record;
 }
 
 /** Describes the new version's server in the staging directory. */
-export function buildTargetSpec(
+export async function buildTargetSpec(
   paths: ClusterPaths,
   member: MemberId,
   { provider, account }: PostgresInstallation,
   operatorSettings: PostgresSettings,
-): ServerSpec {
+): Promise<ServerSpec> {
   return {
     provider,
     account,
     paths: memberPaths(join(paths.upgradeStaging, member)),
     // pg_upgrade chooses the port, and the agent writes the real settings at the first start.
     settings: { ...DEFAULT_SETTINGS, operatorSettings, port: 5432 },
-    credentials: readSecrets(paths.secrets),
+    credentials: await readSecrets(paths.secrets),
   };
 }
 
@@ -69,11 +73,11 @@ export function buildTargetSpec(
  * Returns the upgrade whose old data is still kept, if there is one. `to` is null if the record cannot be read. Never
  * throws, because the status must always be available.
  */
-export function findUnconfirmedUpgrade(
+export async function findUnconfirmedUpgrade(
   paths: ClusterPaths,
-): { readonly to: number | null; readonly directory: string } | undefined {
+): Promise<{ readonly to: number | null; readonly directory: string } | undefined> {
   try {
-    const record = readUpgradeRecord(paths);
+    const record = await readUpgradeRecord(paths);
     return record?.data && isUpgradeUnconfirmed(record.step)
       ? { to: record.data.major, directory: paths.upgrade }
       : undefined;

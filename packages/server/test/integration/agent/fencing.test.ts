@@ -29,7 +29,7 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
   await chownToAccount(sandbox.account, directory);
   const durability = { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 } as const;
   const members = [createMemberSpec('n1', '127.0.0.1', spec.settings.port)];
-  const store = EmbeddedStore.create(join(sandbox.directory, 'state.json'), {
+  const store = await EmbeddedStore.create(join(sandbox.directory, 'state.json'), {
     ...createInitialState('main', members, durability),
     creation: { initdb: true, members: 1 },
   });

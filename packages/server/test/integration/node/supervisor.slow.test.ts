@@ -41,7 +41,7 @@ const settings = (change: Record<string, unknown> = {}) =>
   loadSettings({ flags: { ...flags, ...change }, env: {}, cwd: root, command: 'up', configPath: null });
 
 async function start(): Promise<Supervisor> {
-  const supervisor = await startSupervisor(settings(), paths.root, '0.0.0', {
+  const supervisor = await startSupervisor(await settings(), paths.root, '0.0.0', {
     origin: null,
     progress: () => undefined,
   });
@@ -161,35 +161,35 @@ describe('a cluster directory', () => {
   beforeEach(newDirectory);
 
   test('that another supervisor has locked is not touched, even with different ports', async () => {
-    const cluster = await prepareNewOrExistingCluster(settings(), paths.root);
+    const cluster = await prepareNewOrExistingCluster(await settings(), paths.root);
     const before = readFileSync(paths.marker, 'utf8');
-    const again = prepareNewOrExistingCluster(settings({ port: await freePort() }), paths.root);
+    const again = prepareNewOrExistingCluster(await settings({ port: await freePort() }), paths.root);
     await expect(again).rejects.toMatchObject({ code: 'already-running', details: { pid: process.pid } });
     expect(readFileSync(paths.marker, 'utf8')).toBe(before);
     expect(findLockHolderPid(paths.lock)).toBe(process.pid);
-    cluster.lock.release();
+    await cluster.lock.release();
   });
 
   test('is read only while its lock is held', async () => {
-    const first = await prepareNewOrExistingCluster(settings(), paths.root);
-    first.lock.release();
-    const lock = lockDirectory(paths.lock);
-    await expect(prepareNewOrExistingCluster(settings(), paths.root)).rejects.toThrow(UnderstudyError);
+    const first = await prepareNewOrExistingCluster(await settings(), paths.root);
+    await first.lock.release();
+    const lock = await lockDirectory(paths.lock);
+    await expect(prepareNewOrExistingCluster(await settings(), paths.root)).rejects.toThrow(UnderstudyError);
     const { revision, state } = first.store.current;
     await first.store.compareAndSwap(revision, { ...state, paused: { atMs: 1 } });
-    lock.release();
-    const second = await prepareNewOrExistingCluster(settings(), paths.root);
+    await lock.release();
+    const second = await prepareNewOrExistingCluster(await settings(), paths.root);
     expect(second.store.current).toEqual(first.store.current);
     expect([first.isNewCluster, second.isNewCluster]).toEqual([true, false]);
     expect(second.secrets).toEqual(first.secrets);
-    second.lock.release();
+    await second.lock.release();
   });
 
   test('can be traversed by the PostgreSQL account and keeps its secrets private, under any umask', async () => {
     const umask = process.umask(0o077);
     try {
-      const cluster = await prepareNewOrExistingCluster(settings(), paths.root);
-      cluster.lock.release();
+      const cluster = await prepareNewOrExistingCluster(await settings(), paths.root);
+      await cluster.lock.release();
     } finally {
       process.umask(umask);
     }
@@ -215,12 +215,12 @@ describe('a cluster directory', () => {
     await archive.storage.create('base/b/backup.json', Buffer.from(JSON.stringify(record)));
     await archive.putWal({ timeline: 1, startLsn: 0n, endLsn: 64n }, Buffer.alloc(64));
     await archive.writePosition({ timeline: 1, lsn: 64n, history: [], atMs: 1, sinceLsn: 0n });
-    const restoring = prepareNewOrExistingCluster(settings(), paths.root, {
+    const restoring = prepareNewOrExistingCluster(await settings(), paths.root, {
       origin: { kind: 'archive', from: directory, target: { kind: 'newest' } },
       progress: () => undefined,
     });
     await expect(restoring).rejects.toThrow(/lost\.gz is missing/);
-    await expect(prepareNewOrExistingCluster(settings(), paths.root)).rejects.toMatchObject({
+    await expect(prepareNewOrExistingCluster(await settings(), paths.root)).rejects.toMatchObject({
       code: 'copy-unfinished',
       details: { server: directory },
     });
@@ -228,17 +228,17 @@ describe('a cluster directory', () => {
   });
 
   test('is not created when a port of the new cluster is in use', async () => {
-    const holder = await prepareNewOrExistingCluster(settings(), paths.root);
-    holder.lock.release();
+    const holder = await prepareNewOrExistingCluster(await settings(), paths.root);
+    await holder.lock.release();
     const elsewhere = clusterPaths(join(root, 'never-made'));
     const server = (await import('node:net')).createServer();
     await new Promise<void>(resolve => server.listen(Number(flags['port']), '127.0.0.1', resolve));
     onTestFinished(() => void server.close());
-    await expect(prepareNewOrExistingCluster(settings({ data: elsewhere.root }), elsewhere.root)).rejects.toMatchObject(
-      {
-        code: 'port-taken',
-      },
-    );
+    await expect(
+      prepareNewOrExistingCluster(await settings({ data: elsewhere.root }), elsewhere.root),
+    ).rejects.toMatchObject({
+      code: 'port-taken',
+    });
     expect(existsSync(elsewhere.root)).toBe(false);
   });
 });

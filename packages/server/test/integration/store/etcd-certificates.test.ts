@@ -170,7 +170,7 @@ test.runIf(has('etcd'))(
       await reportWithRetry(store, 5);
       await expect(store.read()).resolves.toMatchObject({ state: { name: 'main' } });
       // A starting member reads the current files, not the contents that were loaded with its settings.
-      expect(etcdOptionsWithCurrentCertificates(config).tls?.cert).toBe(renewed.cert);
+      expect((await etcdOptionsWithCurrentCertificates(config)).tls?.cert).toBe(renewed.cert);
     } finally {
       unfollow();
       await store.close();

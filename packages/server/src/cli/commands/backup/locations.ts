@@ -40,7 +40,7 @@ async function findClusterArchive(context: CommandContext, options: CommonCliOpt
   const { paths } = await findLocalCluster(context, options, 'backup');
   if (options.data !== undefined && !existsSync(paths.root))
     throw new UnderstudyError('no-cluster', { path: paths.root });
-  const state = existsSync(paths.state) ? EmbeddedStore.open(paths.state).current.state : readStateCopy(paths);
+  const state = existsSync(paths.state) ? (await EmbeddedStore.open(paths.state)).current.state : readStateCopy(paths);
   return state?.archive?.to ?? null;
 }
 

@@ -6,6 +6,6 @@ import type { CommandContext } from '../../context/command-context.ts';
 import { loadMachineConfig, type MachineCommandOptions, runMachineSetupSteps } from './steps.ts';
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const { steps, operatorNotes } = await planMachineJoin(loadMachineConfig(context, options), false);
+  const { steps, operatorNotes } = await planMachineJoin(await loadMachineConfig(context, options), false);
   return await runMachineSetupSteps(context, options, steps, operatorNotes);
 }

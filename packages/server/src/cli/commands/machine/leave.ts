@@ -16,7 +16,7 @@ import { loadMachineConfig, type MachineCommandOptions, requireConfirmation, run
 const OPERATION_TIMEOUT_MS = 60_000;
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const machine = loadMachineConfig(context, options);
+  const machine = await loadMachineConfig(context, options);
   const steps = await planMachineLeave(machine, await planMemberRemoval(context, machine));
   if (steps.length > 0)
     await requireConfirmation(
@@ -38,8 +38,12 @@ async function planMemberRemoval(
   { directory, components, tls }: MachineConfig,
 ): Promise<RemoveMemberCallback | null> {
   if (!components.includes('member')) return null;
-  const { name, httpTls, secretsPath, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), env);
-  const { token } = readSecrets(secretsPath);
+  const { name, httpTls, secretsPath, settings } = await loadServiceSettings(
+    directory,
+    join(directory, 'member.yaml'),
+    env,
+  );
+  const { token } = await readSecrets(secretsPath);
   const apiAt = (host: string): ApiClient =>
     new ApiClient(
       `${httpTls === 'machine' ? 'https' : 'http'}://${formatHostPort(host, settings.httpPort)}`,

@@ -21,8 +21,8 @@ const RETRY_MS = 250;
  * Writes this member's saved copy of the cluster state into etcd. Does nothing if etcd already holds a cluster.
  */
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const { directory } = loadMachineConfig(context, options);
-  const { name, etcd, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), context.env);
+  const { directory } = await loadMachineConfig(context, options);
+  const { name, etcd, settings } = await loadServiceSettings(directory, join(directory, 'member.yaml'), context.env);
   if (await checkOrInitializeState(etcd, null))
     return await runMachineSetupSteps(context, options, [], ['etcd already has the state of the cluster.']);
   const { savedState } = readPersistedMemberState(clusterPaths(settings.data), name);

@@ -7,7 +7,7 @@ import type { CommandContext } from '../../context/command-context.ts';
 import { loadMachineConfig, type MachineCommandOptions, requireConfirmation, runMachineSetupSteps } from './steps.ts';
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const { steps, operatorNotes } = await planMachineJoin(loadMachineConfig(context, options), true);
+  const { steps, operatorNotes } = await planMachineJoin(await loadMachineConfig(context, options), true);
   const question = 'The machine that had these names must never be started again as it was. Go on?';
   if (steps.length > 0) await requireConfirmation(context, options, '`understudy machine replace`', question);
   return await runMachineSetupSteps(context, options, steps, operatorNotes);

@@ -14,8 +14,11 @@ export interface MachineCommandOptions extends CommonCliOptions {
 }
 
 /** Reads this machine's configuration from the --files directory. Throws `no-machine-files` or `bad-config`. */
-export function loadMachineConfig(context: CommandContext, { files }: MachineCommandOptions): MachineConfig {
-  return readMachineConfig(resolve(context.cwd, files));
+export async function loadMachineConfig(
+  context: CommandContext,
+  { files }: MachineCommandOptions,
+): Promise<MachineConfig> {
+  return await readMachineConfig(resolve(context.cwd, files));
 }
 
 /** Asks an interactive user to confirm, unless --yes, --dry-run or --json was given. Throws `not-confirmed`. */

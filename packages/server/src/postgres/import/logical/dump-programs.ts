@@ -2,7 +2,6 @@
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { existsSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 import { Readable } from 'node:stream';
 import type { Endpoint } from '../../client/connection.ts';
@@ -14,6 +13,7 @@ import type { PostgresProvider } from '../../install/provider.ts';
 import type { OsAccount } from '../../os/account.ts';
 import { postgresEnvironment, runCommand } from '../../os/command.ts';
 import { PostgresError } from '../../os/errors.ts';
+import { isAccessible } from '../../os/files.ts';
 
 const STDERR_TAIL_CHARS = 4000;
 
@@ -33,10 +33,14 @@ export async function findPgDumpDirectory(
       () => null,
     );
     const major = Number(/^pg_dump \(PostgreSQL\) (\d+)/.exec(output?.stdout ?? '')?.[1]);
-    if (majors.includes(major) && ['pg_dumpall', 'psql'].every(name => existsSync(join(directory, name))))
+    if (
+      majors.includes(major) &&
+      (await isAccessible(join(directory, 'pg_dumpall'))) &&
+      (await isAccessible(join(directory, 'psql')))
+    )
       return directory;
   }
-  if (findCondaInstaller() !== null) return await ensureCondaBinaries(sourceMajor, account);
+  if ((await findCondaInstaller()) !== null) return await ensureCondaBinaries(sourceMajor, account);
   throw new PostgresError(
     'binaries-not-found',
     `a logical copy needs pg_dump ${majors.join(' or ')}: install it (on Debian: postgresql-client-${version.major}), or install micromamba, which fetches it`,
