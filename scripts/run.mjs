@@ -22,6 +22,7 @@ const PROGRAMS = {
     machines: ['bench/machines/main.ts', 'failover across machines beside Patroni'],
     poolers: ['bench/main.ts', 'single statements, large results and logins beside other poolers'],
     routing: ['bench/micro/routing.ts', 'the cost of routing one statement'],
+    stall: ['bench/stalled-replica.ts', 'reads while one of two replicas stalls, beside a cluster with one replica'],
     startup: ['bench/startup.ts', 'creating, restarting and resetting a cluster'],
   },
   check: {

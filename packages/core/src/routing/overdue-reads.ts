@@ -24,7 +24,8 @@ export interface ReplicaCondition {
   readonly isStalling: boolean;
 }
 
-const MIN_OVERDUE_MS = 1_000;
+/** No read leaves its replica for being slow before this time. */
+export const MIN_OVERDUE_MS = 1_000;
 const OVERDUE_FACTOR = 20;
 /** The retry budget for each decision: a few reads to test a suspicion, and more to clear a replica that is sick. */
 const MAX_TRIALS = 2;

@@ -2,7 +2,8 @@
 // and makes these waits cancellable.
 
 import { performance } from 'node:perf_hooks';
-import type { RoutableServer } from '@understudy/core/routing';
+import type { MemberId } from '@understudy/core/cluster';
+import { MIN_OVERDUE_MS, type RoutableServer } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import {
@@ -76,6 +77,29 @@ export class RequestWaiter {
       abort();
     };
     return this.blockOn(this.awaitOrInterruptOnCancel(doneOrAborted, cancel).then(() => cancellation));
+  }
+
+  /**
+   * Blocks the queue until a connection to a replica is ready for a read. If that takes too long, calls `abort`, which
+   * must end `work`, and has the read try another server, once. A full pool can delay a `checkout` on any replica.
+   */
+  blockOnReplica(
+    request: ClientRequest,
+    member: MemberId,
+    step: 'checkout' | 'setup',
+    work: Promise<void>,
+    abort: () => void,
+  ): 'blocked' {
+    const { topologyTracker, options, freshness, stats } = this.#components.context;
+    if (request.progress.lastDelay?.kind === 'moved') return this.blockOn(work);
+    const timeoutMs = topologyTracker.topology.replicas.length > 1 ? MIN_OVERDUE_MS : options.connectTimeoutMs;
+    const timer = setTimeout(() => {
+      stats.countRetry('overdue');
+      freshness.onReadOverdue(member, timeoutMs);
+      request.progress.recordAttempt({ kind: 'moved', member, waitedMs: step === 'setup' ? timeoutMs : 0 });
+      abort();
+    }, timeoutMs);
+    return this.blockOn(work.finally(() => clearTimeout(timer)));
   }
 
   /** Like {@link failStatement}, but first fails the transaction on its backend. No request may be in flight. */

@@ -91,7 +91,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
       sendContext,
     });
     if (result === null) return null;
-    if (result instanceof Promise) return this.#waiter.blockOn(this.#awaitLane(request, server, result));
+    if (result instanceof Promise) return this.#awaitLane(request, server, role, result);
     this.#read = result;
     this.#speculativeRead = speculativeRead;
     if (speculativeRead !== null) context.speculativeReads.requestValidationProbe(speculativeRead);
@@ -102,21 +102,26 @@ export class MultiplexedReader implements MultiplexedReadListener {
   }
 
   /** Waits for a lane that is being opened. If the lane does not open, the read uses a dedicated connection. */
-  async #awaitLane(
+  #awaitLane(
     request: ClientRequest,
     server: RoutableServer,
+    role: ServerRole,
     opening: Promise<MultiplexedLaneOpenResult>,
-  ): Promise<void> {
+  ): 'blocked' {
     let cancel = (): void => undefined;
     const cancelled = new Promise<MultiplexedLaneOpenResult>(resolve => {
       cancel = () => resolve('cancelled');
     });
-    const outcome = await this.#waiter.awaitOrFailOnCancel(request, Promise.race([opening, cancelled]), cancel);
-    if (outcome === 'open') return;
-    request.progress.recordAttempt({ kind: 'no-lane' });
-    if (outcome !== 'failed') return;
-    this.#components.context.freshness.onReadFailed(server.id, 'not-started');
-    request.progress.recordAttempt({ kind: 'no-connection' });
+    const work = this.#waiter.awaitOrFailOnCancel(request, Promise.race([opening, cancelled]), cancel).then(outcome => {
+      if (outcome === 'open') return;
+      request.progress.recordAttempt({ kind: 'no-lane' });
+      if (outcome !== 'failed') return;
+      this.#components.context.freshness.onReadFailed(server.id, 'not-started');
+      request.progress.recordAttempt({ kind: 'no-connection' });
+    });
+    return role === 'primary'
+      ? this.#waiter.blockOn(work)
+      : this.#waiter.blockOnReplica(request, server.id, 'checkout', work, cancel);
   }
 
   /**

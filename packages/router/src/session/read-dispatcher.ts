@@ -195,13 +195,17 @@ export class ReadDispatcher {
 
     const connection = backends.tryAcquire(server, 'replica', term, state.settings.current, this.#checkout.isSuitable);
     return connection === null
-      ? this.#waiter.blockOn(this.#acquireReplica(request, server, term))
+      ? this.#waiter.blockOnReplica(request, server.id, 'checkout', this.#acquireReplica(request, server, term), () =>
+          backends.cancelCheckout(),
+        )
       : this.#sendOnReplicaConnection(request, connection, reason);
   }
 
   #sendOnReplicaConnection(request: ClientRequest, connection: BackendConnection, reason: RouteReason): DispatchResult {
     const preparation = this.#checkout.prepare(request, connection);
-    return preparation === null ? this.#sender.send(request, connection, reason) : this.#waiter.blockOn(preparation);
+    if (preparation === null) return this.#sender.send(request, connection, reason);
+    const close = (): void => connection.destroy(new Error('the replica did not answer in time'));
+    return this.#waiter.blockOnReplica(request, connection.member, 'setup', preparation, close);
   }
 
   async #acquireReplica(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {

@@ -3,6 +3,7 @@
 import { createConnection } from 'node:net';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
+import { signalAll } from '../../../../../test/support/freeze.ts';
 import { eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -238,4 +239,21 @@ test('G14: reads that hang on one replica finish on another, and that replica is
     return fixture.proxy.stats().stallingReplicas;
   }, 'the replica is reported');
   expect(reported).toEqual(['n2']);
+});
+
+test('a read whose settings a frozen backend does not take runs on another server', async () => {
+  await setUp('', { lanes: 'off', roleReplicas: { nobody: 'n3' } });
+  const backends = await sql(
+    cluster.replicas[0]!,
+    "SELECT pid FROM pg_stat_activity WHERE usename = 'postgres' AND state = 'idle'",
+  );
+  const pids = backends.map(({ pid }) => Number(pid));
+  const tenant = await connect({ options: '-c work_mem=7MB' });
+  signalAll(pids, 'SIGSTOP');
+  try {
+    await tenant.query('TABLE other');
+    expect(await serverOf(tenant)).toBe('n1');
+  } finally {
+    signalAll(pids, 'SIGCONT');
+  }
 });
