@@ -32,6 +32,7 @@ const PROGRAMS = {
     mutation: ['test/mutation/main.ts', "deliberate faults in the router's decisions, against their table tests"],
     node: ['scripts/test-node.mjs', 'the unit tests and one cluster on other versions of Node.js'],
     overload: ['test/overload/main.ts', 'kills of the primary beside busy processes: one promotion each'],
+    protocol: ['test/twin/protocol/main.ts', 'random protocol messages through the router and on a plain server'],
     regress: ['test/regress/main.ts', "PostgreSQL's regression suite through the router"],
     sim: ['packages/core/test/sim/cli.ts', 'the failover simulator'],
     soak: ['test/soak/main.ts', 'many clients on few backend connections'],

@@ -32,6 +32,20 @@ export interface ObservedDifference {
   readonly router: readonly string[];
 }
 
+// The protocol fuzzer recognizes these two from a portal's history; see protocol/known-differences.ts.
+export const PORTAL_THAT_HAS_RUN: AllowedDifference = {
+  what: 'A portal that has been executed, on a replica or by the router',
+  how: "The unnamed portal may end as soon as its statement has completed or failed. The portal of a read with a row limit, before a transaction's first write, ends when the transaction leaves its replica, if it is unnamed or has returned all its rows. A later use of it gets 34000. See [row limits](consistency.md#row-limits-and-fetch-sizes).",
+  why: 'Running the statement again on another server would double its cost, and could fail.',
+  allows: null,
+};
+export const FLUSHED_READS: AllowedDifference = {
+  what: 'Reads outside a transaction block that are flushed before their Sync',
+  how: 'Their implicit transaction ends if a simple Query, or a statement that is not a read, follows before the Sync. A later use of their portals gets 34000, and `SET LOCAL` warns that no transaction is open. Send BEGIN first.',
+  why: 'The reads have begun on a replica, and a portal cannot move to the primary.',
+  allows: null,
+};
+
 const hasError = (lines: readonly string[], code: string): boolean =>
   lines.some(line => line.startsWith('E ') && line.includes(`C:${code} `));
 
@@ -459,12 +473,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
       !hasError(plain, '40001') &&
       router.some(line => line.includes('C:40001') && line.includes('could not continue on another server')),
   },
-  {
-    what: "The portal of a read with a row limit, before a transaction's first write",
-    how: 'If it is the unnamed portal, or has returned all its rows, it ends when the transaction leaves its replica. A later use of it gets 34000. See [row limits](consistency.md#row-limits-and-fetch-sizes).',
-    why: 'Running the read again on another server would double its cost, and could fail.',
-    allows: null,
-  },
+  PORTAL_THAT_HAS_RUN,
+  FLUSHED_READS,
   {
     what: 'Describe of a prepared statement before the first query of a `REPEATABLE READ` transaction',
     how: 'The transaction may take its snapshot at the Describe instead of at the first query, and so miss commits made between the two.',

@@ -2,13 +2,15 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { backend } from '@understudy/wire';
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
 import { until } from '../support/wait.ts';
 import { ResponseComparator } from './compare.ts';
 import { selectFeatures } from './generate/features.ts';
 import { generateScenario } from './generate/index.ts';
 import { findAllowedDifference, findAllowedDifferences } from './may-differ.ts';
+import { formatFailure, ProtocolFuzzer, parseSequence } from './protocol/fuzzer.ts';
+import { REGRESSIONS } from './protocol/regressions.ts';
 import { type Difference, parseScenario, printScenario, type Scenario } from './scenario.ts';
 import { ISOLATED_SCRIPT_FILES, readScripts, SCRIPT_FILES } from './scripts.ts';
 import { TwinServers } from './servers.ts';
@@ -194,6 +196,15 @@ b Q select * from t§`;
       expect(difference).toMatchObject({ step: expect.not.stringMatching(/^setup$/) as string });
     },
   );
+
+  it('respond identically to sequences of protocol messages', async () => {
+    await servers.recreateDatabase();
+    const fuzzer = await ProtocolFuzzer.start(servers.plain, servers.router);
+    onTestFinished(() => fuzzer.stop());
+    for (const text of REGRESSIONS) expect(await fuzzer.compare(parseSequence(text), 1), text).toBeNull();
+    expect([fuzzer.compared, fuzzer.known.size]).toEqual([REGRESSIONS.length, 0]);
+    expect((await fuzzer.runSeeds(1, 500, 1)).map(formatFailure)).toEqual([]);
+  });
 
   it('respond identically to random sessions', async () => {
     const scenarios = Array.from({ length: 40 }, (_, i) => generateScenario(i + 1, ALL));

@@ -2,6 +2,7 @@
 
 import { once } from 'node:events';
 import { connect, type Socket } from 'node:net';
+import { setImmediate as nextTurn } from 'node:timers/promises';
 import {
   BackendMessageType,
   backend,
@@ -23,6 +24,9 @@ export interface TwinEndpoint {
 /** A response that takes longer than this is treated as missing. */
 const RESPONSE_TIMEOUT_MS = 10_000;
 
+/** A step of the login, a request for COPY data, a number of ReadyForQuery messages, or a test of the messages. */
+type WaitCondition = 'login' | 'data' | number | ((frames: readonly Buffer[]) => boolean);
+
 /** A client of one side. It sends exactly the bytes it is given and records every message it receives. */
 export class WireClient implements FrameHandler {
   readonly #socket: Socket;
@@ -35,7 +39,7 @@ export class WireClient implements FrameHandler {
   #notifications: Buffer[] = [];
   #ready = 0;
   #copyInStarted = false;
-  #waitingFor: 'login' | 'data' | number = 'login';
+  #waitingFor: WaitCondition = 'login';
   #done: () => void = () => undefined;
   /** The process ID from BackendKeyData, used to identify the sender of a notification. */
   processId = 0;
@@ -114,6 +118,19 @@ export class WireClient implements FrameHandler {
     return all;
   }
 
+  /** Writes each chunk separately. Resolves with the responses once they satisfy `isAnswered`. */
+  async sendChunks(
+    chunks: readonly Buffer[],
+    isAnswered: (frames: readonly Buffer[]) => boolean,
+    timeoutMs: number,
+  ): Promise<Buffer[]> {
+    for (const [i, chunk] of chunks.entries()) {
+      if (i > 0) await nextTurn();
+      this.#socket.write(chunk);
+    }
+    return this.#until(isAnswered, timeoutMs);
+  }
+
   /** Returns and clears the notifications received since the last call. */
   takeNotifications(): Buffer[] {
     const taken = this.#notifications;
@@ -138,22 +155,19 @@ export class WireClient implements FrameHandler {
       case 'data':
         return this.#copyInStarted || this.#ready > 0;
       default:
-        return this.#ready >= this.#waitingFor;
+        return typeof this.#waitingFor === 'number' ? this.#ready >= this.#waitingFor : this.#waitingFor(this.#frames);
     }
   }
 
-  async #until(waitingFor: 'login' | 'data' | number): Promise<Buffer[]> {
+  async #until(waitingFor: WaitCondition, timeoutMs = RESPONSE_TIMEOUT_MS): Promise<Buffer[]> {
     this.#waitingFor = waitingFor;
-    const hasArrived =
-      waitingFor === 'data'
-        ? this.#copyInStarted || this.#ready > 0
-        : waitingFor !== 'login' && this.#ready >= waitingFor;
+    const hasArrived = waitingFor !== 'login' && this.#isDone(0);
     if (!hasArrived && !this.closed) {
       await new Promise<void>(resolve => {
         const timer = setTimeout(() => {
           this.#frames.push(TIMED_OUT);
           this.#socket.destroy();
-        }, RESPONSE_TIMEOUT_MS);
+        }, timeoutMs);
         this.#done = () => {
           clearTimeout(timer);
           resolve();

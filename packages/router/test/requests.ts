@@ -3,7 +3,7 @@
 import { SqlClassifier } from '@understudy/core/sql';
 import { SettingValueMap } from '../src/backend/settings-set.ts';
 import { loadSqlParser } from '../src/catalog/sql-parser.ts';
-import { addSqlTextToRequest, type ClientRequest, createRequest } from '../src/requests/client-request.ts';
+import { addSqlTextToRequest, type ClientRequest, createRequest, endRequest } from '../src/requests/client-request.ts';
 import { SessionSettings } from '../src/state/session-settings.ts';
 import { createSessionState, type SessionState } from '../src/state/session-state.ts';
 
@@ -13,8 +13,7 @@ export const classifier: SqlClassifier = new SqlClassifier({ parser: await loadS
 export function requestFromSql(...texts: readonly string[]): ClientRequest {
   const request = createRequest(texts.length === 1 ? 'query' : 'extended', 0);
   for (const text of texts) addSqlTextToRequest(request, classifier.classifyText(text), true);
-  request.complete = true;
-  return request;
+  return endRequest(request, 'last');
 }
 
 type Values = Readonly<Record<string, string | null>>;

@@ -53,8 +53,7 @@ function explainUnknownCommit({ transactionId, responseStarted }: LostRequestFac
   return responseStarted ? 'part of its response had been sent' : 'the server had not reported its transaction ID';
 }
 
-const canResend = ({ isComplete, isSplit, responseStarted }: LostRequestFacts): boolean =>
-  isComplete && !isSplit && !responseStarted;
+const canResend = ({ isComplete, responseStarted }: LostRequestFacts): boolean => isComplete && !responseStarted;
 
 /**
  * Returns the doubt to resolve for each request. Every request must be an autocommit transaction, except that the first

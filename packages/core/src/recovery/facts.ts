@@ -25,8 +25,6 @@ export interface LostRequestFacts {
   readonly control: 'none' | 'begin' | 'commit' | 'end';
   /** False if the client has not sent the request's Sync yet. */
   readonly isComplete: boolean;
-  /** True if the first part of the request ran on another server. */
-  readonly isSplit: boolean;
   /** True if the request has been sent as often as allowed. */
   readonly isOutOfAttempts: boolean;
   /** True for a read that a replica may run. */

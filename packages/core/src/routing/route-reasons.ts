@@ -90,10 +90,6 @@ const ROUTE_REASONS = {
     description: 'more may follow in its transaction',
     advice: 'The driver sends Flush instead of Sync after the statement. Use a read-only transaction.',
   },
-  'behind-copy': {
-    description: 'behind a COPY',
-    advice: 'Wait for the end of the COPY before sending the read.',
-  },
   'in-transaction': {
     description: 'in a transaction',
     advice:

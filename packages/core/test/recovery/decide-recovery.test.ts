@@ -45,7 +45,6 @@ describe('when a connection is lost', () => {
     statusAfter: 'I',
     control: 'none',
     isComplete: true,
-    isSplit: false,
     isOutOfAttempts: false,
     isReplicaRead: false,
     doubtfulRead: null,
@@ -122,7 +121,6 @@ describe('when a connection is lost', () => {
       abandon(PARTIAL, ROLLED_BACK, ROLLED_BACK),
     ],
     ['a half-sent statement', inTransaction(statement(INCOMPLETE)), abandon(PARTIAL, ROLLED_BACK)],
-    ['a split statement', inTransaction(statement({ isSplit: true })), abandon(PARTIAL, ROLLED_BACK)],
     [
       'a statement that was lost too often',
       inTransaction(statement(EXHAUSTED), statement()),

@@ -113,11 +113,6 @@ export class PendingResponses {
   readonly #queue = new Deque<PendingResponse>();
   /** True from CopyInResponse until the router sends a message that ends the COPY. */
   #isCopyingIn = false;
-  /**
-   * Number of Syncs that the server ignored because they arrived during a COPY. An ignored Sync gets no ReadyForQuery
-   * of its own, so its request is completed by the next ReadyForQuery.
-   */
-  #ignoredSyncs = 0;
   /** True if the running simple Query or function call has failed and its ReadyForQuery is outstanding. */
   #hasQueryFailed = false;
   /** Number of completed statements of the running simple Query. */
@@ -144,28 +139,11 @@ export class PendingResponses {
     return this.#isCopyingIn;
   }
 
-  /** True if the last pending message produces a ReadyForQuery: a Sync, a simple Query or a function call. */
-  get endsWithReadyForQuery(): boolean {
-    let last: PendingResponse | undefined;
-    for (const response of this.#queue) if (response.kind !== 'copy-end') last = response;
-    return last !== undefined && (last.kind === 'sync' || last.kind === 'query' || last.kind === 'function');
-  }
-
-  /**
-   * True while a COPY FROM STDIN is unfinished: either the data has not ended, or the server ignored a Sync during the
-   * COPY and no new Sync has been sent. In both cases the server sends no ReadyForQuery until it receives more
-   * messages.
-   */
-  get needsInputToFinishCopy(): boolean {
-    return this.#isCopyingIn || (this.#ignoredSyncs > 0 && !this.endsWithReadyForQuery);
-  }
-
   /** Records a sent message. `isLast` is false if more messages with the same handler follow. */
   expect(kind: ResponseKind, handler: ResponseHandler = FOR_CLIENT, isLast = true): void {
     const response = { kind, handler, onDone: isLast ? handler.onDone : undefined };
     if (kind === 'copy-end') return this.#endCopy(response);
     if (this.#isCopyingIn && response.kind !== 'synthetic') {
-      if (response.kind === 'sync') return response.onDone?.(true);
       // The server treats any other message as an error that ends the COPY.
       this.#isCopyingIn = false;
       return response.onDone?.(false);
@@ -173,21 +151,6 @@ export class PendingResponses {
     if (response.kind === 'sync') this.#isSkippingUntilSync = false;
     if (this.#isSkippingUntilSync) notifySkipped(response);
     else this.#queue.push(response);
-  }
-
-  /** Records that the next Sync makes up for one that the server ignored during a COPY. */
-  replaceIgnoredSync(): void {
-    if (!this.#isCopyingIn && this.#ignoredSyncs > 0) this.#ignoredSyncs -= 1;
-  }
-
-  /**
-   * Returns the number of Syncs that the server ignored during a COPY, and resets the count. Call this after a
-   * ReadyForQuery, which also completes the requests that ended in those Syncs.
-   */
-  takeIgnoredSyncs(): number {
-    const ignored = this.#ignoredSyncs;
-    this.#ignoredSyncs = 0;
-    return ignored;
   }
 
   /** If the first pending response is synthetic, removes it and returns true. Otherwise returns false. */
@@ -262,27 +225,14 @@ export class PendingResponses {
     this.#isCopyingIn = false;
   }
 
-  /**
-   * Handles CopyInResponse. Messages that were pipelined after the COPY statement reach the server while it is in
-   * copy-in mode. The server ignores every Sync among those messages, until the data ends or a message arrives that is
-   * invalid in copy-in mode.
-   */
+  /** Handles CopyInResponse. Only a replay sends anything behind a COPY before this, and it sends the data first. */
   #beginCopy(): void {
-    const [head, ...rest] = this.#queue.clear() as [PendingResponse, ...PendingResponse[]];
-    const end = rest.findIndex(({ kind }) => kind !== 'sync' && kind !== 'synthetic');
-    const sentDuringCopy = end < 0 ? rest : rest.slice(0, end);
-    this.#isCopyingIn = end < 0;
-    this.#queue.push(head);
-    for (const response of sentDuringCopy) {
-      if (response.kind === 'synthetic') this.#queue.push(response);
-      else {
-        this.#ignoredSyncs += 1;
-        response.onDone?.(true);
-      }
-    }
-    if (end < 0) return;
-    rest[end]?.onDone?.(false);
-    for (const response of rest.slice(end + 1)) this.#queue.push(response);
+    const [head, copyEnd, ...rest] = this.#queue;
+    this.#isCopyingIn = copyEnd === undefined;
+    if (!this.#isCopyingIn && copyEnd?.kind !== 'copy-end')
+      throw new ProtocolError('a COPY that the router did not expect');
+    this.#queue.clear();
+    this.#queue.unshiftAll([head!, ...rest]);
   }
 
   #shift(): void {

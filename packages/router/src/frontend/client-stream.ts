@@ -68,9 +68,10 @@ export class ClientStream {
     const ready = backend.READY_FOR_QUERY[status];
     const last = buffers[buffers.length - 1]!;
     for (let i = 0; i < buffers.length - 1; i++) this.add(buffers[i]!);
-    if (last[last.length - 1] === ready[ready.length - 1]) return this.add(last);
-    this.addRange(last, 0, last.length - ready.length);
-    this.add(ready);
+    const readyAt = last.length - ready.length;
+    this.addRange(last, 0, readyAt);
+    if (last.at(-1) === ready.at(-1)) this.sendReadyForQuery(status, last, readyAt);
+    else this.sendReadyForQuery(status);
   }
 
   /** Keeps the output from now on. If it exceeds `maxBytes`, stops recording and calls `onOverflow`. */
@@ -188,15 +189,24 @@ export class ClientStream {
   }
 
   /**
-   * Defers ParameterStatus until {@link flushParameters}, for a query string that runs in parts. A server reports only
-   * the values that differ at the end of the string (ReportChangedGUCOptions in guc.c).
+   * Defers ParameterStatus until ReadyForQuery, for a request that runs in parts. A server reports only
+   * the values that differ at the end (ReportChangedGUCOptions in guc.c).
    */
   deferParameters(): void {
     this.#parametersBeforeDeferral ??= this.#reportedParameters;
   }
 
-  /** Sends the deferred changes. Call this before sending ReadyForQuery. */
-  flushParameters(): void {
+  /**
+   * Sends ReadyForQuery, after the notifications and parameter changes that were deferred until then. Passing the
+   * backend's own message saves a copy.
+   */
+  sendReadyForQuery(status: TransactionStatus, chunk: Buffer = backend.READY_FOR_QUERY[status], start = 0): void {
+    if (status === 'I') this.flushNotifications();
+    this.#flushParameters();
+    this.addRange(chunk, start, start + backend.READY_FOR_QUERY.I.length);
+  }
+
+  #flushParameters(): void {
     if (this.#parametersBeforeDeferral === null) return;
     const current = this.#reportedParameters;
     this.#reportedParameters = this.#parametersBeforeDeferral;

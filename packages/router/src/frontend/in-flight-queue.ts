@@ -27,7 +27,7 @@ import { RESULT_TYPE_CHANGED_FRAME, usedCachedParse } from '../requests/prepare.
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
 import {
-  hasReadFailedOnMissingTable,
+  hasFailedInParseAnalysis,
   type InFlightRequest,
   isPreResultMessage,
   mayHaveCommitted,
@@ -95,7 +95,7 @@ export interface InFlightObserver {
   ): void;
   /** The server ended the session, and its error was forwarded to the client. */
   onSessionEnded(): void;
-  /** More data can be sent to a backend, because its socket has drained or the backend is waiting for COPY data. */
+  /** More data can be sent to a backend, because its socket has drained. */
   onBackendDrained(): void;
   /** Returns true if closing this connection would lose any session state. */
   hasStateOn(connection: BackendConnection): boolean;
@@ -176,19 +176,6 @@ export class InFlightQueue implements BackendConnectionOwner {
     entry.statusAfter = predictTransactionStatus(entry.request, entry.statusBefore);
   }
 
-  /** Records that the remaining messages of the last request go to another server. */
-  splitLast(): void {
-    this.#entries.last()!.isSplit = true;
-  }
-
-  /**
-   * Removes the first request. Used when a request is split between two servers: the router ends the first part with a
-   * Sync of its own, and calls this once the first server has responded to that Sync.
-   */
-  dropHead(): void {
-    this.#entries.shift();
-  }
-
   onResponse(
     from: BackendConnection,
     progress: ResponseProgress,
@@ -238,7 +225,7 @@ export class InFlightQueue implements BackendConnectionOwner {
         }
         return;
       case 'ready':
-        this.#onReady(entry, chunk, start, end);
+        this.#onReady(entry, chunk, start);
         return;
     }
   }
@@ -323,7 +310,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       this.#observer.onSessionEnded();
       return;
     }
-    entry.isReadOfMissingTable = !this.#transactionHasWritten() && hasReadFailedOnMissingTable(entry, fields);
+    entry.hasRunNothing = hasFailedInParseAnalysis(entry, fields);
     if (wasConvertedToExtendedProtocol(entry)) dropRowDescriptionOfFailedWrite(entry);
     this.#sendWithheld(entry);
     entry.responseStarted = true;
@@ -365,7 +352,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     }
   }
 
-  #onReady(entry: Entry, chunk: Buffer, start: number, end: number): void {
+  #onReady(entry: Entry, chunk: Buffer, start: number): void {
     const { connection } = entry;
     if (entry.willRetry) {
       this.#entries.shift();
@@ -378,22 +365,12 @@ export class InFlightQueue implements BackendConnectionOwner {
       this.#client.add(entry.withheldCommandComplete);
     this.#entries.shift();
     this.#observer.onResponseComplete(entry, connection.status);
-    // The backend ignores a Sync that arrives among COPY data. A request that ended in such a Sync gets no
-    // ReadyForQuery of its own, so complete it now, together with `entry`.
-    for (let ignoredSyncs = connection.pendingResponses.takeIgnoredSyncs(); ignoredSyncs > 0; ignoredSyncs--) {
-      const next = this.#entries.shift();
-      if (next !== undefined) this.#observer.onResponseComplete(next, connection.status);
-    }
     if (entry.replacementError !== null) this.#client.add(entry.replacementError.toErrorResponse());
     const resetSettings = this.#observer.getSettingsResetByRequest(entry);
     if (resetSettings.size > 0) this.#client.sendResetParameters(new Set(resetSettings.keys()));
     if (entry.request.hasNextPart) entry.request.progress.setSkipped(entry.failed || entry.replacementError !== null);
-    else if (entry.isStandalone) this.#client.add(backend.READY_FOR_QUERY[entry.failed ? 'E' : 'T']);
-    else {
-      if (connection.status === 'I') this.#client.flushNotifications();
-      this.#client.flushParameters();
-      this.#client.addRange(chunk, start, end);
-    }
+    else if (entry.isStandalone) this.#client.sendReadyForQuery(entry.failed ? 'E' : 'T');
+    else this.#client.sendReadyForQuery(connection.status, chunk, start);
     // If a read left a transaction open on a replica although its SQL contains no BEGIN, close the connection, because
     // the session does not track that transaction.
     if (
@@ -498,13 +475,10 @@ export class InFlightQueue implements BackendConnectionOwner {
     this.#observer.flushClient();
   }
 
-  onChunkEnd(from: BackendConnection): void {
+  onChunkEnd(): void {
     const entry = this.#entries.peek();
     // The request has no Sync yet, so the client may have sent Flush and be waiting for the withheld messages.
     if (entry !== undefined && !entry.request.complete) this.#sendWithheld(entry);
-    // During a COPY, let the session send its next queued request, which may contain the Sync that the backend is
-    // waiting for.
-    if (from.pendingResponses.needsInputToFinishCopy) this.#observer.onBackendDrained();
     this.#observer.flushClient();
   }
 

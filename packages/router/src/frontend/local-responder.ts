@@ -5,7 +5,7 @@
 // - requests that arrive after the session's transaction was lost with its connection
 // - requests that the router fails with an error of its own
 
-import { backend, type TransactionStatus } from '@understudy/wire';
+import { type TransactionStatus } from '@understudy/wire';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
 import { RouterFailure } from '../errors.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
@@ -59,7 +59,7 @@ export class LocalResponder {
   respond(request: ClientRequest): Promise<readonly LocalStatementResult[] | RouterFailure | null> | null {
     if (request.progress.isSkipped) {
       // The rest of a failed request is skipped up to its Sync.
-      this.#sendReadyForQuery(request, this.#state.status);
+      this.sendReadyForQuery(request, this.#state.status);
       skipUnsentMessages(request);
       request.progress.markSent(request.messages.length);
       return null;
@@ -104,13 +104,12 @@ export class LocalResponder {
   ): void {
     const { status } = this.#state;
     if (status === 'I') this.#client.flushNotifications();
-    for (const message of encodeLocalResponse(request, results, status)) {
-      if (message === backend.READY_FOR_QUERY[status]) {
-        if (resetNames.length > 0) this.#client.sendResetParameters(new Set(resetNames));
-        this.#client.flushParameters();
-      }
-      this.#client.add(message);
+    for (const message of encodeLocalResponse(request, results)) this.#client.add(message);
+    if (resetNames.length > 0) {
+      this.#client.deferParameters();
+      this.#client.sendResetParameters(new Set(resetNames));
     }
+    this.sendReadyForQuery(request, status);
     for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
     // If the request has no Sync yet, its remaining messages may be meant for a backend. Reset the request, so that
     // those messages are routed as a new request.
@@ -177,16 +176,14 @@ export class LocalResponder {
     this.#state.recordErrorSent(status);
     this.#client.add(failure.toErrorResponse());
     if (backendParameters !== null) this.#client.syncParameters(backendParameters);
-    this.#sendReadyForQuery(request, status);
+    this.sendReadyForQuery(request, status);
     request.progress.setSkipped(!request.complete || request.hasNextPart);
     skipUnsentMessages(request);
     request.progress.markSent(request.messages.length);
   }
 
-  #sendReadyForQuery({ complete, hasNextPart }: ClientRequest, status: TransactionStatus): void {
-    if (status === 'I') this.#client.flushNotifications();
-    if (!complete || hasNextPart) return;
-    this.#client.flushParameters();
-    this.#client.add(backend.READY_FOR_QUERY[status]);
+  /** Sends ReadyForQuery if the client expects one after this request. */
+  sendReadyForQuery({ complete, hasNextPart }: ClientRequest, status: TransactionStatus): void {
+    if (complete && !hasNextPart) this.#client.sendReadyForQuery(status);
   }
 }

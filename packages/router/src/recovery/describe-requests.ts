@@ -25,7 +25,7 @@ export function describeLostRequests(
 ): readonly LostRequestFacts[] {
   let mayHaveWritten = transactionMayHaveWritten;
   return lost.map(entry => {
-    const { request, statusBefore, statusAfter, responseStarted, isSplit, commit } = entry;
+    const { request, statusBefore, statusAfter, responseStarted, commit } = entry;
     // PREPARE TRANSACTION has a lasting effect even if the transaction has written nothing.
     mayHaveWritten ||=
       mayWrite(request) ||
@@ -36,7 +36,6 @@ export function describeLostRequests(
       statusAfter,
       control: describeControl(request),
       isComplete: request.complete,
-      isSplit,
       isOutOfAttempts: request.progress.isOutOfAttempts,
       isReplicaRead:
         (request.kind !== 'function' && request.destination === 'replica' && request.complete) ||

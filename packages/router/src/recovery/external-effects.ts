@@ -33,12 +33,20 @@ export async function findExternalEffect(
     for (const request of requests) reclassifyRequest(request, classifier);
     if (requests.every(isReplayable) && !(usedStaleCatalog && catalog.isStale)) return null;
     const unknownNames = requests.flatMap(getUnresolvedCatalogNames);
-    if (catalog.areKnownMissing(unknownNames) && !catalog.isStale)
-      return 'it may have had effects outside the database';
+    if (catalog.areKnownMissing(unknownNames) && !catalog.isStale) return describeObstacle(requests, unknownNames);
     if (performance.now() > deadlineAtMs) return 'the catalog could not be read in time';
     catalog.recordUse(unknownNames);
     await catalog.waitForLoad(CATALOG_POLL_MS);
   }
+}
+
+function describeObstacle(requests: readonly ClientRequest[], [unknownName]: readonly string[]): string {
+  if (requests.some(({ isTruncated }) => isTruncated)) return 'it has sent more data than the router keeps';
+  if (requests.some(request => request.runsUnknownSql && !isReplayable(request)))
+    return 'it has run SQL whose text the router lacks';
+  return unknownName === undefined
+    ? 'it may have had effects outside the database'
+    : `it uses ${unknownName.replace(/^\./, '')}, which is not in the catalog`;
 }
 
 /** Waits until the router has a cached copy of the database's catalog, or until the deadline passes. */

@@ -2,7 +2,6 @@
 // completes the request, fails it or leaves it in the queue for a retry.
 
 import { decideRecovery, type RequestRecoveryDecision, type RequestRecoveryFacts } from '@understudy/core/recovery';
-import { backend } from '@understudy/wire';
 import { didBackendCrash } from '../backend/crash-detection.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
@@ -113,7 +112,10 @@ async function acknowledge(components: Components, request: ClientRequest, commi
   state.applyResolvedCommit(request, mayHaveChangedState);
   revertUncommittedChannels(components);
   if (commit.response === null) responder.sendResults(request, [commandTagResult('COMMIT')]);
-  else for (const message of [...commit.response, backend.READY_FOR_QUERY.I]) client.add(message);
+  else {
+    for (const message of commit.response) client.add(message);
+    responder.sendReadyForQuery(request, 'I');
+  }
   queue.markDispatched(request);
 }
 

@@ -5,7 +5,7 @@ import { performance } from 'node:perf_hooks';
 import { routeReason } from '@understudy/core/routing';
 import { FrontendMessageType, frontend } from '@understudy/wire';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import { type ClientRequest, createRequest, getCommitOrRollback } from '../requests/client-request.ts';
+import { appendMessage, type ClientRequest, createRequest, getCommitOrRollback } from '../requests/client-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 
 /** Makes the router's other work wait for the replay of the lost transaction, if that may have held locks. */
@@ -34,7 +34,7 @@ export function queueReplayTrigger({ state, queue }: SessionComponents<'state' |
   const request = createRequest('query', performance.now(), { kind: 'replay-trigger' });
   const chunk = frontend.encodeQuery('');
   const type = FrontendMessageType.query;
-  request.messages.push({
+  appendMessage(request, {
     type,
     chunk,
     start: 0,

@@ -51,31 +51,28 @@ export interface ClientMessage {
  * extended-protocol messages up to a Sync. A request runs on one server.
  *
  * An extended-protocol request is incomplete until its Sync arrives, but a client may ask for responses earlier with
- * Flush. The messages up to the Flush become a request of their own if they only prepare statements, or if the session
- * is in a transaction on a replica.
+ * Flush. The router may end a request before that; see protocol-state.ts.
  */
 export interface ClientRequest extends Immutable<RequestContent> {
   readonly progress: RequestProgress;
 }
 
-/** A request whose content can be changed. Only the code that reads or classifies a client's messages has this view. */
-export type RequestBuilder = RequestContent & Pick<ClientRequest, 'progress'>;
-
-/** Gives the functions of this file access to a request's content. */
-const edit = (request: ClientRequest): RequestBuilder => request as RequestBuilder;
+/** Only the functions of this file can change a request's content. */
+const edit = (request: ClientRequest): RequestContent => request as Immutable<RequestContent> as RequestContent;
 
 type Immutable<T> = { readonly [K in keyof T]: T[K] extends (infer E)[] ? readonly E[] : T[K] };
 
 /** The messages that the client has sent, and their classification. */
 interface RequestContent {
-  readonly kind: 'query' | 'extended' | 'function';
+  /** Follows from the first message. */
+  kind: 'query' | 'extended' | 'function';
   readonly messages: ClientMessage[];
   /** The size of the request's messages in bytes, including COPY data. */
   bytes: number;
   /** The Sync has arrived, or this kind of request needs none. */
   complete: boolean;
   /**
-   * The request was split off at a Flush, after a BEGIN, or from a query string. The backend gets it as a complete
+   * The request is a part of what the client sent as one. The backend gets it as a complete
    * request, but the client gets a ReadyForQuery only after the last part.
    */
   hasNextPart: boolean;
@@ -107,7 +104,7 @@ interface RequestContent {
   isTruncated: boolean;
 }
 
-export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number, state?: RequestState): RequestBuilder {
+export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number, state?: RequestState): ClientRequest {
   return {
     kind,
     messages: [],
@@ -128,17 +125,11 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number, 
   };
 }
 
-/**
- * Returns true if the request so far contains only Parse and statement Describe messages, and none has been sent.
- * Statements can be prepared again on any backend, so the later messages that execute them may go to another server.
- */
-export function onlyPreparesStatements({ messages, progress: { sentMessageCount } }: ClientRequest): boolean {
-  return (
-    sentMessageCount === 0 &&
-    messages.every(
-      ({ type, targetsPortal }) =>
-        type === FrontendMessageType.parse || (type === FrontendMessageType.describe && !targetsPortal),
-    )
+/** Returns true if the request has only Parse and statement Describe messages, which bind it to no backend. */
+export function onlyPreparesStatements({ messages }: ClientRequest): boolean {
+  return messages.every(
+    ({ type, targetsPortal }) =>
+      type === FrontendMessageType.parse || (type === FrontendMessageType.describe && !targetsPortal),
   );
 }
 
@@ -161,7 +152,12 @@ export function stricterDestination(a: QueryDestination, b: QueryDestination): Q
  * Adds a classified SQL text to the request, and updates the request's destination. `isExecuted` is false if the text
  * is only prepared. In a large batch, a text that was executed recently is not added again.
  */
-export function addSqlTextToRequest(request: RequestBuilder, text: StatementCacheEntry, isExecuted: boolean): void {
+export function addSqlTextToRequest(
+  clientRequest: ClientRequest,
+  text: StatementCacheEntry,
+  isExecuted: boolean,
+): void {
+  const request = edit(clientRequest);
   const parsed = text.parsed;
   if (request.executedTexts.length >= BATCH_THRESHOLD && wasRecentlyExecuted(request, text)) return;
   if (!request.runsUnknownSql)
@@ -172,7 +168,7 @@ export function addSqlTextToRequest(request: RequestBuilder, text: StatementCach
   if (isExecuted) addExecution(request, text);
 }
 
-function addExecution(request: RequestBuilder, text: StatementCacheEntry): void {
+function addExecution(request: RequestContent, text: StatementCacheEntry): void {
   request.executedTexts.push(text);
   for (const statement of text.parsed.statements) request.statements.push(statement);
   for (const effect of text.parsed.effects) request.effects.push(effect);
@@ -188,7 +184,7 @@ export const BATCH_THRESHOLD = 64;
  * Returns true if the request executed the same text recently, and nothing since then affected the session or the
  * transaction. Recording the text again would add no information.
  */
-function wasRecentlyExecuted({ executedTexts }: ClientRequest, text: StatementCacheEntry): boolean {
+function wasRecentlyExecuted({ executedTexts }: RequestContent, text: StatementCacheEntry): boolean {
   for (let i = executedTexts.length - 1; i >= executedTexts.length - BATCH_THRESHOLD; i--) {
     const { effects, statements } = (executedTexts[i] as StatementCacheEntry).parsed;
     if (effects.length > 0 || statements.some(({ kind }) => kind !== 'read' && kind !== 'write')) return false;
@@ -209,12 +205,17 @@ export function freeSentMessagesOfOversizedBatch(request: ClientRequest): readon
   return freed;
 }
 
-/** Removes and returns the sent messages, so that the rest can go to another server as a request of its own. */
-export function removeSentMessages(request: ClientRequest): readonly ClientMessage[] {
-  const removed = edit(request).messages.splice(0, request.progress.sentMessageCount);
-  for (const { start, end } of removed) edit(request).bytes -= end - start;
-  request.progress.markSent(0);
-  return removed;
+/** Completes the request, as the `last` or only part of what the client sent, or as an earlier `part`. */
+export function endRequest(request: ClientRequest, as: 'part' | 'last'): ClientRequest {
+  edit(request).complete = true;
+  edit(request).hasNextPart = as === 'part';
+  return request;
+}
+
+/** Marks a request as running something whose text the router has not seen, and routes the request to the primary. */
+export function markRunsUnknownSql(request: ClientRequest): void {
+  edit(request).runsUnknownSql = true;
+  edit(request).destination = 'primary';
 }
 
 /** Empties a request whose messages the router has answered, so that its remaining messages are routed afresh. */
@@ -224,8 +225,14 @@ export function clearRequest(request: ClientRequest): void {
   request.progress.countQueuedBytes(queuedBytes);
 }
 
+const KINDS_BY_FIRST_MESSAGE: Readonly<Record<number, ClientRequest['kind']>> = {
+  [FrontendMessageType.query]: 'query',
+  [FrontendMessageType.functionCall]: 'function',
+};
+
 /** Appends a message that the client has sent, and returns the request. */
-export function appendMessage<Request extends ClientRequest>(request: Request, message: ClientMessage): Request {
+export function appendMessage(request: ClientRequest, message: ClientMessage): ClientRequest {
+  if (request.messages.length === 0) edit(request).kind = KINDS_BY_FIRST_MESSAGE[message.type] ?? 'extended';
   edit(request).messages.push(message);
   edit(request).bytes += message.end - message.start;
   return request;
@@ -258,7 +265,7 @@ export function reclassifyRequest(
   const isInDoubt =
     request.runsUnknownSql || texts.some(text => mayChangeSearchPath(classifier.forSearchPath(text, searchPath)));
   const path = isInDoubt ? null : searchPath;
-  for (const text of texts) addSqlTextToRequest(request, classifier.forSearchPath(text, path), false);
+  for (const text of texts) addSqlTextToRequest(clientRequest, classifier.forSearchPath(text, path), false);
   for (const text of executedTexts) addExecution(request, classifier.forSearchPath(text, path));
 }
 
@@ -475,17 +482,11 @@ export function isPlainCommit(request: ClientRequest): boolean {
   return request.complete && !request.runsUnknownSql && control?.kind === 'commit' && !control.chain;
 }
 
-/**
- * Retains a message of a running COPY for replay. Marks the request as truncated instead if it exceeds
- * `MAX_RETAINED_BYTES`, or is not a simple Query with a single statement.
- */
-export function retainCopyDataForReplay(clientRequest: ClientRequest, message: ClientMessage): void {
-  const request = edit(clientRequest);
-  request.bytes += message.end - message.start;
-  request.isTruncated ||=
-    request.kind !== 'query' || request.statements.length !== 1 || request.bytes > MAX_RETAINED_BYTES;
-  if (!request.isTruncated) request.messages.push(message);
-  else if (request.kind === 'query') request.messages.length = 1;
+/** Retains a message of a running COPY for replay, or marks the request as truncated if it is too large for that. */
+export function retainCopyDataForReplay(request: ClientRequest, message: ClientMessage): void {
+  appendMessage(request, message);
+  edit(request).isTruncated ||= request.bytes > MAX_RETAINED_BYTES;
+  if (request.isTruncated) edit(request).messages.pop();
   request.progress.markSent(request.messages.length);
 }
 

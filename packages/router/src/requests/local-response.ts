@@ -1,6 +1,6 @@
 // Encodes protocol responses for statements that the router handles without a backend.
 
-import { backend, FrontendMessageType, type TransactionStatus } from '@understudy/wire';
+import { backend, FrontendMessageType } from '@understudy/wire';
 import type { ClientRequest } from './client-request.ts';
 
 /** The result of a statement that the router handles itself: a table of text values, or only a command tag. */
@@ -24,13 +24,12 @@ export const isImmediateResult = (result: LocalStatementResult | Promise<unknown
 export const commandTagResult = (tag: string): LocalStatementResult => ({ columns: [], rows: [], tag });
 
 /**
- * Returns all the messages that PostgreSQL would send in response to the request. `results` has one element per
+ * Returns PostgreSQL's response to the request, without the ReadyForQuery. `results` has one element per
  * execution, in order.
  */
 export function encodeLocalResponse(
   request: ClientRequest,
   statementResults: readonly (LocalStatementResult | EncodedStatementResult)[],
-  status: TransactionStatus,
 ): Buffer[] {
   const results = statementResults.map(encodeResult);
   const out: Buffer[] = [];
@@ -39,7 +38,6 @@ export function encodeLocalResponse(
       if (result.rowDescription !== null) out.push(result.rowDescription);
       pushRowsAndCommandComplete(out, result);
     }
-    if (!request.hasNextPart) out.push(backend.READY_FOR_QUERY[status]);
     return out;
   }
   let resultIndex = 0;
@@ -62,9 +60,6 @@ export function encodeLocalResponse(
       case FrontendMessageType.execute:
         pushRowsAndCommandComplete(out, result);
         resultIndex += 1;
-        break;
-      case FrontendMessageType.sync:
-        out.push(backend.READY_FOR_QUERY[status]);
         break;
     }
   }

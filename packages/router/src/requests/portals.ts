@@ -34,14 +34,15 @@ export const getRowLimit = ({ chunk, end }: ClientMessage): number => chunk.read
  */
 export function mayFetchFromPortalLater({ messages }: ClientRequest): boolean {
   let hasUnexecutedBind = false;
-  return messages.some(message => {
-    const { type } = message;
-    if (type === FrontendMessageType.flush || type === FrontendMessageType.sync) return hasUnexecutedBind;
-    if (type === FrontendMessageType.close) return message.targetsPortal;
-    if (type !== FrontendMessageType.bind && type !== FrontendMessageType.execute) return false;
-    hasUnexecutedBind = type === FrontendMessageType.bind;
-    return hasUnexecutedBind ? namesPortal(message) : keepsPortal(message);
-  });
+  return (
+    messages.some(message => {
+      const { type } = message;
+      if (type === FrontendMessageType.close) return message.targetsPortal;
+      if (type !== FrontendMessageType.bind && type !== FrontendMessageType.execute) return false;
+      hasUnexecutedBind = type === FrontendMessageType.bind;
+      return hasUnexecutedBind ? namesPortal(message) : keepsPortal(message);
+    }) || hasUnexecutedBind
+  );
 }
 
 /** The portal's name is the first field of both Bind and Execute. */
@@ -52,8 +53,11 @@ const keepsPortal = (execute: ClientMessage): boolean =>
   namesPortal(execute) ||
   (getRowLimit(execute) > 0 && execute.statement?.classification.parsed.statements.every(returnsNoRows) !== true);
 
-const returnsNoRows = (statement: Statement): boolean =>
-  statement.kind === 'transaction' || (statement.kind === 'session' && statement.effect.kind === 'set');
+/** Returns true for the utility commands that are known to have no result columns and to infer no parameter types. */
+export const returnsNoRows = (statement: Statement): boolean =>
+  statement.kind === 'session'
+    ? statement.effect.kind !== 'execute' && statement.reason.code !== 'cursor'
+    : statement.kind === 'transaction' || statement.kind === 'copy';
 
 /** Returns the kind of portals that the request leaves open, if it succeeds. */
 export function describeOpenPortals(request: ClientRequest): OpenPortals {
@@ -73,6 +77,18 @@ export function describeOpenPortals(request: ClientRequest): OpenPortals {
   if (open.length === 0) return 'none';
   if (open.some(message => isBind(message) || getRowLimit(message) <= 0)) return 'other';
   return request.hasNextPart || open.some(namesPortal) ? 'paged' : 'unnamed';
+}
+
+/** Returns true if the request binds each portal before it uses it, and executes it at most once. */
+export function usesOnlyNewPortals({ messages }: ClientRequest): boolean {
+  let bound: string | null = null;
+  return messages.every(message => {
+    const name = getPortalName(message);
+    if (name === null) return true;
+    const isValid = isBind(message) ? bound === null : name === bound || !usesPortal(message);
+    if (message.type !== FrontendMessageType.describe) bound = isBind(message) ? name : null;
+    return isValid;
+  });
 }
 
 const isBind = ({ type }: ClientMessage): boolean => type === FrontendMessageType.bind;

@@ -106,11 +106,6 @@ class Progress {
     return this.state.kind === 'skipped';
   }
 
-  /** True if the queue counts some of the request's messages. */
-  get isQueued(): boolean {
-    return this.#queuedBytes > 0;
-  }
-
   beginAttempt(transport: 'dedicated' | 'lane' | 'shared', inTransaction: boolean = false): void {
     this.#transport = transport;
     this.inTransaction = inTransaction;

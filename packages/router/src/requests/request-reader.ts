@@ -1,6 +1,7 @@
-// Groups a client's protocol messages into requests, classifies their SQL, and resolves the names of prepared
-// statements and portals. This is the first step for everything that a client sends.
+// Builds requests from a client's protocol messages: classifies their SQL, resolves the names of prepared statements and
+// portals, and performs the steps that `decideProtocolStep` returns. Everything that a client sends passes here first.
 
+import { routeReason } from '@understudy/core/routing';
 import {
   getSoleTransactionControl,
   isEndOfTransaction,
@@ -9,9 +10,16 @@ import {
   type StatementCacheEntry,
   splitTransactionQuery,
 } from '@understudy/core/sql';
-import { FRAME_HEADER_BYTES, type FrameHandler, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
+import {
+  FRAME_HEADER_BYTES,
+  type FrameHandler,
+  FrontendMessageType,
+  frontend,
+  MessageWriter,
+  ProtocolError,
+} from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
-import type { CachedQueryText, QueryTextCache } from '../backend/query-text-cache.ts';
+import type { QueryTextCache } from '../backend/query-text-cache.ts';
 import { listUserDefinedTypes } from '../backend/statement-description.ts';
 import { messageTooLargeError, tooManyPreparedStatementsError } from '../errors.ts';
 import {
@@ -21,13 +29,21 @@ import {
   type ClientRequest,
   containsDeallocateAll,
   createRequest,
-  hasValidStatementName,
+  endRequest,
   isDeallocateAllEffect,
+  markRunsUnknownSql,
   onlyPreparesStatements,
-  type RequestBuilder,
 } from './client-request.ts';
 import { withDeallocateSql } from './empty-statement.ts';
 import { REFUSED_MESSAGE_TYPE } from './prepare.ts';
+import {
+  decideProtocolStep,
+  type MessageClass,
+  type ProtocolFacts,
+  type ProtocolState,
+  type RequestOutcome,
+  type SessionStanding,
+} from './protocol-state.ts';
 import { PreparedStatementNames, type StatementNameChange } from './statement-names.ts';
 
 /** Maximum number of named prepared statements per client. */
@@ -41,34 +57,22 @@ const MAX_MESSAGES_PER_EXECUTION = 6;
 
 /** The consumer of a client's requests, implemented by the session. */
 export interface RequestReceiver {
-  /**
-   * Called when a request is complete. Also called for each part of an incomplete request that must be dispatched
-   * early, either after a Flush or because the request is large.
-   */
+  /** Called when a request is complete, and each time that a flushed one has grown. */
   onRequest(request: ClientRequest): void;
-  /** Called for a CopyData, CopyDone or CopyFail message that belongs to the running statement. */
+  /** Called with a message for the backend that awaits COPY data. */
   onCopy(message: ClientMessage): void;
-  /**
-   * Called for a Sync without preceding messages. Returns true if the Sync belongs to a running COPY and was forwarded
-   * to its backend.
-   */
-  consumeLoneSync(message: ClientMessage): boolean;
   onTerminate(): void;
   /**
    * Returns true if all requests before `request` have completed. If `request` is null, checks all requests received so
    * far.
    */
   areEarlierRequestsDone(request: ClientRequest | null): boolean;
-  /**
-   * Returns true if all earlier requests have completed, and `request` belongs to a transaction that is running on a
-   * replica or may start on a replica.
-   */
-  isInReplicaTransaction(request: ClientRequest): boolean;
-  /**
-   * Returns the session's transaction status if its reads may still use replicas: no transaction is open (`I`), or one
-   * that has not needed the primary (`T`). Returns null otherwise, and while requests before `request` are unfinished.
-   */
-  getStatusIfOffPrimary(request: ClientRequest | null): 'I' | 'T' | null;
+  /** `request` is the latest one that was passed to `onRequest`. */
+  getOutcome(request: ClientRequest): RequestOutcome;
+  /** Answers `ProtocolFacts.leavesReplica` for a statement. Null stands for a Query, or for an unknown text. */
+  leavesReplica(sql: StatementCacheEntry | null): boolean;
+  /** Called only when all earlier requests have completed. */
+  getStanding(): SessionStanding;
   /**
    * Returns true if the classifier tokenizes this SQL text as the server does, given the client's encoding and
    * settings.
@@ -81,12 +85,8 @@ export interface RequestReceiver {
   nowMs(): number;
 }
 
-interface DeferredMessage {
-  readonly type: number;
-  readonly chunk: Buffer;
-  readonly start: number;
-  readonly end: number;
-}
+/** A message whose names are being resolved. */
+type MessageDraft = { -readonly [K in keyof ClientMessage]: ClientMessage[K] };
 
 /**
  * Builds requests from a client's messages, and tracks the client's statement and portal names. Names are resolved in
@@ -94,27 +94,23 @@ interface DeferredMessage {
  * name that an unfinished request defines or removes, that message and all later ones are deferred until the request
  * has completed.
  */
-export class RequestReader implements FrameHandler {
+export class RequestReader implements FrameHandler, ProtocolFacts {
   readonly #receiver: RequestReceiver;
   readonly #classifier: SqlClassifier;
   readonly #textCache: QueryTextCache;
-  /**
-   * An extended-protocol request is dispatched in parts of this size before its Sync arrives, so that no client can
-   * exhaust memory.
-   */
+  /** A request of this size is dispatched before its Sync arrives, so that no client can exhaust memory. */
   readonly #maxPartBytes: number;
   readonly #statementNames = new PreparedStatementNames();
   readonly #portals = new Map<string, ClientPreparedStatement | null>();
-  #openRequest: RequestBuilder | null = null;
-  /**
-   * The request that continues a replica transaction after the latest split at a Flush. Null if that split did not
-   * leave a replica transaction open.
-   */
-  #replicaContinuation: RequestBuilder | null = null;
-  /** Number of messages received since the current part reached `#maxPartBytes`. Zero while it is below that size. */
-  #messagesPastPartLimit = 0;
-  #deferredMessages: DeferredMessage[] = [];
-  #isWaitingForParser = false;
+  #state: ProtocolState = 'idle';
+  /** The latest request, for as long as later messages depend on it. */
+  #request: ClientRequest | null = null;
+  /** The SQL of the message that is being decided. */
+  #sql: StatementCacheEntry | null = null;
+  readonly #deferredMessages: ClientMessage[] = [];
+  /** Tells whether the first deferred message can be handled now. */
+  #isUnblocked = (): boolean => true;
+  #isInsideCopyData = false;
 
   constructor(receiver: RequestReceiver, classifier: SqlClassifier, textCache: QueryTextCache, maxPartBytes: number) {
     this.#receiver = receiver;
@@ -132,11 +128,7 @@ export class RequestReader implements FrameHandler {
 
   /** True if the deferred messages can be processed now. */
   get canResume(): boolean {
-    return (
-      this.#deferredMessages.length > 0 &&
-      !this.#isWaitingForParser &&
-      this.#receiver.areEarlierRequestsDone(this.#openRequest)
-    );
+    return this.hasDeferredMessages && this.#isUnblocked();
   }
 
   /** Processes the deferred messages. Throws as {@link onFrame} does. */
@@ -145,56 +137,142 @@ export class RequestReader implements FrameHandler {
   }
 
   onFrame(type: number, chunk: Buffer, start: number, end: number): void {
-    if (this.#deferredMessages.length > 0 || !this.#tryHandle(type, chunk, start, end))
-      this.#deferredMessages.push({ type, chunk, start, end });
+    const message: MessageDraft = { type, chunk, start, end, statement: null, targetsPortal: false, nameChange: null };
+    if (this.hasDeferredMessages || !this.#tryHandle(message)) this.#deferredMessages.push(message);
   }
 
-  /** Handles one message. Returns false if the message must be deferred until earlier requests have completed. */
-  #tryHandle(type: number, chunk: Buffer, start: number, end: number): boolean {
-    if (type === FrontendMessageType.parse || type === FrontendMessageType.bind) this.#splitOffBegin();
-    switch (type) {
+  /** Handles one message. Returns false if the message must be deferred, as each of the handlers does. */
+  #tryHandle(message: MessageDraft): boolean {
+    switch (message.type) {
       case FrontendMessageType.query:
-        return this.#handleQuery(chunk, start, end);
+        return this.#handleQuery(message);
       case FrontendMessageType.parse:
-        return this.#handleParse(chunk, start, end);
+        return this.#handleParse(message);
       case FrontendMessageType.bind:
-        return this.#handleBind(chunk, start, end);
+        return this.#handleBind(message);
       case FrontendMessageType.describe:
       case FrontendMessageType.close:
-        return this.#handleDescribeOrClose(type, chunk, start, end);
+        return this.#handleDescribeOrClose(message);
       case FrontendMessageType.execute:
-        this.#handleExecute(chunk, start, end);
-        return true;
+        return this.#handleExecute(message);
       case FrontendMessageType.sync:
-        this.#handleSync(chunk, start, end);
-        return true;
+        return this.#advance(message, 'sync');
       case FrontendMessageType.flush:
-        this.#handleFlush(chunk, start, end);
-        return true;
+        return this.#advance(message, 'flush');
       case FrontendMessageType.functionCall:
-        this.#completeWithoutSync(
-          this.#getOrCreateOpenRequest('function'),
-          createMessage(type, chunk, start, end, null),
-          null,
-        );
-        return true;
+        return this.#advance(message, 'query', null, markRunsUnknownSql);
       case FrontendMessageType.copyData:
+        return this.#advance(message, 'copy-data');
       case FrontendMessageType.copyDone:
       case FrontendMessageType.copyFail:
-        this.#handleCopy(createMessage(type, chunk, start, end, null));
-        return true;
+        return this.#advance(message, 'copy-end');
       case FrontendMessageType.terminate:
         this.#receiver.onTerminate();
         return true;
       case REFUSED_MESSAGE_TYPE:
-        // A later Bind must not run the unnamed statement that the refused message may have been meant to replace.
-        if (this.#statementNames.get('') !== null) this.#statementNames.remove([''], this.#getOrCreateOpenRequest());
-        this.#refuse(chunk);
-        return true;
+        return this.#advance(message, 'statement', null, request => {
+          // A later Bind must not run the unnamed statement that the refused message may have been meant to replace.
+          this.#removeUnnamedStatement(request);
+          markRunsUnknownSql(request);
+        });
       default:
-        throw new ProtocolError(`invalid frontend message type ${type}`);
+        throw new ProtocolError(`invalid frontend message type ${message.type}`);
     }
   }
+
+  /**
+   * Performs the state machine's steps for a message. `apply` records the message's effects on the request and the
+   * names. It is called only if the message joins a request.
+   */
+  #advance(
+    message: ClientMessage,
+    messageClass: MessageClass,
+    sql: StatementCacheEntry | null = null,
+    apply?: (request: ClientRequest) => void,
+    parts: readonly string[] | null = null,
+  ): boolean {
+    this.#sql = sql;
+    for (;;) {
+      const [action, next] = decideProtocolStep(this.#state, messageClass, this);
+      this.#state = next;
+      switch (action) {
+        case 'add': {
+          const request = this.#getOrCreateOpenRequest();
+          apply?.(request);
+          appendMessage(request, message);
+          if (next === 'idle' || next === 'query-copy') endRequest(request, 'last');
+          if (next === 'idle') this.#request = null;
+          if (next !== 'open') this.#receiver.onRequest(request);
+          return true;
+        }
+        case 'add-parts':
+          this.#addQueryParts(parts!);
+          return true;
+        case 'forward':
+          this.#receiver.onCopy(message);
+          return true;
+        case 'drop':
+          return true;
+        case 'wait':
+          this.#isUnblocked = () => decideProtocolStep(next, messageClass, this)[0] !== 'wait';
+          return false;
+        case 'end-part':
+          this.#receiver.onRequest(endRequest(appendMessage(this.#request!, END_OF_PART), 'part'));
+          break;
+        case 'queue':
+        case 'queue-for-primary':
+          if (action !== 'queue')
+            this.#request!.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('incomplete-request') });
+          this.#receiver.onRequest(this.#request!);
+          break;
+        default:
+          action satisfies 'none';
+      }
+    }
+  }
+
+  // ---- The facts for the state machine
+
+  isLoneBegin(): boolean {
+    const { statements, texts, runsUnknownSql } = this.#request!;
+    return (
+      statements.length === 1 &&
+      !runsUnknownSql &&
+      texts.every(text => getSoleTransactionControl(text.parsed)?.kind === 'begin')
+    );
+  }
+
+  onlyPrepares(): boolean {
+    return onlyPreparesStatements(this.#request!);
+  }
+
+  isFull(): boolean {
+    const { bytes, messages } = this.#request!;
+    return bytes >= this.#maxPartBytes && messages.length >= MAX_MESSAGES_PER_EXECUTION;
+  }
+
+  /** Nothing may follow the transaction's end. A Bind stays with its Execute, because a portal cannot move. */
+  allowsSync(): boolean {
+    const { statements, messages } = this.#request!;
+    const lastType = messages.at(-1)?.type;
+    const endIndex = statements.findIndex(isEndOfTransaction);
+    if (endIndex < 0) return lastType !== FrontendMessageType.bind;
+    return endIndex === statements.length - 1 && lastType === FrontendMessageType.execute;
+  }
+
+  leavesReplica(): boolean {
+    return this.#receiver.leavesReplica(this.#sql);
+  }
+
+  outcome(): RequestOutcome {
+    return this.#receiver.getOutcome(this.#request!);
+  }
+
+  standing(): SessionStanding {
+    return this.#receiver.areEarlierRequestsDone(this.#openRequest) ? this.#receiver.getStanding() : 'pending';
+  }
+
+  // ---- The messages
 
   /** Refuses a message that is too large to be buffered. Returns false for a type that is never large. */
   skipOversizedFrame(type: number, bytes: number, limitBytes: number): boolean {
@@ -206,30 +284,30 @@ export class RequestReader implements FrameHandler {
     return true;
   }
 
-  /** Receives part of a message. The frame scanner delivers only CopyData in parts. */
-  onFramePart(type: number, chunk: Buffer, start: number, end: number, _last: boolean): void {
-    this.onFrame(type, chunk, start, end);
+  /**
+   * Receives part of a CopyData message, and makes a whole message of it. The COPY may fail before the next part, and
+   * its backend must not be left with half a message.
+   */
+  onFramePart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void {
+    const data = chunk.subarray(this.#isInsideCopyData ? start : start + FRAME_HEADER_BYTES, end);
+    this.#isInsideCopyData = !last;
+    const frame = new MessageWriter().raw(data).frame(type);
+    this.onFrame(type, frame, 0, frame.length);
   }
 
-  /**
-   * Handles a COPY message. If the COPY statement has not been sent yet, the message is queued behind the statement.
-   */
-  #handleCopy(clientMessage: ClientMessage): void {
-    const request = this.#openRequest;
-    if (request !== null && request.progress.sentMessageCount < request.messages.length)
-      this.#addMessage(request, clientMessage);
-    else this.#receiver.onCopy(clientMessage);
-  }
-
-  /**
-   * Returns true if an unfinished earlier request defines or removes the prepared statement with this name. If all
-   * earlier requests have completed, confirms their pending name changes and returns false.
-   */
-  #mustWaitForName(name: string): boolean {
-    if (!this.#statementNames.isPending(name, this.#openRequest)) return false;
-    if (!this.#receiver.areEarlierRequestsDone(this.#openRequest)) return true;
+  /** Returns true while earlier requests are unfinished. Otherwise confirms their changes to statement names. */
+  #mustWaitForEarlierRequests(): boolean {
+    this.#isUnblocked = () => this.#receiver.areEarlierRequestsDone(this.#openRequest);
+    if (!this.#isUnblocked()) return true;
     this.#statementNames.confirmPending(this.#openRequest);
     return false;
+  }
+
+  /** Returns true if an unfinished earlier request defines or removes the prepared statement with this name. */
+  #mustWaitForName(name: string | null): boolean {
+    return (
+      name !== null && this.#statementNames.isPending(name, this.#openRequest) && this.#mustWaitForEarlierRequests()
+    );
   }
 
   /**
@@ -238,22 +316,16 @@ export class RequestReader implements FrameHandler {
    */
   #mustWaitForParser({ parsed }: StatementCacheEntry, replacement: Promise<void> | null): boolean {
     if (replacement === null || parsed.reason.code !== 'parser-failed') return false;
-    this.#isWaitingForParser = true;
+    this.#isUnblocked = () => false;
     void replacement.then(() => {
-      this.#isWaitingForParser = false;
+      this.#isUnblocked = () => true;
       this.#receiver.resume();
     });
     return true;
   }
 
-  /** Adds a message that fails with the ErrorResponse `error`, in place of one that exceeds a limit of the router. */
-  #refuse(error: Buffer): void {
-    const request = this.#getOrCreateOpenRequest();
-    markRunsUnknownSql(request);
-    this.#addMessage(request, createMessage(REFUSED_MESSAGE_TYPE, error, 0, error.length, null));
-  }
-
-  #handleQuery(chunk: Buffer, start: number, end: number): boolean {
+  #handleQuery(message: MessageDraft): boolean {
+    const { chunk, start, end } = message;
     if (chunk[end - 1] !== 0 || end - start <= FRAME_HEADER_BYTES)
       throw new ProtocolError('a Query message has no end');
     const { parserReplacement } = this.#classifier;
@@ -262,65 +334,40 @@ export class RequestReader implements FrameHandler {
       ? this.#classifier.classifyBytes(chunk, start + FRAME_HEADER_BYTES, end - 1)
       : this.#classifier.classifyUnscannable(chunk, start + FRAME_HEADER_BYTES, end - 1);
     if (this.#mustWaitForParser(sql, parserReplacement)) return false;
-    const name = getNameDeallocatedByQuery(sql);
-    if (name !== null && this.#mustWaitForName(name)) return false;
-    this.#splitOffBeginBeforeQuery();
-    const parts = this.#splitQuery(sql, chunk, start, end);
-    if (parts === null) this.#addQuery(this.#getOrCreateOpenRequest('query'), sql, chunk, start, end);
-    else this.#addQueryParts(parts);
-    return true;
-  }
-
-  #splitQuery({ parsed }: StatementCacheEntry, chunk: Buffer, start: number, end: number): readonly string[] | null {
-    if (parsed.statements.length < 2 || this.#openRequest !== null) return null;
-    const status = this.#receiver.getStatusIfOffPrimary(null);
-    if (status === null) return null;
+    if (this.#mustWaitForName(getNameDeallocatedByQuery(sql))) return false;
+    const apply = (request: ClientRequest): void => this.#applyQuery(request, message, sql);
+    if (mayCopyIn(sql, chunk, start, end)) return this.#advance(message, 'query-copy', null, apply);
+    const [first, second] = sql.parsed.statements;
+    if (second === undefined) return this.#advance(message, 'query', null, apply);
+    const begins = first?.kind === 'transaction' && first.control.kind === 'begin';
     const text = chunk.toString('latin1', start + FRAME_HEADER_BYTES, end - 1);
-    return splitTransactionQuery(
-      text,
-      parsed,
-      status === 'T',
-      statement => this.#classifier.classifyText(statement).parsed,
-    );
+    const parts = splitTransactionQuery(text, sql.parsed, !begins, each => this.#classifier.classifyText(each).parsed);
+    const messageClass = parts === null ? 'query' : begins ? 'begin-and-query-parts' : 'query-parts';
+    return this.#advance(message, messageClass, null, apply, parts);
   }
 
   #addQueryParts(parts: readonly string[]): void {
-    let previousPart: RequestBuilder | null = null;
     for (const [i, text] of parts.entries()) {
-      const request: RequestBuilder =
-        previousPart === null ? this.#getOrCreateOpenRequest('query') : this.#createNextPart(previousPart);
-      request.hasNextPart = i < parts.length - 1;
-      const query = frontend.encodeQuery(text);
-      this.#addQuery(request, this.#classifier.classifyText(text), query, 0, query.length);
-      previousPart = request;
+      const request = this.#getOrCreateOpenRequest();
+      const message = createMessage(FrontendMessageType.query, frontend.encodeQuery(text));
+      this.#applyQuery(request, message, this.#classifier.classifyText(text));
+      this.#receiver.onRequest(endRequest(appendMessage(request, message), i < parts.length - 1 ? 'part' : 'last'));
     }
   }
 
-  #addQuery(request: RequestBuilder, sql: StatementCacheEntry, chunk: Buffer, start: number, end: number): void {
-    const target = this.#findStatementToDeallocate(getNameDeallocatedByQuery(sql));
-    const change = this.#applyDeallocations(sql, target, request);
+  #applyQuery(request: ClientRequest, message: MessageDraft, sql: StatementCacheEntry): void {
+    message.statement = this.#findExistingStatement(getNameDeallocatedByQuery(sql));
+    message.nameChange = this.#applyDeallocations(sql, message.statement, request);
+    this.#removeUnnamedStatement(request);
+    addSqlTextToRequest(request, sql, true);
+  }
+
+  #removeUnnamedStatement(request: ClientRequest): void {
     if (this.#statementNames.get('') !== null) this.#statementNames.remove([''], request);
-    this.#completeWithoutSync(
-      request,
-      createMessage(FrontendMessageType.query, chunk, start, end, target, change),
-      sql,
-    );
   }
 
-  /**
-   * Appends a Query or FunctionCall message, which ends a request without a Sync, and dispatches the request. Any
-   * extended-protocol messages since the last Sync belong to the same transaction.
-   */
-  #completeWithoutSync(request: RequestBuilder, clientMessage: ClientMessage, sql: StatementCacheEntry | null): void {
-    this.#openRequest = null;
-    request.complete = true;
-    if (sql === null) markRunsUnknownSql(request);
-    else addSqlTextToRequest(request, sql, true);
-    this.#receiver.onRequest(appendMessage(request, clientMessage));
-  }
-
-  /** A statement whose Parse has failed does not exist, so its DEALLOCATE must fail too. */
-  #findStatementToDeallocate(name: string | null): ClientPreparedStatement | null {
+  /** A statement whose Parse has failed does not exist. */
+  #findExistingStatement(name: string | null): ClientPreparedStatement | null {
     const statement = name === null ? null : this.#statementNames.get(name);
     return statement?.state === 'refused' ? null : statement;
   }
@@ -329,7 +376,7 @@ export class RequestReader implements FrameHandler {
   #applyDeallocations(
     sql: StatementCacheEntry,
     target: ClientPreparedStatement | null,
-    request: RequestBuilder,
+    request: ClientRequest,
   ): StatementNameChange | null {
     if (target === null && !containsDeallocateAll(sql)) return null;
     const change =
@@ -345,7 +392,8 @@ export class RequestReader implements FrameHandler {
     };
   }
 
-  #handleParse(chunk: Buffer, start: number, end: number): boolean {
+  #handleParse(message: MessageDraft): boolean {
+    const { chunk, start, end } = message;
     const nameEnd =
       chunk[start + FRAME_HEADER_BYTES] === 0
         ? start + FRAME_HEADER_BYTES
@@ -353,14 +401,13 @@ export class RequestReader implements FrameHandler {
     const textEnd = nameEnd < 0 ? -1 : chunk.indexOf(0, nameEnd + 1);
     if (textEnd < 0 || textEnd >= end) throw new ProtocolError('a Parse message has no end');
     const name = chunk.toString('latin1', start + FRAME_HEADER_BYTES, nameEnd);
-    if (name !== '' && (this.#mustWaitForName(name) || this.#hasTooManyPendingNames())) return false;
-    if (this.#exceedsStatementLimit(name)) {
-      // Earlier requests may close statements.
-      if (!this.#receiver.areEarlierRequestsDone(this.#openRequest)) return false;
-      this.#statementNames.confirmPending(this.#openRequest);
+    if (name !== '') {
+      // Earlier requests may close statements. Waiting also slows down a client that prepares without reading responses.
+      const isAtLimit = this.#statementNames.pendingCount >= MAX_PENDING_NAMES || this.#exceedsStatementLimit(name);
+      if (this.#mustWaitForName(name) || (isAtLimit && this.#mustWaitForEarlierRequests())) return false;
       if (this.#exceedsStatementLimit(name)) {
-        this.#refuse(tooManyPreparedStatementsError(MAX_STATEMENTS).toErrorResponse());
-        return true;
+        const error = tooManyPreparedStatementsError(MAX_STATEMENTS).toErrorResponse();
+        return this.#advance(createMessage(REFUSED_MESSAGE_TYPE, error), 'statement', null, markRunsUnknownSql);
       }
     }
     const { parserReplacement } = this.#classifier;
@@ -370,239 +417,106 @@ export class RequestReader implements FrameHandler {
     const text = this.#textCache[cacheMethod](chunk, nameEnd + 1, textEnd, end);
     if (this.#mustWaitForParser(text.classification, parserReplacement)) return false;
     const deallocatedStatementName = getDeallocatedName(text.classification);
-    if (deallocatedStatementName !== null && this.#mustWaitForName(deallocatedStatementName)) return false;
-    const request = this.#getOrCreateOpenRequest();
-    const { statement, change } = this.#registerStatement(name, text, deallocatedStatementName, request);
-    addSqlTextToRequest(request, text.classification, false);
-    this.#addMessage(request, createMessage(FrontendMessageType.parse, chunk, start, end, statement, change));
-    return true;
+    if (this.#mustWaitForName(deallocatedStatementName)) return false;
+    return this.#advance(message, 'statement', text.classification, request => {
+      const conflictsWith = name === '' ? null : this.#findExistingStatement(name);
+      message.statement = {
+        clientName: name,
+        text,
+        backendStatement: null,
+        classification: text.classification,
+        conflictsWith,
+        deallocates: this.#findExistingStatement(deallocatedStatementName),
+        state: 'pending',
+        parsedFromCache: false,
+      };
+      if (conflictsWith === null) message.nameChange = this.#statementNames.define(name, message.statement, request);
+      addSqlTextToRequest(request, text.classification, false);
+    });
   }
 
   #exceedsStatementLimit(name: string): boolean {
-    return name !== '' && this.#statementNames.namedCount >= MAX_STATEMENTS && this.#statementNames.get(name) === null;
+    return this.#statementNames.namedCount >= MAX_STATEMENTS && this.#statementNames.get(name) === null;
   }
 
-  /**
-   * Returns true if too many statement names are unconfirmed. This slows down a client that keeps preparing new
-   * statements without waiting for responses. If the limit is reached but all earlier requests have completed, confirms
-   * their pending name changes and returns false.
-   */
-  #hasTooManyPendingNames(): boolean {
-    if (
-      this.#statementNames.pendingCount < MAX_PENDING_NAMES ||
-      !this.#receiver.areEarlierRequestsDone(this.#openRequest)
-    )
-      return this.#statementNames.pendingCount >= MAX_PENDING_NAMES;
-    this.#statementNames.confirmPending(this.#openRequest);
-    return false;
-  }
-
-  #registerStatement(
-    name: string,
-    text: CachedQueryText,
-    deallocatedStatementName: string | null,
-    request: RequestBuilder,
-  ): { readonly statement: ClientPreparedStatement; readonly change: StatementNameChange | null } {
-    const existing = name === '' ? null : this.#statementNames.get(name);
-    const statement: ClientPreparedStatement = {
-      clientName: name,
-      text,
-      backendStatement: null,
-      classification: text.classification,
-      conflictsWith: existing !== null && existing.state !== 'refused' ? existing : null,
-      deallocates: this.#findStatementToDeallocate(deallocatedStatementName),
-      state: 'pending',
-      parsedFromCache: false,
-    };
-    return {
-      statement,
-      change: statement.conflictsWith === null ? this.#statementNames.define(name, statement, request) : null,
-    };
-  }
-
-  #handleBind(chunk: Buffer, start: number, end: number): boolean {
+  #handleBind(message: MessageDraft): boolean {
+    const { chunk, start, end } = message;
     const target = frontend.readBindNames(chunk, start, end);
     if (this.#mustWaitForName(target.statement)) return false;
     let statement = this.#statementNames.get(target.statement);
     const deallocatedName = statement && getDeallocatedName(statement.classification);
     if (statement !== null && deallocatedName !== null) {
       if (this.#mustWaitForName(deallocatedName)) return false;
-      statement = retargetDeallocate(statement, this.#findStatementToDeallocate(deallocatedName));
+      statement = retargetDeallocate(statement, this.#findExistingStatement(deallocatedName));
     }
-    this.#portals.set(target.portal, statement);
-    // A portal ends with its transaction, but this class does not see transactions end. To bound the map, evict the
-    // oldest portal. Eviction is safe, because an Execute of an unknown portal goes to the primary.
-    if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
-    const request = this.#getOrCreateOpenRequest();
-    if (statement !== null) this.#addPreparedText(request, statement, false);
+    const sql = this.#resolve(message, statement);
     // Bind runs the checks of a parameter's domain, which the text does not show if the client gave only its OID.
-    if (statement !== null && mayParameterTypesAddEffects(statement, this.#receiver)) markRunsUnknownSql(request);
-    this.#addMessage(request, createMessage(FrontendMessageType.bind, chunk, start, end, statement));
-    return true;
+    const runsUnknownSql = statement !== null && mayParameterTypesAddEffects(statement, this.#receiver);
+    return this.#advance(message, 'statement', runsUnknownSql ? null : sql, request => {
+      this.#portals.set(target.portal, statement);
+      // A portal ends with its transaction, but this class does not see transactions end. To bound the map, evict the
+      // oldest portal. Eviction is safe, because an Execute of an unknown portal goes to the primary.
+      if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
+      if (sql !== null) addSqlTextToRequest(request, sql, false);
+      if (runsUnknownSql) markRunsUnknownSql(request);
+    });
   }
 
-  #handleDescribeOrClose(type: number, chunk: Buffer, start: number, end: number): boolean {
-    const target = frontend.readDescribeOrCloseTarget(chunk, start, end);
-    const targetsPortal = target.kind === 'portal';
-    if (!targetsPortal && this.#mustWaitForName(target.name)) return false;
-    const statement = (targetsPortal ? this.#portals.get(target.name) : this.#statementNames.get(target.name)) ?? null;
-    const request = this.#getOrCreateOpenRequest();
-    let nameChange: StatementNameChange | null = null;
-    if (type === FrontendMessageType.close) {
-      if (targetsPortal) this.#portals.delete(target.name);
-      else if (statement !== null) nameChange = this.#statementNames.remove([target.name], request);
-    } else if (statement !== null) this.#addPreparedText(request, statement, false);
-    this.#addMessage(request, { type, chunk, start, end, statement, targetsPortal, nameChange });
-    return true;
+  #handleDescribeOrClose(message: MessageDraft): boolean {
+    const { kind, name } = frontend.readDescribeOrCloseTarget(message.chunk, message.start, message.end);
+    const targetsPortal = (message.targetsPortal = kind === 'portal');
+    if (!targetsPortal && this.#mustWaitForName(name)) return false;
+    const sql = this.#resolve(message, (targetsPortal ? this.#portals : this.#statementNames).get(name));
+    if (message.type === FrontendMessageType.describe)
+      return this.#advance(message, targetsPortal && sql !== null ? 'portal' : 'statement', sql, request => {
+        if (sql !== null) addSqlTextToRequest(request, sql, false);
+      });
+    return this.#advance(message, 'portal', sql, request => {
+      if (targetsPortal) this.#portals.delete(name);
+      else if (sql !== null) message.nameChange = this.#statementNames.remove([name], request);
+    });
   }
 
-  #handleExecute(chunk: Buffer, start: number, end: number): void {
-    const { portal } = frontend.readExecute(chunk, start, end);
-    const statement = this.#portals.get(portal) ?? null;
-    const request = this.#getOrCreateOpenRequest();
-    const clientMessage = createMessage(FrontendMessageType.execute, chunk, start, end, statement);
-    if (statement === null) {
-      markRunsUnknownSql(request);
-      return this.#addMessage(request, clientMessage);
-    }
-    this.#addPreparedText(request, statement, true);
-    const deallocated = this.#findStatementToDeallocate(statement.deallocates?.clientName ?? null);
-    const nameChange = this.#applyDeallocations(statement.classification, deallocated, request);
-    this.#addMessage(request, nameChange === null ? clientMessage : { ...clientMessage, nameChange });
+  #handleExecute(message: MessageDraft): boolean {
+    const statement = this.#portals.get(frontend.readExecute(message.chunk, message.start, message.end).portal);
+    const sql = this.#resolve(message, statement);
+    if (!statement || sql === null) return this.#advance(message, 'statement', null, markRunsUnknownSql);
+    const messageClass = mayCopyIn(sql, statement.text.textAndParameterTypes) ? 'execute-copy' : 'portal';
+    return this.#advance(message, messageClass, sql, request => {
+      addSqlTextToRequest(request, sql, true);
+      const deallocated = this.#findExistingStatement(statement.deallocates?.clientName ?? null);
+      message.nameChange = this.#applyDeallocations(sql, deallocated, request);
+    });
   }
 
-  #handleSync(chunk: Buffer, start: number, end: number): void {
-    const sync = createMessage(FrontendMessageType.sync, chunk, start, end, null);
-    if (this.#openRequest === null && this.#receiver.consumeLoneSync(sync)) return;
-    const request = appendMessage(this.#getOrCreateOpenRequest(), sync);
-    request.complete = true;
-    this.#openRequest = null;
-    this.#receiver.onRequest(request);
+  /** Sets the statement that the message refers to. Returns its text, classified with the current catalog. */
+  #resolve(message: MessageDraft, statement: ClientPreparedStatement | null = null): StatementCacheEntry | null {
+    message.statement = statement;
+    if (statement === null) return null;
+    this.#classifier.reclassifyIfStale(statement.classification);
+    return statement.classification;
   }
 
-  #handleFlush(chunk: Buffer, start: number, end: number): void {
-    const request = this.#openRequest;
-    // The request is empty right after it was split at a previous Flush, so there is nothing to flush.
-    if (request === null || request.messages.length === 0) return;
-    if (isFlushRedundant(request, chunk, end)) return;
-    // In a replica transaction, split the request at each Flush. The router can then check for each part whether the
-    // replica is fresh enough and is able to run the part.
-    const canSplitOnReplica =
-      request.progress.sentMessageCount === 0 &&
-      (request === this.#replicaContinuation || this.#receiver.isInReplicaTransaction(request)) &&
-      canInsertSync(request);
-    // Also split a request that only prepares statements, but only if the Flush is the last message in the received
-    // chunk. If more messages follow, the client is not waiting for the responses.
-    if (canSplitOnReplica || (onlyPreparesStatements(request) && end === chunk.length)) {
-      this.#endPart(request);
-      this.#replicaContinuation =
-        canSplitOnReplica && !request.statements.some(isEndOfTransaction) ? this.#openRequest : null;
-    }
-    this.#receiver.onRequest(appendMessage(request, createMessage(FrontendMessageType.flush, chunk, start, end, null)));
+  get #openRequest(): ClientRequest | null {
+    return this.#request?.complete ? null : this.#request;
   }
 
-  /**
-   * Makes a request of its own of a BEGIN that other statements follow before the Sync, as pgJDBC sends it. The router
-   * can then defer that BEGIN like any other. The added Sync changes nothing, because the transaction is open by then.
-   */
-  #splitOffBegin(): void {
-    const request = this.#openRequest;
-    if (request === null || request.statements.length !== 1 || !isLoneBegin(request)) return;
-    this.#endPart(request);
-    const flush = createMessage(FrontendMessageType.flush, frontend.FLUSH, 0, frontend.FLUSH.length, null);
-    this.#receiver.onRequest(appendMessage(request, flush));
-  }
-
-  /**
-   * Does the same before a simple Query, such as the SAVEPOINT of pgJDBC's `autosave`. The BEGIN must be certain to
-   * succeed, because after an error a server would skip everything up to a later Sync.
-   */
-  #splitOffBeginBeforeQuery(): void {
-    const request = this.#openRequest;
-    if (request?.progress.state.kind !== 'ready' || !request.messages.every(hasValidStatementName)) return;
-    if (this.#receiver.getStatusIfOffPrimary(request) !== 'I') return;
-    this.#splitOffBegin();
-    if (request.hasNextPart) this.#openRequest = null;
-  }
-
-  /** Completes a request before its Sync. The later messages form a new request, which is skipped if this one fails. */
-  #endPart(request: RequestBuilder): void {
-    request.hasNextPart = true;
-    request.complete = true;
-    this.#openRequest = this.#createNextPart(request);
-  }
-
-  #createNextPart({ kind, progress }: RequestBuilder): RequestBuilder {
-    return createRequest(kind, this.#receiver.nowMs(), { kind: 'after-part', previousPart: progress });
-  }
-
-  /**
-   * Adds a prepared statement's text to the request. The text is reclassified first, because the catalog may have
-   * changed since it was prepared.
-   */
-  #addPreparedText(request: RequestBuilder, { classification }: ClientPreparedStatement, isExecuted: boolean): void {
-    this.#classifier.reclassifyIfStale(classification);
-    addSqlTextToRequest(request, classification, isExecuted);
-  }
-
-  #getOrCreateOpenRequest(kind: RequestBuilder['kind'] = 'extended'): RequestBuilder {
-    if (this.#openRequest === null) {
-      if (this.#statementNames.pendingCount > 0 && this.#receiver.areEarlierRequestsDone(null))
-        this.#statementNames.confirmPending(null);
-      this.#messagesPastPartLimit = 0;
-      this.#openRequest = createRequest(kind, this.#receiver.nowMs());
-    }
-    return this.#openRequest;
-  }
-
-  #addMessage(request: RequestBuilder, message: ClientMessage): void {
-    const fullParts = Math.floor(request.bytes / this.#maxPartBytes);
-    appendMessage(request, message);
-    if (this.#messagesPastPartLimit === 0 && request.bytes < (fullParts + 1) * this.#maxPartBytes) return;
-    // The next part may go to another server, so keep a Bind together with its Execute.
-    this.#messagesPastPartLimit += 1;
-    if (message.type !== FrontendMessageType.execute && this.#messagesPastPartLimit < MAX_MESSAGES_PER_EXECUTION)
-      return;
-    this.#messagesPastPartLimit = 0;
-    this.#receiver.onRequest(request);
+  #getOrCreateOpenRequest(): ClientRequest {
+    const latest = this.#request;
+    if (latest?.complete === false) return latest;
+    if (this.#statementNames.pendingCount > 0 && this.#receiver.areEarlierRequestsDone(null))
+      this.#statementNames.confirmPending(null);
+    const state = latest?.hasNextPart ? ({ kind: 'after-part', previousPart: latest.progress } as const) : undefined;
+    return (this.#request = createRequest('extended', this.#receiver.nowMs(), state));
   }
 }
 
-/**
- * For a request in an open transaction, returns true if the router can insert a Sync at this point without changing the
- * outcome. Returns false during a COPY, because the backend would ignore the Sync. Also returns false if further
- * messages follow the statement that ends the transaction.
- */
-function canInsertSync({ statements, messages }: RequestBuilder): boolean {
-  if (statements.some(({ reason }) => reason.code === 'copy-in')) return false;
-  const endIndex = statements.findIndex(isEndOfTransaction);
-  return endIndex < 0 || (endIndex === statements.length - 1 && messages.at(-1)?.type === FrontendMessageType.execute);
-}
-
-/**
- * Returns true if the client cannot be waiting at the Flush that ends at `end`, because the rest of its statement and
- * the Sync have arrived too. pg8000 sends a Flush after every message. Without them, the request is routed as a whole.
- */
-function isFlushRedundant({ messages }: RequestBuilder, chunk: Buffer, end: number): boolean {
-  let at = end;
-  const skip = (type: number): boolean => {
-    if (chunk[at] !== type || at + FRAME_HEADER_BYTES > chunk.length) return false;
-    at += 1 + chunk.readUInt32BE(at + 1);
-    return true;
-  };
-  if (messages.length === 1 && messages[0]?.type === FrontendMessageType.bind && skip(FrontendMessageType.execute))
-    skip(FrontendMessageType.flush);
-  return skip(FrontendMessageType.sync);
-}
-
-/** Returns true if the request consists of one execution of BEGIN, and none of it has been dispatched. */
-function isLoneBegin({ texts, messages, progress, runsUnknownSql }: RequestBuilder): boolean {
-  return (
-    texts.every(text => getSoleTransactionControl(text.parsed)?.kind === 'begin') &&
-    !runsUnknownSql &&
-    !progress.isQueued &&
-    progress.sentMessageCount === 0 &&
-    messages.at(-1)?.type === FrontendMessageType.execute
+/** Returns false if the SQL cannot start COPY FROM STDIN. A text that the router cannot parse is searched instead. */
+function mayCopyIn({ parsed }: StatementCacheEntry, text: Buffer, start?: number, end?: number): boolean {
+  return parsed.statements.some(
+    ({ kind, reason }) =>
+      reason.code === 'copy-in' ||
+      (kind === 'unknown' && /\bstd(?:in|out)\b/i.test(text.toString('latin1', start, end))),
   );
 }
 
@@ -653,19 +567,9 @@ function mayParameterTypesAddEffects(
   );
 }
 
-/** Marks a request as running something whose text the router has not seen, and routes the request to the primary. */
-function markRunsUnknownSql(request: RequestBuilder): void {
-  request.runsUnknownSql = true;
-  request.destination = 'primary';
+function createMessage(type: number, chunk: Buffer): MessageDraft {
+  return { type, chunk, start: 0, end: chunk.length, statement: null, targetsPortal: false, nameChange: null };
 }
 
-function createMessage(
-  type: number,
-  chunk: Buffer,
-  start: number,
-  end: number,
-  statement: ClientPreparedStatement | null,
-  nameChange: StatementNameChange | null = null,
-): ClientMessage {
-  return { type, chunk, start, end, statement, targetsPortal: false, nameChange };
-}
+/** The last message of a part. The backend gets a Sync in its place, and the client gets no response to it. */
+const END_OF_PART: ClientMessage = createMessage(FrontendMessageType.flush, frontend.FLUSH);

@@ -32,6 +32,7 @@ import {
   sendRenamedBind,
 } from './empty-statement.ts';
 import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
+import { returnsNoRows } from './portals.ts';
 import {
   ensurePrepared,
   isPrepared,
@@ -81,6 +82,7 @@ export function sendRequest(
     if (beforeSync !== null && i === request.messages.length - 1) beforeSync();
     sendMessage(request.messages[i] as ClientMessage, target);
   }
+  if (!request.complete) connection.exchange(frontend.FLUSH);
   request.progress.markSent(request.messages.length);
   // After DEALLOCATE ALL or DISCARD ALL, forget the backend's prepared statements as soon as the command is sent.
   // Requests pipelined behind the command will then prepare their statements again.
@@ -169,7 +171,7 @@ function sendMessage(message: ClientMessage, target: RequestOnConnection): void 
     case FrontendMessageType.query:
       return sendQuery(message, target);
     case FrontendMessageType.flush:
-      return connection.exchange(target.request.hasNextPart ? frontend.SYNC : message);
+      return connection.exchange(frontend.SYNC);
     case FrontendMessageType.execute:
       return sendExecute(message, target);
     case FrontendMessageType.parse:
@@ -324,9 +326,14 @@ function sendDescribe(message: ClientMessage, target: RequestOnConnection): void
       connection,
     );
   // The recorded description of a utility command, such as FETCH, does not show whether the command returns rows.
-  const description = statement.backendStatement?.description;
-  const isWrite = statement.classification.parsed.statements[0]?.kind === 'write';
-  if (isWrite && description?.resultColumnsHash === '' && !isPrepared(statement, connection))
+  const { statements } = statement.classification.parsed;
+  const { textAndParameterTypes, textBytes } = statement.text;
+  const description = statements.every(returnsNoRows)
+    ? { parameterTypes: textAndParameterTypes.subarray(textBytes), resultColumnsHash: '' }
+    : statements[0]?.kind === 'write'
+      ? statement.backendStatement?.description
+      : null;
+  if (description?.resultColumnsHash === '' && !isPrepared(statement, connection))
     return sendDescribeWithoutColumns(description, connection);
   connection.exchange(frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(message, statement, target) }));
 }

@@ -6,7 +6,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { getStandbyClusterSource, routeReason } from '@understudy/core/routing';
+import { getStandbyClusterSource } from '@understudy/core/routing';
 import type { Statement } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { diskFullError, queryCanceledError, RouterFailure } from '../errors.ts';
@@ -25,7 +25,7 @@ import type { SessionAuditor } from './auditor.ts';
 import { SessionCheckout } from './checkout.ts';
 import { runCursorCommand } from './cursor-buffering.ts';
 import { BackendKeepalive } from './keepalive.ts';
-import { runLocalCommand } from './local-commands.ts';
+import { runLocalCommands } from './local-commands.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
 import { PipelineGate } from './pipelining.ts';
 import { PrimaryDispatcher } from './primary-dispatcher.ts';
@@ -81,7 +81,7 @@ export class RequestDispatcher {
     this.#recovery = new SessionRecovery(components, waiter);
     this.#keepalive = new BackendKeepalive(components, loop, () => multiplexedReader.isInFlight);
     this.#checkout = new SessionCheckout(components);
-    this.#sender = new RequestSender(components, waiter, loop, this.#recovery);
+    this.#sender = new RequestSender(components, waiter, this.#recovery);
     this.#primary = new PrimaryDispatcher(components, waiter, loop, this.#checkout, this.#sender);
     this.#reads = new ReadDispatcher(
       components,
@@ -119,8 +119,6 @@ export class RequestDispatcher {
 
     // 4. A new request waits for the earlier responses and the definitions that its route depends on.
     if (progress.sentMessageCount === 0) {
-      if (previous?.connection.pendingResponses.needsInputToFinishCopy === true)
-        return this.#sender.send(request, previous.connection, routeReason('behind-copy'));
       if (this.#pipelineGate.mustWait(request, previous, state.settings)) return 'blocked';
       const catalogWait = progress.isSkipped ? null : this.#loadCatalogNamesAndWaitIfRead(request);
       if (catalogWait !== null) return this.#waiter.blockOnCancellable(request, catalogWait);
@@ -143,7 +141,7 @@ export class RequestDispatcher {
       case 'router':
         return this.#respondLocally(request);
       case 'local':
-        runLocalCommand(this.#components, request, route.command);
+        runLocalCommands(this.#components, request, route.commands);
         return 'dispatched';
       case 'cursor':
         runCursorCommand(this.#components, request, route.command);

@@ -1,4 +1,4 @@
-// Runs the commands that `findLocalCommand` recognizes, and responds as PostgreSQL does. The request reader has already
+// Runs the commands that `findLocalCommands` recognizes, and responds as PostgreSQL does. The request reader has already
 // removed the names of the statements that a command drops. Backends keep those statements for other clients.
 
 import { backend } from '@understudy/wire';
@@ -12,21 +12,23 @@ type Components = SessionComponents<'state' | 'backends' | 'responder'>;
 
 /** The type `void`, from pg_type.dat. */
 const VOID_TYPE = { oid: 2278, size: 4 };
-const ASYNCPG_RESET_RESULTS = [
-  {
-    rowDescription: backend.encodeRowDescription(['pg_advisory_unlock_all'], VOID_TYPE),
-    dataRows: [backend.encodeDataRow([''])],
-    tag: 'SELECT 1',
-  },
-  ...['CLOSE CURSOR ALL', 'UNLISTEN', 'RESET'].map(commandTagResult),
-];
+const UNLOCK_ALL_RESULT = {
+  rowDescription: backend.encodeRowDescription(['pg_advisory_unlock_all'], VOID_TYPE),
+  dataRows: [backend.encodeDataRow([''])],
+  tag: 'SELECT 1',
+};
 
-/** Applies the command to the session, unless the request only prepares it, and sends the response. */
-export function runLocalCommand(components: Components, request: ClientRequest, command: LocalCommand): void {
-  if (components.state.status === 'E' && command !== '')
+/** Applies the commands to the session, unless the request only prepares them, and sends the response. */
+export function runLocalCommands(
+  components: Components,
+  request: ClientRequest,
+  commands: readonly LocalCommand[],
+): void {
+  if (components.state.status === 'E' && commands[0] !== '')
     return components.responder.sendError(request, inFailedTransactionError(), 'E');
-  const resetNames = request.statements.length === 0 ? [] : applyCommand(components, request, command);
-  const results = command === 'asyncpg-reset' ? ASYNCPG_RESET_RESULTS : [commandTagResult(command)];
+  const resetNames =
+    request.statements.length === 0 ? [] : commands.flatMap(each => applyCommand(components, request, each));
+  const results = commands.map(tag => (tag === UNLOCK_ALL_RESULT.tag ? UNLOCK_ALL_RESULT : commandTagResult(tag)));
   components.responder.sendResults(request, results, resetNames);
 }
 
@@ -41,13 +43,13 @@ function applyCommand(
     transaction.recordPlainRead(request);
     transaction.connection?.statementCache.invalidateUnnamedPortal();
   }
-  if (command !== 'DISCARD ALL' && command !== 'RESET' && command !== 'asyncpg-reset') return [];
+  if (command === 'DISCARD ALL' || command === 'CLOSE CURSOR ALL') state.cursors.clear();
+  if (command !== 'DISCARD ALL' && command !== 'RESET') return [];
   state.routerSettingScopes.applyStatements(request.statements, false, false);
   backends.disownLeftovers('lastSession');
   if (command === 'DISCARD ALL') {
     backends.disownLeftovers('sequenceOwner');
     state.sequenceHold.end();
   }
-  if (command !== 'RESET') state.cursors.clear();
   return state.settings.resetAll(command === 'DISCARD ALL' ? 'with-role' : 'except-role');
 }

@@ -97,7 +97,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       connection.record({ kind: 'settings-defined', names: [name] });
       state.customSettingNames.add(name);
     }
-    const sideEffects = getSideEffectsOfCalledCode(request);
+    const sideEffects = entry.hasRunNothing ? 'nothing' : getSideEffectsOfCalledCode(request);
     if (sideEffects !== 'nothing') connection.record({ kind: 'untracked-code-ran' });
     if (sideEffects !== 'nothing' || request.effects.length > 0)
       state.settings.markPossiblyAtServerDefault(
@@ -144,7 +144,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
     this.#schemaChanges.onCompleted(entry, status);
     this.#trackSequenceValues(entry);
-    if (sideEffects !== 'nothing' && !entry.isReadOfMissingTable) this.auditor.addUnaudited(request, 'primary');
+    if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary');
     if (sideEffects !== 'nothing' || request.statements.some(runsUserCode)) {
       state.recordPossibleDdl(performance.now());
       sendContext.textCache.invalidateParseResults();

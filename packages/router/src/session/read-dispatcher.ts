@@ -80,7 +80,6 @@ export class ReadDispatcher {
     if (last !== undefined) {
       const canPipeline =
         last.connection.role === 'replica' &&
-        !last.isSplit &&
         last.connection.appliedSettings.equals(settings.current) &&
         freshness.canPipelineOn(last.connection.member, level, barrier, consistencyState);
       if (canPipeline) return this.#sender.send(request, last.connection, FRESH_REPLICA);

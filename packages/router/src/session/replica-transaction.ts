@@ -10,11 +10,9 @@ import { transactionReplayFailedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest, onlyFetchesFromPortals, referencedStatements } from '../requests/client-request.ts';
-import { mayFetchFromPortalLater } from '../requests/portals.ts';
-import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { SessionAuditor } from './auditor.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
-import { canRunInReplicaTransaction, getConsistencyLevel } from './route.ts';
+import { getConsistencyLevel } from './route.ts';
 import { isPrimary } from './unlisted-replica.ts';
 
 type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'responder'>;
@@ -60,48 +58,21 @@ export class ReplicaTransactionDispatcher {
   dispatchContinuation(request: ClientRequest): DispatchResult {
     const { context, inFlight } = this.#components;
     const entry = inFlight.last;
-    const isOnReplica =
-      entry?.request === request &&
-      entry.connection.role === 'replica' &&
-      getStandbyClusterSource(context.topologyTracker.topology) === null;
     if (
-      !isOnReplica ||
+      entry?.request !== request ||
+      entry.connection.role !== 'replica' ||
       entry.failed ||
-      !request.messages.slice(request.progress.sentMessageCount).some(({ type }) => type === FrontendMessageType.bind)
+      !request.messages
+        .slice(request.progress.sentMessageCount)
+        .some(({ type }) => type === FrontendMessageType.bind) ||
+      this.#isReplicaFreshEnough(request, entry.connection)
     )
       return this.#sender.sendContinuation(request);
 
-    if (entry.statusBefore !== 'I') return this.#continueInTransaction(request, entry);
-    if (request.destination !== 'replica' || this.#isReplicaFreshEnough(request, entry.connection))
-      return this.#sender.sendContinuation(request);
-    // If the client will fetch from a portal of this request later, wait longer for the replica, because a portal
-    // cannot move to another server.
-    const { freshWaitMs, holdTimeoutMs } = context.options;
-    const waitResult =
-      this.#waitForWalReplay(request, entry.connection, freshWaitMs) ??
-      (mayFetchFromPortalLater(request) ? this.#waitForWalReplay(request, entry.connection, holdTimeoutMs) : null);
-    return (
-      waitResult ?? this.#sender.splitRequest(request, entry, routeReason('replica-behind', entry.connection.member))
-    );
-  }
-
-  /**
-   * Dispatches further messages of a request inside a replica transaction. The transaction cannot move to the primary
-   * in the middle of a request. If the replica cannot run the remaining messages or stays too far behind, the
-   * connection is closed and the client gets an error.
-   */
-  #continueInTransaction(request: ClientRequest, { connection, statusBefore }: InFlightRequest): DispatchResult {
-    const { context, state } = this.#components;
-    const canRunOnReplica = statusBefore === 'E' || canRunInReplicaTransaction(request);
-    if (
-      canRunOnReplica &&
-      (state.runsUnderExistingSnapshot(request) || this.#isReplicaFreshEnough(request, connection))
-    )
-      return this.#sender.sendContinuation(request);
-    const waitResult = canRunOnReplica
-      ? this.#waitForWalReplay(request, connection, context.options.holdTimeoutMs)
-      : null;
-    if (waitResult === null) connection.destroy(new Error(`${connection.member} cannot take the rest of a group`));
+    // The request's portals cannot move to another server, so the client gets an error if the replica stays behind.
+    const { connection } = entry;
+    if (this.#waitForWalReplay(request, connection, context.options.holdTimeoutMs) === null)
+      connection.destroy(new Error(`${connection.member} cannot take the rest of a group`));
     return 'blocked';
   }
 

@@ -4,14 +4,14 @@
 
 import { performance } from 'node:perf_hooks';
 import { getStandbyClusterSource, type RouteReason } from '@understudy/core/routing';
-import { frontend, type TransactionStatus } from '@understudy/wire';
+import { type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import { requestAddressAndServerRunId } from '../backend/transaction-id.ts';
-import { RouterFailure, readInterruptedError } from '../errors.ts';
+import { RouterFailure } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
 import { prependBeginToNextRequest } from '../recovery/replay.ts';
 import type { SessionRecovery } from '../recovery/session-recovery.ts';
 import {
@@ -21,19 +21,17 @@ import {
   mayWrite,
   mayWriteDespiteClassification,
   mustRunBeforeFirstSnapshot,
-  removeSentMessages,
 } from '../requests/client-request.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
 import { describeOpenPortals } from '../requests/portals.ts';
 import { findStatementsNeedingColumnCheck, prepareAndFindInvalidStatement } from '../requests/prepare.ts';
 import { sendRequest } from '../requests/send-request.ts';
-import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
+import { createInFlightRequest } from '../state/in-flight-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
 import { createPendingCommit, requestCommitId, requestTransactionIdIfNeeded } from './commit-tracking.ts';
 import { CursorBuffering } from './cursor-buffering.ts';
 import { makeWayForDatabaseCommands } from './database-commands.ts';
-import { getDestinationReason } from './route.ts';
 import { noticeStatisticsOfOneServer } from './statistics-notice.ts';
 import { getSetTransactionBeforeFirstQuery, takeSkippedSnapshot } from './transaction-modes.ts';
 
@@ -63,14 +61,12 @@ export type DispatchResult = 'dispatched' | 'blocked';
 export class RequestSender {
   readonly #components: Components;
   readonly #waiter: RequestWaiter;
-  readonly #loop: SessionLoop;
   readonly #recovery: SessionRecovery;
   readonly #cursors: CursorBuffering;
 
-  constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop, recovery: SessionRecovery) {
+  constructor(components: Components, waiter: RequestWaiter, recovery: SessionRecovery) {
     this.#components = components;
     this.#waiter = waiter;
-    this.#loop = loop;
     this.#recovery = recovery;
     this.#cursors = new CursorBuffering(components, waiter);
   }
@@ -82,7 +78,7 @@ export class RequestSender {
 
   /** Sends the messages that have arrived of a new request. Returns `blocked` if other work must finish first. */
   send(request: ClientRequest, connection: BackendConnection, reason: RouteReason): DispatchResult {
-    const { context, client, recordRoute, state, inFlight } = this.#components;
+    const { context, recordRoute, state, inFlight } = this.#components;
     if (this.#cursors.intercept(request, connection, reason) !== null) return 'blocked';
     const { transaction } = state;
     if (transaction !== null && state.needsReplay)
@@ -92,11 +88,7 @@ export class RequestSender {
     const isStandalone = leadingRead === 'standalone';
     const mustBegin = !isStandalone && transaction?.place.kind === 'deferred';
     const statusBefore = isStandalone ? 'I' : this.predictedStatus;
-    if (
-      connection.status !== 'E' &&
-      !connection.pendingResponses.needsInputToFinishCopy &&
-      (statusBefore !== 'I' || !isReadWithoutPrepareOrClose(request))
-    ) {
+    if (connection.status !== 'E' && (statusBefore !== 'I' || !isReadWithoutPrepareOrClose(request))) {
       // The BEGIN that precedes the request replaces the backend's unnamed statement.
       if (mustBegin) connection.statementCache.dropUnnamed();
       const toValidate = findStatementsNeedingColumnCheck(request, connection);
@@ -116,7 +108,6 @@ export class RequestSender {
     if (commit !== null) requestAddressAndServerRunId(connection);
     if (statusBefore === 'T' && connection.role === 'primary')
       requestTransactionIdIfNeeded(this.#components, request, connection, commit);
-    if (request.kind === 'query' && request.hasNextPart && !isStandalone) client.deferParameters();
     if (connection.role === 'primary') noticeStatisticsOfOneServer(this.#components, request, connection.member);
 
     const isRetryable =
@@ -154,6 +145,7 @@ export class RequestSender {
     if (connection.role === 'primary')
       state.unloggedData.record(request, classifier, catalog, state.transactionHasWritten);
     backends.countRequest();
+    if (request.hasNextPart) this.#components.client.deferParameters();
     if (!backends.usesLoginSettings(state.settings.startupSettings))
       request.progress.addInternalCommands(
         createStartupSettingsRestorer(request, this.predictedStatus, state.settings.startupSettings),
@@ -209,41 +201,11 @@ export class RequestSender {
   sendContinuation(request: ClientRequest): DispatchResult {
     const entry = this.#components.inFlight.last;
     if (entry === undefined || entry.request !== request) return 'blocked';
-    if (
-      entry.connection.role !== 'primary' &&
-      request.destination !== 'replica' &&
-      entry.statusBefore === 'I' &&
-      !entry.failed
-    )
-      return this.splitRequest(request, entry, getDestinationReason(request));
+    if (request.progress.sentMessageCount === request.messages.length) return 'dispatched';
     if (entry.responseStarted && entry.connection.role === 'primary')
       this.#components.readCounter.count(entry, freeSentMessagesOfOversizedBatch(request));
     this.#components.inFlight.extendLast();
     return this.#write(request, entry.connection, null);
-  }
-
-  /**
-   * Splits a request that began with reads on a replica and continues with work for the primary. The router ends the
-   * replica's part with a Sync of its own, which the client does not see. The two parts run in separate transactions,
-   * and the client receives their responses in order.
-   */
-  splitRequest(request: ClientRequest, entry: InFlightRequest, reason: RouteReason): DispatchResult {
-    this.#components.inFlight.splitLast();
-    const sentMessages = removeSentMessages(request);
-    request.progress.recordAttempt({ kind: 'needs-primary', reason });
-    const onDone = (ok: boolean): void => {
-      if (this.#loop.ended) return;
-      this.#components.inFlight.dropHead();
-      this.#components.readCounter.count(entry, sentMessages);
-      this.#components.context.freshness.onReadAbandoned(entry.connection.member);
-      if (entry.connection.isMidRow) return this.#loop.end();
-      request.progress.setSkipped(entry.failed && !entry.connection.closeReason.fatalError);
-      if (!ok && !request.progress.isSkipped) this.#waiter.fail(request, readInterruptedError());
-      this.#loop.resume();
-    };
-    entry.connection.exchange(frontend.SYNC, { isInternal: true, onDone });
-    entry.connection.flush();
-    return 'blocked';
   }
 }
 

@@ -11,7 +11,13 @@ import {
   routeReason,
   STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
-import { behavesAsReadCommitted, isChained, isReplicaSafeInTransaction, needsDiskSpace } from '@understudy/core/sql';
+import {
+  behavesAsReadCommitted,
+  isChained,
+  isEndOfTransaction,
+  isReplicaSafeInTransaction,
+  needsDiskSpace,
+} from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import {
   type ClientRequest,
@@ -30,7 +36,7 @@ import {
 import { describeOpenPortals, mayFetchFromPortalLater } from '../requests/portals.ts';
 import { type CursorCommand, findBufferableCursor, findCursorCommand } from '../state/cursor-commands.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
-import { findLocalCommand, type LocalCommand } from '../state/local-commands.ts';
+import { findLocalCommands, type LocalCommand } from '../state/local-commands.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionState } from '../state/session-state.ts';
 
@@ -46,8 +52,8 @@ export type Route =
   | { readonly kind: 'continue' }
   /** The router answers the request without a backend. */
   | { readonly kind: 'router' }
-  /** The router runs a command that concerns only the state that it keeps for the session. */
-  | { readonly kind: 'local'; readonly command: LocalCommand }
+  /** The router runs commands that concern only the state that it keeps for the session. */
+  | { readonly kind: 'local'; readonly commands: readonly LocalCommand[] }
   /** The router answers from a cursor whose rows it holds. */
   | { readonly kind: 'cursor'; readonly command: CursorCommand }
   /** Send to the replica on which the transaction is open. */
@@ -117,8 +123,8 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   // determines which server is needed.
   if (transactionServerRole === null && isDeferredTransactionControl(state, request))
     return { kind: hasInFlight ? 'await' : 'router' };
-  const command = findLocalCommand(request, state, context.hasDedicatedBackend);
-  if (command !== null) return hasInFlight ? { kind: 'await' } : { kind: 'local', command };
+  const commands = findLocalCommands(request, state, context.hasDedicatedBackend);
+  if (commands !== null) return hasInFlight ? { kind: 'await' } : { kind: 'local', commands };
   if (state.cursors.findUsedBy(request).length > 0) {
     if (hasInFlight) return { kind: 'await' };
     const cursorCommand = findCursorCommand(request, state);
@@ -277,10 +283,9 @@ function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState,
   const { transaction } = state;
   // In a failed transaction, every server rejects the request with the same error, so the primary is not needed.
   const willBeRejected = isConfinedToFailedTransaction(request, status);
-  // A transaction cannot leave its replica in the middle of a request, and the rest of an incomplete request may need
-  // the primary. Therefore move the transaction now, unless moving would lose its REPEATABLE READ snapshot.
   const isReplayable = transaction?.replayDisabledReason === null;
-  const mayGetStuckOnReplica = !request.complete && isReplayable && !state.runsUnderExistingSnapshot(request);
+  // What follows the end of the transaction shares an implicit transaction with later messages, which may write.
+  const mayGetStuckOnReplica = !request.complete && isReplayable && request.statements.some(isEndOfTransaction);
   // A failure reverts READ ONLY, so a chained transaction may write. With unread settings it could not leave a replica.
   const chainsWritableTransaction =
     status === 'E' && state.settings.needsReadBack && isReplayable && request.statements.some(isChained);
@@ -303,7 +308,7 @@ function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState,
 }
 
 /** Returns true if a replica may run the request inside a read-only transaction. */
-export function canRunInReplicaTransaction(request: ClientRequest): boolean {
+function canRunInReplicaTransaction(request: ClientRequest): boolean {
   return (
     request.kind !== 'function' &&
     !request.runsUnknownSql &&

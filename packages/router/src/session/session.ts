@@ -3,8 +3,8 @@
 
 import { performance } from 'node:perf_hooks';
 import { describeRouteReason, recordDuration, type SessionConsistencyState } from '@understudy/core/routing';
-import type { ParsedQuery } from '@understudy/core/sql';
-import { backend, FrameScanner, FrontendMessageType, ProtocolError } from '@understudy/wire';
+import type { ParsedQuery, StatementCacheEntry } from '@understudy/core/sql';
+import { backend, FrameScanner, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { internalError, protocolViolationError, queryCanceledError, RouterFailure } from '../errors.ts';
@@ -22,12 +22,10 @@ import { getInitialParameterStatus } from '../frontend/session-startup.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../recovery/replay-trigger.ts';
 import { SessionLossHandler } from '../recovery/session-loss-handler.ts';
-import {
-  appendMessage,
-  type ClientMessage,
-  type ClientRequest,
-  retainCopyDataForReplay,
-} from '../requests/client-request.ts';
+import { type ClientMessage, type ClientRequest, retainCopyDataForReplay } from '../requests/client-request.ts';
+import { mayUseTransactionTime } from '../requests/leading-requests.ts';
+import { mayFetchFromPortalLater } from '../requests/portals.ts';
+import type { RequestOutcome, SessionStanding } from '../requests/protocol-state.ts';
 import { RequestQueue } from '../requests/request-queue.ts';
 import { RequestReader, type RequestReceiver } from '../requests/request-reader.ts';
 import type { RouterSettings } from '../state/router-settings.ts';
@@ -215,6 +213,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   #processInput(consume: () => void): void {
     try {
       consume();
+      if (this.#components.queue.last?.complete === false) this.processQueue();
     } catch (error) {
       this.#failOnUnexpectedError(error);
       return;
@@ -244,7 +243,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#requestCount += 1;
     this.#components.queue.enqueue(request);
     if (isRollbackWaitingForReplay(this.#components)) this.#waiter.cancel();
-    this.processQueue();
+    // An open request is dispatched when the reader stops, so that its messages share a write and a routing decision.
+    if (request.complete) this.processQueue();
   }
 
   mayParameterTypeAddEffects(typeOid: number, query: ParsedQuery): boolean {
@@ -252,29 +252,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   onCopy(message: ClientMessage): void {
-    const { queue, inFlight } = this.#components;
-    const queued = queue.last;
-    const entry = inFlight.last;
-    if (queued !== undefined && queued.progress.sentMessageCount === 0) {
-      // The COPY statement is still queued, so append the data to its request. The data is then sent right behind the
-      // statement.
-      queue.enqueue(appendMessage(queued, message));
-    } else if (entry !== undefined && !entry.connection.isLost) {
-      entry.connection.exchange(message);
-      if (entry.statusBefore !== 'I') retainCopyDataForReplay(entry.request, message);
-    }
-    // Otherwise nothing is running. Like PostgreSQL, ignore the rest of a failed COPY.
-  }
-
-  consumeLoneSync(message: ClientMessage): boolean {
-    const { queue, inFlight } = this.#components;
-    const entry = inFlight.last;
-    if (entry === undefined || queue.size > 0 || entry.connection.isLost) return false;
-    const { pendingResponses } = entry.connection;
-    if (!pendingResponses.isCopyingIn && pendingResponses.endsWithReadyForQuery) return false;
-    pendingResponses.replaceIgnoredSync();
-    entry.connection.exchange(message);
-    return true;
+    const { connection, request } = this.#components.inFlight.last!;
+    connection.exchange(message);
+    if (message.type !== FrontendMessageType.copyData) connection.exchange(frontend.FLUSH);
+    retainCopyDataForReplay(request, message);
   }
 
   onTerminate(): void {
@@ -294,18 +275,37 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     );
   }
 
-  isInReplicaTransaction(request: ClientRequest): boolean {
-    return this.#components.state.isTransactionOnOrEligibleForReplica && this.areEarlierRequestsDone(request);
+  getOutcome(request: ClientRequest): RequestOutcome {
+    const { progress, messages, complete } = request;
+    const entry = this.#components.inFlight.last;
+    if (progress.isSkipped) return 'failed';
+    if (entry?.request !== request)
+      return messages.length === 0 || this.areEarlierRequestsDone(null) ? 'done' : 'queued';
+    const { pendingResponses, closeReason } = entry.connection;
+    if (pendingResponses.isCopyingIn) return 'copying';
+    // In both cases an error may still lead to a retry.
+    if (complete || closeReason.fatalError !== null) return 'running';
+    if (entry.failed) return 'failed';
+    return pendingResponses.size === 0 && progress.sentMessageCount === messages.length ? 'done' : 'running';
   }
 
-  getStatusIfOffPrimary(request: ClientRequest | null): 'I' | 'T' | null {
-    const { context, state, inFlight } = this.#components;
+  leavesReplica(sql: StatementCacheEntry | null): boolean {
+    const { inFlight } = this.#components;
+    if (inFlight.last?.connection.role !== 'replica') return false;
+    const { request, statusAfter } = inFlight.last;
+    if (statusAfter !== 'I' || sql?.parsed.destination !== 'replica') return true;
+    // A Sync would end the implicit transaction, so further reads stay if the client could notice that.
+    return !(mayFetchFromPortalLater(request) || mayUseTransactionTime(request));
+  }
+
+  getStanding(): SessionStanding {
+    const { context, state } = this.#components;
+    if (state.isTransactionOnOrEligibleForReplica) return 'T';
     const isOnPrimary =
       context.options.readsInTransactions === 'primary' ||
       state.routerSettings.route === 'primary' ||
       state.transaction?.hasBeenOnPrimary === true;
-    if (isOnPrimary || state.status === 'E' || inFlight.size > 0) return null;
-    return this.areEarlierRequestsDone(request) ? state.status : null;
+    return isOnPrimary || state.status === 'E' ? 'other' : state.status;
   }
 
   canScanSql(chunk: Buffer, start: number, end: number): boolean {
@@ -392,9 +392,11 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    */
   #releaseIdleConnections(): void {
     const { inFlight, backends, state } = this.#components;
-    if (inFlight.size > 0 || this.#waiter.isWaiting || this.#ended) return;
-    if (backends.primary === null && backends.replica === null) return;
+    const isBusy = (): boolean => inFlight.size > 0 || this.#waiter.isWaiting || this.#ended;
+    if (isBusy() || (backends.primary === null && backends.replica === null)) return;
     this.flushClient();
+    // The reader may have resumed, and dispatched another request.
+    if (isBusy()) return;
     const { primary, replica } = backends;
     const connectionToRollBack = [replica, primary].find(
       connection => connection !== null && connection.status !== 'I' && state.transaction?.connection !== connection,

@@ -1,8 +1,9 @@
 // Recognizes BEGIN, SET TRANSACTION, COMMIT and ROLLBACK while the transaction is on no backend.
 
 import { getModesIfOnlySetTransaction, getSoleTransactionControl } from '@understudy/core/sql';
-import { type ClientRequest, hasValidStatementName, onlyFetchesFromPortals } from '../requests/client-request.ts';
+import { type ClientRequest, hasValidStatementName } from '../requests/client-request.ts';
 import { isPlainEndRequest } from '../requests/leading-requests.ts';
+import { describeOpenPortals, usesOnlyNewPortals } from '../requests/portals.ts';
 import type { SessionState } from './session-state.ts';
 
 const TRANSACTION_END_KINDS: ReadonlySet<string> = new Set(['commit', 'rollback']);
@@ -17,8 +18,9 @@ export function isDeferredTransactionControl(state: SessionState, request: Clien
     request.runsUnknownSql ||
     request.statements.length !== 1 ||
     !request.messages.every(hasValidStatementName) ||
-    // Only a server knows whether the portal of an earlier request still exists.
-    onlyFetchesFromPortals(request)
+    // Only a server knows whether the portal of an earlier request still exists, and can keep one open.
+    !usesOnlyNewPortals(request) ||
+    describeOpenPortals(request) !== 'none'
   )
     return false;
   if (state.status === 'I')

@@ -35,8 +35,8 @@ export interface InFlightRequest {
   readonly responseStarted: boolean;
   /** True if the response contains an error. A PANIC does not count, because it leaves the outcome unknown. */
   readonly failed: boolean;
-  /** True for a read before its transaction's first write that never ran, because it names a missing table. */
-  readonly isReadOfMissingTable: boolean;
+  /** True if the request has failed in parse analysis, so that it has had no effect, whatever its text says. */
+  readonly hasRunNothing: boolean;
   /** Size of the response so far. */
   readonly bytes: number;
   /**
@@ -62,11 +62,6 @@ export interface InFlightRequest {
   readonly withheldCommandComplete: Buffer | null;
   /** True if the backend sent a FATAL error before any statement of the request could have committed. */
   readonly abortedByFatal: boolean;
-  /**
-   * True if the request began with reads on a replica and its remaining messages go to the primary. The router ends the
-   * replica's part with a Sync of its own.
-   */
-  readonly isSplit: boolean;
   /**
    * True for a standalone read: the client is in a transaction, but the replica runs the read in autocommit mode.
    * `statusBefore` and `statusAfter` are then those of the backend.
@@ -110,7 +105,7 @@ export function createInFlightRequest(
     willRetry: false,
     responseStarted: false,
     failed: false,
-    isReadOfMissingTable: false,
+    hasRunNothing: false,
     bytes: 0,
     digest: isAutocommit ? null : new ResponseDigest(),
     returnedRows: !isAutocommit && mayReturnSequenceValues(request) ? [] : null,
@@ -119,7 +114,6 @@ export function createInFlightRequest(
     commandCompleteCount: 0,
     withheldCommandComplete: null,
     abortedByFatal: false,
-    isSplit: false,
     isStandalone,
     leadingPortal,
     wasSuspended: false,
@@ -162,21 +156,17 @@ export function mayHaveCommitted(
   return mayWrite(request) || (statusBefore !== 'I' && wroteBefore);
 }
 
-const UNDEFINED_TABLE = '42P01';
 const [POSITION_FIELD, CONTEXT_FIELD] = [0x50, 0x57];
 
 /**
- * Returns true if the error shows that the request, a single read, failed in parse analysis for lack of a table. The
- * same error from inside a function has a context, and no position in the client's text.
+ * Returns true if the error shows that the request's first statement has failed in parse analysis: it has a position in
+ * the client's text, and no context, as one from inside a function has. DDL is analyzed in steps while it runs.
  */
-export function hasReadFailedOnMissingTable(entry: InFlightRequest, { code, others }: ErrorFields): boolean {
-  const statements = entry.request.texts.flatMap(({ parsed }) => parsed.statements);
+export function hasFailedInParseAnalysis({ request, bytes }: InFlightRequest, { others }: ErrorFields): boolean {
   return (
-    code === UNDEFINED_TABLE &&
+    bytes === 0 &&
     others?.has(POSITION_FIELD) === true &&
     !others.has(CONTEXT_FIELD) &&
-    entry.bytes === 0 &&
-    statements.length === 1 &&
-    statements[0]?.kind === 'read'
+    request.statements[0]?.reason.code !== 'ddl'
   );
 }

@@ -12,57 +12,68 @@ import type { SessionState } from './session-state.ts';
 
 /**
  * A command that the router runs itself, named by its command tag. The tag is empty for an empty query, and for a
- * request that only closes statements. `asyncpg-reset` stands for the four statements of `ASYNCPG_RESET`.
+ * request that only closes statements. `SELECT 1` is the tag of `SELECT pg_advisory_unlock_all()`.
  */
-export type LocalCommand = '' | 'DEALLOCATE' | 'DEALLOCATE ALL' | 'DISCARD ALL' | 'RESET' | 'asyncpg-reset';
-
-/** asyncpg's pool sends this query whenever it gets a connection back (Connection.get_reset_query). */
-const ASYNCPG_RESET = /^SELECT pg_advisory_unlock_all\(\);\sCLOSE ALL;\sUNLISTEN \*;\sRESET ALL;?$/i;
+export type LocalCommand =
+  | ''
+  | 'DEALLOCATE'
+  | 'DEALLOCATE ALL'
+  | 'DISCARD ALL'
+  | 'RESET'
+  | 'CLOSE CURSOR ALL'
+  | 'UNLISTEN'
+  | 'SELECT 1';
 
 /**
- * Returns the command that the request consists of, or null if the request needs a server. `hasDedicatedBackend` means
- * that the session keeps its backend, which may hold state that the router does not track.
+ * Returns the request's commands if each of its statements is one, or null if it needs a server. `hasDedicatedBackend`
+ * means that the session keeps its backend, which may hold state that the router does not track.
  */
-export function findLocalCommand(
+export function findLocalCommands(
   request: ClientRequest,
   state: SessionState,
   hasDedicatedBackend: boolean,
-): LocalCommand | null {
+): readonly LocalCommand[] | null {
   const statements = request.texts[0]?.parsed.statements ?? [];
-  const command = statements.length > 1 ? findPoolReset(request) : toLocalCommand(statements[0]);
-  if (command === null || state.settings.receivesLogMessages || !isSingleExecution(request)) return null;
-  if (state.status === 'E') return request.kind === 'query' ? command : null;
+  const commands =
+    statements.length === 0 ? ['' as const] : statements.map((each, i) => toLocalCommand(request, each, i));
+  if (!commands.every(command => command !== null) || state.settings.receivesLogMessages || !isSingleExecution(request))
+    return null;
+  if (state.status === 'E') return request.kind === 'query' ? commands : null;
+  // A server rejects several statements in a Parse, and DISCARD ALL beside others.
+  if (commands.length > 1 && (request.kind !== 'query' || commands.includes('DISCARD ALL'))) return null;
   const mayHaveBackendState = hasDedicatedBackend || state.mayHaveUnauditedState;
-  switch (command) {
-    case '':
-      // A pinned client sends an empty query to check its own backend, or to receive the pending notifications.
-      return request.texts.length > 0 && state.pins.isPinned ? null : command;
-    case 'DEALLOCATE':
-      return dropsProtocolStatement(request) && !wouldFixSnapshot(state) ? command : null;
-    case 'DEALLOCATE ALL':
-      return mayHaveBackendState || state.pins.has('statements prepared with SQL') || wouldFixSnapshot(state)
-        ? null
-        : command;
-    case 'DISCARD ALL':
-    case 'RESET':
-    case 'asyncpg-reset':
-      return mayHaveBackendState || state.pins.isPinned || state.status !== 'I' ? null : command;
-    default:
-      return command satisfies never;
+  const needsServer = (command: LocalCommand): boolean => {
+    switch (command) {
+      case '':
+        // A pinned client sends an empty query to check its own backend, or to receive the pending notifications.
+        return request.texts.length > 0 && state.pins.isPinned;
+      case 'DEALLOCATE':
+        return !dropsProtocolStatement(request) || wouldFixSnapshot(state);
+      case 'DEALLOCATE ALL':
+        return mayHaveBackendState || state.pins.has('statements prepared with SQL') || wouldFixSnapshot(state);
+      default:
+        return mayHaveBackendState || state.pins.isPinned || state.status !== 'I';
+    }
+  };
+  return commands.some(needsServer) ? null : commands;
+}
+
+function toLocalCommand(
+  { kind, texts: [text] }: ClientRequest,
+  statement: Statement,
+  index: number,
+): LocalCommand | null {
+  const effect = text!.parsed.effectsByStatement[index]?.[0];
+  if (effect?.kind === 'advisory-unlock' && kind === 'query') {
+    // An alias or a clause would change the result.
+    const sql = Buffer.from(text!.fingerprint).toString().match(/[^;]+/g)?.[index];
+    return sql?.trim().toLowerCase() === 'select pg_advisory_unlock_all()' ? 'SELECT 1' : null;
   }
-}
-
-function findPoolReset({ kind, effects, messages: [query] }: ClientRequest): LocalCommand | null {
-  if (kind !== 'query' || effects[0]?.kind !== 'advisory-unlock' || query === undefined) return null;
-  return ASYNCPG_RESET.test(frontend.readQuery(query.chunk, query.start, query.end)) ? 'asyncpg-reset' : null;
-}
-
-function toLocalCommand(statement: Statement | undefined): LocalCommand | null {
-  if (statement === undefined) return '';
-  if (statement.kind !== 'session') return null;
-  const { effect } = statement;
+  if (effect === undefined || statement.kind !== 'session') return null;
   if (effect.kind === 'deallocate') return effect.name === null ? 'DEALLOCATE ALL' : 'DEALLOCATE';
   if (effect.kind === 'discard' && effect.target === 'all') return 'DISCARD ALL';
+  if (effect.kind === 'close-cursor' && effect.name === null) return 'CLOSE CURSOR ALL';
+  if (effect.kind === 'unlisten' && effect.channel === null) return 'UNLISTEN';
   return effect.kind === 'reset-all' ? 'RESET' : null;
 }
 
@@ -88,7 +99,7 @@ function dropsProtocolStatement({ kind, messages, statements }: ClientRequest): 
 export const listMessageTypes = ({ messages }: ClientRequest): string =>
   messages.map(({ type, targetsPortal }) => String.fromCharCode(type + (targetsPortal ? 32 : 0))).join('');
 
-const SINGLE_EXECUTION = /^(?:Q|C*P?D?(?:Bd?E)?C*H?[SH])$/;
+const SINGLE_EXECUTION = /^(?:Q|C*P?D?(?:Bd?E)?C*[SH])$/;
 
 /** Returns true if the request runs at most one statement, once, and none of its messages can fail. */
 export function isSingleExecution(request: ClientRequest): boolean {

@@ -3,6 +3,10 @@
 
 import { crc32 } from 'node:zlib';
 import { readErrorFields } from '@understudy/wire';
+import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
+
+/** A statement may get another name in a replay. */
+const BACKEND_STATEMENT_NAME = new RegExp(`"${STATEMENT_NAME_PREFIX}\\w+"`);
 
 /** A checksum of a response that does not depend on how its bytes were split into chunks. */
 export class ResponseDigest {
@@ -48,5 +52,5 @@ export class ResponseDigest {
  */
 export function addErrorToDigest(digest: ResponseDigest, chunk: Buffer, start: number, end: number): void {
   const { code, message } = readErrorFields(chunk, start, end);
-  digest.add(Buffer.from(`${code} ${message}`));
+  digest.add(Buffer.from(`${code} ${message.replace(BACKEND_STATEMENT_NAME, '')}`));
 }

@@ -24,7 +24,7 @@ import {
   type TransactionModes,
   UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
-import { type TransactionStatus } from '@understudy/wire';
+import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { PARSE_RESULT_TTL_MS } from '../backend/query-text-cache.ts';
 import {
@@ -334,10 +334,6 @@ class State {
     return transaction?.modes != null && transaction.hasRunQuery && this.isolation === 'repeatable read';
   }
 
-  /** Returns true if the whole request runs under the transaction's existing snapshot. */
-  runsUnderExistingSnapshot({ statements }: ClientRequest): boolean {
-    return this.hasRepeatableReadSnapshot && !statements.some(isEndOfTransaction);
-  }
 
   get isTransactionOnReplica(): boolean {
     return this.transaction?.place.kind === 'on-replica';
@@ -374,10 +370,19 @@ class State {
     // A replay might find another value, and nothing in the response of a write would show that.
     if (request.effects.some(({ kind }) => kind === 'read-sequence-state'))
       this.transaction?.disableReplay('it has called currval() or lastval()');
-    if (!inFlight.isReadOfMissingTable) {
+    if (!inFlight.hasRunNothing) {
       this.transactionHasWritten ||= mayWrite(request);
       this.#mayHaveWrittenUndetected ||= mayWriteDespiteClassification(request);
     }
+    // PostgreSQL 18 leaves its implicit transaction open after Execute and Query, and may then fail a later statement,
+    // which must not be another client's (findings/query-after-execute-does-not-commit.sh).
+    if (
+      status === 'T' &&
+      inFlight.statusAfter === 'I' &&
+      request.kind === 'extended' &&
+      request.messages.at(-1)?.type === FrontendMessageType.query
+    )
+      this.pins.add('settings that cannot be known');
     if (sideEffects === 'unknown') {
       const isPermanent = request.texts.some(({ parsed }) => parsed.sideEffects === 'permanent');
       this.pins.add(isPermanent ? 'state of an extension' : 'settings that cannot be known');

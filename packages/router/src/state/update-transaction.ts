@@ -30,16 +30,7 @@ interface TransactionOwner {
 /** Returns the transaction that is open after the request, in which the request is recorded. Null if there is none. */
 export function updateTransaction(
   state: TransactionOwner,
-  {
-    request,
-    connection,
-    digest,
-    returnedRows,
-    failed,
-    leadingPortal,
-    wasSuspended,
-    isReadOfMissingTable,
-  }: InFlightRequest,
+  { request, connection, digest, returnedRows, failed, leadingPortal, wasSuspended, hasRunNothing }: InFlightRequest,
   status: TransactionStatus,
 ): OpenTransaction | null {
   if (status === 'I') return null;
@@ -69,7 +60,7 @@ export function updateTransaction(
   const replacesPortal = !mayKeepPortal && beginsByEndingUnnamedPortal(request);
   if (
     leadingPortal !== null ||
-    isReadOfMissingTable ||
+    hasRunNothing ||
     (connection.role === 'replica' && state.classifyRead(request) === 'plain')
   ) {
     if (state.status !== 'E') transaction.recordPlainRead(request);

@@ -76,71 +76,24 @@ describe('PendingResponses', () => {
     expect(() => take(expecting(...kinds), letters)).toThrow(ProtocolError);
   });
 
-  it('a Sync sent during the COPY FROM of a simple query gets no response', () => {
-    const pending = expecting('query');
-    take(pending, 'G');
-    expect(pending.isCopyingIn).toBe(true);
-    pending.expect('sync');
-    expect(pending.size).toBe(1);
-    take(pending, 'CZ');
+  it.each([
+    ['messages after a simple COPY', ['query'], 'G', ['copy-end', 'sync', 'parse', 'sync'], 'CZZ1Z'],
+    ['an extended COPY', ['execute'], 'G', ['copy-end', 'sync'], 'CZ'],
+    ['a COPY that fails before its end is sent', ['execute'], 'GE', ['sync'], 'Z'],
+    ['a replayed COPY', ['query', 'copy-end', 'parse', 'sync'], 'GCZ1Z', [], ''],
+    ['an end of data outside a COPY', ['query', 'copy-end', 'query'], 'CZCZ', [], ''],
+    ['a statement among the data, which is not run', ['query'], 'G', ['query'], 'EZ'],
+  ] as const)('matches the responses to %s', (_name, first, begin, later, end) => {
+    const pending = expecting(...first);
+    take(pending, begin);
+    expect(pending.isCopyingIn).toBe(begin === 'G');
+    for (const kind of later) pending.expect(kind);
+    take(pending, end);
     expect([pending.size, pending.isCopyingIn]).toEqual([0, false]);
   });
 
-  it.each(['C', 'E'])(
-    'in an extended COPY FROM, a Sync before the end is ignored and one after it gets a response (%s)',
-    letter => {
-      const pending = expecting('execute', 'sync');
-      take(pending, 'G');
-      pending.expect('copy-end');
-      pending.expect('sync');
-      take(pending, `${letter}Z`);
-      expect(pending.size).toBe(0);
-    },
-  );
-
-  it('a COPY FROM that fails before its end was sent waits for the next Sync', () => {
-    const pending = expecting('execute', 'sync');
-    take(pending, 'GE');
-    expect(pending.size).toBe(0);
-    pending.expect('sync');
-    expect(take(pending, 'Z')).toEqual(['ready']);
-  });
-
-  it.each([
-    [
-      'messages sent after the end of a simple COPY in get responses',
-      ['query'],
-      'G',
-      ['copy-end', 'sync', 'parse', 'sync'],
-      'CZZ1Z',
-      0,
-    ],
-    [
-      'messages sent after a COPY in get responses even if sent before CopyInResponse',
-      ['query', 'copy-end', 'parse', 'sync'],
-      'GCZ1Z',
-      [],
-      '',
-      0,
-    ],
-    [
-      'Syncs among the data are ignored, whenever they were sent',
-      ['execute', 'sync', 'sync', 'copy-end', 'sync'],
-      'GCZ',
-      [],
-      '',
-      2,
-    ],
-    ['an end of data outside a COPY is ignored', ['query', 'copy-end', 'query'], 'CZCZ', [], '', 0],
-    ['a statement among the data ends the COPY, and is not run', ['query'], 'G', ['query'], 'EZ', 0],
-  ] as const)('%s', (_name, first, begin, later, end, ignored) => {
-    const pending = new PendingResponses();
-    const send = (kind: ResponseKind): void => pending.expect(kind);
-    first.forEach(send);
-    take(pending, begin);
-    later.forEach(send);
-    take(pending, end);
-    expect([pending.size, pending.isCopyingIn, pending.takeIgnoredSyncs()]).toEqual([0, false, ignored]);
+  it('rejects a COPY that would swallow later messages', () => {
+    expect(() => take(expecting('execute', 'sync'), 'G')).toThrow(ProtocolError);
   });
 
   it('throws only ProtocolError and never grows, for any sequence of messages', () => {

@@ -101,10 +101,16 @@ table('a request that needs no choice of server', {}, [
   ['ends an empty transaction', 'COMMIT', { before: ['BEGIN'] }, ROUTER],
 ]);
 
-const local = (command: LocalCommand): Route => ({ kind: 'local', command });
+const local = (...commands: LocalCommand[]): Route => ({ kind: 'local', commands });
 table('a command that concerns only the state in the router', {}, [
   ['is an empty query', '-- ping', {}, local('')],
   ['is DISCARD ALL', 'DISCARD ALL', {}, local('DISCARD ALL')],
+  [
+    'has only such commands',
+    'CLOSE ALL; SELECT pg_advisory_unlock_all();\nUNLISTEN *',
+    {},
+    local('CLOSE CURSOR ALL', 'SELECT 1', 'UNLISTEN'),
+  ],
   ['is RESET ALL', 'RESET ALL', {}, local('RESET')],
   ['is DEALLOCATE ALL, also in a transaction', 'DEALLOCATE ALL', { before: ['BEGIN', WRITE] }, local('DEALLOCATE ALL')],
   ['waits for earlier responses', 'DISCARD ALL', { context: busy }, AWAIT],
@@ -298,10 +304,11 @@ table('a transaction on a replica', { before: [BEGIN_READ, READ], context: { tra
     { context: { status: 'E' } },
     move(''),
   ],
-  ['moves before an incomplete request', READ, { request: incomplete }, move('')],
+  ['stays for an incomplete request', READ, { request: incomplete }, STAY],
+  ['moves before an incomplete request that goes beyond its end', `COMMIT; ${READ}`, { request: incomplete }, move('')],
   [
-    'stays for an incomplete request if it cannot be replayed',
-    READ,
+    'stays for that if it cannot be replayed',
+    `COMMIT; ${READ}`,
     { request: incomplete, session: state => state.transaction?.disableReplay('too long') },
     STAY,
   ],

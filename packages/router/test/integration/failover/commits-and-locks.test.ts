@@ -1,7 +1,9 @@
 // The basic cases of ../lost-commits.slow.test.ts and ../lost-locks.slow.test.ts.
 
+import { frontend } from '@understudy/wire';
 import { describe, expect, test } from 'vitest';
 import { connectClient } from '../../../../../test/support/proxy-fixture.ts';
+import { COPY_DONE, copyData } from '../support/exchanges.ts';
 import {
   blockCommit,
   COMMITTED,
@@ -45,4 +47,34 @@ describe('G6: a transaction that held locks on the lost primary', () => {
     for (const c of holders) expect(await commit(c)).toMatch(/^(40001|57P01) .* I$/);
     expect(await commit(rowHolder)).toBe(COMMITTED);
   });
+});
+
+test('G6: a transaction continues after errors in parse analysis, and after a COPY in the extended protocol', async () => {
+  const failed = await openTransaction('insert into t values (1)');
+  for (const text of [
+    'table missing',
+    'select missing()',
+    'insert into missing values (1)',
+    'call missing()',
+    'selec',
+  ]) {
+    await failed.query('savepoint s');
+    await expect(failed.query(text)).rejects.toMatchObject({ code: expect.stringMatching(/^42/) });
+    await failed.query('rollback to s');
+  }
+  const copier = await openTransaction('insert into t values (2)');
+  const { encodeParse, encodeBind, encodeExecute, SYNC } = frontend;
+  const write = (...messages: Buffer[]) => void copier.connection.stream.write(Buffer.concat(messages));
+  await new Promise((handleReadyForQuery, handleError) =>
+    copier.query({
+      submit: () => write(encodeParse('', 'copy t from stdin'), encodeBind('', ''), encodeExecute(), SYNC),
+      handleCopyInResponse: () => write(copyData('3\n'), COPY_DONE, SYNC),
+      handleCommandComplete: () => undefined,
+      handleReadyForQuery,
+      handleError,
+    }),
+  );
+  await killPrimaryAndFailOver();
+  expect([await commit(failed), await commit(copier)]).toEqual([COMMITTED, COMMITTED]);
+  expect(await rowsOnNewPrimary()).toEqual([1, 2, 3, 100, 101, 102, 103, 104]);
 });

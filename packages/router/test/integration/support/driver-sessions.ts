@@ -138,6 +138,17 @@ export const RELATED_SESSIONS: Readonly<Record<string, DriverSession>> = {
     ...simple('DEALLOCATE pdo_stmt_00000001', 'DEALLOCATE nothing'),
     ...execute('pdo_stmt_00000001', ['1']),
   ],
+  'several commands in one text': [
+    ...prepare('s', READ),
+    ...simple(
+      'RESET ALL; DISCARD ALL',
+      'SELECT pg_advisory_unlock_all() AS done; RESET ALL',
+      'CLOSE ALL; SELECT pg_advisory_unlock_all() WHERE false',
+    ),
+    ...unnamed('CLOSE ALL; RESET ALL'),
+    ...simple('UNLISTEN *; DEALLOCATE ALL; select pg_advisory_unlock_all(); CLOSE ALL'),
+    ...execute('s', ['1']),
+  ],
   'DEALLOCATE after a failed Parse': [...pdo('TABLE missing'), ...unnamed('DEALLOCATE pdo_stmt_00000001')],
   'DEALLOCATE in a failed transaction': [
     ...prepare('s', READ),
