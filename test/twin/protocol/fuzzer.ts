@@ -115,14 +115,14 @@ export class ProtocolFuzzer {
     return new ProtocolFuzzer(plain, router, timeoutMs);
   }
 
-  /** Compares at least `count` valid sequences, or stops early after `maxFailures`. */
-  async runSeeds(firstSeed: number, count: number, maxFailures: number): Promise<Failure[]> {
+  /** Compares at least `count` valid sequences, or stops early after `maxFailures` or at `signal`. */
+  async runSeeds(firstSeed: number, count: number, maxFailures: number, signal?: AbortSignal): Promise<Failure[]> {
     const failures: Failure[] = [];
     const target = this.compared + count;
     let nextSeed = firstSeed;
     await Promise.all(
       this.#clients.map(async (_, client) => {
-        while (this.compared < target && failures.length < maxFailures) {
+        while (this.compared < target && failures.length < maxFailures && !signal?.aborted) {
           const seed = nextSeed++;
           const failure = await this.compare(generateSequence(seed), seed, client);
           if (failure !== null) failures.push(failure);

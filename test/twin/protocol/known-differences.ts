@@ -26,8 +26,8 @@ function isInBlock({ sent, plain, causes }: Exchange, at: number): boolean {
 }
 
 /**
- * Returns the index of the ReadyForQuery that reports a transaction which the client has not begun, or -1. PostgreSQL 18
- * is no reference from there on; see findings/query-after-execute-does-not-commit.sh.
+ * Returns the index of the ReadyForQuery that reports a transaction which the client has not begun, or -1. PostgreSQL
+ * 18 is no reference from there on; see findings/query-after-execute-does-not-commit.sh.
  */
 export const findUnrequestedTransaction = (exchange: Exchange): number =>
   exchange.plain.findIndex((line, i) => line === 'Z T' && !isInBlock(exchange, i));

@@ -4,7 +4,7 @@
 //     npm run check -- protocol [--sequences 10000] [--seed 1] [--failures 5] [--timeout-ms 10000]
 //     npm run check -- protocol --sequence "P '' select 1 | H | wait | Q begin" [--seed 1]
 //
-// - `--failures N` stops after N failures, which are then shrunk and printed.
+// - `--failures N` stops after N failures, which are then shrunk and printed. So does Ctrl-C.
 // - `--timeout-ms` is the time after which an answer counts as missing.
 // - `--data DIR --keep` leaves the servers running for the next run.
 
@@ -31,13 +31,16 @@ const [sequences, seed, maxFailures, timeoutMs] = (['sequences', 'seed', 'failur
   },
 ) as [number, number, number, number];
 
+const interruption = new AbortController();
+for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => interruption.abort());
+
 const servers = await TwinServers.start(values.data);
 try {
   const fuzzer = await ProtocolFuzzer.start(servers.plain, servers.router, timeoutMs);
   const startedMs = performance.now();
   const failures =
     values.sequence === undefined
-      ? await fuzzer.runSeeds(seed, sequences, maxFailures)
+      ? await fuzzer.runSeeds(seed, sequences, maxFailures, interruption.signal)
       : [await fuzzer.compare(parseSequence(values.sequence), seed)].filter(failure => failure !== null);
   const seconds = Math.round((performance.now() - startedMs) / 1000);
   process.stdout.write(`${fuzzer.compared} sequences in ${seconds} s, ${failures.length} failures\n`);

@@ -26,4 +26,5 @@ export const REGRESSIONS: readonly string[] = [
   `P '' table fixed§ | B '' '' [] | H | wait | E '' 1 | P a delete from own§`,
   `Q begin read only | P '' table fixed§ | B b '' [] | S | E unknown 1 | H`,
   'Q begin isolation level repeatable read read only | P b commit | P b commit | S | E unknown 1',
+  `Q begin read only | P '' table fixed§ | B '' '' [] | S | Q select 1 | P a delete from own§ | E '' 0`,
 ];

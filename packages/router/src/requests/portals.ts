@@ -96,8 +96,10 @@ const isBind = ({ type }: ClientMessage): boolean => type === FrontendMessageTyp
 /** Returns true if the request ends the unnamed portal before it uses any portal. A simple Query ends it too. */
 export function beginsByEndingUnnamedPortal({ messages }: ClientRequest): boolean {
   const first = messages.find(message => message.type === FrontendMessageType.query || usesPortal(message));
-  return first !== undefined && (first.type === FrontendMessageType.query || (isBind(first) && !namesPortal(first)));
+  return first !== undefined && (first.type === FrontendMessageType.query || bindsUnnamedPortal(first));
 }
+
+export const bindsUnnamedPortal = (message: ClientMessage): boolean => isBind(message) && !namesPortal(message);
 
 const usesPortal = (message: ClientMessage): boolean =>
   message.type !== FrontendMessageType.close && getPortalName(message) !== null;

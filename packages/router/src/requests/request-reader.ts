@@ -1,4 +1,4 @@
-// Builds requests from a client's protocol messages: classifies their SQL, resolves the names of prepared statements and
+// Builds requests from a client's messages: classifies their SQL, resolves the names of prepared statements and
 // portals, and performs the steps that `decideProtocolStep` returns. Everything that a client sends passes here first.
 
 import { routeReason } from '@understudy/core/routing';
@@ -402,7 +402,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     if (textEnd < 0 || textEnd >= end) throw new ProtocolError('a Parse message has no end');
     const name = chunk.toString('latin1', start + FRAME_HEADER_BYTES, nameEnd);
     if (name !== '') {
-      // Earlier requests may close statements. Waiting also slows down a client that prepares without reading responses.
+      // Earlier requests may close statements. Waiting also slows down a client that reads no responses.
       const isAtLimit = this.#statementNames.pendingCount >= MAX_PENDING_NAMES || this.#exceedsStatementLimit(name);
       if (this.#mustWaitForName(name) || (isAtLimit && this.#mustWaitForEarlierRequests())) return false;
       if (this.#exceedsStatementLimit(name)) {

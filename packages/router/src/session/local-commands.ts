@@ -1,4 +1,4 @@
-// Runs the commands that `findLocalCommands` recognizes, and responds as PostgreSQL does. The request reader has already
+// Runs the commands that `findLocalCommands` recognizes, and responds as PostgreSQL does. The reader has already
 // removed the names of the statements that a command drops. Backends keep those statements for other clients.
 
 import { backend } from '@understudy/wire';
@@ -41,6 +41,7 @@ function applyCommand(
   const { transaction } = state;
   if (transaction !== null) {
     transaction.recordPlainRead(request);
+    transaction.recordUnnamedPortal('finished');
     transaction.connection?.statementCache.invalidateUnnamedPortal();
   }
   if (command === 'DISCARD ALL' || command === 'CLOSE CURSOR ALL') state.cursors.clear();

@@ -100,7 +100,7 @@ class Transaction {
   hasOnlySetup = true;
   /**
    * The state of the unnamed portal. `recorded` means that a recorded request bound it, so a replay restores it.
-   * `suspended` and `finished` mean that a leading read bound it on a replica, so a replay does not.
+   * `suspended` means that a leading read bound it on a replica, and `finished` that it has ended.
    */
   unnamedPortal: 'recorded' | 'suspended' | 'finished' = 'recorded';
   /** Why the transaction went to the primary. Null before that. */

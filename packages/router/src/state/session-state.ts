@@ -334,7 +334,6 @@ class State {
     return transaction?.modes != null && transaction.hasRunQuery && this.isolation === 'repeatable read';
   }
 
-
   get isTransactionOnReplica(): boolean {
     return this.transaction?.place.kind === 'on-replica';
   }

@@ -4,7 +4,12 @@ import { isChained, isEndOfTransaction } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type ClientRequest, getHints } from '../requests/client-request.ts';
 import { isPlainEndRequest } from '../requests/leading-requests.ts';
-import { beginsByEndingUnnamedPortal, getPortalName } from '../requests/portals.ts';
+import {
+  beginsByEndingUnnamedPortal,
+  bindsUnnamedPortal,
+  getPortalName,
+  mayFetchFromPortalLater,
+} from '../requests/portals.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import { createTransaction, type OpenTransaction } from './open-transaction.ts';
 
@@ -67,7 +72,9 @@ export function updateTransaction(
     if (wasSuspended || replacesPortal) transaction.recordUnnamedPortal(wasSuspended ? 'suspended' : 'finished');
     return transaction;
   }
-  if (replacesPortal) transaction.recordUnnamedPortal('recorded');
+  // A replay may skip the read that has replaced the portal, which must not bring back an earlier one.
+  if (replacesPortal || (!failed && request.messages.some(bindsUnnamedPortal)))
+    transaction.recordUnnamedPortal(mayFetchFromPortalLater(request) ? 'recorded' : 'finished');
   transaction.record(request, digest?.value ?? null, returnedRows ?? [], state.status === 'E');
   transaction.trackSnapshotAndIsolation(request.statements, failed ? 'failed' : 'done');
   return transaction;
