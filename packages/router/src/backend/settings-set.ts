@@ -8,6 +8,15 @@ import { isParserSetting, isRoleSetting } from '@understudy/core/sql';
  */
 const NAME_RESOLUTION_SETTINGS: ReadonlySet<string> = new Set(['search_path', 'role', 'session_authorization']);
 
+/**
+ * An entry that accompanies `role` and `session_authorization`, and is never sent to a server. A backend keeps a role's
+ * OID, so one that was given the same name earlier may have a role that has since been dropped or renamed.
+ */
+export const ROLE_OID = 'role oid';
+export const ROLE_OID_SQL = `pg_catalog.to_regrole(pg_catalog.quote_ident(pg_catalog.current_setting(CASE
+  WHEN pg_catalog.current_setting('role') OPERATOR(pg_catalog.=) 'none' THEN 'session_authorization' ELSE 'role' END)))::pg_catalog.oid`;
+export const isRoleEntry = (name: string): boolean => name === ROLE_OID || isRoleSetting(name);
+
 /** Maximum number of interned sets. Interning lets clients with equal settings share one object. */
 const MAX_INTERNED = 5_000;
 
@@ -74,6 +83,7 @@ export class SettingValueMap {
       if (value === null) values.delete(name);
       else values.set(name, value);
     }
+    if (!IDENTITY_SETTINGS.some(name => values.has(name))) values.delete(ROLE_OID);
     return SettingValueMap.of(values);
   }
 }
@@ -161,11 +171,10 @@ export function buildSettingsSql(
   for (const name of IDENTITY_SETTINGS) if (applied.values.has(name)) resets.push(buildResetSql(name));
   for (const [name, value] of applied.values) {
     const needsReset = PARTIAL_VALUE_SETTINGS.has(name) ? wanted.values.get(name) !== value : !wanted.values.has(name);
-    if (needsReset && !isRoleSetting(name)) resets.push(buildResetSql(name));
+    if (needsReset && !isRoleEntry(name)) resets.push(buildResetSql(name));
   }
   for (const [name, value] of wanted.values) {
-    if (!isRoleSetting(name) && applied.values.get(name) !== value)
-      setConfigCalls.push(buildSetConfigCall(name, value));
+    if (!isRoleEntry(name) && applied.values.get(name) !== value) setConfigCalls.push(buildSetConfigCall(name, value));
   }
   const identityCalls = IDENTITY_SETTINGS.flatMap(name => {
     const value = wanted.values.get(name);

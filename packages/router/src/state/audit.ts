@@ -3,21 +3,29 @@
 // answer. The result includes the `pins`: the kinds of state that force the session to stay on this backend.
 
 import type { BackendPinReason } from '@understudy/core/recovery';
-import { decodeHexText, hexEncodeSqlExpression, quoteAsciiLiteral } from '../backend/settings-set.ts';
+import { isRoleSetting } from '@understudy/core/sql';
+import {
+  decodeHexText,
+  hexEncodeSqlExpression,
+  quoteAsciiLiteral,
+  ROLE_OID,
+  ROLE_OID_SQL,
+} from '../backend/settings-set.ts';
 import type { SessionAuditResult } from './pins.ts';
 
 /**
  * Builds the query for the session state that another client must not see. It returns one row: temporary objects,
  * advisory locks, WITH HOLD cursors, statements prepared with SQL, LISTEN channels, session settings, role, session
- * user, the values of `customNames` (which pg_settings does not list), and whether any statement is prepared at
- * protocol level. Extension settings are null unless the session has set them.
+ * user, the values of `customNames` (which pg_settings does not list), the role's OID, and whether any statement is
+ * prepared at protocol level. Extension settings are null unless the session has set them.
  *
  * All names are schema-qualified, because the client's search path and role are in effect. The query runs after every
- * transaction that may have had side effects, so it must be cheap. Its only catalog access is a lookup in pg_depend,
+ * transaction that may have had side effects, so it must be cheap. It reads the catalog only through indexes,
  * and it calls the functions behind PostgreSQL's views directly, once each.
  */
 export const buildSessionAuditQuery = (user: string, customNames: readonly string[]): string => `SELECT
-  ${hexEncodeSqlExpression(`pg_catalog.to_json(ARRAY(SELECT (pg_catalog.pg_identify_object(classid, objid, 0)).name FROM pg_catalog.pg_depend
+  ${hexEncodeSqlExpression(`pg_catalog.to_json(ARRAY(SELECT CASE WHEN (SELECT true FROM pg_catalog.pg_inherits WHERE inhrelid OPERATOR(pg_catalog.=) objid LIMIT 1) THEN '${CHILD_TABLE}'
+    ELSE (pg_catalog.pg_identify_object(classid, objid, 0)).name END FROM pg_catalog.pg_depend
     WHERE refclassid OPERATOR(pg_catalog.=) ${PG_NAMESPACE_OID} AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema() LIMIT ${MAX_TEMPORARY_NAMES + 1}))`)},
   EXISTS (SELECT FROM pg_catalog.pg_lock_status() WHERE locktype OPERATOR(pg_catalog.=) 'advisory' AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()),
   EXISTS (SELECT FROM pg_catalog.pg_cursor() WHERE is_holdable),
@@ -29,6 +37,7 @@ export const buildSessionAuditQuery = (user: string, customNames: readonly strin
   ${hexEncodeSqlExpression(`NULLIF(pg_catalog.current_setting('session_authorization'), ${quoteAsciiLiteral(user)})`)},
   ${hexEncodeSqlExpression(`SELECT pg_catalog.json_object_agg(asked, pg_catalog.current_setting(asked, true))
     FROM pg_catalog.unnest(ARRAY[${customNames.map(quoteAsciiLiteral).join(', ')}]::pg_catalog.text[]) AS asked`)},
+  ${hexEncodeSqlExpression(ROLE_OID_SQL)},
   pg_catalog.bool_or(NOT from_sql)
   FROM pg_catalog.pg_prepared_statement()`;
 
@@ -45,14 +54,17 @@ const TRANSACTION_SETTINGS: ReadonlySet<string> = new Set([
 /** A session with more temporary objects than this reads only on the primary. */
 const MAX_TEMPORARY_NAMES = 100;
 
+/** Replaces the name of a temporary table that has a parent. A read can reach such a table without naming it. */
+const CHILD_TABLE = '*';
+
 /** NamespaceRelationId in pg_namespace.h */
 const PG_NAMESPACE_OID = "'2615'";
 
 /** Parses the row returned by the audit query. Returns null if the row is missing or malformed. */
 export function parseSessionAuditRow(row: readonly (string | null)[] | undefined): SessionAuditResult | null {
-  if (row === undefined || row.length !== 10) return null;
+  if (row === undefined || row.length !== 11) return null;
   const [temporary, locks, cursors, sqlPrepared] = row;
-  const [channels, settings, role, user, custom] = row.slice(4, -1).map(decodeHexText);
+  const [channels, settings, role, user, custom, roleOid] = row.slice(4, -1).map(decodeHexText);
   const pins: BackendPinReason[] = [];
   // Functions and operators have no name here. PostgreSQL finds temporary ones only if they are schema-qualified.
   const temporaryNames = JSON.parse(decodeHexText(temporary) ?? '[]') as (string | null)[];
@@ -64,10 +76,13 @@ export function parseSessionAuditRow(row: readonly (string | null)[] | undefined
   const sessionSettings = toSettingsMap(listedSettings, name => !TRANSACTION_SETTINGS.has(name));
   if (role !== null && role !== undefined && role !== 'none') sessionSettings.set('role', role);
   if (user !== null && user !== undefined) sessionSettings.set('session_authorization', user);
+  if (roleOid && [...sessionSettings.keys()].some(isRoleSetting)) sessionSettings.set(ROLE_OID, roleOid);
   return {
     pins,
     temporaryNames:
-      temporaryNames.length > MAX_TEMPORARY_NAMES ? null : new Set(temporaryNames.map(name => unquote(name ?? ''))),
+      temporaryNames.length > MAX_TEMPORARY_NAMES || temporaryNames.includes(CHILD_TABLE)
+        ? null
+        : new Set(temporaryNames.map(name => unquote(name ?? ''))),
     channels: JSON.parse(channels ?? '[]') as string[],
     settings: sessionSettings,
     customSettings: toSettingsMap(parseSettingValues(custom), name => !(name in listedSettings)),

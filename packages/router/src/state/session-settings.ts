@@ -2,7 +2,15 @@
 // queries that read changed settings back.
 
 import { isRoleSetting, type RoutingSettingName, type SessionEffect } from '@understudy/core/sql';
-import { decodeHexText, hexEncodeSqlExpression, quoteAsciiLiteral, SettingValueMap } from '../backend/settings-set.ts';
+import {
+  decodeHexText,
+  hexEncodeSqlExpression,
+  isRoleEntry,
+  quoteAsciiLiteral,
+  ROLE_OID,
+  ROLE_OID_SQL,
+  SettingValueMap,
+} from '../backend/settings-set.ts';
 
 /** Settings that SET SESSION CHARACTERISTICS changes. */
 const SESSION_CHARACTERISTICS = [
@@ -122,7 +130,7 @@ export class SessionSettings {
    */
   resetAll(scope: 'with-role' | 'except-role'): readonly string[] {
     const { values } = this.#startupSettings;
-    const names = [...this.#current.values.keys()].filter(name => scope === 'with-role' || !isRoleSetting(name));
+    const names = [...this.#current.values.keys()].filter(name => scope === 'with-role' || !isRoleEntry(name));
     this.#current = this.#current.with(names.map(name => [name, values.get(name) ?? null]));
     return names.some(isRoleSetting) ? [...names, 'is_superuser'] : names;
   }
@@ -137,6 +145,7 @@ export class SessionSettings {
    */
   takeReadBackQuery(): { readonly names: readonly string[]; readonly sql: string } | null {
     if (this.#changedNames === null) return null;
+    if ([...this.#changedNames].some(isRoleSetting)) this.#changedNames.add(ROLE_OID);
     const names = [...this.#changedNames];
     const sql = this.#mayBeReset ? buildSettingsAndSourcesQuery(names, this.#user) : buildSettingValuesQuery(names);
     this.clearChangedNames();
@@ -326,13 +335,15 @@ function buildSettingsAndSourcesQuery(names: readonly string[], user: string): s
   return `SELECT ${names.map(name => `${hexEncodeSqlExpression(valueSql(name))}, ${isSetInSessionSql(name, user)}`).join(', ')}`;
 }
 
-const valueSql = (name: string): string => `pg_catalog.current_setting(${quoteAsciiLiteral(name)}, true)`;
+const valueSql = (name: string): string =>
+  name === ROLE_OID ? ROLE_OID_SQL : `pg_catalog.current_setting(${quoteAsciiLiteral(name)}, true)`;
 
 /**
  * Builds an SQL expression that is true if the session has set `name`. pg_settings does not list role and
  * session_authorization, but their values show whether they were set.
  */
 function isSetInSessionSql(name: string, user: string): string {
+  if (name === ROLE_OID) return 'true';
   if (name === 'role') return `${valueSql(name)} OPERATOR(pg_catalog.<>) 'none'`;
   if (name === 'session_authorization') return `${valueSql(name)} OPERATOR(pg_catalog.<>) ${quoteAsciiLiteral(user)}`;
   if (isCustom(name))

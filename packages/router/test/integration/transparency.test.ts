@@ -449,6 +449,26 @@ test('a part of a large row in a withheld response is not taken for a message', 
   await expectSameAsDirect(port => collectResponses(port, [[encodeQuery('BEGIN')], read]));
 });
 
+test("a read of a table includes the session's temporary child of that table", async () => {
+  await define(fixture, 'CREATE TABLE parent (i int)');
+  const c = await connectClient(fixture);
+  await c.query('CREATE TEMP TABLE child () INHERITS (parent); INSERT INTO child VALUES (1)');
+  expect((await c.query('TABLE parent')).rows).toEqual([{ i: 1 }]);
+  await c.end();
+});
+
+test.each(['ROLE', 'SESSION AUTHORIZATION'])('SET %s means the role that has the name now', async command => {
+  const c = await connectClient(fixture);
+  for (const round of [1, 2]) {
+    await sql(fixture.primary, 'DROP ROLE IF EXISTS again; CREATE ROLE again');
+    await c.query(`SET ${command} again`);
+    for (const hint of ['/* understudy:primary */', ''])
+      expect((await c.query(`${hint} SELECT user`)).rows, `round ${round}`).toEqual([{ user: 'again' }]);
+    await c.query(`RESET ${command}`);
+  }
+  await c.end();
+});
+
 test('only a superuser gets in when all server connections are in use', async () => {
   const busy = await startExtraProxy(fixture, { maxServerConnections: 2, maxClients: 4, queueTimeoutMs: 6_000 });
   await sql(fixture.primary, "CREATE ROLE plain LOGIN PASSWORD 'pw'");

@@ -26,8 +26,8 @@ describe('SessionSettings', () => {
       ['default_transaction_isolation', 'default_transaction_read_only', 'default_transaction_deferrable'],
     ],
     ["set time zone 'UTC'", ['timezone']],
-    ['set role ann', ['role']],
-    ['set session authorization ann', ['session_authorization', 'role']],
+    ['set role ann', ['role', 'role oid']],
+    ['set session authorization ann', ['session_authorization', 'role', 'role oid']],
   ])('%s touches %j', (text, names) => {
     expect([...touchedBy(text)].sort()).toEqual([...names].sort());
   });
