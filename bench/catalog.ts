@@ -52,6 +52,8 @@ const poller = new CatalogPoller({
       serverTls: null,
       connectTimeoutMs: 5_000,
     }),
+  mayPoll: () => true,
+  idleMs: () => 60_000,
   onUpdate: () => cache.renewSnapshot(),
   onReadability: failure => {
     throw failure;

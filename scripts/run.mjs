@@ -24,6 +24,7 @@ const PROGRAMS = {
     routing: ['bench/micro/routing.ts', 'the cost of routing one statement'],
     stall: ['bench/stalled-replica.ts', 'reads while one of two replicas stalls, beside a cluster with one replica'],
     startup: ['bench/startup.ts', 'creating, restarting and resetting a cluster'],
+    tenants: ['bench/tenants/main.ts', 'hundreds of databases, roles and schemas beside PgBouncer'],
   },
   check: {
     aged: ['test/aged/main.ts', 'one cluster through many operations, compared with a model after each'],

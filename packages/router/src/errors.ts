@@ -112,12 +112,24 @@ export const noServerAvailableError = (reason: string): RouterFailure =>
   error('57P03', `no server can take this statement: ${reason}`);
 export const poolQueueFullError = (): RouterFailure =>
   error('53300', 'too many clients are already waiting for a server connection');
-export const poolQueueTimeoutError = (waitedMs: number, connections: number): RouterFailure =>
+/** `limit` is the router's limit that has been reached, if any. */
+export const poolQueueTimeoutError = (
+  waitedMs: number,
+  limit?: { readonly setting: string; readonly used: number },
+): RouterFailure =>
   error(
     '53300',
     `no server connection became free within ${waitedMs} ms`,
-    `All ${connections} connections for this user and database are in use.`,
-    'Shorten the transactions, or raise proxy.poolSize.',
+    limit
+      ? `The ${limit.used} connections that proxy.${limit.setting} allows for this statement are in use.`
+      : 'The server refuses further connections, or is slow to accept them.',
+    `Shorten the transactions, or raise ${limit ? `proxy.${limit.setting}` : 'max_connections or the CONNECTION LIMIT'}. SHOW understudy.pools lists who holds the connections.`,
+  );
+export const connectionReclaimedError = (): RouterFailure =>
+  fatal(
+    '53300',
+    'terminating idle connection because other clients need its server connection',
+    'The session has called a function of an extension that may keep state. Reconnect, or raise proxy.maxServerConnections.',
   );
 export const tooManyPreparedStatementsError = (limit: number): RouterFailure =>
   error(

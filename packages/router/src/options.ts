@@ -81,10 +81,16 @@ export interface RouterOptions {
   readonly poolMode: 'auto' | 'transaction' | 'session';
   /** Maximum number of connections to one server per user and database. */
   readonly poolSize: number;
-  /** Maximum total number of connections to one server. */
+  /** Maximum number of connections to one server, of all routers together. Infinity means no limit. */
   readonly maxServerConnections: number;
   /** How long a client may wait for a backend connection. */
   readonly queueTimeoutMs: number;
+  /** Maximum numbers of connections to one server, by name. The name `*` stands for each role or database not listed. */
+  readonly roleConnections: Readonly<Record<string, number>>;
+  readonly databaseConnections: Readonly<Record<string, number>>;
+  /** Replace `queueTimeoutMs`, by name as above. If both apply to a client, the shorter one counts. */
+  readonly roleQueueTimeoutMs: Readonly<Record<string, number>>;
+  readonly databaseQueueTimeoutMs: Readonly<Record<string, number>>;
   /** Maximum number of clients per pool that may wait for a backend connection. */
   readonly maxWaiting: number;
   /** A backend connection that is idle for this long is closed. */
@@ -137,6 +143,10 @@ export const DEFAULT_ROUTER_OPTIONS: Omit<RouterOptions, 'router'> = {
   poolSize: 50,
   maxServerConnections: 150,
   queueTimeoutMs: 30_000,
+  roleConnections: {},
+  databaseConnections: {},
+  roleQueueTimeoutMs: {},
+  databaseQueueTimeoutMs: {},
   maxWaiting: 100_000,
   serverIdleMs: 60_000,
   serverLifetimeMs: 3_600_000,

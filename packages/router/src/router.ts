@@ -102,7 +102,12 @@ export class Router {
     this.notificationDrain = new NotificationDrain(topologyTracker, replayGate, this.#sessions);
     // A flush takes a transaction ID, which the checks after a replay or a LISTEN would take for a client's write.
     positions.mayFlushWal = () => replayGate.opened === null && !this.notificationDrain.isAwaitingShutdown;
-    const pools = new PoolManager(options, (member, barrier) => freshness.waitUntilReplayed(member, barrier));
+    const pools = new PoolManager(
+      options,
+      (member, barrier) => freshness.waitUntilReplayed(member, barrier),
+      (member, sql) =>
+        positions.getMonitor(member)?.query(sql) ?? Promise.reject(new Error(`${member} is not monitored`)),
+    );
     this.poolUsers = new PoolUserRegistry(() => {
       // A login that was not seen before may depend on a recent change to the role on the primary, such as CREATE ROLE.
       // Treat the login as a commit, so that a replica serves it only after replaying any such change.
@@ -126,6 +131,7 @@ export class Router {
         options,
         parser,
         () => this.serverAddresses,
+        address => pools.getCatalogConnections(address),
         message => onEvent({ kind: 'warning', message }),
       ),
       pools,
@@ -146,6 +152,7 @@ export class Router {
   async start(): Promise<void> {
     const timeout = new Promise<void>(resolve => setTimeout(resolve, INITIAL_POSITIONS_TIMEOUT_MS).unref());
     await Promise.race([this.context.positions.start(), timeout]);
+    this.context.pools.onTopology(this.context.topologyTracker.topology);
   }
 
   /** Addresses of all servers, the primary first. */

@@ -28,7 +28,7 @@ import { createPgConnector, type RoleLevelRouterSettings } from './pg-connector.
  * Used in place of the proxy's connection limits. An in-process router needs none, because the application's own pools
  * limit the number of connections.
  */
-const NO_CONNECTION_LIMIT = 1_000_000;
+const NO_CONNECTION_LIMIT = Number.POSITIVE_INFINITY;
 const CONNECT_TIMEOUT_MS = 5_000;
 /** Maximum time that the first statement waits for the catalog to load. */
 const CATALOG_LOAD_TIMEOUT_MS = 500;

@@ -2,6 +2,8 @@
 // This code performs no I/O; the router package acts on its decisions.
 
 export * from './address.ts';
+export * from './budget/allocate.ts';
+export * from './budget/shares.ts';
 export { buildTopology, type DrainDeadline, findOperationRequiringDrain } from './build-topology.ts';
 export * from './checkout/decide-checkout.ts';
 export * from './checkout/leftovers.ts';

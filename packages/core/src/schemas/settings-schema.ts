@@ -93,7 +93,7 @@ const extensionFunctions = z
   )
   .default({});
 
-const nameMap = <Value extends string>(values: z.ZodType<Value>, noun: string) =>
+const nameMap = <Value>(values: z.ZodType<Value>, noun: string) =>
   z
     .preprocess(
       toMap,
@@ -106,6 +106,8 @@ const nameMap = <Value extends string>(values: z.ZodType<Value>, noun: string) =
     .default({});
 
 const consistencyLevelMap = nameMap(oneOf(CONSISTENCY_LEVELS), 'levels');
+const connectionCountMap = nameMap(integerBetween(1, 10_000), 'numbers');
+const millisecondsMap = nameMap(milliseconds, 'milliseconds');
 
 /** A YAML map, or comma-separated `name=value` pairs in an environment variable. */
 const postgres = z
@@ -253,10 +255,22 @@ const proxy = z.strictObject({
     .describe('Maximum number of connections to one server for one user and database.'),
   maxServerConnections: integerBetween(1, 10_000)
     .default(150)
-    .describe('Maximum number of connections to one server in total.'),
+    .describe('Maximum number of connections to one server, of all workers and proxies together.'),
   queueTimeoutMs: milliseconds
     .default(30_000)
     .describe('How long a client waits for a server connection before it gets an error.'),
+  roleConnections: connectionCountMap.describe(
+    'Maximum number of connections of a role to one server through one proxy, as role=number. The name `*` stands for each other role.',
+  ),
+  databaseConnections: connectionCountMap.describe(
+    'Maximum number of connections of a database to one server through one proxy, as database=number. The name `*` stands for each other database.',
+  ),
+  roleQueueTimeoutMs: millisecondsMap.describe(
+    'Replaces queueTimeoutMs for the clients of a role, as role=milliseconds.',
+  ),
+  databaseQueueTimeoutMs: millisecondsMap.describe(
+    'Replaces queueTimeoutMs for the clients of a database, as database=milliseconds.',
+  ),
   lanes: oneOf(['on', 'off'])
     .default('on')
     .describe('Whether quick reads of several clients share server connections.'),

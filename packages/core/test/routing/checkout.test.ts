@@ -46,6 +46,7 @@ function decide({ connection, left, session, request, catalog }: Facts): Checkou
       isPinned: false,
       status: 'I',
       hasBackendTransaction: false,
+      canRestartTransaction: false,
       ...session,
     },
     {
@@ -56,6 +57,7 @@ function decide({ connection, left, session, request, catalog }: Facts): Checkou
       keepsConnection: false,
       createsFirstTemporaryObject: false,
       definedSettingNames: [],
+      isSetup: false,
       allowsEarlierStatement: true,
       ...request,
     },
@@ -177,6 +179,9 @@ table("another client's custom setting", { left: { customSettingNames: tenantNam
   ['is hidden after a deferred BEGIN', { session: { status: 'T' } }, CUSTOM_SETTINGS],
   ['is hidden from policies that read settings', { catalog: { readsSettings: true } }, CUSTOM_SETTINGS],
   ['is hidden before the catalog is known', { catalog: null }, CUSTOM_SETTINGS],
+  ['is invisible to the setup of a transaction', { session: { status: 'T' }, request: { isSetup: true } }, USE],
+  ['is hidden from setup that reads a setting', { request: { isSetup: true, readsSettings: true } }, CUSTOM_SETTINGS],
+  ['is hidden after the setup', { session: { ...inTransaction, canRestartTransaction: true } }, CUSTOM_SETTINGS],
   ['is invisible to a SET', { catalog: { readsSettings: true }, request: { runsQueries: false } }, USE],
 ]);
 

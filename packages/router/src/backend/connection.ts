@@ -97,10 +97,14 @@ interface MessageRange {
   readonly end: number;
 }
 
+/** A session that holds a connection because an extension may have state there. */
+export interface ReclaimableSession {
+  /** Ends the session if it is idle and has no other state. Returns true if it did. */
+  reclaim(): boolean;
+}
+
 /** The pool that a connection belongs to. */
 export interface BackendConnectionPool {
-  /** Number of clients that are waiting for a connection of this pool. */
-  readonly waitingCount: number;
   /** Number of checked-out connections. */
   readonly busyCount: number;
   /**
@@ -110,10 +114,13 @@ export interface BackendConnectionPool {
   readonly lanesMustReleaseConnection: boolean;
   /** Records that a lane has started (1) or ended (-1) on a connection of this pool. */
   adjustLaneCount(change: 1 | -1): void;
-  /**
-   * True if clients are waiting for a connection of this pool, or of any pool once `maxServerConnections` is reached.
-   */
+  /** True if clients are waiting for a connection of this pool, or for the room that one takes. */
   readonly isExhausted: boolean;
+  /**
+   * Records that an idle session keeps its connection. With a `session`, the connection is set aside until it closes:
+   * it does not count against `poolSize`, but may be reclaimed.
+   */
+  keep(connection: BackendConnection, session: ReclaimableSession | null): void;
   release(connection: BackendConnection): void;
   /** `isUnexpected` is true if the server or the network closed it for a reason that is not specific to its session. */
   onConnectionClosed(connection: BackendConnection, isUnexpected: boolean): void;

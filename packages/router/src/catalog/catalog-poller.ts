@@ -2,7 +2,7 @@
 // statement can write through a function, view or other object.
 //
 // A loop polls a fingerprint of the catalog, at once if the router has seen DDL, and reads the parts that have changed.
-// The loop stops when the database is no longer used.
+// The loop stops when the database is no longer used, or is used too little to deserve a scarce connection.
 
 import { performance } from 'node:perf_hooks';
 import type { ExtensionFunctions } from '@understudy/core/cluster';
@@ -16,6 +16,7 @@ import {
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
+import { NoRoomForCatalog } from '../pool/catalog-connections.ts';
 import { ResultTypeCheck } from './result-type-check.ts';
 
 /** Schema changes that bypass the router are detected within this interval. */
@@ -37,8 +38,12 @@ const MAX_OUTAGE_MS = 3_000;
 /** Names that were not found are looked up again after this long. */
 const MISSING_NAMES_TTL_MS = 10_000;
 const MAX_MISSING_NAMES = 1_000;
-/** Polling stops when no client has used the database for this many polls. */
-const MAX_IDLE_POLLS = 60;
+/** Polling stops when no client has used the database for this long, or for `idleMs` if that is shorter. */
+const MAX_IDLE_MS = 60_000;
+/** A database that is in use, but may not poll, still refreshes its stale copy at this interval. */
+const MAX_COPY_AGE_MS = 300_000;
+/** The time constant of the moving average of statements per second. */
+const USE_RATE_WINDOW_MS = 5_000;
 /** The limit for each query. Loading a large catalog takes many queries. */
 const QUERY_TIMEOUT_MS = 30_000;
 
@@ -49,6 +54,10 @@ export interface CatalogPollerOptions {
   readonly servers: () => readonly ServerAddress[];
   readonly open: (address: ServerAddress) => Promise<BackendConnection>;
   readonly extensionFunctions?: () => ExtensionFunctions | undefined;
+  /** Returns true if the database may hold a connection between polls; see `mayPollCatalog`. */
+  readonly mayPoll: (isConnected: boolean, statementsPerSecond: number) => boolean;
+  /** Returns how long an unused connection stays open. */
+  readonly idleMs: () => number;
   /** Called after the copy of the catalog has changed. */
   readonly onUpdate: () => void;
   /** Called with the cause when the catalog has become unreadable, and with null when it is readable again. */
@@ -80,6 +89,11 @@ export class CatalogPoller {
   #lookedUpNamesClearedAtMs = 0;
   readonly #loadWaiters = new Set<() => void>();
   #wasUsedSinceLastPoll = true;
+  #usedAtMs = 0;
+  /** Statements per second, as of `#usedAtMs`. */
+  #useRate = 0;
+  /** The start of the last successful poll. */
+  #polledAtMs = Number.NEGATIVE_INFINITY;
   #connection: BackendConnection | null = null;
   /** The major version of the last server that was polled. */
   #major: number | null = null;
@@ -141,16 +155,45 @@ export class CatalogPoller {
   recordUse(unknownNames: readonly string[]): boolean {
     this.#wasUsedSinceLastPoll = true;
     this.#isPollingSuspended = false;
-    if (!this.#isPolling && !this.#stopped) {
-      this.#needsPoll = true;
-      void this.#pollLoop();
-    }
-    const mayLoad = this.#failingSinceMs === null && !this.#stopped;
-    if (unknownNames.length === 0) return this.isStale && mayLoad;
+    const nowMs = performance.now();
+    this.#useRate = this.#getUseRate(nowMs) + 1_000 / USE_RATE_WINDOW_MS;
+    this.#usedAtMs = nowMs;
+    this.#startPollingIfWanted();
+    if (unknownNames.length === 0) return this.isStale && this.#mayLoad;
     const requested = unknownNames.filter(name => !this.#lookedUpNames.has(name));
     for (const name of requested) if (this.#requestedNames.size < MAX_MISSING_NAMES) this.#requestedNames.add(name);
     if (requested.length > 0) this.#interruptSleep?.();
-    return (this.isStale || requested.length > 0) && mayLoad;
+    this.#startPollingIfWanted();
+    return (this.isStale || requested.length > 0) && this.#mayLoad;
+  }
+
+  get #mayLoad(): boolean {
+    return this.#isPolling && this.#failingSinceMs === null && !this.#stopped;
+  }
+
+  #getUseRate(nowMs: number): number {
+    return this.#useRate * Math.exp((this.#usedAtMs - nowMs) / USE_RATE_WINDOW_MS);
+  }
+
+  #startPollingIfWanted(): void {
+    if (this.#isPolling || this.#stopped) return;
+    this.#needsPoll = true;
+    if (this.#isPollWanted) void this.#pollLoop();
+  }
+
+  /** Even a database that may not poll regularly gets one poll for a known change, or for a caller that waits. */
+  get #isPollWanted(): boolean {
+    const nowMs = performance.now();
+    if (this.#isPollingSuspended || this.#stopped) return false;
+    if (this.#loadWaiters.size > 0) return true;
+    if (nowMs - this.#usedAtMs > Math.max(POLL_INTERVAL_MS, Math.min(MAX_IDLE_MS, this.#options.idleMs())))
+      return false;
+    return (
+      this.#handledInvalidations !== this.#invalidations ||
+      this.#unreadTableChanges + this.#requestedNames.size > 0 ||
+      nowMs - this.#polledAtMs > MAX_COPY_AGE_MS ||
+      this.#options.mayPoll(this.#connection?.isLost === false, this.#getUseRate(nowMs))
+    );
   }
 
   /**
@@ -213,6 +256,7 @@ export class CatalogPoller {
       };
       const timer = setTimeout(done, timeoutMs);
       this.#loadWaiters.add(done);
+      this.#startPollingIfWanted();
     });
   }
 
@@ -243,8 +287,7 @@ export class CatalogPoller {
   async #pollLoop(): Promise<void> {
     this.#isPolling = true;
     this.#pollingSinceMs = performance.now();
-    for (let idlePolls = 0; idlePolls < MAX_IDLE_POLLS && !this.#isPollingSuspended && !this.#stopped; idlePolls++) {
-      if (this.#wasUsedSinceLastPoll) idlePolls = 0;
+    do {
       this.#wasUsedSinceLastPoll = false;
       this.#attemptedAtMs = performance.now();
       try {
@@ -256,11 +299,16 @@ export class CatalogPoller {
         if (this.#connection?.closeReason.error === SERVER_REMOVED_ERROR) continue;
         this.#onPollFailed(error as Error);
       }
+      if (!this.#isPollWanted) this.#closeConnection();
       if (!this.#stopped) await this.#pause();
-    }
+    } while (this.#isPollWanted);
+    this.#closeConnection();
+    this.#isPolling = false;
+  }
+
+  #closeConnection(): void {
     this.#connection?.end();
     this.#connection = null;
-    this.#isPolling = false;
   }
 
   #onPollSucceeded(): void {
@@ -291,9 +339,10 @@ export class CatalogPoller {
   async #ensureConnection(): Promise<BackendConnection> {
     const existing = this.#connection;
     if (existing !== null && !existing.isLost && this.#isOnPreferredServer(existing)) return existing;
-    existing?.end();
-    this.#connection = null;
-    const opened = await this.#openFirstAvailableServer();
+    this.#closeConnection();
+    // On a full server, the wait for a connection can be long.
+    const outage = setTimeout(() => (this.#needsPoll = true), MAX_OUTAGE_MS).unref();
+    const opened = await this.#openFirstAvailableServer().finally(() => clearTimeout(outage));
     if (this.#stopped || this.#isPollingSuspended) {
       opened.end();
       throw new Error('nobody asks for the database any more');
@@ -322,6 +371,8 @@ export class CatalogPoller {
       try {
         return await this.#options.open(address);
       } catch (error) {
+        // A replica's catalog may be behind, so it is no substitute for that of a busy primary.
+        if (error instanceof NoRoomForCatalog) throw error;
         failure = error;
       }
     }
@@ -338,6 +389,7 @@ export class CatalogPoller {
     this.#resultTypes.isOutdated ||= hasChanged || tableChanges > 0 || invalidations !== this.#handledInvalidations;
     await this.#withTimeout(connection, this.#resultTypes.runIfQuick(connection));
     this.#lastActivity = activity;
+    this.#polledAtMs = beganAtMs;
     if (activity !== null) this.#primaryPolledAtMs = beganAtMs;
     this.#unreadTableChanges -= tableChanges;
     this.#markLookedUp(requested, beganAtMs);

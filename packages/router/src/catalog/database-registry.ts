@@ -14,13 +14,14 @@ import {
 } from '../backend/query-text-cache.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import type { RouterOptions } from '../options.ts';
+import type { CatalogConnections } from '../pool/catalog-connections.ts';
 import { connectAsClientRole, connectAsRouterRole } from '../pool/internal-connection.ts';
 import type { ClientIdentity } from '../pool/pool-users.ts';
 import { CatalogCache } from './catalog-cache.ts';
 import { CatalogPoller } from './catalog-poller.ts';
 
 /** Maximum number of databases whose state is cached. */
-const MAX_DATABASES = 100;
+const MAX_DATABASES = 1_000;
 /** Maximum number of roles per database with caches of their own. Further roles share one set of caches. */
 const MAX_ROLES = 64;
 /** Maximum size of the set of two-phase transactions that changed the schema. The oldest are evicted first. */
@@ -56,6 +57,7 @@ export class DatabaseRegistry {
   readonly #options: RouterOptions;
   readonly #parser: SqlParser;
   readonly #getServers: () => readonly ServerAddress[];
+  readonly #getConnections: (server: ServerAddress) => CatalogConnections;
   readonly #warn: (message: string) => void;
   /** The functions that the options allow or deny. The classifiers hold this same object, so it is updated in place. */
   readonly #overrides: FunctionRoutingOverrides;
@@ -76,12 +78,14 @@ export class DatabaseRegistry {
     options: RouterOptions,
     parser: SqlParser,
     servers: () => readonly ServerAddress[],
+    getConnections: (server: ServerAddress) => CatalogConnections,
     warn: (message: string) => void,
   ) {
     this.#warn = warn;
     this.#options = options;
     this.#parser = parser;
     this.#getServers = servers;
+    this.#getConnections = getConnections;
     this.#overrides = toFunctionOverrides(options);
   }
 
@@ -128,8 +132,17 @@ export class DatabaseRegistry {
     if (this.#databases.size >= MAX_DATABASES) this.#evictDatabase();
     const poller = new CatalogPoller({
       servers: this.#getServers,
-      open: address => this.#openCatalogConnection(address, name, database),
       extensionFunctions: () => this.#options.functions.extensions,
+      open: address =>
+        this.#getConnections(address).open(
+          () => this.#openCatalogConnection(address, name, database),
+          this.#options.queueTimeoutMs,
+        ),
+      mayPoll: (isConnected, statementsPerSecond) => {
+        const [server] = this.#getServers();
+        return server === undefined || this.#getConnections(server).mayPoll(isConnected, statementsPerSecond);
+      },
+      idleMs: () => this.#options.serverIdleMs,
       onUpdate: () => {
         invalidateStatements(database.schemaVersions);
         for (const { catalog, classifier } of database.cachesByRole.values()) {

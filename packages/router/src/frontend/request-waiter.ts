@@ -14,6 +14,7 @@ import {
   tooManyWaitingForPrimaryError,
 } from '../errors.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
+import type { CheckoutWish } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { SessionComponents } from './session-components.ts';
 
@@ -152,9 +153,12 @@ export class RequestWaiter {
     server: RoutableServer,
     role: ServerRole,
     term: number,
+    wish: CheckoutWish,
   ): Promise<BackendConnection> {
     const { backends } = this.#components;
-    return this.awaitOrFailOnCancel(request, backends.acquire(server, role, term), () => backends.cancelCheckout());
+    return this.awaitOrFailOnCancel(request, backends.acquire(server, role, term, wish), () =>
+      backends.cancelCheckout(),
+    );
   }
 
   /**

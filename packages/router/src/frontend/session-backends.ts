@@ -9,7 +9,7 @@ import type { BackendConnection, BackendConnectionOwner } from '../backend/conne
 import { StatementRefused } from '../backend/errors.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
-import type { PendingCheckout } from '../pool/pool.ts';
+import type { CheckoutWish, PendingCheckout } from '../pool/pool.ts';
 import { derivePoolUserWithSettings, type PoolUser } from '../pool/pool-users.ts';
 import { buildSessionAuditQuery, parseSessionAuditRow } from '../state/audit.ts';
 import type { SessionAuditResult } from '../state/pins.ts';
@@ -48,11 +48,6 @@ export class SessionBackends {
    * other clients left on pooled connections would affect this session. Null if any connection will do.
    */
   #roleNeedingNewConnection: ServerRole | null = null;
-  /**
-   * True if a new connection to the primary is preferred, because other clients may still call currval() or lastval()
-   * on the idle ones.
-   */
-  #prefersNewPrimaryConnection = false;
   /** For each field, the connections that the session has had since {@link disownLeftovers}. */
   #disowned: Map<OwnerField, WeakSet<BackendConnection>> | null = null;
 
@@ -111,12 +106,10 @@ export class SessionBackends {
     role: ServerRole,
     term: number,
     settings: SettingValueMap,
-    isSuitable?: (connection: BackendConnection) => boolean,
+    wish: CheckoutWish = {},
   ): BackendConnection | null {
     if (this.#roleNeedingNewConnection === role) return null;
-    const connection = this.#context.pools
-      .getPool(server, role, term, this.#loginUser)
-      .tryAcquire(settings, isSuitable);
+    const connection = this.#context.pools.getPool(server, role, term, this.#loginUser).tryAcquire(settings, wish);
     return connection === null ? null : this.#attach(connection);
   }
 
@@ -132,26 +125,25 @@ export class SessionBackends {
     server: RoutableServer,
     term: number,
     settings: SettingValueMap,
-    isSuitable: (connection: BackendConnection) => boolean,
+    wish: CheckoutWish,
   ): BackendConnection | null {
-    if (this.#roleNeedingNewConnection === 'primary' || this.#prefersNewPrimaryConnection) return null;
+    if (this.#roleNeedingNewConnection === 'primary') return null;
     const pool = this.#context.pools.getPool(server, 'primary', term, this.#loginUser);
-    const connection = pool.tryAcquireWithAffinity(this, settings, isSuitable);
-    this.#prefersNewPrimaryConnection = connection === null && pool.idleCount > 0;
+    const connection = pool.tryAcquireWithAffinity(this, settings, wish);
     return connection === null ? null : this.#attach(connection);
   }
 
   /**
    * Waits for a connection. Rejects with `RouterFailure`, `LoginRefused`, `CheckoutSuperseded` or a connection error.
    */
-  async acquire(server: RoutableServer, role: ServerRole, term: number): Promise<BackendConnection> {
-    const mode =
-      this.#roleNeedingNewConnection === role
-        ? 'new'
-        : this.#prefersNewPrimaryConnection && role === 'primary'
-          ? 'prefer-new'
-          : 'tcp';
-    const checkout = this.#context.pools.getPool(server, role, term, this.#loginUser).acquire(mode);
+  async acquire(
+    server: RoutableServer,
+    role: ServerRole,
+    term: number,
+    wish: CheckoutWish = {},
+  ): Promise<BackendConnection> {
+    const pool = this.#context.pools.getPool(server, role, term, this.#loginUser);
+    const checkout = pool.acquire(this.#roleNeedingNewConnection === role ? { ...wish, accepts: () => false } : wish);
     this.#pendingCheckout = checkout;
     try {
       const connection = await checkout.connection;
@@ -189,7 +181,6 @@ export class SessionBackends {
     connection.checkOut(this.#owner);
     this.#requestsSinceCheckout = 0;
     if (this.#roleNeedingNewConnection === connection.role) this.#roleNeedingNewConnection = null;
-    if (connection.role === 'primary') this.#prefersNewPrimaryConnection = false;
     if (connection.role === 'primary') this.#primary = connection;
     else this.#replica = connection;
     return connection;
@@ -201,7 +192,7 @@ export class SessionBackends {
 
   /** Returns true if the session has had its share of this connection and other clients are waiting. */
   mustYieldConnection(connection: BackendConnection): boolean {
-    return this.#requestsSinceCheckout >= FAIR_SHARE_REQUESTS && (connection.pool?.waitingCount ?? 0) > 0;
+    return this.#requestsSinceCheckout >= FAIR_SHARE_REQUESTS && connection.pool?.isExhausted === true;
   }
 
   /** Returns a connection with nothing in flight to its pool. */
@@ -237,14 +228,25 @@ export class SessionBackends {
    * - If it is idle and holds no session state, it is released to its pool.
    * - If it is busy, it is closed, which PostgreSQL handles like any lost client.
    * - Otherwise it is reset and then released, or closed if a reset might leave some state behind.
+   *
+   * A client that connects for each request usually leaves during `runningAudit`, which may therefore finish first.
    */
-  end(state: SessionState): void {
+  end(state: SessionState, runningAudit: Promise<void> | null): void {
     if (!this.#ended) this.#user.clientCount -= 1;
     this.#ended = true;
     this.cancelCheckout();
     const { primary, replica } = this;
     this.#primary = null;
     this.#replica = null;
+    if (runningAudit === null) return this.#dispose(primary, replica, state);
+    const connections = [primary, replica].filter(connection => connection !== null);
+    for (const connection of connections) connection.checkIn();
+    const close = (): void => connections.forEach(each => void each.destroy(new Error('the client is gone')));
+    const timer = setTimeout(close, CLEANUP_TIMEOUT_MS).unref();
+    void runningAudit.then(() => this.#dispose(primary, replica, state), close).finally(() => clearTimeout(timer));
+  }
+
+  #dispose(primary: BackendConnection | null, replica: BackendConnection | null, state: SessionState): void {
     if (replica !== null) this.#context.pools.release(replica);
     if (primary === null) return;
     const isClean = primary.isIdle && !state.pins.isPinned && !state.pins.needsAudit && !state.settings.needsReadBack;

@@ -15,7 +15,7 @@ import {
 import { runResetStep } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
-import type { BackendPool } from '../pool/pool.ts';
+import type { CheckoutWish } from '../pool/pool.ts';
 
 /** Stands for any read on a lane. Such a read calls no sequence function, so no sequence state is discarded for it. */
 const ANY_LANE_READ: CheckoutRequest = {
@@ -26,6 +26,7 @@ const ANY_LANE_READ: CheckoutRequest = {
   keepsConnection: false,
   createsFirstTemporaryObject: false,
   definedSettingNames: [],
+  isSetup: false,
   allowsEarlierStatement: false,
 };
 
@@ -44,41 +45,51 @@ export function describeLaneForCheckout(settings: SettingValueMap): CheckoutConn
   return lane;
 }
 
-/**
- * Returns a connection that is ready for a lane with these settings: `checkedOut`, or a new one of the same pool.
- * Rejects as `BackendPool.acquire` does. Also rejects, and closes the connection, if a reset fails.
- */
-export async function prepareLaneConnection(
-  checkedOut: BackendConnection,
-  pool: BackendPool,
+const describeLaneSession = (settings: SettingValueMap): CheckoutSession => ({
+  identity: { hasEnded: false },
+  settings,
+  customSettingNames: NO_LEFTOVERS.customSettingNames,
+  isPinned: false,
+  status: 'I',
+  hasBackendTransaction: false,
+  canRestartTransaction: false,
+});
+
+/** Describes the connection that a lane with these settings needs. */
+export function describeLaneWish(
+  role: CheckoutConnection['role'],
   settings: SettingValueMap,
   catalog: CheckoutCatalog | null,
-): Promise<BackendConnection> {
-  const session: CheckoutSession = {
-    identity: { hasEnded: false },
-    settings,
-    customSettingNames: NO_LEFTOVERS.customSettingNames,
-    isPinned: false,
-    status: 'I',
-    hasBackendTransaction: false,
+): CheckoutWish {
+  const session = describeLaneSession(settings);
+  return {
+    isLane: true,
+    isFallbackRead: role === 'primary',
+    accepts: connection => decideCheckout(connection, session, ANY_LANE_READ, catalog).kind !== 'replace',
   };
-  // Each step removes its own cause, and a new connection is never replaced, so the loop ends.
-  for (let connection = checkedOut; ; ) {
-    const decision = decideCheckout(connection, session, ANY_LANE_READ, catalog);
-    if (decision.kind === 'use') {
-      connection.record({ kind: 'used', session: session.identity, searchPathKey: settings.searchPathKey });
-      return connection;
-    }
-    if (decision.kind === 'replace') {
-      pool.release(connection);
-      connection = await pool.acquire('new').connection;
-      continue;
-    }
-    try {
+}
+
+/**
+ * Makes a connection ready for a lane. It must satisfy {@link describeLaneWish} for the same settings and catalog.
+ * Rejects, and closes the connection, if a reset fails.
+ */
+export async function prepareLaneConnection(
+  connection: BackendConnection,
+  settings: SettingValueMap,
+  catalog: CheckoutCatalog | null,
+): Promise<void> {
+  const session = describeLaneSession(settings);
+  try {
+    // Each step removes its own cause, so the loop ends.
+    for (;;) {
+      const decision = decideCheckout(connection, session, ANY_LANE_READ, catalog);
+      if (decision.kind === 'use') break;
+      if (decision.kind !== 'reset') throw new Error(`another client has left ${decision.leftover} on the connection`);
       await runResetStep(connection, decision.step, session.identity, settings);
-    } catch (error) {
-      connection.destroy(error as Error);
-      throw error;
     }
+  } catch (error) {
+    connection.destroy(error as Error);
+    throw error;
   }
+  connection.record({ kind: 'used', session: session.identity, searchPathKey: settings.searchPathKey });
 }

@@ -19,7 +19,7 @@ import type { PoolUser } from '../pool/pool-users.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { SendContext } from '../requests/send-request.ts';
 import { MultiplexedLane, type MultiplexedLaneRead, type MultiplexedReadListener } from './lane.ts';
-import { prepareLaneConnection } from './lane-checkout.ts';
+import { describeLaneWish, prepareLaneConnection } from './lane-checkout.ts';
 
 /** Once a group has this many lanes, another lane is opened only if none of them has capacity. */
 const PREFERRED_MAX_LANES = 4;
@@ -235,10 +235,11 @@ export class MultiplexedLaneManager {
     if (group.opening !== null) return;
     const pool = this.#pools.getPool(server, role, term, user);
     if (!pool.canSpareForLane) return;
-    const checkout = pool.acquire('unix-socket');
+    const catalog = sendContext.catalogLookup.snapshot;
+    const checkout = pool.acquire(describeLaneWish(role, settings, catalog));
     const result = checkout.connection
-      .then(async (checkedOut): Promise<MultiplexedLaneOpenResult> => {
-        const connection = await prepareLaneConnection(checkedOut, pool, settings, sendContext.catalogLookup.snapshot);
+      .then(async (connection): Promise<MultiplexedLaneOpenResult> => {
+        await prepareLaneConnection(connection, settings, catalog);
         if (connection.isLost) return 'failed';
         group.lanes.push(this.#createLane(connection, group, sendContext));
         return 'open';

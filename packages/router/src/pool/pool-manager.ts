@@ -1,12 +1,22 @@
 // Creates and owns the connection pools of all servers, and keeps them in step with the topology.
 
 import { performance } from 'node:perf_hooks';
-import type { PoolUsage, RoutableServer, Topology } from '@understudy/core/routing';
+import {
+  listTopTenants,
+  type PoolUsage,
+  type RoutableServer,
+  type TenantUsage,
+  type Topology,
+} from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
+import type { ServerAddress } from '../backend/socket.ts';
 import type { RouterOptions } from '../options.ts';
+import { CatalogConnections } from './catalog-connections.ts';
+import { exchangeClaims } from './claim-exchange.ts';
 import type { ServerRole, WaitForReplicaReplay } from './open-connection.ts';
-import { BackendPool, type ServerConnectionBudget } from './pool.ts';
+import { BackendPool } from './pool.ts';
 import type { PoolUser } from './pool-users.ts';
+import { ServerBudget } from './server-budget.ts';
 
 /** One row of `SHOW understudy.pools`. */
 export interface PoolStatsRow {
@@ -18,6 +28,16 @@ export interface PoolStatsRow {
   readonly idle: number;
   readonly waiting: number;
 }
+
+interface ServerConnections {
+  readonly budget: ServerBudget;
+  readonly catalogs: CatalogConnections;
+}
+
+/** Runs a query on the router's permanent connection to a member. */
+type QueryServer = (member: string, sql: string) => Promise<(string | null)[][]>;
+
+const toAddressKey = ({ host, port }: ServerAddress): string => `${host} ${port}`;
 
 /**
  * After a failover, the router opens this many connections to the new primary in advance for each pool that the old
@@ -34,7 +54,10 @@ const MAX_PREWARMED_POOLS = 16;
 export class PoolManager {
   readonly #options: RouterOptions;
   readonly #pools = new Map<string, BackendPool>();
-  readonly #budgets = new Map<string, ServerConnectionBudget>();
+  /** Both maps are keyed by {@link toAddressKey}. */
+  readonly #servers = new Map<string, ServerConnections>();
+  readonly #claimExchanges = new Map<string, AbortController>();
+  readonly #queryServer: QueryServer;
   readonly #waitForReplay: WaitForReplicaReplay;
   /**
    * Users that had a pool on the previous primary. Connections for them are opened to the next primary before that
@@ -43,7 +66,8 @@ export class PoolManager {
   readonly #usersToPrewarm = new Map<string, PoolUser>();
   #idleSweepTimer: NodeJS.Timeout;
 
-  constructor(options: RouterOptions, waitForReplay: WaitForReplicaReplay) {
+  constructor(options: RouterOptions, waitForReplay: WaitForReplicaReplay, queryServer: QueryServer) {
+    this.#queryServer = queryServer;
     this.#options = options;
     this.#waitForReplay = waitForReplay;
     this.#idleSweepTimer = this.#startIdleSweep();
@@ -57,7 +81,7 @@ export class PoolManager {
   onOptionsChanged(): void {
     clearInterval(this.#idleSweepTimer);
     this.#idleSweepTimer = this.#startIdleSweep();
-    for (const pool of this.#pools.values()) pool.onOptionsChanged();
+    for (const { budget } of this.#servers.values()) budget.onLimitsChanged();
   }
 
   getPool(server: RoutableServer, role: ServerRole, term: number, user: PoolUser): BackendPool {
@@ -70,22 +94,48 @@ export class PoolManager {
       pool = new BackendPool(
         { server, role, term, user },
         this.#options,
-        this.#getConnectionBudget(server),
+        this.#getServer(server).budget,
         this.#waitForReplay,
+        () => {
+          for (const other of this.#pools.values())
+            if (other.key.server.id === server.id) other.invalidateConnections();
+        },
       );
       this.#pools.set(key, pool);
     }
     return pool;
   }
 
-  #getConnectionBudget({ host, port }: RoutableServer): ServerConnectionBudget {
-    const key = `${host} ${port}`;
-    let budget = this.#budgets.get(key);
-    if (budget === undefined) {
-      budget = { connectionCount: 0, pools: new Set() };
-      this.#budgets.set(key, budget);
+  getCatalogConnections(address: ServerAddress): CatalogConnections {
+    return this.#getServer(address).catalogs;
+  }
+
+  #getServer(address: ServerAddress): ServerConnections {
+    const key = toAddressKey(address);
+    let server = this.#servers.get(key);
+    if (server === undefined) {
+      const budget = new ServerBudget(this.#options);
+      server = { budget, catalogs: new CatalogConnections(budget) };
+      this.#servers.set(key, server);
     }
-    return budget;
+    return server;
+  }
+
+  /** Exchanges claims with other routers on exactly these servers. */
+  #shareBudgetsOf(servers: readonly RoutableServer[]): void {
+    for (const [key, abort] of this.#claimExchanges) {
+      if (servers.some(server => toAddressKey(server) === key)) continue;
+      abort.abort();
+      this.#claimExchanges.delete(key);
+      this.#servers.get(key)?.catalogs.cancelWaits();
+    }
+    if (!Number.isFinite(this.#options.maxServerConnections)) return;
+    for (const server of servers.filter(each => !this.#claimExchanges.has(toAddressKey(each)))) {
+      const abort = new AbortController();
+      this.#claimExchanges.set(toAddressKey(server), abort);
+      const { budget } = this.#getServer(server);
+      void exchangeClaims(budget, this.#options, sql => this.#queryServer(server.id, sql), abort.signal);
+    }
   }
 
   /**
@@ -107,7 +157,8 @@ export class PoolManager {
       if (role === 'primary' && user.connectionSharing === 'shared' && this.#usersToPrewarm.size < MAX_PREWARMED_POOLS)
         this.#usersToPrewarm.set(user.signature, user);
     }
-    const { primary, term } = topology;
+    const { primary, replicas, term } = topology;
+    this.#shareBudgetsOf(primary.kind === 'absent' ? replicas : [primary.server, ...replicas]);
     const nextPrimary = primary.kind === 'absent' ? primary.next : primary.server;
     if (nextPrimary !== undefined) this.#prewarm(nextPrimary, term);
   }
@@ -151,6 +202,18 @@ export class PoolManager {
     }));
   }
 
+  getTopTenants(): readonly TenantUsage[] {
+    return listTopTenants(
+      this.getStatsRows().map(({ server, user, database, connections, idle, waiting }) => ({
+        member: server,
+        user,
+        database,
+        busy: connections - idle,
+        waiting,
+      })),
+    );
+  }
+
   getStatsRows(): PoolStatsRow[] {
     return [...this.#pools.values()].map(pool => {
       const { server, role, user } = pool.key;
@@ -171,6 +234,7 @@ export class PoolManager {
     clearInterval(this.#idleSweepTimer);
     for (const pool of this.#pools.values()) pool.close();
     this.#pools.clear();
+    this.#shareBudgetsOf([]);
   }
 
   #sweepIdle(): void {
@@ -181,5 +245,7 @@ export class PoolManager {
       this.#pools.delete(key);
       pool.close();
     }
+    const referenced = new Set([...this.#pools.values()].flatMap(({ limits }) => limits));
+    for (const { budget } of this.#servers.values()) budget.forgetTenantsExcept(referenced);
   }
 }

@@ -1,14 +1,14 @@
-// A transaction-mode connection pool for one user and database on one server. It queues waiting sessions, enforces the
-// per-pool and per-server limits, and closes connections that cannot be reused. Connections are checked out by
-// sessions, and by lanes, which multiplex the reads of many clients on one connection.
+// A transaction-mode connection pool for one user and database on one server. Connections are checked out by sessions,
+// and by lanes, which multiplex the reads of many clients on one connection. The server's `ServerBudget` decides which
+// waiter is served next.
 
+import { once } from 'node:events';
 import { performance } from 'node:perf_hooks';
-import type { SessionIdentity } from '@understudy/core/routing';
-import type { BackendConnection, BackendConnectionPool } from '../backend/connection.ts';
-import { Deque } from '../backend/deque.ts';
+import { hasRoomForRead, type SessionIdentity } from '@understudy/core/routing';
+import type { BackendConnection, BackendConnectionPool, ReclaimableSession } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
-import { poolQueueFullError } from '../errors.ts';
+import { poolQueueFullError, poolQueueTimeoutError } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
 import {
   CheckoutSuperseded,
@@ -17,7 +17,25 @@ import {
   type WaitForReplicaReplay,
 } from './open-connection.ts';
 import { ReservedConnectionSlots } from './reserved-slots.ts';
-import { type CheckoutMode, PoolWaiter } from './waiter.ts';
+import { type Claimant, CountedLimit, type Demand, getTenantValue, type ServerBudget } from './server-budget.ts';
+import { Waiter, WaitQueue } from './wait-queue.ts';
+
+/** The kind of connection that a checkout asks for. */
+export interface CheckoutWish {
+  /** Returns true if an idle connection will do. A new one always does. */
+  readonly accepts?: (connection: BackendConnection) => boolean;
+  /** True for a read that no replica could take. Such reads leave room on the primary for writes. */
+  readonly isFallbackRead?: boolean;
+  /** True if a new connection is better than an idle one, provided that there is room for it. */
+  readonly prefersNew?: boolean;
+  /**
+   * True for a lane, which may get a Unix socket. That is cheaper for both ends, but inet_server_port() and similar
+   * functions return null on it, so no session uses it.
+   */
+  readonly isLane?: boolean;
+}
+
+type PoolWaiter = Waiter<BackendConnection, CheckoutWish>;
 
 /** A pending checkout of a connection. */
 export interface PendingCheckout {
@@ -27,12 +45,6 @@ export interface PendingCheckout {
    * to the pool.
    */
   readonly cancel: () => void;
-}
-
-/** Counts the connections of all pools of one server, which share the `maxServerConnections` limit. */
-export interface ServerConnectionBudget {
-  connectionCount: number;
-  readonly pools: Set<BackendPool>;
 }
 
 /**
@@ -52,6 +64,8 @@ const DEFAULT_AFFINITY_MAX_POOL_SIZE = 8;
  */
 const LANE_YIELD_AFTER_MS = 250;
 const LANE_SHARE_DIVISOR = 8;
+/** A pool may have this many lanes without concurrent reads, and as many connections that only lanes can use. */
+const CHEAP_LANES = 4;
 /**
  * After the server refuses a connection (too many connections, or a revoked login), the pool opens no new connection
  * for this long.
@@ -75,73 +89,92 @@ const TOO_MANY_CONNECTIONS = '53300';
  */
 const LOGIN_REVOKED_CODES: ReadonlySet<string | null> = new Set(['28P01', '28000', '55000', '42501']);
 
-const acceptAny = (): boolean => true;
+/** The field of an error that names the C function which raised it. Unlike the message, it is never translated. */
+const ROUTINE_FIELD = 0x52;
+
 const hasNoSequenceOwner = ({ leftovers: { sequenceOwner } }: BackendConnection): boolean =>
   sequenceOwner === null || sequenceOwner.hasEnded;
+
+/** No command removes the name of a custom setting, so connections without it are spared for clients that need them. */
+function withMostSettingNames(connections: readonly BackendConnection[]): readonly BackendConnection[] {
+  const most = connections.reduce((max, { leftovers }) => Math.max(max, leftovers.customSettingNames.size), 0);
+  return most === 0 ? connections : connections.filter(({ leftovers }) => leftovers.customSettingNames.size === most);
+}
 
 /**
  * The connections of one user to one database on one server. Sessions check them out for a request or transaction, and
  * waiters are served in FIFO order.
  */
-export class BackendPool implements BackendConnectionPool {
+export class BackendPool implements BackendConnectionPool, Claimant {
   readonly key: PoolKey;
-  /** All open connections, idle or checked out. */
-  readonly connections: Set<BackendConnection> = new Set();
+  readonly limits: readonly [pool: CountedLimit, role: CountedLimit, database: CountedLimit, server: CountedLimit];
   readonly #options: RouterOptions;
-  readonly #budget: ServerConnectionBudget;
+  readonly #budget: ServerBudget;
+  readonly #onServerFailure: () => void;
   readonly #waitForReplay: WaitForReplicaReplay;
   /** Idle connections, the most recently used last. */
   readonly #idle: BackendConnection[] = [];
-  readonly #waiters = new Deque<PoolWaiter>();
+  /** Fallback reads have the second queue, so that writes do not wait behind them. */
+  readonly #queues = [new WaitQueue<PoolWaiter>(), new WaitQueue<PoolWaiter>()] as const;
+  readonly #fallbackReads = new Set<BackendConnection>();
+  readonly #onlyForLanes = new Set<BackendConnection>();
+  readonly #setAside = new Set<BackendConnection>();
   readonly #pendingOpens = new Set<AbortController>();
   /**
    * The connections opened since the last {@link invalidateConnections}. Any other connection is closed when it is
    * released.
    */
   #reusableConnections = new WeakSet<BackendConnection>();
-  #size = 0;
   #closed = false;
-  /** Guards against reentrancy: closing a connection calls `serveWaiters` again. */
-  #isServingWaiters = false;
-  #openBackoffUntilMs = 0;
+  /** Runs while the pool opens no connection, because the server has refused one. */
+  #openBackoff: NodeJS.Timeout | null = null;
   #laneCount = 0;
   /** True once a client of this pool has run a request that may call currval() or lastval(). */
   #hasSequenceAffinity = false;
-  readonly #reservedSlots = new ReservedConnectionSlots(() => this.serveWaiters());
+  readonly #reservedSlots = new ReservedConnectionSlots(() => this.#budget.allocate());
 
+  /** @param onServerFailure Called when a connection has closed in a way that suggests that the server is dying. */
   constructor(
     key: PoolKey,
     options: RouterOptions,
-    budget: ServerConnectionBudget,
+    budget: ServerBudget,
     waitForReplay: WaitForReplicaReplay,
+    onServerFailure: () => void,
   ) {
     this.key = key;
     this.#options = options;
     this.#budget = budget;
     this.#waitForReplay = waitForReplay;
-    budget.pools.add(this);
+    this.#onServerFailure = onServerFailure;
+    this.limits = [
+      new CountedLimit('poolSize', () => options.poolSize + this.#setAside.size, true),
+      budget.getTenantLimit('roleConnections', key.user.identity.user),
+      budget.getTenantLimit('databaseConnections', key.user.database),
+      budget.limit,
+    ];
   }
 
   /** Number of connections that are open or being opened. */
   get size(): number {
-    return this.#size;
+    return this.limits[0].used;
   }
 
   get idleCount(): number {
     return this.#idle.length;
   }
 
-  /** Number of checked-out connections. */
+  /** Number of checked-out connections, without those that are set aside. */
   get busyCount(): number {
-    return this.#size - this.#idle.length - this.#pendingOpens.size;
+    return this.size - this.#idle.length - this.#pendingOpens.size - this.#setAside.size;
   }
 
   get waitingCount(): number {
-    return this.#waiters.size;
+    return this.#queues[0].size + this.#queues[1].size;
   }
 
   /**
    * True if a lane must give its connection back to the pool for the sake of waiting sessions. This is the case if:
+   * - another pool is overdue and needs the room, or
    * - lanes hold more than half of the pool, or
    * - lanes hold more than 1/`LANE_SHARE_DIVISOR` of the pool, and a session has waited for
    *   `LANE_YIELD_AFTER_MS`.
@@ -150,11 +183,12 @@ export class BackendPool implements BackendConnectionPool {
    * to the queue.
    */
   get lanesMustReleaseConnection(): boolean {
-    const firstWaiter = this.#waiters.peek();
+    if (this.#budget.isWantedByOthers(this)) return true;
+    const firstWaiter = this.#queues[0].first ?? this.#queues[1].first;
     if (firstWaiter === undefined) return false;
-    if (this.#laneCount * 2 > this.#size) return true;
+    if (this.#laneCount * 2 > this.size) return true;
     return (
-      this.#laneCount * LANE_SHARE_DIVISOR > this.#size &&
+      this.#laneCount * LANE_SHARE_DIVISOR > this.size &&
       performance.now() - firstWaiter.queuedAtMs > LANE_YIELD_AFTER_MS
     );
   }
@@ -163,19 +197,12 @@ export class BackendPool implements BackendConnectionPool {
     this.#laneCount += change;
   }
 
-  /**
-   * True if clients are waiting in this pool. Also true if the server's connection limit is reached and clients are
-   * waiting in another pool of that server.
-   */
   get isExhausted(): boolean {
-    if (this.#waiters.size > 0) return true;
-    if (this.#budget.connectionCount < this.#options.maxServerConnections) return false;
-    for (const pool of this.#budget.pools) if (pool.waitingCount > 0) return true;
-    return false;
+    return this.waitingCount > 0 || this.#budget.isWantedByOthers(this, 0);
   }
 
   get isUnused(): boolean {
-    return this.#size === 0 && this.#waiters.size === 0;
+    return this.size === 0 && this.waitingCount === 0;
   }
 
   /**
@@ -184,25 +211,24 @@ export class BackendPool implements BackendConnectionPool {
    * queue.
    */
   get canSpareForLane(): boolean {
-    if (this.#waiters.size > 0) return (this.#laneCount + 1) * LANE_SHARE_DIVISOR <= this.#size;
-    return this.#idle.length > 0 || this.#size < this.#options.poolSize / 2;
+    // Without concurrent requests, a lane would serve one client and then hold its connection idle.
+    const isCheap = this.#laneCount < CHEAP_LANES && !this.#budget.isCrowded;
+    if (!isCheap && this.busyCount <= this.#laneCount * 2 + 1) return false;
+    if (this.waitingCount > 0) return (this.#laneCount + 1) * LANE_SHARE_DIVISOR <= this.size;
+    return this.#idle.length > 0 || (this.size < this.#maxSize / 2 && !this.isExhausted);
+  }
+
+  get #maxSize(): number {
+    return Math.min(...this.limits.map(({ max }) => max));
   }
 
   /**
-   * Checks out an idle connection without waiting. Prefers a connection that satisfies `isSuitable` and already has
-   * these settings, then one that only satisfies `isSuitable`, then any idle connection. Returns null if the caller
-   * must queue.
+   * Checks out an idle connection without waiting, preferably one that already has these settings. Returns null if the
+   * caller must queue.
    */
-  tryAcquire(
-    settings: SettingValueMap,
-    isSuitable: (connection: BackendConnection) => boolean = acceptAny,
-  ): BackendConnection | null {
-    if (this.#waiters.size > 0) return null;
-    return (
-      this.#takeIdle('tcp', settings, isSuitable) ??
-      this.#takeIdle('tcp', null, isSuitable) ??
-      this.#takeIdle('tcp', null)
-    );
+  tryAcquire(settings: SettingValueMap, wish: CheckoutWish): BackendConnection | null {
+    const usable = withMostSettingNames(this.#findUsable(wish));
+    return this.#take(usable.findLast(({ appliedSettings }) => appliedSettings === settings) ?? usable.at(-1), wish);
   }
 
   /**
@@ -214,28 +240,26 @@ export class BackendPool implements BackendConnectionPool {
   tryAcquireWithAffinity(
     session: SessionIdentity,
     settings: SettingValueMap,
-    isSuitable: (connection: BackendConnection) => boolean,
+    wish: CheckoutWish,
   ): BackendConnection | null {
-    if (this.#waiters.size > 0) return null;
-    const wasLastUsedBySession = (connection: BackendConnection): boolean =>
-      connection.leftovers.sequenceOwner === session && isSuitable(connection);
+    const all = this.#findUsable(wish);
+    const usable = withMostSettingNames(all);
+    const hasSettings = ({ appliedSettings }: BackendConnection): boolean => appliedSettings === settings;
     const found =
-      this.#takeIdle('tcp', null, wasLastUsedBySession) ??
-      this.#takeIdle('tcp', settings, connection => hasNoSequenceOwner(connection) && isSuitable(connection)) ??
-      this.#takeIdle('tcp', null, hasNoSequenceOwner);
-    if (found !== null || this.#size < this.#affinityMaxPoolSize) return found;
+      all.findLast(({ leftovers }) => leftovers.sequenceOwner === session) ??
+      usable.findLast(connection => hasNoSequenceOwner(connection) && hasSettings(connection)) ??
+      usable.findLast(hasNoSequenceOwner);
+    if (found !== undefined || this.#growsForAffinity) return this.#take(found, wish);
     // Every suitable idle connection holds another session's currval() and lastval(), which this session could
     // overwrite. Sessions call those functions soon after a write. If clients of this pool use them, the connection
     // that has been idle the longest is therefore the safest to take.
-    const index = this.#hasSequenceAffinity ? this.#idle.findIndex(({ address }) => address.socket === undefined) : -1;
-    return index < 0 ? this.tryAcquire(settings, isSuitable) : (this.#idle.splice(index, 1)[0] ?? null);
+    return this.#take(this.#hasSequenceAffinity ? usable[0] : (usable.findLast(hasSettings) ?? usable.at(-1)), wish);
   }
 
-  /** Up to this pool size, each connection is reserved for the session that last wrote on it. */
-  get #affinityMaxPoolSize(): number {
-    const { poolSize, maxServerConnections } = this.#options;
-    const halfOfLimit = Math.floor(Math.min(poolSize, maxServerConnections) / 2);
-    return this.#hasSequenceAffinity ? halfOfLimit : Math.min(halfOfLimit, DEFAULT_AFFINITY_MAX_POOL_SIZE);
+  /** True if the pool is small enough to reserve each connection for the session that last wrote on it. */
+  get #growsForAffinity(): boolean {
+    if (this.size >= Math.floor(this.#maxSize / 2)) return false;
+    return this.#hasSequenceAffinity || (this.size < DEFAULT_AFFINITY_MAX_POOL_SIZE && !this.#budget.isCrowded);
   }
 
   recordCurrvalUse(): void {
@@ -246,32 +270,111 @@ export class BackendPool implements BackendConnectionPool {
     return this.#hasSequenceAffinity;
   }
 
-  /** Removes and returns the most recently used idle connection that matches, or null. */
-  #takeIdle(
-    mode: CheckoutMode,
-    settings: SettingValueMap | null,
-    isSuitable: (connection: BackendConnection) => boolean = acceptAny,
-  ): BackendConnection | null {
-    const matches = (connection: BackendConnection): boolean =>
-      (connection.address.socket === undefined || mode === 'unix-socket') &&
-      (settings === null || connection.appliedSettings === settings) &&
-      isSuitable(connection);
-    const index = this.#idle.findLastIndex(matches);
-    return index < 0 ? null : (this.#idle.splice(index, 1)[0] ?? null);
+  /** Returns the idle connections that a checkout may take without queueing. */
+  #findUsable(wish: CheckoutWish): readonly BackendConnection[] {
+    if (this.#getQueue(wish).size > 0) return [];
+    if (wish.isFallbackRead && !this.limits.every(limit => hasRoomForRead(limit))) return [];
+    return this.#idle.filter(connection => this.#satisfies(connection, wish));
+  }
+
+  #satisfies(connection: BackendConnection, wish: CheckoutWish): boolean {
+    const hasTransport = this.#onlyForLanes.has(connection) ? wish.isLane === true : !this.#opensUnixSocket(wish);
+    return hasTransport && this.#reusableConnections.has(connection) && (wish.accepts?.(connection) ?? true);
+  }
+
+  #opensUnixSocket({ isLane = false }: CheckoutWish): boolean {
+    if (!isLane || this.key.server.socket === undefined) return false;
+    return this.#onlyForLanes.size < CHEAP_LANES && this.size < this.#maxSize && !this.#budget.isCrowded;
+  }
+
+  #getQueue({ isFallbackRead }: CheckoutWish): WaitQueue<PoolWaiter> {
+    return this.#queues[isFallbackRead ? 1 : 0];
+  }
+
+  #take(connection: BackendConnection | undefined, wish: CheckoutWish): BackendConnection | null {
+    if (connection === undefined) return null;
+    this.#removeIdle(connection);
+    if (wish.isFallbackRead) {
+      this.#fallbackReads.add(connection);
+      this.#countFallbackRead(1);
+    }
+    return connection;
+  }
+
+  /** Returns false if the connection was not idle. */
+  #removeIdle(connection: BackendConnection): boolean {
+    const index = this.#idle.lastIndexOf(connection);
+    if (index >= 0) this.#idle.splice(index, 1);
+    this.#budget.remove(connection);
+    return index >= 0;
   }
 
   /**
    * Queues for a connection. The promise rejects with RouterFailure (queue full or timeout), LoginRefused,
    * CheckoutSuperseded or a connection error.
    */
-  acquire(mode: CheckoutMode = 'tcp'): PendingCheckout {
+  acquire(wish: CheckoutWish = {}): PendingCheckout {
     if (this.#closed) return { connection: Promise.reject(new CheckoutSuperseded()), cancel: () => undefined };
-    if (this.#waiters.size >= this.#options.maxWaiting)
+    if (this.waitingCount >= this.#options.maxWaiting)
       return { connection: Promise.reject(poolQueueFullError()), cancel: () => undefined };
-    const waiter = new PoolWaiter(mode, this.#options.queueTimeoutMs, () => this.#size);
-    this.#waiters.push(waiter);
-    this.serveWaiters();
-    return { connection: waiter.connection, cancel: () => waiter.fail(new CheckoutSuperseded()) };
+    const queue = this.#getQueue(wish);
+    const fail = (error: Error): void => {
+      waiter.settle(error);
+      queue.remove(waiter);
+      this.#budget.allocate();
+    };
+    const timeoutMs = this.#queueTimeoutMs;
+    const isReached = (limit: CountedLimit): boolean =>
+      limit.used >= limit.max || (wish.isFallbackRead === true && !hasRoomForRead(limit));
+    const waiter: PoolWaiter = new Waiter(wish, timeoutMs, () =>
+      fail(poolQueueTimeoutError(timeoutMs, this.limits.find(isReached))),
+    );
+    queue.add(waiter, 'last');
+    this.#budget.allocate(this);
+    return { connection: waiter.result, cancel: () => fail(new CheckoutSuperseded()) };
+  }
+
+  get #queueTimeoutMs(): number {
+    const { roleQueueTimeoutMs, databaseQueueTimeoutMs, queueTimeoutMs } = this.#options;
+    const { identity, database } = this.key.user;
+    const ms = Math.min(
+      getTenantValue(roleQueueTimeoutMs, identity.user),
+      getTenantValue(databaseQueueTimeoutMs, database),
+    );
+    return Number.isFinite(ms) ? ms : queueTimeoutMs;
+  }
+
+  getDemands(nowMs: number): readonly Demand[] {
+    return this.#queues.flatMap((queue): Demand | [] => {
+      const waiter = queue.first;
+      if (waiter === undefined) return [];
+      const { wish, queuedAtMs } = waiter;
+      return {
+        pool: this,
+        unservedMs: queue.getUnservedMs(nowMs),
+        isFallbackRead: wish.isFallbackRead === true,
+        mayOpen: this.#openBackoff === null && this.#pendingOpens.size < MAX_CONCURRENT_OPENS,
+        prefersNew: wish.prefersNew === true && this.#growsForAffinity,
+        reservedSlots: this.#reservedSlots.availableSlots(queuedAtMs, this.key.user.profile.reservedSlots),
+        accepts: connection => this.#satisfies(connection, wish),
+        reuse: connection => {
+          queue.advance();
+          this.#take(connection, wish);
+          waiter.settle(connection);
+        },
+        open: hasRoom => {
+          queue.advance();
+          void this.#open(waiter, hasRoom);
+        },
+      };
+    });
+  }
+
+  keep(connection: BackendConnection, session: ReclaimableSession | null): void {
+    if (this.#endFallbackRead(connection)) this.#budget.allocate();
+    if (session === null) return;
+    this.#setAside.add(connection);
+    this.#budget.addSetAside(connection, session);
   }
 
   /** Checks out `count` connections and releases each at once, so that they are open before clients need them. */
@@ -306,8 +409,7 @@ export class BackendPool implements BackendConnectionPool {
       (connection.role === 'replica' && connection.leftovers.mayHaveUntrackedSettings);
     // The pool is over its limits if it uses reserved slots or a limit was lowered. Surplus connections are closed as
     // soon as they are released.
-    const isOverLimit =
-      this.#size > this.#options.poolSize || this.#budget.connectionCount > this.#options.maxServerConnections;
+    const isOverLimit = this.limits.some(({ used, max }) => used > max);
     if (this.#closed || isUnusable || isOverLimit) {
       connection.destroy(new Error('the connection cannot be used again'));
       return;
@@ -317,70 +419,9 @@ export class BackendPool implements BackendConnectionPool {
       return;
     }
     connection.socket.resume();
+    this.#endFallbackRead(connection);
     this.#idle.push(connection);
-    this.serveWaiters();
-  }
-
-  /** Hands idle connections to waiters, and opens new ones if the limits allow. */
-  serveWaiters(): void {
-    if (this.#isServingWaiters) return;
-    this.#isServingWaiters = true;
-    while (this.#serveFirstWaiter());
-    this.#isServingWaiters = false;
-  }
-
-  /** Tries to serve the first waiter. Returns true if the caller should continue with the next waiter. */
-  #serveFirstWaiter(): boolean {
-    const waiter = this.#waiters.peek();
-    if (waiter === undefined) return false;
-    if (waiter.isDone) {
-      this.#waiters.shift();
-      return true;
-    }
-    const isServerFull = this.#budget.connectionCount >= this.#options.maxServerConnections;
-    if (waiter.mode === 'prefer-new' && (isServerFull || !this.#tryMakeRoomForOpen())) waiter.mode = 'tcp';
-    const idleConnection = this.#takeIdleForMode(waiter.mode);
-    if (
-      idleConnection === null &&
-      (this.#pendingOpens.size >= MAX_CONCURRENT_OPENS ||
-        !(this.#tryMakeRoomForOpen() || this.#evictOwnIdleToMakeRoom()))
-    )
-      return false;
-    this.#waiters.shift();
-    if (idleConnection === null) void this.#open(waiter);
-    else waiter.fulfill(idleConnection);
-    return true;
-  }
-
-  /**
-   * Takes an idle connection of the requested kind, or returns null. `unix-socket` falls back to TCP only if the server
-   * has no Unix socket.
-   */
-  #takeIdleForMode(mode: CheckoutMode): BackendConnection | null {
-    if (mode === 'new' || mode === 'prefer-new') return null;
-    if (mode === 'tcp' || this.key.server.socket === undefined) return this.#takeIdle(mode, null);
-    const index = this.#idle.findLastIndex(({ address }) => address.socket !== undefined);
-    return index < 0 ? null : (this.#idle.splice(index, 1)[0] ?? null);
-  }
-
-  /**
-   * Closes an idle connection to make room for a new one. Called when no idle connection is of the kind that the first
-   * waiter needs. Returns true if there is room now.
-   */
-  #evictOwnIdleToMakeRoom(): boolean {
-    return (
-      !this.#closed &&
-      performance.now() >= this.#openBackoffUntilMs &&
-      this.closeOldestIdleConnection() &&
-      this.#tryMakeRoomForOpen()
-    );
-  }
-
-  /** Applies changed options, which may raise or lower the limits. */
-  onOptionsChanged(): void {
-    for (let surplus = this.#size - this.#options.poolSize; surplus > 0 && this.#idle.length > 0; surplus--)
-      this.#idle.shift()?.end();
-    this.serveWaiters();
+    this.#budget.addIdle(this, connection);
   }
 
   /**
@@ -421,107 +462,73 @@ export class BackendPool implements BackendConnectionPool {
       this.#idle.shift()?.end();
   }
 
-  /** Closes the oldest idle connection to make room on the server. Returns false if there is none. */
-  closeOldestIdleConnection(): boolean {
-    const oldest = this.#idle.shift();
-    oldest?.end();
-    return oldest !== undefined;
-  }
-
   /** Closes the pool and fails all waiters, typically because the server was promoted or demoted. */
   close(): void {
     this.#closed = true;
+    for (const waiter of this.#queues.flatMap(queue => queue.clear())) waiter.settle(new CheckoutSuperseded());
     for (const abort of this.#pendingOpens) abort.abort();
     for (const connection of this.#idle.splice(0)) connection.end();
-    for (const waiter of this.#waiters.clear()) waiter.fail(new CheckoutSuperseded());
-    this.#budget.pools.delete(this);
   }
 
-  /**
-   * Returns true if the limits and the backoff allow opening another connection. If the server's limit is reached,
-   * first closes idle connections of other pools that have no waiters.
-   */
-  #tryMakeRoomForOpen(): boolean {
-    const { poolSize, maxServerConnections } = this.#options;
-    if (this.#closed || performance.now() < this.#openBackoffUntilMs) return false;
-    const isAtLimit = this.#size >= poolSize || this.#budget.connectionCount >= maxServerConnections;
-    const firstWaiter = this.#waiters.peek();
-    const reservedSlots =
-      isAtLimit && firstWaiter !== undefined
-        ? this.#reservedSlots.availableSlots(firstWaiter.queuedAtMs, this.key.user.profile.reservedSlots)
-        : 0;
-    if (this.#size >= poolSize + reservedSlots) return false;
-    for (const other of this.#budget.pools) {
-      if (other === this || other.waitingCount > 0) continue;
-      while (this.#budget.connectionCount >= maxServerConnections && other.closeOldestIdleConnection());
-    }
-    return this.#budget.connectionCount < maxServerConnections + reservedSlots;
-  }
-
-  /**
-   * Closes an idle connection of another pool with the same role or database, because such connections count against
-   * PostgreSQL's per-role and per-database connection limits. Returns false if there is none.
-   */
-  #evictFromRelatedPool(): boolean {
-    const { identity, database } = this.key.user;
-    for (const other of this.#budget.pools) {
-      const { user } = other.key;
-      const isRelated = user.identity.user === identity.user || user.database === database;
-      if (other !== this && isRelated && other.closeOldestIdleConnection()) return true;
-    }
-    return false;
-  }
-
-  async #open(waiter: PoolWaiter): Promise<void> {
+  async #open(waiter: PoolWaiter, hasRoom: Promise<unknown>): Promise<void> {
+    const { wish } = waiter;
+    const transport = this.#opensUnixSocket(wish) ? 'unix-socket' : 'tcp';
     const abort = new AbortController();
+    const { signal } = abort;
     this.#pendingOpens.add(abort);
-    this.#adjustSize(1);
+    this.#countConnection(1);
+    if (wish.isFallbackRead) this.#countFallbackRead(1);
     try {
-      const mode = waiter.mode === 'unix-socket' ? 'unix-socket' : 'tcp';
-      const connection = await openPooledConnection(this.key, mode, this.#options, this.#waitForReplay, abort.signal);
+      await Promise.race([hasRoom, once(signal, 'abort')]);
+      signal.throwIfAborted();
+      const connection = await openPooledConnection(this.key, transport, this.#options, this.#waitForReplay, signal);
       connection.joinPool(this);
-      this.connections.add(connection);
       this.#reusableConnections.add(connection);
-      if (waiter.isDone || this.#closed) this.release(connection);
-      else waiter.fulfill(connection);
+      if (transport === 'unix-socket') this.#onlyForLanes.add(connection);
+      if (wish.isFallbackRead) this.#fallbackReads.add(connection);
+      if (this.#closed) waiter.settle(new CheckoutSuperseded());
+      if (waiter.isDone) this.release(connection);
+      else waiter.settle(connection);
     } catch (error) {
-      this.#adjustSize(-1);
+      this.#countConnection(-1);
+      if (wish.isFallbackRead) this.#countFallbackRead(-1);
       this.#onOpenFailed(waiter, error as Error);
     } finally {
       this.#pendingOpens.delete(abort);
-      this.serveWaiters();
+      this.#budget.allocate(this);
     }
   }
 
   /**
-   * Handles a failure to open a connection. The waiter is queued again if an existing connection may serve it later, or
-   * if closing another pool's connection has made room. Otherwise the waiter fails with the error.
+   * Handles a failure to open a connection. The waiter is queued again if one of the router's connections may serve it
+   * or make room for it later. Otherwise the waiter fails with the error.
    */
   #onOpenFailed(waiter: PoolWaiter, error: Error): void {
-    if (waiter.mode === 'prefer-new' && !this.#closed && this.#size > this.#laneCount) {
-      waiter.mode = 'tcp';
-      this.#waiters.unshiftAll([waiter]);
-      return this.serveWaiters();
-    }
+    if (this.#closed || waiter.isDone) return waiter.settle(new CheckoutSuperseded());
     const code = error instanceof LoginRefused ? error.fields.code : null;
     // As in PostgreSQL, clients stay logged in when their password or privileges are revoked. No new connection can be
     // opened for them, so they wait for one of the existing connections.
     const waitsForExisting =
       LOGIN_REVOKED_CODES.has(code) &&
-      this.#size > this.#laneCount &&
+      this.size > this.#laneCount &&
       performance.now() - waiter.queuedAtMs < REVOKED_LOGIN_WAIT_MS;
-    const mustWaitForRoom = code === TOO_MANY_CONNECTIONS || waitsForExisting;
-    const hasMadeRoom = mustWaitForRoom && !this.#closed && this.#evictFromRelatedPool();
-    if (this.#closed) waiter.fail(new CheckoutSuperseded());
-    else if (mustWaitForRoom && (hasMadeRoom || this.#size > 0)) {
-      const pauseMs = hasMadeRoom ? BACKEND_EXIT_WAIT_MS : OPEN_REFUSED_BACKOFF_MS;
-      this.#openBackoffUntilMs = performance.now() + pauseMs;
-      // Add a millisecond, because a timer can fire that much early. The backoff would then still apply when the timer
-      // fires, and no later event would serve the waiters.
-      setTimeout(() => this.serveWaiters(), pauseMs + 1).unref();
-      this.#waiters.unshiftAll([waiter]);
-    } else waiter.fail(error);
-    this.serveWaiters();
+    const canUseIdle = this.#idle.some(idle => this.#satisfies(idle, waiter.wish));
+    const full = code === TOO_MANY_CONNECTIONS && !canUseIdle ? this.#getScopeOfRefusal(error as LoginRefused) : null;
+    if (!canUseIdle && !waitsForExisting && !full?.used) return waiter.settle(error);
+    const endBackoff = (): void => {
+      this.#openBackoff = null;
+      this.#budget.allocate();
+    };
+    const hasMadeRoom = full !== null && this.#budget.closeIdleUnder(full);
+    this.#openBackoff ??= setTimeout(endBackoff, hasMadeRoom ? BACKEND_EXIT_WAIT_MS : OPEN_REFUSED_BACKOFF_MS).unref();
+    this.#getQueue(waiter.wish).add(waiter, 'first');
+  }
+
+  /** Returns the counter of the connections that PostgreSQL has found too many: the role's, the database's or all. */
+  #getScopeOfRefusal({ fields }: LoginRefused): CountedLimit {
+    const [, role, database, server] = this.limits;
+    const routine = fields.others?.get(ROUTINE_FIELD);
+    return routine === 'InitializeSessionUserId' ? role : routine === 'CheckMyDatabase' ? database : server;
   }
 
   /**
@@ -535,17 +542,27 @@ export class BackendPool implements BackendConnectionPool {
   }
 
   onConnectionClosed(connection: BackendConnection, isUnexpected: boolean): void {
-    this.connections.delete(connection);
-    const index = this.#idle.indexOf(connection);
-    if (index >= 0) this.#idle.splice(index, 1);
-    else if (isUnexpected) for (const pool of this.#budget.pools) pool.invalidateConnections();
-    this.#adjustSize(-1);
-    // Waiters in any pool of this server may have been blocked by the server's connection limit.
-    for (const pool of this.#budget.pools) pool.serveWaiters();
+    const wasIdle = this.#removeIdle(connection);
+    this.#onlyForLanes.delete(connection);
+    this.#setAside.delete(connection);
+    this.#endFallbackRead(connection);
+    this.#countConnection(-1);
+    if (isUnexpected && !wasIdle) this.#onServerFailure();
+    this.#budget.allocate();
   }
 
-  #adjustSize(change: 1 | -1): void {
-    this.#size += change;
-    this.#budget.connectionCount += change;
+  /** Returns false if the connection was not checked out for a fallback read. */
+  #endFallbackRead(connection: BackendConnection): boolean {
+    const wasRead = this.#fallbackReads.delete(connection);
+    if (wasRead) this.#countFallbackRead(-1);
+    return wasRead;
+  }
+
+  #countConnection(change: 1 | -1): void {
+    for (const limit of this.limits) limit.countConnection(change);
+  }
+
+  #countFallbackRead(change: 1 | -1): void {
+    for (const limit of this.limits) limit.countFallbackRead(change);
   }
 }

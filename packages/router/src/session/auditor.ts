@@ -42,11 +42,17 @@ export class SessionAuditor {
   #needsSettingsReadBack = false;
   /** The functions that were missing from the cached catalog when the session called them, since the last audit. */
   readonly #unknownFunctionNames = new Set<string>();
+  #runningAudit: Promise<void> | null = null;
 
   constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
+  }
+
+  /** The audit after a transaction, while it runs. */
+  get runningAudit(): Promise<void> | null {
+    return this.#runningAudit;
   }
 
   get hasPostponedReadBack(): boolean {
@@ -108,7 +114,12 @@ export class SessionAuditor {
   #afterPrimaryTransaction(primary: BackendConnection): void {
     const { state } = this.#components;
     primary.statementCache.onTransactionEnd();
-    if (state.pins.needsAudit || state.settings.needsReadBack) this.#waiter.blockOn(this.#auditPrimary(primary));
+    if (state.pins.needsAudit || state.settings.needsReadBack) this.#blockOnAudit(this.#auditPrimary(primary));
+  }
+
+  #blockOnAudit(audit: Promise<void>): void {
+    this.#runningAudit = audit.finally(() => (this.#runningAudit = null));
+    this.#waiter.blockOn(this.#runningAudit);
   }
 
   async #auditPrimary(primary: BackendConnection): Promise<void> {
@@ -203,7 +214,7 @@ export class SessionAuditor {
       const { pins } = await auditSessionSettings(replica, state, backends.user, catalog.customSettingNames);
       if (pins.includes('advisory locks')) this.#loop.fail(sessionLockOnReplicaError());
     });
-    this.#waiter.blockOn(audit.then(closeIfSettingsUntracked));
+    this.#blockOnAudit(audit.then(closeIfSettingsUntracked));
   }
 }
 

@@ -4,6 +4,7 @@ import {
   type CheckoutDecision,
   type CheckoutRequest,
   decideCheckout,
+  findPermanentLeftover,
   type ResetStep,
   routeReason,
 } from '@understudy/core/routing';
@@ -14,6 +15,7 @@ import { StatementRefused } from '../backend/errors.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import { RESERVED_NAME_SQLSTATE } from '../frontend/in-flight-queue.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
+import type { CheckoutWish } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
 import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
@@ -21,17 +23,9 @@ import { getSetTransactionBeforeFirstQuery } from './transaction-modes.ts';
 
 type Components = SessionComponents<'catalog' | 'state' | 'backends'>;
 
-/** Stands for the requests that may follow on a connection. They may observe anything. */
-const ANY_REQUEST: CheckoutRequest = {
-  runsQueries: true,
-  runsUnknownSql: true,
-  readsSequenceState: true,
-  readsSettings: true,
-  keepsConnection: true,
-  createsFirstTemporaryObject: true,
-  definedSettingNames: [],
-  allowsEarlierStatement: true,
-};
+/** A connection that this many transactions had to leave is closed, because few clients use its setting names. */
+const MAX_RESTARTS = 200;
+const restartCounts = new WeakMap<BackendConnection, number>();
 
 /** Makes a session's checked-out connections fit for its requests. */
 export class SessionCheckout {
@@ -41,9 +35,22 @@ export class SessionCheckout {
     this.#components = components;
   }
 
-  /** Returns true if no request of the session would have to replace this connection. Pools prefer such a one. */
-  readonly isSuitable = (connection: BackendConnection): boolean =>
-    this.#decide(connection, ANY_REQUEST).kind !== 'replace';
+  /** Describes the connection that the request needs: one that {@link prepare} would not replace. */
+  describeWish(request: ClientRequest, role: BackendConnection['role']): CheckoutWish {
+    const { state, backends, catalog } = this.#components;
+    const session = describeSessionForCheckout(state, backends);
+    const facts = describeRequestForCheckout(request, state, true);
+    const mayWriteLater = state.status !== 'I' && state.isTransactionWritable;
+    return {
+      accepts: connection => findPermanentLeftover(connection, session, facts, catalog.lookup.snapshot) === null,
+      prefersNew: role === 'primary',
+      isFallbackRead:
+        role === 'primary' &&
+        request.destination === 'replica' &&
+        !mayWriteLater &&
+        state.routerSettings.route !== 'primary',
+    };
+  }
 
   /**
    * Returns true if the request may be pipelined behind the connection's in-flight requests, after which the
@@ -52,7 +59,8 @@ export class SessionCheckout {
   canPipeline(request: ClientRequest, connection: BackendConnection, status: TransactionStatus): boolean {
     const { state, backends, catalog } = this.#components;
     const session = { ...describeSessionForCheckout(state, backends), status, hasBackendTransaction: status !== 'I' };
-    const facts = describeRequestForCheckout(request, state, true);
+    // The in-flight requests may make it impossible to restart the transaction.
+    const facts = { ...describeRequestForCheckout(request, state, true), isSetup: false };
     return decideCheckout(connection, session, facts, catalog.lookup.snapshot).kind === 'use';
   }
 
@@ -62,14 +70,11 @@ export class SessionCheckout {
    * connection or none. Rejects with `StatementRefused` if the server refuses the step.
    */
   prepare(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
-    const { state, backends } = this.#components;
+    const { state } = this.#components;
     const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
     const decision = this.#decide(connection, describeRequestForCheckout(request, state, setTransactionSql !== null));
     if (decision.kind === 'use') return null;
-    if (decision.kind === 'replace') {
-      backends.releaseAndRequireNewConnection(connection);
-      return Promise.resolve();
-    }
+    if (decision.kind === 'replace') return this.#giveBack(connection);
     return this.#reset(connection, decision.step, setTransactionSql).catch((error: Error) => {
       // The request has not been sent yet, so another connection or the next primary can run it.
       if (connection.isLost) return;
@@ -77,6 +82,22 @@ export class SessionCheckout {
       if (connection.role === 'primary') this.#onPrimaryRefusedSettings(connection, error);
       else this.#onReplicaRefusedSettings(request, connection, error);
     });
+  }
+
+  /** Rolls back the setup of a transaction that has begun on the connection. The next dispatch repeats it on another. */
+  async #giveBack(connection: BackendConnection): Promise<void> {
+    const { state, backends } = this.#components;
+    if (state.transaction?.connection === connection) {
+      state.transaction.restart();
+      backends.detach(connection);
+      connection.checkIn();
+      connection.statementCache.onTransactionEnd();
+      const restarts = (restartCounts.get(connection) ?? 0) + 1;
+      restartCounts.set(connection, restarts);
+      if (restarts >= MAX_RESTARTS) return connection.end();
+      await connection.query('ROLLBACK').catch((error: Error) => connection.destroy(error));
+    }
+    backends.release(connection);
   }
 
   #decide(connection: BackendConnection, request: CheckoutRequest): CheckoutDecision {

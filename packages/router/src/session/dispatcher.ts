@@ -152,8 +152,13 @@ export class RequestDispatcher {
       case 'disk-full':
         responder.fail(request, diskFullError(route.member));
         return 'dispatched';
-      case 'transaction-replica':
-        return this.#replicaTransaction.dispatchInTransaction(request, this.#transactionConnection!);
+      case 'transaction-replica': {
+        const connection = this.#transactionConnection!;
+        const preparation = previous === undefined ? this.#checkout.prepare(request, connection) : null;
+        return preparation === null
+          ? this.#replicaTransaction.dispatchInTransaction(request, connection)
+          : this.#waiter.blockOn(preparation);
+      }
       case 'move':
         return this.#replicaTransaction.moveToPrimary(request, this.#transactionConnection!, route.reason);
       case 'primary':

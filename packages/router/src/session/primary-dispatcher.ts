@@ -61,7 +61,12 @@ export class PrimaryDispatcher {
         : 'blocked';
     let connection = backends.primary;
     if (connection === null && last === undefined && primary.kind === 'open')
-      connection = backends.tryAcquirePrimary(primary.server, term, state.settings.current, this.#checkout.isSuitable);
+      connection = backends.tryAcquirePrimary(
+        primary.server,
+        term,
+        state.settings.current,
+        this.#checkout.describeWish(request, 'primary'),
+      );
     const hasOpenTransaction = last === undefined ? state.hasBackendTransaction : last.statusAfter !== 'I';
     const acceptsRequest = primary.kind === 'open' || (primary.kind === 'draining' && hasOpenTransaction);
     if (acceptsRequest && connection !== null && !connection.isLost && connection.term === term)
@@ -107,7 +112,13 @@ export class PrimaryDispatcher {
 
   async #acquire(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {
     try {
-      await this.#waiter.waitForConnection(request, server, 'primary', term);
+      await this.#waiter.waitForConnection(
+        request,
+        server,
+        'primary',
+        term,
+        this.#checkout.describeWish(request, 'primary'),
+      );
     } catch (error) {
       if (error instanceof CheckoutSuperseded) return;
       // The database name now refers to a different database. This session can never get a connection again, so end the

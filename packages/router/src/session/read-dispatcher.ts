@@ -192,7 +192,13 @@ export class ReadDispatcher {
     const { context, state, backends } = this.#components;
     const { term } = context.topologyTracker.topology;
 
-    const connection = backends.tryAcquire(server, 'replica', term, state.settings.current, this.#checkout.isSuitable);
+    const connection = backends.tryAcquire(
+      server,
+      'replica',
+      term,
+      state.settings.current,
+      this.#checkout.describeWish(request, 'replica'),
+    );
     return connection === null
       ? this.#waiter.blockOnReplica(request, server.id, 'checkout', this.#acquireReplica(request, server, term), () =>
           backends.cancelCheckout(),
@@ -209,7 +215,13 @@ export class ReadDispatcher {
 
   async #acquireReplica(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {
     try {
-      await this.#waiter.waitForConnection(request, server, 'replica', term);
+      await this.#waiter.waitForConnection(
+        request,
+        server,
+        'replica',
+        term,
+        this.#checkout.describeWish(request, 'replica'),
+      );
     } catch (error) {
       if (error instanceof ReplicaLacksRoleChangesError)
         request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('replica-lacks-role', server.id) });

@@ -7,7 +7,13 @@ import type { ParsedQuery, StatementCacheEntry } from '@understudy/core/sql';
 import { backend, FrameScanner, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
-import { internalError, protocolViolationError, queryCanceledError, RouterFailure } from '../errors.ts';
+import {
+  connectionReclaimedError,
+  internalError,
+  protocolViolationError,
+  queryCanceledError,
+  RouterFailure,
+} from '../errors.ts';
 import { type ClientSocket, ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
 import { InFlightQueue } from '../frontend/in-flight-queue.ts';
@@ -414,13 +420,17 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (replica !== null && replica.isIdle) backends.release(replica);
     else if (state.isTransactionOnReplica && state.isTransactionMovable)
       (this.#idleTimer ??= setTimeout(() => this.#leaveReplica(), REPLICA_IDLE_TIMEOUT_MS).unref()).refresh();
-    if (
-      primary !== null &&
-      primary.isIdle &&
-      (!state.hasBackendTransaction || state.isTransactionOnReplica) &&
-      !this.#keepOrDiscardPrimary(primary)
-    )
-      backends.release(primary);
+    if (primary === null || !primary.isIdle || (state.hasBackendTransaction && !state.isTransactionOnReplica)) return;
+    if (!this.#keepOrDiscardPrimary(primary)) backends.release(primary);
+    else if (!primary.isLost) primary.pool?.keep(primary, state.pins.hasOnlyExtensionState ? this : null);
+  }
+
+  /** See `ReclaimableSession`. */
+  reclaim(): boolean {
+    const mayEnd =
+      this.activity === 'idle' && !this.#waiter.isWaiting && this.#components.state.pins.hasOnlyExtensionState;
+    if (mayEnd) this.fail(connectionReclaimedError());
+    return mayEnd;
   }
 
   /** Rolls back the transaction of an idle client on its replica. The client's next request replays it. */
@@ -654,7 +664,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     // Keep reading and discarding input, so that the client's close is noticed.
     this.#socket.resume();
     this.#socket.setTimeout(LINGER_MS, () => this.#socket.destroy());
-    this.#components.backends.end(this.#components.state);
+    this.#components.backends.end(this.#components.state, this.#outcomeHandler.auditor.runningAudit);
     this.#components.context.replayGate.leave(this.#components.state);
     this.#lossHandler.listenerHandover.end();
     this.#onEnd();

@@ -3,6 +3,7 @@
 import type { CheckoutRequest, CheckoutSession, SessionIdentity } from '@understudy/core/routing';
 import type { SessionEffect, Statement, StatementCacheEntry } from '@understudy/core/sql';
 import { type ClientRequest, getSideEffectsOfCalledCode } from '../requests/client-request.ts';
+import { isPlainEndRequest, isSetupRequest } from '../requests/leading-requests.ts';
 import { pinsSessionToBackend } from './pins.ts';
 import type { SessionState } from './session-state.ts';
 
@@ -28,14 +29,16 @@ export function describeSessionForCheckout(state: SessionState, identity: Sessio
     isPinned: pins.isPinned,
     status,
     hasBackendTransaction,
+    canRestartTransaction: canRestartTransaction(state),
   };
 }
 
 export function describeRequestForCheckout(
   request: ClientRequest,
-  { pins, cursors }: SessionState,
+  state: SessionState,
   allowsEarlierStatement: boolean,
 ): CheckoutRequest {
+  const { pins, cursors } = state;
   const { texts, statements, effects } = request;
   const sideEffects = getSideEffectsOfCalledCode(request);
   return {
@@ -50,8 +53,30 @@ export function describeRequestForCheckout(
     createsFirstTemporaryObject:
       effects.some(({ kind }) => kind === 'temporary-object') && !pins.has('temporary objects'),
     definedSettingNames: customSettingNamesDefinedBy(effects),
+    isSetup: !mayReplayReadSettings(state) && (isPlainEndRequest(request) || isRepeatableSetup(request, state)),
     allowsEarlierStatement,
   };
+}
+
+/** Above READ COMMITTED, a restart would replace the snapshot that the first query has taken. */
+const canRestartTransaction = (state: SessionState): boolean =>
+  state.transaction?.hasOnlySetup === true && (!state.transaction.hasRunQuery || state.isTransactionReadCommitted);
+
+const mayReplayReadSettings = ({ needsReplay, transaction }: SessionState): boolean =>
+  needsReplay &&
+  (!transaction?.hasOnlySetup || transaction.recordedRequests.some(({ request }) => request.texts.some(readsSettings)));
+
+/** Savepoints are left out, because with one a transaction can survive an error that prevents its restart. */
+function isRepeatableSetup(request: ClientRequest, state: SessionState): boolean {
+  const { statements, bytes } = request;
+  if (!isSetupRequest(request) || statements.some(isTransactionControl)) return false;
+  if (state.transaction === null) return state.status === 'I';
+  const takesSnapshot = request.texts.some(({ parsed }) => parsed.statements.some(isQuery));
+  return (
+    canRestartTransaction(state) &&
+    state.transaction.hasRoomForSetup(bytes) &&
+    (!takesSnapshot || state.isTransactionReadCommitted)
+  );
 }
 
 const isTransactionControl = ({ kind }: Statement): boolean => kind === 'transaction';

@@ -142,6 +142,21 @@ class Transaction {
     this.place = { kind: this.hasOnlySetup && this.#recordedRequests.length === 0 ? 'deferred' : 'detached' };
   }
 
+  /** Like {@link becomeDetached}, for a transaction that has only setup, and so has had no effect even on a primary. */
+  restart(): void {
+    this.becomeDetached();
+    this.hasBeenOnPrimary = false;
+  }
+
+  /** Returns true if `hasOnlySetup` will still hold after a setup request of this size. */
+  hasRoomForSetup(bytes: number): boolean {
+    return (
+      this.hasOnlySetup &&
+      this.#recordedRequests.length + 1 < MAX_SETUP_REQUESTS &&
+      this.#recordedBytes + bytes < MAX_SETUP_BYTES
+    );
+  }
+
   becomeLost(loss: TransactionLoss): void {
     this.place = { kind: 'lost', loss };
   }

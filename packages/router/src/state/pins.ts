@@ -130,6 +130,11 @@ export class BackendPins {
     return PERMANENT_PINS.some(pin => this.#pins.has(pin)) || this.#pins.has('settings that cannot be known');
   }
 
+  /** True if the session is pinned only because an extension may have state, which no audit can confirm. */
+  get hasOnlyExtensionState(): boolean {
+    return this.#pins.has('state of an extension') && this.#pins.size === 1 && this.#channels.size === 0;
+  }
+
   /** True if the session must stay on its backend. */
   get isPinned(): boolean {
     return this.#pins.size > 0 || this.#channels.size > 0;

@@ -6,6 +6,8 @@ test('waiting repeatedly on a stopped poller does not starve the event loop', as
   const poller = new CatalogPoller({
     servers: () => [],
     open: () => Promise.reject(new Error('nobody')),
+    mayPoll: () => true,
+    idleMs: () => 60_000,
     onUpdate: () => undefined,
     onReadability: () => undefined,
   });
@@ -21,6 +23,8 @@ test('reads wait longer for the first poll, but only shortly after it began', ()
   const poller = new CatalogPoller({
     servers: () => [{ host: 'silent', port: 1 }],
     open: () => new Promise(() => undefined),
+    mayPoll: () => true,
+    idleMs: () => 60_000,
     onUpdate: () => undefined,
     onReadability: () => undefined,
   });

@@ -344,7 +344,8 @@ test.each(['ROLE', 'SESSION AUTHORIZATION'])('SET %s means the role that has the
 });
 
 test('only a superuser gets in when all server connections are in use', async () => {
-  const busy = await startExtraProxy(fixture, { maxServerConnections: 2, maxClients: 4, queueTimeoutMs: 6_000 });
+  // Four connections are set aside for the router's own queries.
+  const busy = await startExtraProxy(fixture, { maxServerConnections: 6, maxClients: 4, queueTimeoutMs: 6_000 });
   await sql(fixture.primary, "CREATE ROLE plain LOGIN PASSWORD 'pw'");
   const plain = { user: 'plain', password: 'pw' };
   const lock = (c: pg.Client, key: number): Promise<pg.QueryResult> =>

@@ -80,14 +80,17 @@ export function resolveWorkerCount({ workers }: Pick<ProxyOptions, 'workers'>): 
 
 /**
  * Returns the options for one of several workers. Limits on backend connections and queues are divided among the
- * workers. The client limit is not divided, because it is enforced on the total of all workers.
+ * workers. `maxClients` and `maxServerConnections` are not, because they are enforced on the total of all workers.
  */
 export function divideLimitsAmongWorkers(options: ProxyOptions, workers: number): ProxyOptions {
   const perWorker = (total: number): number => Math.ceil(total / workers);
+  const eachPerWorker = (totals: Readonly<Record<string, number>>): Record<string, number> =>
+    Object.fromEntries(Object.entries(totals).map(([name, total]) => [name, Math.max(1, Math.floor(total / workers))]));
   return {
     ...options,
     poolSize: perWorker(options.poolSize),
-    maxServerConnections: perWorker(options.maxServerConnections),
+    roleConnections: eachPerWorker(options.roleConnections),
+    databaseConnections: eachPerWorker(options.databaseConnections),
     maxWaiting: perWorker(options.maxWaiting),
     maxHeld: perWorker(options.maxHeld),
   };

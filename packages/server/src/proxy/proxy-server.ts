@@ -219,6 +219,7 @@ export class ProxyServer {
       cancels: this.#stats.cancels,
       sessions: this.#clients.countByActivity(),
       pools: mergePoolUsage(context?.pools.getUsage() ?? []),
+      tenants: context?.pools.getTopTenants() ?? [],
       prepared: context?.databases.parseCounts ?? { sent: 0, reused: 0 },
       answers: Object.fromEntries(this.#stats.responseTimes),
       waits: Object.fromEntries(context?.freshness.waitHistograms ?? []),

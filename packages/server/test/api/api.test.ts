@@ -29,6 +29,7 @@ const TRAFFIC: RouterTraffic = {
   cancels: 6,
   sessions: { active: 1, idle: 1, inTransaction: 1, pinned: 1 },
   pools: [{ member: 'n2', role: 'replica', connections: 5, idle: 2, waiting: 7 }],
+  tenants: [{ member: 'n2', user: 'web', database: 'shop', busy: 2, waiting: 1 }],
   prepared: { sent: 40, reused: 60 },
   answers: { n2: quick },
   waits: { 'replicas-stale': quick },

@@ -36,6 +36,8 @@ export interface CheckoutSession {
   readonly status: 'I' | 'T' | 'E';
   /** True if the session's transaction has begun on the connection. The router defers BEGIN until it is needed. */
   readonly hasBackendTransaction: boolean;
+  /** True if the transaction has only changed settings, so that it can begin again on another connection unnoticed. */
+  readonly canRestartTransaction: boolean;
 }
 
 export interface CheckoutRequest {
@@ -53,6 +55,8 @@ export interface CheckoutRequest {
   readonly createsFirstTemporaryObject: boolean;
   /** The custom settings that the request sets. */
   readonly definedSettingNames: readonly string[];
+  /** True if the request only changes settings or ends its transaction, and the connection can be replaced after it. */
+  readonly isSetup: boolean;
   /** False if a statement before the request would make it fail, as it would before SET TRANSACTION SNAPSHOT. */
   readonly allowsEarlierStatement: boolean;
 }
@@ -79,7 +83,7 @@ export type CheckoutDecision =
   | { readonly kind: 'use' }
   /** Run the step on the idle connection, and decide again. */
   | { readonly kind: 'reset'; readonly step: ResetStep }
-  /** No command removes the leftover. Return the connection to its pool, and open a new one. */
+  /** No command removes the leftover. Return the connection to its pool, and take another. */
   | { readonly kind: 'replace'; readonly leftover: 'row-types' | 'custom-settings' };
 
 /**
@@ -101,7 +105,7 @@ export function decideCheckout(
   catalog: CheckoutCatalog | null,
 ): CheckoutDecision {
   const code = catalog ?? UNKNOWN_CATALOG;
-  const leftover = findPermanentLeftover(connection, session, request, code);
+  const leftover = findPermanentLeftover(connection, session, request, catalog);
   if (leftover !== null) return { kind: 'replace', leftover };
   const step =
     findSequenceStep(connection, session, request, code) ??
@@ -110,17 +114,27 @@ export function decideCheckout(
   return step === null ? { kind: 'use' } : { kind: 'reset', step };
 }
 
-function findPermanentLeftover(
+/** Returns why {@link decideCheckout} would replace the connection, or null if it would not. */
+export function findPermanentLeftover(
   { role, isNew, leftovers }: CheckoutConnection,
   session: CheckoutSession,
   request: CheckoutRequest,
-  catalog: CheckoutCatalog,
+  catalog: CheckoutCatalog | null,
 ): 'row-types' | 'custom-settings' | null {
-  if (isNew || session.hasBackendTransaction || (session.isPinned && role === 'primary')) return null;
-  const { identity, settings, customSettingNames } = session;
+  const code = catalog ?? UNKNOWN_CATALOG;
+  if (isNew || (session.isPinned && role === 'primary')) return null;
+  const { identity, settings, customSettingNames, hasBackendTransaction } = session;
   const hasOtherSearchPath = (leftovers.searchPathKey ?? settings.searchPathKey) !== settings.searchPathKey;
-  if (catalog.hasAmbiguousDeclarations && hasOtherSearchPath && leftovers.onlySession !== identity) return 'row-types';
-  if (!mayReadSettings(session, request, catalog)) return null;
+  if (
+    !hasBackendTransaction &&
+    code.hasAmbiguousDeclarations &&
+    hasOtherSearchPath &&
+    leftovers.onlySession !== identity
+  )
+    return 'row-types';
+  if (hasBackendTransaction && !session.canRestartTransaction) return null;
+  // Tenants usually set the same names, one at a time. The names are compared once the session has set all of its own.
+  if ((request.isSetup && !request.readsSettings) || !mayReadSettings(session, request, code)) return null;
   for (const name of leftovers.customSettingNames)
     if (!customSettingNames.has(name) && !settings.values.has(name) && !request.definedSettingNames.includes(name))
       return 'custom-settings';

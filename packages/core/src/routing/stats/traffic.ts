@@ -16,6 +16,18 @@ export interface PoolUsage {
   readonly waiting: number;
 }
 
+/** The connections of one user and database to one member. */
+export interface TenantUsage {
+  readonly member: string;
+  readonly user: string;
+  readonly database: string;
+  /** Number of connections that clients hold. */
+  readonly busy: number;
+  readonly waiting: number;
+}
+
+const MAX_LISTED_TENANTS = 10;
+
 /**
  * A router's detailed metrics, beyond the basic read and write counts. Counters hold totals since the router started.
  * All values can be summed over workers and routers.
@@ -48,6 +60,8 @@ export interface RouterTraffic {
     readonly pinned: number;
   };
   readonly pools: readonly PoolUsage[];
+  /** The ten tenants with the most waiting clients, and the ten with the most busy connections. */
+  readonly tenants: readonly TenantUsage[];
   /**
    * `sent` counts the Parse messages sent to a backend. `reused` counts the Parse messages that the router answered
    * itself, because the backend had already prepared the statement.
@@ -90,6 +104,7 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
       pinned: a.sessions.pinned + b.sessions.pinned,
     },
     pools: mergePoolUsage([...a.pools, ...b.pools]),
+    tenants: listTopTenants([...a.tenants, ...b.tenants]),
     prepared: { sent: a.prepared.sent + b.prepared.sent, reused: a.prepared.reused + b.prepared.reused },
     answers: mergeByKey(a.answers, b.answers, addHistograms),
     waits: mergeByKey(a.waits, b.waits, addHistograms),
@@ -115,6 +130,22 @@ export function sumReadRoutes(a: ReadRouteStats, b: ReadRouteStats): ReadRouteSt
 /** Sums two sets of counters by name. */
 export function sumCountsByName(a: CountsByName, b: CountsByName): CountsByName {
   return mergeByKey(a, b, (one, other) => one + other);
+}
+
+/** Sums the entries of each tenant and member, and returns those for `RouterTraffic.tenants`. */
+export function listTopTenants(entries: readonly TenantUsage[]): readonly TenantUsage[] {
+  const sums = new Map<string, TenantUsage>();
+  for (const entry of entries) {
+    const key = JSON.stringify([entry.member, entry.user, entry.database]);
+    const { busy = 0, waiting = 0 } = sums.get(key) ?? {};
+    sums.set(key, { ...entry, busy: busy + entry.busy, waiting: waiting + entry.waiting });
+  }
+  const top = (count: 'busy' | 'waiting'): TenantUsage[] =>
+    [...sums.values()]
+      .filter(each => each[count] > 0)
+      .sort((a, b) => b[count] - a[count])
+      .slice(0, MAX_LISTED_TENANTS);
+  return [...new Set([...top('waiting'), ...top('busy')])];
 }
 
 /** Sums pool usage into one entry per member and role. */
@@ -148,6 +179,7 @@ export function withTrafficGaugesCleared(traffic: RouterTraffic): RouterTraffic 
     readRoutes: readRoutes && { total: readRoutes.total, recent: {} },
     lanes: 0,
     pools: [],
+    tenants: [],
     sessions: { active: 0, idle: 0, inTransaction: 0, pinned: 0 },
   };
 }

@@ -50,6 +50,7 @@ describe('the traffic of several routers', () => {
     cancels: 5,
     sessions: { active: 1, idle: 2, inTransaction: 3, pinned: 4 },
     pools: [{ member: 'n1', role: 'primary', connections: 3, idle: 1, waiting: 2 }],
+    tenants: [],
     prepared: { sent: 6, reused: 7 },
     answers: { n1: once },
     waits: { 'replicas-stale': once },

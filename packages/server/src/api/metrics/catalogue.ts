@@ -256,6 +256,16 @@ export const METRICS = {
     labels: ['member', 'role'],
     help: 'Clients that are waiting for a connection to the member.',
   },
+  router_tenant_connections: {
+    type: 'gauge',
+    labels: ['member', 'user', 'database'],
+    help: 'Busy connections of the ten users and databases that hold the most, and of the ten that wait the most.',
+  },
+  router_tenant_waiting: {
+    type: 'gauge',
+    labels: ['member', 'user', 'database'],
+    help: 'Clients of those users and databases that are waiting for a connection.',
+  },
   router_parses_total: {
     type: 'counter',
     labels: ['outcome'],

@@ -239,6 +239,10 @@ function addTrafficMetrics(exposition: MetricsExposition, traffic: RouterTraffic
     exposition.setGauge('router_pool_connections', { member, role, state: 'idle' }, idle);
     exposition.setGauge('router_pool_waiting', { member, role }, waiting);
   }
+  for (const { member, user, database, busy, waiting } of traffic.tenants) {
+    exposition.setGauge('router_tenant_connections', { member, user, database }, busy);
+    exposition.setGauge('router_tenant_waiting', { member, user, database }, waiting);
+  }
   exposition.addToCounter('router_parses_total', { outcome: 'sent' }, prepared.sent);
   exposition.addToCounter('router_parses_total', { outcome: 'reused' }, prepared.reused);
   exposition.addToCounter('router_refused_logins_total', {}, traffic.refusedLogins);

@@ -41,7 +41,7 @@ export function renderReads(reads: ReadStatus | undefined, columns: number, colo
 }
 
 /** Any client can put control characters into a quoted name, and a terminal would obey them. */
-const withoutControls = (text: string): string => text.replaceAll(/\p{Cc}/gu, ' ');
+export const withoutControls = (text: string): string => text.replaceAll(/\p{Cc}/gu, ' ');
 
 function truncate(text: string, columns: number): string {
   return text.length > columns ? `${text.slice(0, columns - 1)}…` : text;

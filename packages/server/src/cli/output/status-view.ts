@@ -16,6 +16,7 @@ import type { Colors } from '../context/terminal.ts';
 import { toLocalIsoTime } from './event-view.ts';
 import { renderReads } from './reads-view.ts';
 import { formatTable, type TableColumn, wrapText } from './table.ts';
+import { renderWaitingTenants } from './tenants-view.ts';
 
 export interface StatusViewOptions {
   readonly columns: number;
@@ -75,6 +76,7 @@ export function renderStatus(
     ...rows,
     '',
     ...(status.members.length > 1 ? renderReads(status.reads, columns, colors) : []),
+    ...renderWaitingTenants(status.router.traffic?.tenants ?? [], columns),
     ...durabilityAndTrafficLines(status, columns),
     ...endpointAndStorageRows(status).map(([name, location]) => `${colors.dim(name.padEnd(10))}${location}`),
   ];

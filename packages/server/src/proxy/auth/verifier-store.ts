@@ -101,7 +101,11 @@ export class ScramVerifierStore {
   readonly #md5RolesWarnedAbout = new Set<string>();
   readonly #onWarning: (message: string) => void;
   #connection: BackendConnection | null = null;
-  readonly #pendingConnects = new Set<AbortController>();
+  /** By address. Concurrent logins share one attempt to connect. */
+  readonly #pendingConnects = new Map<
+    string,
+    { readonly abort: AbortController; readonly connection: Promise<BackendConnection> }
+  >();
   #term = 0;
   #hasEnded = false;
 
@@ -206,7 +210,7 @@ export class ScramVerifierStore {
     this.#term = term;
     this.#connection?.destroy(new Error('the primary has changed'));
     this.#connection = null;
-    for (const abort of this.#pendingConnects) abort.abort();
+    for (const { abort } of this.#pendingConnects.values()) abort.abort();
   }
 
   end(): void {
@@ -337,12 +341,7 @@ export class ScramVerifierStore {
     let failure: Error = new Error('no server is known');
     for (const address of this.#servers()) {
       try {
-        const connection = await this.#open(address);
-        this.#connection = connection;
-        connection.socket.once('close', () => {
-          if (this.#connection === connection) this.#connection = null;
-        });
-        return await this.#queryWithTimeout(connection, sql);
+        return await this.#queryWithTimeout(await this.#open(address), sql);
       } catch (error) {
         failure = error as Error;
       }
@@ -362,12 +361,27 @@ export class ScramVerifierStore {
     }
   }
 
-  async #open(address: ServerAddress): Promise<BackendConnection> {
-    const abort = new AbortController();
-    this.#pendingConnects.add(abort);
-    return await connectAsRouterRole(address, this.#options, { signal: abort.signal }).finally(() =>
-      this.#pendingConnects.delete(abort),
-    );
+  #open(address: ServerAddress): Promise<BackendConnection> {
+    const key = `${address.host} ${address.port}`;
+    let pending = this.#pendingConnects.get(key);
+    if (pending === undefined) {
+      const abort = new AbortController();
+      pending = {
+        abort,
+        connection: this.#connect(address, abort.signal).finally(() => this.#pendingConnects.delete(key)),
+      };
+      this.#pendingConnects.set(key, pending);
+    }
+    return pending.connection;
+  }
+
+  async #connect(address: ServerAddress, signal: AbortSignal): Promise<BackendConnection> {
+    const connection = await connectAsRouterRole(address, this.#options, { signal });
+    this.#connection = connection;
+    connection.socket.once('close', () => {
+      if (this.#connection === connection) this.#connection = null;
+    });
+    return connection;
   }
 }
 

@@ -182,7 +182,7 @@ describe('streaming with certificates', () => {
       );
       expect(rows).toEqual([{ ssl: true }]);
       const routers =
-        "select bool_and(ssl) as ssl from pg_stat_ssl join pg_stat_activity using (pid) where application_name = 'understudy router'";
+        "select bool_and(ssl) as ssl from pg_stat_ssl join pg_stat_activity using (pid) where application_name like 'understudy router%'";
       expect(await sql(primary, routers)).toEqual([{ ssl: true }]);
       const sleeping = client.query('/* understudy:primary */ select pg_sleep(60)');
       const slept = sleeping.then(

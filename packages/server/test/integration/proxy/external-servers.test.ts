@@ -137,7 +137,7 @@ describe('a proxy that discovers the roles of external servers', () => {
     await c.query('insert into kept values (1)');
     await sql(
       fixture.primary,
-      "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'understudy router'",
+      "select pg_terminate_backend(pid) from pg_stat_activity where application_name like 'understudy router%'",
     );
     await c.query('insert into kept values (2)');
     await c.query('commit');

@@ -38,6 +38,7 @@ const server = createServer(socket => {
     cancels: 0,
     sessions: { active: 1, idle: 0, inTransaction: 0, pinned: 0 },
     pools: [],
+    tenants: [],
     prepared: { sent: 0, reused: 0 },
     answers: {},
     waits: {},

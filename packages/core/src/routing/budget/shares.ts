@@ -1,0 +1,60 @@
+// Divides a server's connection limit among routers, and decides which databases may spend a connection on polling.
+
+/** What one router (a worker of a proxy) reports about its connections to one server. */
+export interface RouterClaim {
+  /** The most that the router may have until its next report. */
+  readonly claimed: number;
+  readonly held: number;
+  /** The connections in use, plus the waiting clients. */
+  readonly wanted: number;
+}
+
+/**
+ * Returns how many of the `limit` connections a router may have. The division is max-min fair: first by what the
+ * routers want, then by what they hold, and the rest equally. A router takes only what the others have stopped
+ * claiming, except for a quarter of an equal share, which a router that has just started needs at once.
+ */
+export function decideRouterShare(limit: number, own: RouterClaim, others: readonly RouterClaim[]): number {
+  const routers = [own, ...others];
+  const headroom = Math.floor(limit / routers.length / 4);
+  const shares = routers.map(() => 0);
+  let left = limit;
+  const getTargets = [
+    ({ wanted }: RouterClaim) => wanted + headroom,
+    ({ held }: RouterClaim) => held,
+    () => Number.POSITIVE_INFINITY,
+  ];
+  for (const getTarget of getTargets) {
+    const needs = routers.map((router, index) => ({ index, need: Math.max(0, getTarget(router) - shares[index]!) }));
+    for (const [rank, { index, need }] of needs.sort((a, b) => a.need - b.need).entries()) {
+      const granted = Math.min(need, left / (routers.length - rank));
+      shares[index]! += granted;
+      left -= granted;
+    }
+  }
+  const unclaimed = others.reduce((rest, { claimed }) => rest - claimed, limit);
+  return Math.max(headroom, Math.min(Math.floor(shares[0]!), unclaimed));
+}
+
+export interface CatalogPollingFacts {
+  /** True if the database already has a connection for its catalog. */
+  readonly isConnected: boolean;
+  readonly statementsPerSecond: number;
+  /** The catalog connections of other databases, open or waited for. */
+  readonly otherCatalogs: number;
+  /** All of the router's connections to the server, and their limit. */
+  readonly used: number;
+  readonly max: number;
+}
+
+/**
+ * Returns true if a database may hold a connection to poll its catalog, without which its reads run on the primary. A
+ * few databases always may, and up to a third of the limit if they are busy or the server has room. The thresholds for
+ * keeping a connection are lower than those for getting one, so that a database does not reconnect again and again.
+ */
+export function mayPollCatalog(facts: CatalogPollingFacts): boolean {
+  const { isConnected, statementsPerSecond, otherCatalogs, used, max } = facts;
+  if (otherCatalogs < Math.min(4, max / 8)) return true;
+  if (isConnected) return otherCatalogs < max / 3 && (used < max * 0.9 || statementsPerSecond >= 5);
+  return otherCatalogs < max / 4 && (used < max / 2 || statementsPerSecond >= 20);
+}

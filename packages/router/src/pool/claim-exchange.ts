@@ -1,0 +1,51 @@
+// Makes all workers and proxies share `maxServerConnections`. Each router shows its claim in the application_name of
+// its WAL position connection, and reads the others' claims from the server. That needs no store and no privilege, and
+// the claim of a router ends with it.
+
+import { setTimeout as sleep } from 'node:timers/promises';
+import { decideRouterShare, type RouterClaim } from '@understudy/core/routing';
+import type { RouterOptions } from '../options.ts';
+import type { ServerBudget } from './server-budget.ts';
+
+const INTERVAL_MS = 1_000;
+/** Applies while there are other routers, and this one has connections. */
+const SHARING_INTERVAL_MS = 200;
+/** The connection of a router whose machine was lost stays open, so a silent router's claim is ignored. */
+const CLAIM_LIFETIME = '5 s';
+
+type Query = (sql: string) => Promise<readonly (readonly (string | null)[])[]>;
+
+/** Keeps the share of `budget` up to date until `signal` aborts. After a failed query, the last share stays in force. */
+export async function exchangeClaims(
+  budget: ServerBudget,
+  options: Pick<RouterOptions, 'maxServerConnections'>,
+  query: Query,
+  signal: AbortSignal,
+): Promise<void> {
+  while (!signal.aborted) {
+    const limit = options.maxServerConnections;
+    const own = budget.claim;
+    const others = await publishAndRead(query, limit, own);
+    if (others !== null)
+      budget.setShare(others.length === 0 ? Number.POSITIVE_INFINITY : decideRouterShare(limit, own, others));
+    if (budget.claim.claimed !== own.claimed) await publishAndRead(query, limit, budget.claim);
+    const intervalMs = others?.length && budget.limit.used > 0 ? SHARING_INTERVAL_MS : INTERVAL_MS;
+    await sleep(intervalMs, undefined, { ref: false });
+  }
+}
+
+/** Returns the claims of the other routers that have the same role and limit, or null if the query fails. */
+async function publishAndRead(query: Query, limit: number, own: RouterClaim): Promise<RouterClaim[] | null> {
+  const prefix = `understudy router limit=${limit} `;
+  const name = `${prefix}claim=${own.claimed} held=${own.held} want=${Math.min(own.wanted, limit)}`;
+  const rows = await query(`SET application_name = '${name}';
+    SELECT application_name FROM pg_stat_get_activity(NULL) WHERE starts_with(application_name, '${prefix}')
+      AND pid <> pg_backend_pid() AND pg_get_userbyid(usesysid) = session_user
+      AND state_change > now() - interval '${CLAIM_LIFETIME}'`).catch(() => null);
+  return (
+    rows?.map(([text]) => {
+      const [, claimed = 0, held = 0, wanted = 0] = (text?.match(/\d+/g) ?? []).map(Number);
+      return { claimed, held, wanted };
+    }) ?? null
+  );
+}

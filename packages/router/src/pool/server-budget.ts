@@ -1,0 +1,219 @@
+// Counts a router's connections to one server, and performs the decisions of `allocateConnection`.
+
+import { performance } from 'node:perf_hooks';
+import {
+  type AllocationPool,
+  allocateConnection,
+  type ConnectionDemand,
+  type ConnectionLimit,
+  type IdleConnection,
+  OVERDUE_AFTER_MS,
+  type RouterClaim,
+} from '@understudy/core/routing';
+import type { BackendConnection, ReclaimableSession } from '../backend/connection.ts';
+import type { RouterOptions } from '../options.ts';
+
+/**
+ * Set aside for the connections that must never wait: one each for WAL positions, for logins, for the checks around a
+ * change of primary, and for the first database's catalog.
+ */
+const INTERNAL_CONNECTIONS = 4;
+/** How long a queue goes unserved before an idle session loses a connection that it has set aside. */
+const RECLAIM_AFTER_MS = 1_000;
+
+/** The counters of one {@link ConnectionLimit}. */
+export class CountedLimit implements ConnectionLimit {
+  /** The name of the setting, for error messages. */
+  readonly setting: string;
+  readonly hasReserve: boolean;
+  readonly #getMax: () => number;
+  #used = 0;
+  #fallbackReads = 0;
+
+  constructor(setting: string, getMax: () => number, hasReserve = false) {
+    this.setting = setting;
+    this.#getMax = getMax;
+    this.hasReserve = hasReserve;
+  }
+
+  get max(): number {
+    return this.#getMax();
+  }
+
+  get used(): number {
+    return this.#used;
+  }
+
+  get fallbackReads(): number {
+    return this.#fallbackReads;
+  }
+
+  countConnection(change: 1 | -1): void {
+    this.#used += change;
+  }
+
+  countFallbackRead(change: 1 | -1): void {
+    this.#fallbackReads += change;
+  }
+}
+
+/** A waiter, with the ways to serve it. Each takes the waiter out of its queue at once. */
+export interface Demand extends ConnectionDemand<BackendConnection> {
+  readonly reuse?: (connection: BackendConnection) => void;
+  /** `hasRoom` resolves when the backends of the replaced connections have exited. */
+  readonly open: (hasRoom: Promise<unknown>) => void;
+}
+
+/** Something that waits for connections: a pool, or the catalog connections. */
+export interface Claimant extends AllocationPool {
+  readonly waitingCount: number;
+  getDemands(nowMs: number): readonly Demand[];
+}
+
+/** Returns a tenant's entry in an option that is keyed by role or database. `*` stands for every other name. */
+export const getTenantValue = (values: Readonly<Record<string, number>>, name: string): number =>
+  values[Object.hasOwn(values, name) ? name : '*'] ?? Number.POSITIVE_INFINITY;
+
+/** The budget that all pools, lanes and catalog connections of one router share on one server. */
+export class ServerBudget {
+  /** The router's share of `maxServerConnections`, without the `INTERNAL_CONNECTIONS`. */
+  readonly limit: CountedLimit = new CountedLimit(
+    'maxServerConnections',
+    () => Math.max(1, this.#allowance - INTERNAL_CONNECTIONS),
+    true,
+  );
+  readonly #options: RouterOptions;
+  readonly #tenantLimits = new Map<string, CountedLimit>();
+  readonly #waiting = new Set<Claimant>();
+  /** In both maps, the least recently used connection comes first. */
+  readonly #idle = new Map<BackendConnection, IdleConnection<BackendConnection>>();
+  readonly #setAside = new Map<BackendConnection, ReclaimableSession>();
+  #share = Number.POSITIVE_INFINITY;
+  /** Guards against reentrancy: closing a connection calls {@link allocate} again. */
+  #isAllocating = false;
+  #reclaimTimer: NodeJS.Timeout | null = null;
+
+  constructor(options: RouterOptions) {
+    this.#options = options;
+  }
+
+  get #allowance(): number {
+    return Math.min(this.#share, this.#options.maxServerConnections);
+  }
+
+  /** True if connections are too scarce to open one merely because it would be better than an idle one. */
+  get isCrowded(): boolean {
+    return this.limit.used * 2 >= this.limit.max;
+  }
+
+  /** What the router tells the other routers. */
+  get claim(): RouterClaim {
+    const held = this.limit.used + INTERNAL_CONNECTIONS;
+    let wanted = held - this.#idle.size;
+    for (const { waitingCount, limits } of this.#waiting)
+      wanted += Math.max(0, Math.min(waitingCount, ...limits.slice(0, -1).map(({ max, used }) => max - used)));
+    return { claimed: Math.max(held, this.#allowance), held, wanted };
+  }
+
+  /** Restricts this router to `share` connections, because other routers use the server too. */
+  setShare(share: number): void {
+    this.#share = share;
+    this.onLimitsChanged();
+  }
+
+  /** Closes the idle connections above a lowered limit, and serves the waiters under a raised one. */
+  onLimitsChanged(): void {
+    for (const { pool, connection } of this.#idle.values())
+      if (pool.limits.some(({ used, max }) => used > max)) connection.end();
+    this.allocate();
+  }
+
+  getTenantLimit(setting: 'roleConnections' | 'databaseConnections', name: string): CountedLimit {
+    const key = `${setting} ${name}`;
+    const limit =
+      this.#tenantLimits.get(key) ?? new CountedLimit(setting, () => getTenantValue(this.#options[setting], name));
+    this.#tenantLimits.set(key, limit);
+    return limit;
+  }
+
+  /** Forgets the roles and databases that have no connection, unless their limit is in `referenced`. */
+  forgetTenantsExcept(referenced: ReadonlySet<ConnectionLimit>): void {
+    for (const [key, limit] of this.#tenantLimits)
+      if (limit.used === 0 && !referenced.has(limit)) this.#tenantLimits.delete(key);
+  }
+
+  addIdle(pool: AllocationPool, connection: BackendConnection): void {
+    this.#idle.set(connection, { pool, connection });
+    this.allocate();
+  }
+
+  addSetAside(connection: BackendConnection, session: ReclaimableSession): void {
+    this.#setAside.delete(connection);
+    this.#setAside.set(connection, session);
+    this.allocate();
+  }
+
+  /** Records that a connection is neither idle nor set aside any longer. */
+  remove(connection: BackendConnection): void {
+    if (!this.#idle.delete(connection)) this.#setAside.delete(connection);
+  }
+
+  /** Closes the least recently used idle connection that counts against `limit`. Returns false if there is none. */
+  closeIdleUnder(limit: ConnectionLimit): boolean {
+    const found = [...this.#idle.values()].find(({ pool }) => pool.limits.includes(limit));
+    found?.connection.end();
+    return found !== undefined;
+  }
+
+  /** Returns true if another pool has gone unserved for `minMs`, and a connection of `holder` would make room for it. */
+  isWantedByOthers(holder: AllocationPool, minMs: number = OVERDUE_AFTER_MS): boolean {
+    for (const other of this.#waiting) {
+      if (other === holder) continue;
+      const full = other.limits.filter(({ used, max }) => used >= max);
+      if (full.length === 0 || !full.every(limit => holder.limits.includes(limit))) continue;
+      if (other.getDemands(performance.now()).some(({ unservedMs }) => unservedMs >= minMs)) return true;
+    }
+    return false;
+  }
+
+  /** Serves every waiter that can be served. `claimant` is passed if it has got a new waiter. */
+  allocate(claimant?: Claimant): void {
+    if (claimant !== undefined) this.#waiting.add(claimant);
+    if (this.#isAllocating) return;
+    this.#isAllocating = true;
+    try {
+      while (this.#waiting.size > 0 && this.#serveNext());
+    } finally {
+      this.#isAllocating = false;
+    }
+    if (this.#waiting.size > 0 && this.#setAside.size > 0 && this.#reclaimTimer === null)
+      this.#reclaimTimer = setTimeout(() => this.#reclaim(), OVERDUE_AFTER_MS).unref();
+  }
+
+  #serveNext(): boolean {
+    const nowMs = performance.now();
+    for (const claimant of this.#waiting) if (claimant.waitingCount === 0) this.#waiting.delete(claimant);
+    const demands = [...this.#waiting].flatMap(claimant => claimant.getDemands(nowMs));
+    const step = demands.length === 0 ? null : allocateConnection(demands, [...this.#idle.values()]);
+    if (step === null) return false;
+    if (step.kind === 'reuse') step.demand.reuse?.(step.connection);
+    else step.demand.open(Promise.all(step.replaced.map(closeAndAwaitExit)));
+    return true;
+  }
+
+  /** Ends an idle session if clients are stuck, and set-aside connections fill more than half of the budget. */
+  #reclaim(): void {
+    this.#reclaimTimer = null;
+    for (const session of this.#setAside.values()) {
+      const isNeeded = this.isWantedByOthers({ limits: [this.limit] }, RECLAIM_AFTER_MS);
+      if (!isNeeded || this.#setAside.size * 2 <= this.limit.max || session.reclaim()) break;
+    }
+    this.allocate();
+  }
+}
+
+/** A backend counts against PostgreSQL's limits until it exits, and only then closes its socket (socket_close). */
+function closeAndAwaitExit(connection: BackendConnection): Promise<unknown> {
+  connection.end();
+  return new Promise(resolve => connection.socket.once('close', resolve));
+}

@@ -1,0 +1,75 @@
+// A first-in, first-out queue of requests for a connection, each with a timeout.
+
+import { performance } from 'node:perf_hooks';
+import { Deque } from '../backend/deque.ts';
+
+/** A request that waits for a `Result`. */
+export class Waiter<Result, Wish> {
+  readonly wish: Wish;
+  readonly queuedAtMs: number = performance.now();
+  readonly result: Promise<Result>;
+  readonly #timer: NodeJS.Timeout;
+  #resolvers: { readonly resolve: (result: Result) => void; readonly reject: (error: Error) => void } | null = null;
+
+  constructor(wish: Wish, timeoutMs: number, onTimeout: () => void) {
+    this.wish = wish;
+    this.result = new Promise((resolve, reject) => {
+      this.#resolvers = { resolve, reject };
+    });
+    this.#timer = setTimeout(onTimeout, timeoutMs);
+  }
+
+  get isDone(): boolean {
+    return this.#resolvers === null;
+  }
+
+  /** Resolves or rejects `result`. Only the first call has an effect. */
+  settle(outcome: Result | Error): void {
+    clearTimeout(this.#timer);
+    if (outcome instanceof Error) this.#resolvers?.reject(outcome);
+    else this.#resolvers?.resolve(outcome);
+    this.#resolvers = null;
+  }
+}
+
+export class WaitQueue<Entry extends { readonly queuedAtMs: number }> {
+  /** May contain removed entries, but never as the first. */
+  readonly #order = new Deque<Entry>();
+  readonly #entries = new Set<Entry>();
+  #servedAtMs = 0;
+
+  get size(): number {
+    return this.#entries.size;
+  }
+
+  get first(): Entry | undefined {
+    return this.#order.peek();
+  }
+
+  /** See `ConnectionDemand.unservedMs`. Returns 0 if the queue is empty. */
+  getUnservedMs(nowMs: number): number {
+    return nowMs - Math.max(this.first?.queuedAtMs ?? nowMs, this.#servedAtMs);
+  }
+
+  add(entry: Entry, place: 'first' | 'last'): void {
+    this.#entries.add(entry);
+    if (place === 'first') this.#order.unshiftAll([entry]);
+    else this.#order.push(entry);
+  }
+
+  /** Removes the first entry because it is being served. */
+  advance(): void {
+    this.#servedAtMs = performance.now();
+    this.remove(this.first!);
+  }
+
+  remove(entry: Entry): void {
+    this.#entries.delete(entry);
+    while (this.first !== undefined && !this.#entries.has(this.first)) this.#order.shift();
+  }
+
+  clear(): Entry[] {
+    this.#entries.clear();
+    return this.#order.clear();
+  }
+}

@@ -1,0 +1,23 @@
+// Renders the part of `understudy status` that says who waits for a server connection, and who holds them.
+
+import type { TenantUsage } from '@understudy/core/routing';
+import { withoutControls } from './reads-view.ts';
+import { wrapText } from './table.ts';
+
+const MAX_TENANTS_SHOWN = 3;
+
+/** Returns a paragraph for each member for which clients are waiting. */
+export function renderWaitingTenants(tenants: readonly TenantUsage[], columns: number): readonly string[] {
+  const members = new Set(tenants.filter(({ waiting }) => waiting > 0).map(({ member }) => member));
+  return [...members].flatMap(member => {
+    const list = (count: 'busy' | 'waiting'): string =>
+      tenants
+        .filter(each => each.member === member && each[count] > 0)
+        .sort((a, b) => b[count] - a[count])
+        .slice(0, MAX_TENANTS_SHOWN)
+        .map(each => withoutControls(`${each.user} in ${each.database} (${each[count]})`))
+        .join(', ');
+    const holders = list('busy') && ` Holding the most: ${list('busy')}.`;
+    return [...wrapText(`Waiting for a connection to ${member}: ${list('waiting')}.${holders}`, columns), ''];
+  });
+}
