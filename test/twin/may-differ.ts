@@ -20,8 +20,6 @@ export interface ObservedDifference {
   /** The step that was sent, and the scenario's setup. */
   readonly step: string;
   readonly setup: string;
-  /** True if the session requested REPEATABLE READ and the router moved its open transaction to the primary. */
-  readonly hasNewSnapshot?: boolean;
   /** True if the session created a temporary table that hides another table. */
   readonly hidesTable?: boolean;
   /** True if the session sent UNLISTEN in an open transaction. */
@@ -134,16 +132,14 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: '`currval()`, `lastval()`',
-    how: "A client sees its own value as long as it keeps its server connection. With few clients, it nearly always does. If another client has taken the connection, or after a failover, the call fails with 55000, `not yet defined in this session`. Only the first clients in a pool to call these functions may get another client's value, if they wrote without generating one themselves. So may a call that is sent in one message or group with a `SET TRANSACTION` that says `DEFERRABLE` or `SNAPSHOT`, or that is not the first statement there. `RETURNING` always works.",
+    how: 'A client gets its own value, or 55000, `not yet defined in this session`. The error occurs after a failover, or if another client has taken the connection since the transaction ended, which is rare with few clients. If a sequence of the database has a `CACHE`, the first calls in a busy pool may also fail inside their transaction. `RETURNING` always works.',
     why: 'The server keeps these values per connection, and offers no way to restore them.',
-    isSilent: true,
     allows: null,
   },
   {
     what: '`%TYPE` and `%ROWTYPE` of a table that is named without its schema',
-    how: "After a change of search path or role inside a transaction, or in a session that holds its connection, a PL/pgSQL variable may have the type that another client's path gave it. Values are converted without an error. Name the schema, or use `record`.",
-    why: 'PL/pgSQL looks the type up once for each connection, and the client cannot be given another one then.',
-    isSilent: true,
+    how: 'If several schemas have a table of that name, a transaction gets a connection that no other client has used, which is slower. A session that already held a shared connection when the router learned of the second table gets 55000 from such a function after a change of search path or role. Name the schema, give the function a `SET search_path`, or use `record`.',
+    why: 'PL/pgSQL looks the type up once for each connection.',
     allows: null,
   },
   {
@@ -154,7 +150,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Sequences with a cache',
-    how: 'Cached values that one client has not used go to the next client on that connection. Each value is issued once, as on a server.',
+    how: 'Cached values that one client has not used go to the next client on that connection. They are skipped if clients of the pool call `currval()` or `lastval()`. Each value is issued once, as on a server.',
     why: 'The cache belongs to the connection.',
     allows: null,
   },
@@ -245,23 +241,15 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: '`RESET` that the router cannot see',
-    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code that is run by a session that holds its connection, the rest of the transaction sees the server's default instead of the client's startup value. After a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
+    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code that is run by a session that holds its connection, the rest of the transaction sees the server's default instead of the client's startup value. The role and custom settings are not affected. After a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
     why: 'Startup parameters are applied to a connection that is already logged in, so the server treats them as changes.',
     isSilent: true,
     allows: null,
   },
   {
-    what: '`set_config` with a computed value or a parameter that is NULL',
-    how: "A custom setting from the client's startup parameters becomes '', and a role from them becomes `none`. A server goes back to the startup value. Write `NULL` in the text, or use `RESET`.",
-    why: 'The server does not tell such a reset from an empty value, and the router reads only the text.',
-    isSilent: true,
-    allows: null,
-  },
-  {
     what: 'DDL in a database that has code with unknown effects on the session',
-    how: 'If DDL names a table, type or function whose code sets the random seed or a setting whose name the router cannot determine, the client keeps its server connection, and may be disconnected if that connection ends. If the client logged in with the startup parameter `role`, and ran `SET ROLE NONE` while it already had a transaction or other state on a connection, DDL undoes that: the client has its startup role again.',
-    why: 'The router assumes that DDL may run the code of any object that it names, and cannot tell `SET ROLE NONE` from a reset by that code.',
-    isSilent: true,
+    how: 'If DDL names a table, type or function whose code sets the random seed or a setting whose name the router cannot determine, the client keeps its server connection, and may be disconnected if that connection ends.',
+    why: 'The router assumes that DDL may run the code of any object that it names.',
     allows: null,
   },
   {
@@ -271,10 +259,9 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
-    what: 'Characters beyond ASCII when `client_encoding` is not UTF-8',
-    how: "A custom setting with such characters in its name may be lost when the client moves to another connection. A reported value that has them, such as the user's name at login, may arrive in the server's encoding. A statement that was prepared before `client_encoding` changed may be read in the new encoding.",
-    why: 'The router does not convert between encodings, and sets the encoding on a connection that is already logged in.',
-    isSilent: true,
+    what: 'A prepared statement with characters beyond ASCII, after a change of `client_encoding`',
+    how: 'It fails with 0A000, and must be prepared again.',
+    why: 'The router does not convert between encodings.',
     allows: null,
   },
   {
@@ -387,13 +374,6 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
-    what: 'A `NO SCROLL` cursor `WITH HOLD` after a function has changed the session',
-    how: 'If a function changes `TimeZone` or a similar setting inside a transaction, the rows keep their earlier text until that transaction ends. The cursor stays open after a `CLOSE ALL` in a function, or in a query string that later fails.',
-    why: 'The [router holds the rows](pooling.md#cursors-that-the-router-holds), and does not see these changes.',
-    isSilent: true,
-    allows: null,
-  },
-  {
     what: 'Describe of a prepared `FETCH`',
     how: 'It may answer that there are no columns where a server gives an error.',
     why: 'The statement may have to be prepared again on another connection.',
@@ -444,18 +424,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'The statement after a write with `RETURNING` that was executed with a row limit',
-    how: 'It may see the rows that were written, where a server hides them from a statement that was prepared earlier.',
-    why: 'On a server any Parse makes them visible (findings/rows-behind-a-row-limit.sh), and the router may have to prepare the statement again.',
-    isSilent: true,
+    how: 'If it was prepared earlier in the same group, or follows a Flush, it may fail with 0A000. Send a Sync after the write.',
+    why: 'The router may have to prepare the statement again, and a Parse would make the written rows visible (findings/rows-behind-a-row-limit.sh).',
     allows: ({ plain, router, step }) => {
-      const upToLimit = plain.indexOf('s') + 1;
-      const rest = (lines: readonly string[]): string =>
-        withoutRows(lines.map(line => line.replace(/^(C [A-Z]+)[ \d]+$/, '$1 ')));
-      const isSameBefore = upToLimit > 0 && plain.slice(0, upToLimit).join() === router.slice(0, upToLimit).join();
+      const at = router.findIndex((line, i) => line !== plain[i]);
       return (
-        isSameBefore &&
-        / returning [^|]*\|(?: [BD] [^|]*\|)* E \S+ [1-9]\d* \|(?: [CD] [^|]*\|)* B /.test(step) &&
-        rest(plain) === rest(router)
+        / returning .* E \S+ [1-9]/.test(step) && router[at]?.includes('it follows a write with a row limit') === true
       );
     },
   },
@@ -477,17 +451,15 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   FLUSHED_READS,
   {
     what: 'Describe of a prepared statement before the first query of a `REPEATABLE READ` transaction',
-    how: 'The transaction may take its snapshot at the Describe instead of at the first query, and so miss commits made between the two.',
-    why: 'The statement may have to be prepared on this connection first, and a Parse takes the snapshot.',
-    isSilent: true,
+    how: 'If a migration has made the statement invalid, the error may come at the Bind instead.',
+    why: 'The router repeats the earlier description, because preparing the statement on this connection would take the snapshot.',
     allows: null,
   },
   {
-    what: 'The snapshot of a `REPEATABLE READ` transaction that moves',
-    how: 'It continues with a newer snapshot, in which all its earlier results are the same. It sees one consistent state, but that may include commits made after its first query, without an error. If the moment of the snapshot matters, set `understudy.route` to `primary`.',
+    what: 'A `REPEATABLE READ` or `SERIALIZABLE` transaction that must change servers',
+    how: "It fails with 40001 if its server is lost after its first query. So does a read-only one that turns out to need the primary, unless no write has ended since that query. The session's later transactions then start on the primary.",
     why: 'A snapshot cannot be taken to another server.',
-    isSilent: true,
-    allows: ({ plain, router, hasNewSnapshot = false }) => hasNewSnapshot && withoutRows(plain) === withoutRows(router),
+    allows: null,
   },
   {
     what: "The standby's settings",

@@ -26,11 +26,6 @@ export interface TwinRunResult {
 interface SessionPair {
   readonly plain: WireClient;
   readonly router: WireClient;
-  /**
-   * Tracks a REPEATABLE READ transaction: `asked` once requested, `moved` once it has changed servers, and `over` if it
-   * then ended in the last step.
-   */
-  snapshot?: 'asked' | 'moved' | 'over';
   inTransaction?: boolean;
   hidesTable?: boolean;
   hasUnlistened?: boolean;
@@ -169,18 +164,13 @@ export class TwinRun {
     const sides = ['plain', 'router'] as const;
     const includesSql = (words: string): boolean =>
       messages.some(message => 'sql' in message && message.sql.includes(words));
-    if (pair.snapshot === 'over' || (includesSql('repeatable read') && pair.snapshot === undefined))
-      pair.snapshot = 'asked';
     pair.hidesTable ||= includesSql('create temp table item ');
     pair.hasUnlistened ||= pair.inTransaction === true && includesSql('unlisten ');
-    const moves = pair.snapshot === 'asked' ? await this.#servers.countMovedTransactions() : null;
     // A transaction that cannot leave its replica waits for replay, so resume replay after a while.
     const releaseTimer = pair.inTransaction ? setTimeout(() => this.#servers.resumeReplay(), MAX_HOLD_MS) : undefined;
     const responses = await Promise.all(sides.map(side => pair[side].send(this.#encode(messages, side), ready)));
     clearTimeout(releaseTimer);
     pair.inTransaction = responses[0]!.at(-1)?.equals(backend.READY_FOR_QUERY.I) === false;
-    if (moves !== null && (await this.#servers.countMovedTransactions()) > moves) pair.snapshot = 'moved';
-    if (pair.snapshot === 'moved' && responses[0]!.at(-1)?.equals(backend.READY_FOR_QUERY.I)) pair.snapshot = 'over';
     if (includesSql('pg_export_snapshot'))
       for (const [i, side] of sides.entries())
         this.#snapshots[side] = SNAPSHOT.exec(Buffer.concat(responses[i]!).toString('latin1'))?.[0] ?? '';
@@ -218,9 +208,8 @@ export class TwinRun {
     const formatted = { plain: formatMessages(plain), router: formatMessages(router) };
     const failures = (lines: readonly string[]): string =>
       lines.flatMap(line => /^E .*?C:\w+|^Z ./.exec(line) ?? []).join();
-    const { snapshot, hidesTable = false } = ('session' in step ? this.#sessions.get(step.session) : undefined) ?? {};
-    const hasNewSnapshot = snapshot === 'moved' || snapshot === 'over';
-    const context = { step: printStep(step), setup: this.#setup, hasNewSnapshot, hidesTable, altered: this.#altered };
+    const { hidesTable = false } = ('session' in step ? this.#sessions.get(step.session) : undefined) ?? {};
+    const context = { step: printStep(step), setup: this.#setup, hidesTable, altered: this.#altered };
     const exceptions = findAllowedDifferences({ ...formatted, ...context });
     if (exceptions !== null && !this.#isExact) {
       this.allowed.push(...exceptions.map(({ what }) => what));

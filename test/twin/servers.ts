@@ -133,13 +133,6 @@ export class TwinServers {
     await Promise.all(this.#adminClients.map(end));
   }
 
-  /** Returns the number of transactions that the router has moved from a replica to the primary. */
-  async countMovedTransactions(): Promise<number> {
-    this.#routerAdmin ??= await connect(this.#ports.router, this.#password);
-    const { rows } = await this.#routerAdmin.query<{ name: string; value: string }>('show understudy.stats');
-    return Number(rows.find(({ name }) => name === 'retries.moved')?.value ?? 0);
-  }
-
   /** Sets a default of the `database` or the `cluster` on both sides. A null value removes it. */
   async setDefault(level: string, name: string, value: string | null): Promise<void> {
     const change = value === null ? `reset ${name}` : `set ${name} = '${value}'`;

@@ -93,11 +93,11 @@ describe('the comparison', () => {
     ]).toEqual([true, false, false]);
   });
 
-  it('accepts different rows after a row limit only if the limit interrupted a write', () => {
+  it('accepts a refusal after a row limit only if the limit was that of a write', () => {
     const seen = {
       setup: '',
       plain: ['2', 'D "6"', 's', '2', 'C UPDATE 0', 'Z I'],
-      router: ['2', 'D "6"', 's', '2', 'D "6"', 'C UPDATE 1', 'Z I'],
+      router: ['2', 'D "6"', 's', 'E C:0A000 M:it follows a write with a row limit', 'Z I'],
     };
     const allowedAfter = (sql: string) =>
       findAllowedDifference({

@@ -31,6 +31,10 @@ const error = (code: string, message: string, detail?: string, hint?: string): R
 
 export const wrongPasswordError = (user: string): RouterFailure =>
   fatal('28P01', `password authentication failed for user "${user}"`);
+export const leftoverOfOtherClientError = (leftover: string): RouterFailure =>
+  error('55000', `the statement could observe another client's state on a shared connection (${leftover})`);
+export const cannotPrepareError = (reason: string): RouterFailure =>
+  error('0A000', `the statement must be prepared again, because ${reason}`);
 export const missingUserError = (): RouterFailure =>
   fatal('28000', 'no PostgreSQL user name specified in startup packet');
 export const protocolViolationError = (message: string): RouterFailure => fatal('08P01', message);

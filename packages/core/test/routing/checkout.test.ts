@@ -36,7 +36,7 @@ function decide({ connection, left, session, request, catalog }: Facts): Checkou
       isNew: false,
       appliedSettings: DEFAULTS,
       leftovers: { ...NO_LEFTOVERS, ...left },
-      pool: { clientsUseCurrval: false },
+      pool: { keepsSequenceCaches: false },
       ...connection,
     },
     {
@@ -50,10 +50,14 @@ function decide({ connection, left, session, request, catalog }: Facts): Checkou
     },
     {
       runsQueries: true,
+      mayWrite: false,
+      isComplete: true,
       runsUnknownSql: false,
       readsSequenceState: false,
       readsSettings: false,
       keepsConnection: false,
+      mayChangeSearchPath: false,
+      usesAmbiguousDeclarations: false,
       createsFirstTemporaryObject: false,
       definedSettingNames: [],
       allowsEarlierStatement: true,
@@ -157,6 +161,17 @@ table(
     ['do not matter if every name has one meaning', { catalog: { hasAmbiguousDeclarations: false } }, USE],
     ['do not exist under the same path', { left: { searchPathKey: 'public' } }, USE],
     ["are kept if they are the session's own", { left: { lastSession: self, onlySession: self } }, USE],
+    ['may arise in a transaction', { left: { searchPathKey: 'public' }, session: { status: 'T' } }, ROW_TYPES],
+    [
+      'may arise in one request',
+      { left: { searchPathKey: 'public' }, request: { mayChangeSearchPath: true } },
+      ROW_TYPES,
+    ],
+    [
+      'are refused if the connection cannot be replaced',
+      { session: inTransaction, request: { usesAmbiguousDeclarations: true } },
+      { kind: 'refuse', leftover: 'row-types' },
+    ],
     ['never replace a new connection', { connection: { isNew: true } }, USE],
     ['never replace the connection of an open transaction', { session: inTransaction }, USE],
     ['never replace the connection of a pinned session', { session: { isPinned: true } }, USE],
@@ -211,13 +226,20 @@ table("another client's sequence values", { left: { sequenceOwner: other } }, [
   ],
   ['are discarded if functions read them', { catalog: { readsSequenceState: true } }, discardSequences(true)],
   ['are discarded before unknown SQL', { request: { runsUnknownSql: true } }, discardSequences(false)],
-  ['are discarded once that client is gone', { left: { sequenceOwner: ended } }, discardSequences(false)],
-  [
-    'are discarded in a pool whose clients use currval()',
-    { connection: { pool: { clientsUseCurrval: true } } },
-    discardSequences(false),
-  ],
+  ['are discarded before a write', { request: { mayWrite: true } }, discardSequences(false)],
+  ['are discarded before a transaction', { session: { status: 'T' } }, discardSequences(false)],
+  ['are discarded before an incomplete request', { request: { isComplete: false } }, discardSequences(false)],
 ]);
+
+table(
+  'a write beside sequences with a cache',
+  { left: { sequenceOwner: other }, request: { mayWrite: true }, connection: { pool: { keepsSequenceCaches: true } } },
+  [
+    ['keeps the cache', {}, USE],
+    ['discards the cache of a client that is gone', { left: { sequenceOwner: ended } }, discardSequences(false)],
+    ['discards it in order to read a value', { request: { readsSequenceState: true } }, discardSequences(true)],
+  ],
+);
 
 table(
   'a command that calls no function',
@@ -229,13 +251,18 @@ table(
   ],
 );
 
+const REFUSE: CheckoutDecision = { kind: 'refuse', leftover: 'sequence-values' };
 table('currval()', { left: { sequenceOwner: other }, request: { readsSequenceState: true } }, [
   ["sees the session's own values", { left: { sequenceOwner: self } }, USE],
-  ['does not see values that belong to nobody', { left: { sequenceOwner: null } }, discardSequences(true)],
+  [
+    'does not see values that belong to nobody',
+    { left: { sequenceOwner: null, onlySession: other } },
+    discardSequences(true),
+  ],
   ['needs nothing on a replica, which has no values', { connection: { role: 'replica' } }, USE],
-  ['needs nothing in a failed transaction', { session: { status: 'E', hasBackendTransaction: true } }, USE],
+  ['is refused in a failed transaction', { session: { status: 'E', hasBackendTransaction: true } }, REFUSE],
   ['discards values before a failed transaction is replayed', { session: { status: 'E' } }, discardSequences(true)],
-  ['gets no DISCARD that would make its request fail', { request: { allowsEarlierStatement: false } }, USE],
+  ['is refused if no DISCARD can precede it', { request: { allowsEarlierStatement: false } }, REFUSE],
 ]);
 
 describe('leftovers', () => {

@@ -26,9 +26,8 @@ export async function runResetStep(
 ): Promise<void> {
   switch (step.kind) {
     case 'discard-sequences':
-      if (step.isRead) connection.pool?.recordCurrvalUse();
       await connection.query('DISCARD SEQUENCES');
-      return connection.record({ kind: 'sequences-taken', session });
+      return connection.record({ kind: step.kind, session });
     case 'reset-settings':
       await connection.query(`RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; ${DISCARD_PLANS}`);
       connection.confirmSettings(SettingValueMap.EMPTY);

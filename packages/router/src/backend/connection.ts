@@ -121,7 +121,8 @@ export interface BackendConnectionPool {
    * then on, the pool tries harder to give each session the same connection as last time.
    */
   recordCurrvalUse(): void;
-  readonly clientsUseCurrval: boolean;
+  /** See `CheckoutConnection.pool`. */
+  readonly keepsSequenceCaches: boolean;
 }
 
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([BackendMessageType.dataRow, BackendMessageType.copyData]);
@@ -485,7 +486,23 @@ export class BackendConnection implements FrameHandler {
 
   /** Runs an internal query, as {@link run} does. */
   query(sql: string): Promise<Rows> {
-    return this.run(frontend.encodeQuery(this.#mayWaitForSafeSnapshot(sql) ? `${READ_COMMITTED_SQL}; ${sql}` : sql));
+    return this.run(this.#encodeQuery(sql));
+  }
+
+  /**
+   * Queues an internal query that runs in a transaction of its own, and is written together with the next messages.
+   * Those rely on it, so the connection is destroyed if it fails.
+   */
+  prependQuery(sql: string): void {
+    const onError = ({ severity, message }: ErrorFields): void => {
+      if (severity === 'ERROR') this.destroy(new Error(`${sql} has failed: ${message}`));
+    };
+    this.exchange(this.#encodeQuery(sql), { isInternal: true, onError });
+    queueMicrotask(() => this.flush());
+  }
+
+  #encodeQuery(sql: string): Buffer {
+    return frontend.encodeQuery(this.#mayWaitForSafeSnapshot(sql) ? `${READ_COMMITTED_SQL}; ${sql}` : sql);
   }
 
   /** Waits for an answer or the loss of the connection. Returns null if that was already done in this checkout. */
@@ -658,7 +675,7 @@ export class BackendConnection implements FrameHandler {
     else if (head?.rewrite === undefined) this.#owner.onResponse(this, progress, type, chunk, start, end);
     else {
       const frame = head.rewrite(chunk.subarray(start, end));
-      if (frame !== null) this.#owner.onResponse(this, progress, type, frame, 0, frame.length);
+      if (frame !== null) this.#owner.onResponse(this, progress, frame[0]!, frame, 0, frame.length);
     }
     this.#sendSyntheticResponses();
   }

@@ -14,6 +14,7 @@ import {
 } from '@understudy/wire';
 import { isStatementLogMessage } from './notices.ts';
 import { type BackendPreparedStatement, type CachedQueryText, STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
+import type { StatementDescription } from './statement-description.ts';
 
 /**
  * A statement that a client prepared with a Parse message. On backends the statement has a name chosen by the router.
@@ -43,6 +44,10 @@ export interface ClientPreparedStatement {
   state: 'pending' | 'accepted' | 'refused';
   /** True if the Parse was not sent, because a backend had parsed the same text very recently. */
   parsedFromCache: boolean;
+  /** The client_encoding of the text. */
+  encoding?: string | undefined;
+  /** The answer to the client's own Parse. That of `backendStatement` may name the tables of another client. */
+  description?: StatementDescription;
 }
 
 /**

@@ -2,7 +2,7 @@
 // has the same meaning on another backend.
 
 import { createHash } from 'node:crypto';
-import { BackendMessageType, FRAME_HEADER_BYTES } from '@understudy/wire';
+import { BackendMessageType, backend, FRAME_HEADER_BYTES } from '@understudy/wire';
 import type { ResponseHandler } from './pending-responses.ts';
 
 /**
@@ -15,6 +15,8 @@ export interface StatementDescription {
   readonly parameterTypes: Buffer;
   /** A hash of the result columns, or '' if the statement returns no rows. */
   readonly resultColumnsHash: string;
+  /** The RowDescription or NoData message. Absent for a utility command. */
+  readonly response?: Buffer;
 }
 
 export function isSameStatementDescription(a: StatementDescription, b: StatementDescription): boolean {
@@ -55,8 +57,13 @@ export function createDescribeHandler(
       if (type === BackendMessageType.parameterDescription)
         parameterTypes = Buffer.from(chunk.subarray(start + FRAME_HEADER_BYTES, end));
       else if (type === BackendMessageType.rowDescription)
-        onDescription({ parameterTypes, resultColumnsHash: hashResultColumns(chunk, start, end) });
-      else if (type === BackendMessageType.noData) onDescription({ parameterTypes, resultColumnsHash: '' });
+        onDescription({
+          parameterTypes,
+          resultColumnsHash: hashResultColumns(chunk, start, end),
+          response: Buffer.from(chunk.subarray(start, end)),
+        });
+      else if (type === BackendMessageType.noData)
+        onDescription({ parameterTypes, resultColumnsHash: '', response: backend.NO_DATA });
     },
   };
 }

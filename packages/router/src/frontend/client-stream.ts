@@ -17,6 +17,8 @@ import {
 } from '../backend/reported-parameters.ts';
 import { type WritableSocket, WriteBuffer } from '../backend/write-buffer.ts';
 
+/** Matches a change of a custom setting whose name the router can decode only from UTF-8. */
+const SETS_NON_ASCII_NAME = /(?:\bset\s+(?:session\s+)?|set_config\s*\(\s*')(?=[^\s=']*\.)[^\s=']*[\x80-\xff]/i;
 const BACKSLASH = 92;
 /**
  * Notifications are deferred until the client's transaction ends, but are sent early once their total size exceeds this
@@ -226,7 +228,11 @@ export class ClientStream {
         this.#reportedParameters.get('standard_conforming_strings') ?? 'on',
       );
     }
-    if (this.#canScanAnySql) return true;
+    if (this.#canScanAnySql)
+      return (
+        this.#reportedParameters.get('client_encoding') === 'UTF8' ||
+        !SETS_NON_ASCII_NAME.test(text.toString('latin1', start, end))
+      );
     for (let i = start; i < end; i++) if ((text[i] as number) >= 128 || text[i] === BACKSLASH) return false;
     return true;
   }

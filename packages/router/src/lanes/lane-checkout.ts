@@ -20,10 +20,14 @@ import type { BackendPool } from '../pool/pool.ts';
 /** Stands for any read on a lane. Such a read calls no sequence function, so no sequence state is discarded for it. */
 const ANY_LANE_READ: CheckoutRequest = {
   runsQueries: true,
+  mayWrite: false,
+  isComplete: true,
   runsUnknownSql: false,
   readsSequenceState: false,
   readsSettings: true,
   keepsConnection: false,
+  mayChangeSearchPath: false,
+  usesAmbiguousDeclarations: false,
   createsFirstTemporaryObject: false,
   definedSettingNames: [],
   allowsEarlierStatement: false,
@@ -69,7 +73,7 @@ export async function prepareLaneConnection(
       connection.record({ kind: 'used', session: session.identity, searchPathKey: settings.searchPathKey });
       return connection;
     }
-    if (decision.kind === 'replace') {
+    if (decision.kind !== 'reset') {
       pool.release(connection);
       connection = await pool.acquire('new').connection;
       continue;

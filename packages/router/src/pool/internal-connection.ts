@@ -1,7 +1,6 @@
 // Opens the unpooled connections on which the router runs its internal queries.
 
 import { getInternalSessionSettings } from '@understudy/core/cluster';
-import { type ErrorFields, frontend } from '@understudy/wire';
 import { BackendConnection } from '../backend/connection.ts';
 import { type BackendCredential, LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
@@ -110,10 +109,6 @@ async function openInternalConnection(
   const statements = Object.entries({ ...getInternalSessionSettings(major), search_path: 'pg_catalog' }).map(
     ([name, value]) => `SET ${name} = '${value}'`,
   );
-  const onError = ({ severity, message }: ErrorFields): void => {
-    if (severity === 'ERROR') connection.destroy(new Error(`could not override the session's defaults: ${message}`));
-  };
-  connection.exchange(frontend.encodeQuery(statements.join('; ')), { isInternal: true, onError });
-  connection.flush();
+  connection.prependQuery(statements.join('; '));
   return connection;
 }

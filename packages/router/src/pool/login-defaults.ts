@@ -14,9 +14,10 @@ export const ROLE_SETTINGS_SQL: string = `SELECT * FROM pg_catalog.pg_db_role_se
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
 /**
  * Selects a hash of the `ROLE_SETTINGS_SQL` rows, which serves as the version of the defaults. Also selects the
- * database's OID, and the columns that {@link recordAddressAndServerRunId} parses.
+ * database's OID, whether a sequence has a cache, and the columns that {@link recordAddressAndServerRunId} parses.
  */
-const DEFAULTS_VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL}, ${ADDRESS_AND_SERVER_RUN_ID_COLUMNS}
+const DEFAULTS_VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL},
+    EXISTS (SELECT FROM pg_catalog.pg_sequence WHERE seqcache OPERATOR(pg_catalog.>) 1), ${ADDRESS_AND_SERVER_RUN_ID_COLUMNS}
   FROM (${ROLE_SETTINGS_SQL}) AS s`;
 /**
  * Selects the login default of every setting that a user may change, and whether that default comes from ALTER ROLE or
@@ -84,6 +85,7 @@ export class LoginDefaults {
   readonly #parent: LoginDefaults | null;
   /** True if a connection of a derived pool (see the constructor) had defaults that differ from the original ones. */
   #changedInDerivedPool = false;
+  #hasCachedSequences = false;
 
   /**
    * @param parent Passed only for a derived pool, which is a pool whose connections log in with one client's own
@@ -92,6 +94,11 @@ export class LoginDefaults {
    */
   constructor(parent: LoginDefaults | null = null) {
     this.#parent = parent;
+  }
+
+  /** True if the newest connection found a sequence with a CACHE in the database. */
+  get hasCachedSequences(): boolean {
+    return this.#hasCachedSequences;
   }
 
   /** Settings to apply to connections opened after a change, to restore the original defaults. */
@@ -126,7 +133,8 @@ export class LoginDefaults {
    * @throws DatabaseReplacedError, the server's error, or the error that closed the connection.
    */
   async readFromConnection(connection: BackendConnection, expectedDatabaseOid: string): Promise<void> {
-    const [[version = null, databaseOid, ...connectionInfo] = []] = await connection.query(DEFAULTS_VERSION_SQL);
+    const [[version = null, databaseOid, hasCache, ...connectionInfo] = []] =
+      await connection.query(DEFAULTS_VERSION_SQL);
     if (expectedDatabaseOid !== '' && databaseOid !== expectedDatabaseOid) {
       connection.end();
       throw new DatabaseReplacedError();
@@ -134,6 +142,7 @@ export class LoginDefaults {
     // Record the connection's network path (direct, or through a proxy or NAT) right away. If the connection is lost
     // during its first commit, the router uses the path to decide whether all of the backend's output has arrived.
     recordAddressAndServerRunId(connection, connectionInfo);
+    this.#hasCachedSequences = hasCache === 't';
     const knownDefaults = [this.#original, this.#latest].find(defaults => defaults?.version === version);
     const { values } = knownDefaults ?? (await this.#loadDefaults(connection, version));
     for (const [name, [, isGiven]] of Object.entries(values)) if (isGiven) connection.recordLoginDefault(name);

@@ -242,8 +242,8 @@ export class BackendPool implements BackendConnectionPool {
     this.#hasSequenceAffinity = true;
   }
 
-  get clientsUseCurrval(): boolean {
-    return this.#hasSequenceAffinity;
+  get keepsSequenceCaches(): boolean {
+    return this.key.user.defaults.hasCachedSequences && !this.#hasSequenceAffinity;
   }
 
   /** Removes and returns the most recently used idle connection that matches, or null. */

@@ -9,6 +9,7 @@ import {
   type TransactionRecoveryDecision,
   type TransactionRecoveryFacts,
 } from '@understudy/core/recovery';
+import { MIXED_SESSIONS } from '@understudy/core/routing';
 import { isEndOfTransaction } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { serverLostRollbackError, transactionReplayFailedError } from '../errors.ts';
@@ -26,7 +27,7 @@ import type { OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
 import { awaitCatalog, findExternalEffect, getRecoveryDeadlineMs } from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
-import { forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
+import { fetchSnapshot, forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
 import { readLocksAfterReplay } from './replay-locks.ts';
 import { isRollbackWaitingForReplay, joinReplayGateIfLocked, mustRetakeLocks } from './replay-trigger.ts';
 import { findUnnoticedWrites } from './unnoticed-writes.ts';
@@ -183,6 +184,10 @@ export class TransactionRecovery {
     );
     switch (outcome.kind) {
       case 'same':
+        if (!onlyEndsTransaction && state.mustKeepSnapshot && !(await hasSameSnapshot(transaction, connection))) {
+          if (transaction.loss === null) state.recordStuckTransaction();
+          return { kind: 'failed', reason: 'its snapshot does not exist there' };
+        }
         // The statement that had failed the original transaction may have been a read that the replay skipped.
         if (state.status === 'E') await forceTransactionIntoFailedState(connection);
         return outcome;
@@ -227,7 +232,10 @@ export class TransactionRecovery {
     const definedNames = customSettingNamesDefinedBy(effects).filter(name => state.customSettingNames.has(name));
     connection.record({ kind: 'settings-defined', names: definedNames });
     if (state.transactionMayHaveWritten)
-      connection.record({ kind: 'sequences-taken', session: transaction.hasReusedSequenceValues ? null : backends });
+      connection.record({
+        kind: 'sequences-used',
+        session: transaction.hasReusedSequenceValues ? MIXED_SESSIONS : backends,
+      });
   }
 
   #holdsSessionState({ role }: BackendConnection): boolean {
@@ -256,4 +264,9 @@ export class TransactionRecovery {
     const cause = error === 'replay-failed' ? 'differs' : error === 'outcome-unknown' ? 'commit-unknown' : 'given-up';
     this.#components.context.stats.countRetry(cause);
   }
+}
+
+async function hasSameSnapshot({ place }: OpenTransaction, connection: BackendConnection): Promise<boolean> {
+  const original = place.kind === 'detached' ? await place.snapshot : null;
+  return original !== null && original === (await fetchSnapshot(connection));
 }

@@ -5,7 +5,7 @@
 // Source: exec_bind_message and exec_describe_statement_message in src/backend/tcop/postgres.c
 
 import { findStatementEnds, type Statement } from '@understudy/core/sql';
-import { FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
+import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import { EMPTY_STATEMENT_NAME } from '../backend/prepared-statements.ts';
@@ -45,10 +45,12 @@ export function sendParameterCheck(
   connection.exchange(CLOSE, handler);
 }
 
-/** Answers the client's Describe of a statement that has no result columns. */
-export function sendDescribeWithoutColumns(description: StatementDescription, connection: BackendConnection): void {
+/** Answers the client's Describe with the response that it got when it was parsed. */
+export function sendRecordedDescription(description: StatementDescription, connection: BackendConnection): void {
   prepareEmptyStatement(description, connection);
-  connection.exchange(frontend.encodeDescribe({ kind: 'statement', name: EMPTY_STATEMENT_NAME }));
+  connection.exchange(frontend.encodeDescribe({ kind: 'statement', name: EMPTY_STATEMENT_NAME }), {
+    rewrite: frame => (frame[0] === BackendMessageType.noData ? description.response! : frame),
+  });
   connection.exchange(CLOSE, INTERNAL);
 }
 

@@ -9,6 +9,7 @@
 // If the same text was parsed recently, the router may answer a Parse from that cached result, which saves the backend
 // the work.
 
+import { isAscii } from 'node:buffer';
 import { performance } from 'node:perf_hooks';
 import type { Statement, StatementCacheEntry } from '@understudy/core/sql';
 import { type ErrorFields, encodeErrorResponse, FrontendMessageType, frontend } from '@understudy/wire';
@@ -27,9 +28,10 @@ import {
   STATEMENT_NAME_PREFIX,
 } from '../backend/query-text-cache.ts';
 import { createDescribeHandler, type StatementDescription } from '../backend/statement-description.ts';
+import { cannotPrepareError } from '../errors.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
 import { sendParameterCheck, withDeallocateSql } from './empty-statement.ts';
-import { beginsByEndingUnnamedPortal } from './portals.ts';
+import { beginsByEndingUnnamedPortal, getRowLimit } from './portals.ts';
 import type { InvalidStatement } from './request-progress.ts';
 import { listMessagesBeforeError, toRevalidationError, toRevalidationResponse } from './revalidation-error.ts';
 
@@ -85,6 +87,7 @@ export function sendParse(
   const { statementCache } = connection;
   const { nameChange } = message;
   nameChange?.reportOutcome(true, 0);
+  statement.encoding ??= connection.parameters.get('client_encoding');
   // After an error, the backend skips the remaining messages of a request, so any message but the first may be skipped.
   const mayBeSkipped = nameChange !== null && request.messages[0] !== message;
   const handler = mayBeSkipped ? { onSkipped: () => nameChange.reportOutcome(false, 0) } : FOR_CLIENT;
@@ -114,6 +117,7 @@ export function sendParse(
     : null;
   const recordDescription = (description: StatementDescription): BackendPreparedStatement => {
     statement.state = 'accepted';
+    statement.description = description;
     return (statement.backendStatement = textCache.recordParse(text, description, parserSettingsKey, parseContext));
   };
   const usesSharedStatement =
@@ -191,6 +195,48 @@ function parseAndDescribe(
 export const isPrepared = (statement: ClientPreparedStatement, { statementCache }: BackendConnection): boolean =>
   (statement.backendStatement !== null && statementCache.has(statement.backendStatement)) ||
   statementCache.hasUnnamed(statement);
+
+/** Returns true if the request parses or binds a query. A Describe alone takes no snapshot. */
+export const analyzesQuery = ({ messages }: ClientRequest): boolean =>
+  messages.some(
+    ({ type, statement }) =>
+      (type === FrontendMessageType.parse || type === FrontendMessageType.bind) &&
+      statement?.classification.parsed.statements.some(needsParseAnalysis),
+  );
+
+/** The changes of a suspended write stay invisible until the next Parse or completed Execute. */
+const maySuspendWrite = (message: ClientMessage): boolean =>
+  message.type === FrontendMessageType.execute &&
+  getRowLimit(message) > 0 &&
+  message.statement?.classification.parsed.statements[0]?.kind === 'write' &&
+  /returning/i.test(message.statement.text.textAndParameterTypes.toString('latin1'));
+
+/** Returns the response to a Bind or Describe whose statement is invalid or cannot be prepared exactly, or null. */
+export function findRefusal(
+  message: ClientMessage,
+  statement: ClientPreparedStatement,
+  { request, connection }: RequestOnConnection,
+): readonly Buffer[] | null {
+  const {
+    messages,
+    progress: { invalidStatement },
+  } = request;
+  const { text, encoding } = statement;
+  if (statement === invalidStatement?.statement) return toRevalidationResponse(message, invalidStatement.error);
+  if (
+    encoding &&
+    encoding !== connection.parameters.get('client_encoding') &&
+    !isAscii(text.textAndParameterTypes.subarray(0, text.textBytes))
+  )
+    return [cannotPrepareError('client_encoding has changed').toErrorResponse()];
+  if (isPrepared(statement, connection) || !text.classification.parsed.statements.some(needsParseAnalysis)) return null;
+  const previous = messages
+    .slice(0, messages.indexOf(message))
+    .findLast(({ type }) => type === FrontendMessageType.execute || type === FrontendMessageType.parse);
+  return previous && maySuspendWrite(previous)
+    ? [cannotPrepareError('it follows a write with a row limit').toErrorResponse()]
+    : null;
+}
 
 /** Prepares the statement of a Bind or Describe on the backend if necessary, and returns the backend's name for it. */
 export function ensurePrepared(
@@ -307,7 +353,7 @@ export function sendParseForDeallocate(
 /**
  * Returns the request's statements that are not prepared on this backend and whose result columns were already
  * described to the client. Before sending a request that may write, the caller must check that those columns are
- * unchanged.
+ * unchanged. Statements behind a write that may be suspended are included too, because they cannot be prepared there.
  */
 export function findStatementsNeedingColumnCheck(
   { messages, progress: { invalidStatement } }: ClientRequest,
@@ -315,7 +361,10 @@ export function findStatementsNeedingColumnCheck(
 ): readonly ClientPreparedStatement[] {
   if (invalidStatement?.connection === connection) return NO_STATEMENTS;
   let found: ClientPreparedStatement[] | null = null;
-  for (const { type, statement, targetsPortal } of messages) {
+  let followsLimitedWrite = false;
+  for (const message of messages) {
+    const { type, statement, targetsPortal } = message;
+    followsLimitedWrite ||= maySuspendWrite(message);
     if (
       statement === null ||
       targetsPortal ||
@@ -323,9 +372,8 @@ export function findStatementsNeedingColumnCheck(
     )
       continue;
     const { backendStatement } = statement;
-    if (statement.state !== 'accepted' || backendStatement === null || !backendStatement.description?.resultColumnsHash)
-      continue;
-    if (isPrepared(statement, connection)) continue;
+    if (statement.state !== 'accepted' || backendStatement === null || isPrepared(statement, connection)) continue;
+    if (!backendStatement.description?.resultColumnsHash && !followsLimitedWrite) continue;
     if (!messages.some(other => other.type === FrontendMessageType.parse && other.statement === statement))
       (found ??= []).push(statement);
   }

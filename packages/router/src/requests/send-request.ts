@@ -5,10 +5,12 @@ import {
   isParserSetting,
   isRoleSetting,
   type LatestCatalogLookup,
+  mayChangeSetting,
   type SessionEffect,
   type Statement,
+  type StatementCacheEntry,
 } from '@understudy/core/sql';
-import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
+import { backend, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { FOR_CLIENT, INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import {
@@ -27,14 +29,16 @@ import {
 import {
   encodeQueryWithDeallocateSql,
   prepareForDeallocate,
-  sendDescribeWithoutColumns,
   sendParameterCheck,
+  sendRecordedDescription,
   sendRenamedBind,
 } from './empty-statement.ts';
 import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
 import { returnsNoRows } from './portals.ts';
 import {
+  analyzesQuery,
   ensurePrepared,
+  findRefusal,
   isPrepared,
   REFUSED_MESSAGE_TYPE,
   type RequestOnConnection,
@@ -42,7 +46,6 @@ import {
   sendParse,
   sendParseForDeallocate,
 } from './prepare.ts';
-import { toRevalidationResponse } from './revalidation-error.ts';
 
 /** The per-database state and limits that are needed to send a request. */
 export interface SendContext {
@@ -71,6 +74,8 @@ export function sendRequest(
   request.progress.beginSending(connection);
   updateConnectionFlags(request, connection);
   if (mayCacheClientSpecificPlans(request, context.catalogLookup)) connection.record({ kind: 'plans-became-stale' });
+  if (context.catalogLookup.snapshot !== null && request.texts.some(hasSideEffects))
+    connection.record({ kind: 'search-path-changed' });
   if (getSideEffectsOfCalledCode(request) !== 'nothing') connection.statementCache.forgetXidQuery();
   const target: RequestOnConnection = { request, connection, textCache: context.textCache };
   if (beforeSync !== null && request.kind === 'query') {
@@ -102,8 +107,11 @@ export function mayCacheClientSpecificPlans({ texts }: ClientRequest, { snapshot
   );
 }
 
+/** Returns true if the text calls code that may change the state of the session or the transaction. */
+export const hasSideEffects = ({ parsed }: StatementCacheEntry): boolean => parsed.sideEffects !== 'nothing';
+
 /** True if the statement is a DO block. */
-const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
+export const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
 /**
  * Updates the connection's flags for any SQL in the request that may change how the backend parses and plans later
@@ -112,58 +120,23 @@ const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block'
 function updateConnectionFlags({ effects, statements }: ClientRequest, connection: BackendConnection): void {
   const { statementCache } = connection;
   for (const effect of effects) {
-    if (changesParsing(effect)) {
+    if (mayChangeSetting(effect, isParserSetting) || (effect.kind === 'discard' && effect.target === 'all')) {
       statementCache.recordChange('parser-settings');
       connection.record({ kind: 'plans-became-stale' });
     }
-    if (changesRole(effect)) connection.record({ kind: 'plans-became-stale' });
-    if (changesNameResolution(effect)) statementCache.recordChange('name-resolution');
+    if (mayChangeSetting(effect, isRoleSetting)) connection.record({ kind: 'plans-became-stale' });
+    if (changesNameResolution(effect)) {
+      statementCache.recordChange('name-resolution');
+      connection.record({ kind: 'search-path-changed' });
+    }
     if (effect.kind === 'temporary-object') statementCache.recordChange('temporary-objects');
   }
   for (const { reason } of statements) if (reason.code === 'ddl') statementCache.recordChange('name-resolution');
 }
 
 /** Returns true if names in SQL may resolve to other objects after this effect. */
-export function changesNameResolution(effect: SessionEffect): boolean {
-  switch (effect.kind) {
-    case 'set':
-    case 'reset':
-      return affectsNameResolution(effect.name);
-    case 'set-config':
-      return effect.name === null || affectsNameResolution(effect.name);
-    case 'reset-all':
-      return true;
-    default:
-      return false;
-  }
-}
-
-function changesRole(effect: SessionEffect): boolean {
-  return (
-    (effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config') &&
-    isRoleSetting(effect.name ?? 'role')
-  );
-}
-
-/**
- * Returns true if the effect may change a setting that influences parsing, so that the router's record of the backend's
- * parser settings is no longer reliable.
- */
-function changesParsing(effect: SessionEffect): boolean {
-  switch (effect.kind) {
-    case 'set':
-    case 'reset':
-      return isParserSetting(effect.name);
-    case 'set-config':
-      return effect.name === null || isParserSetting(effect.name);
-    case 'reset-all':
-      return true;
-    case 'discard':
-      return effect.target === 'all';
-    default:
-      return false;
-  }
-}
+export const changesNameResolution = (effect: SessionEffect): boolean =>
+  mayChangeSetting(effect, affectsNameResolution);
 
 function sendMessage(message: ClientMessage, target: RequestOnConnection): void {
   const { connection } = target;
@@ -305,11 +278,8 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
     return;
   }
   if (!isPrepared(statement, connection)) sendParameterCheck(message, connection);
-  if (statement === target.request.progress.invalidStatement?.statement)
-    return sendFailingParse(
-      toRevalidationResponse(message, target.request.progress.invalidStatement.error),
-      connection,
-    );
+  const refusal = findRefusal(message, statement, target);
+  if (refusal !== null) return sendFailingParse(refusal, connection);
   const name = ensurePrepared(message, statement, target);
   if (name === statement.clientName) connection.exchange(message);
   else sendRenamedBind(message, name, connection);
@@ -320,21 +290,21 @@ function sendDescribe(message: ClientMessage, target: RequestOnConnection): void
   const { connection } = target;
   if (message.targetsPortal) return connection.exchange(message);
   if (isMissingStatement(statement)) return sendDescribeOrCloseOfMissingStatement(message, connection);
-  if (statement === target.request.progress.invalidStatement?.statement)
-    return sendFailingParse(
-      toRevalidationResponse(message, target.request.progress.invalidStatement.error),
-      connection,
-    );
-  // The recorded description of a utility command, such as FETCH, does not show whether the command returns rows.
-  const { statements } = statement.classification.parsed;
+  const refusal = findRefusal(message, statement, target);
+  if (refusal !== null) return sendFailingParse(refusal, connection);
+  // A Parse would fail in a failed transaction, and otherwise take the transaction's snapshot.
   const { textAndParameterTypes, textBytes } = statement.text;
-  const description = statements.every(returnsNoRows)
-    ? { parameterTypes: textAndParameterTypes.subarray(textBytes), resultColumnsHash: '' }
-    : statements[0]?.kind === 'write'
-      ? statement.backendStatement?.description
-      : null;
-  if (description?.resultColumnsHash === '' && !isPrepared(statement, connection))
-    return sendDescribeWithoutColumns(description, connection);
+  const shared = statement.backendStatement?.description;
+  const description = statement.classification.parsed.statements.every(returnsNoRows)
+    ? { parameterTypes: textAndParameterTypes.subarray(textBytes), resultColumnsHash: '', response: backend.NO_DATA }
+    : shared?.resultColumnsHash === ''
+      ? shared
+      : statement.description;
+  const avoidsParse =
+    description?.resultColumnsHash === '' ||
+    (target.request.progress.inTransaction && connection.status !== 'E' && !analyzesQuery(target.request));
+  if (avoidsParse && description?.response && !isPrepared(statement, connection))
+    return sendRecordedDescription(description, connection);
   connection.exchange(frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(message, statement, target) }));
 }
 

@@ -12,6 +12,7 @@ import { reapplySettings, runResetStep } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
+import { leftoverOfOtherClientError } from '../errors.ts';
 import { RESERVED_NAME_SQLSTATE } from '../frontend/in-flight-queue.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
@@ -19,15 +20,19 @@ import { describeRequestForCheckout, describeSessionForCheckout } from '../state
 import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
 import { getSetTransactionBeforeFirstQuery } from './transaction-modes.ts';
 
-type Components = SessionComponents<'catalog' | 'state' | 'backends'>;
+type Components = SessionComponents<'catalog' | 'state' | 'responder' | 'backends'>;
 
 /** Stands for the requests that may follow on a connection. They may observe anything. */
 const ANY_REQUEST: CheckoutRequest = {
   runsQueries: true,
+  mayWrite: true,
+  isComplete: true,
   runsUnknownSql: true,
   readsSequenceState: true,
   readsSettings: true,
   keepsConnection: true,
+  mayChangeSearchPath: true,
+  usesAmbiguousDeclarations: true,
   createsFirstTemporaryObject: true,
   definedSettingNames: [],
   allowsEarlierStatement: true,
@@ -51,6 +56,7 @@ export class SessionCheckout {
    */
   canPipeline(request: ClientRequest, connection: BackendConnection, status: TransactionStatus): boolean {
     const { state, backends, catalog } = this.#components;
+    if (status === 'I' && this.#needsLoginSettings(request)) return false;
     const session = { ...describeSessionForCheckout(state, backends), status, hasBackendTransaction: status !== 'I' };
     const facts = describeRequestForCheckout(request, state, true);
     return decideCheckout(connection, session, facts, catalog.lookup.snapshot).kind === 'use';
@@ -62,13 +68,25 @@ export class SessionCheckout {
    * connection or none. Rejects with `StatementRefused` if the server refuses the step.
    */
   prepare(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
-    const { state, backends } = this.#components;
+    const { state, backends, responder } = this.#components;
     const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
     const decision = this.#decide(connection, describeRequestForCheckout(request, state, setTransactionSql !== null));
     if (decision.kind === 'use') return null;
     if (decision.kind === 'replace') {
       backends.releaseAndRequireNewConnection(connection);
       return Promise.resolve();
+    }
+    if (decision.kind === 'refuse')
+      return responder.abortBackendTransaction(request).then(() => {
+        throw new StatementRefused(leftoverOfOtherClientError(decision.leftover).fields);
+      });
+    if (decision.step.kind === 'discard-sequences') {
+      if (decision.step.isRead) connection.pool?.recordCurrvalUse();
+      if (!state.hasBackendTransaction) {
+        connection.prependQuery('DISCARD SEQUENCES');
+        connection.record({ kind: 'discard-sequences', session: backends });
+        return null;
+      }
     }
     return this.#reset(connection, decision.step, setTransactionSql).catch((error: Error) => {
       // The request has not been sent yet, so another connection or the next primary can run it.
@@ -135,6 +153,11 @@ export class SessionCheckout {
    * restore them.
    */
   switchLoginSettingsIfRequestMayReset(request: ClientRequest): void {
+    const { backends, state } = this.#components;
+    if (this.#needsLoginSettings(request)) backends.switchLoginSettings(state.settings.startupSettings);
+  }
+
+  #needsLoginSettings(request: ClientRequest): boolean {
     const { catalog, backends, state } = this.#components;
     const { startupSettings } = state.settings;
     if (
@@ -143,8 +166,8 @@ export class SessionCheckout {
       state.pins.isPinned ||
       backends.user.connectionSharing !== 'shared'
     )
-      return;
-    if (
+      return false;
+    return (
       mayLackPrivilegeToRestoreSettings(request, state.settings) ||
       mayResetStartupSettingsIndirectly(
         request,
@@ -152,7 +175,6 @@ export class SessionCheckout {
         catalog.lookup.snapshot?.resetSettingNames,
         startupSettings,
       )
-    )
-      backends.switchLoginSettings(startupSettings);
+    );
   }
 }

@@ -18,7 +18,7 @@ import { advanceCursor, type BufferedCursor, type CursorResult } from '../state/
 import { type CursorCommand, findBufferableCursor } from '../state/cursor-commands.ts';
 
 type Components = SessionComponents<
-  'context' | 'client' | 'state' | 'queue' | 'inFlight' | 'responder' | 'readCounter' | 'recordRoute'
+  'context' | 'client' | 'state' | 'catalog' | 'queue' | 'inFlight' | 'responder' | 'readCounter' | 'recordRoute'
 >;
 
 /** A larger cursor is declared on the primary, after a server has computed this many of its rows in vain. */
@@ -74,7 +74,9 @@ export class CursorBuffering {
     connection: BackendConnection,
     reason: RouteReason,
   ): Promise<void> {
-    const { context, state, responder, queue, recordRoute } = this.#components;
+    const { context, state, responder, queue, recordRoute, catalog } = this.#components;
+    if (catalog.lookup.snapshot?.mayChangeCursors)
+      return request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('cursor') });
     const declaration = encodeDeclaration(request);
     const sentAtMs = performance.now();
     const reading = Promise.all([
@@ -93,7 +95,14 @@ export class CursorBuffering {
     if (result === null)
       return request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('cursor') });
     if (queue.head !== request) return;
-    state.cursors.add({ name, declaration, settings: state.settings.current, position: 0, ...result });
+    state.cursors.add({
+      name,
+      declaration,
+      settings: state.settings.current,
+      catalog: catalog.lookup,
+      position: 0,
+      ...result,
+    });
     recordRoute(request, { member: connection.member, reason });
     context.freshness.onReadStarted(connection.member);
     completeRequest(

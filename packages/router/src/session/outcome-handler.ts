@@ -31,7 +31,6 @@ import { customSettingNamesDefinedBy, readsSequenceState } from '../state/checko
 import { type InFlightRequest } from '../state/in-flight-request.ts';
 import {
   findSettingResetsStillInEffect,
-  findSettingsPossiblyAtServerDefault,
   findStartupSettingResets,
   type StartupSettingResets,
 } from '../state/resets.ts';
@@ -99,14 +98,6 @@ export class RequestOutcomeHandler implements InFlightObserver {
     }
     const sideEffects = entry.hasRunNothing ? 'nothing' : getSideEffectsOfCalledCode(request);
     if (sideEffects !== 'nothing') connection.record({ kind: 'untracked-code-ran' });
-    if (sideEffects !== 'nothing' || request.effects.length > 0)
-      state.settings.markPossiblyAtServerDefault(
-        findSettingsPossiblyAtServerDefault(
-          entry,
-          this.#components.catalog.lookup.snapshot?.resetSettingNames,
-          state.settings.startupSettings,
-        ),
-      );
     if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, sideEffects);
     else this.#onCompletedOnPrimary(entry, status, sideEffects);
   }

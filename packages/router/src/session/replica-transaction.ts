@@ -9,6 +9,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { transactionReplayFailedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
+import { fetchSnapshot } from '../recovery/replay.ts';
 import { type ClientRequest, onlyFetchesFromPortals, referencedStatements } from '../requests/client-request.ts';
 import type { SessionAuditor } from './auditor.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
@@ -94,7 +95,7 @@ export class ReplicaTransactionDispatcher {
       );
       return 'dispatched';
     }
-    transaction.becomeDetached();
+    transaction.becomeDetached(state.mustKeepSnapshot ? fetchSnapshot(from) : null);
     request.progress.recordAttempt({ kind: 'needs-primary', reason });
     context.stats.countRetry('moved');
     this.#auditor.rollBackAbandonedTransaction(from);

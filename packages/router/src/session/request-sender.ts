@@ -17,14 +17,17 @@ import type { SessionRecovery } from '../recovery/session-recovery.ts';
 import {
   type ClientRequest,
   freeSentMessagesOfOversizedBatch,
-  isConfinedToFailedTransaction,
   mayWrite,
   mayWriteDespiteClassification,
   mustRunBeforeFirstSnapshot,
 } from '../requests/client-request.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
 import { describeOpenPortals } from '../requests/portals.ts';
-import { findStatementsNeedingColumnCheck, prepareAndFindInvalidStatement } from '../requests/prepare.ts';
+import {
+  analyzesQuery,
+  findStatementsNeedingColumnCheck,
+  prepareAndFindInvalidStatement,
+} from '../requests/prepare.ts';
 import { sendRequest } from '../requests/send-request.ts';
 import { createInFlightRequest } from '../state/in-flight-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
@@ -92,7 +95,8 @@ export class RequestSender {
       // The BEGIN that precedes the request replaces the backend's unnamed statement.
       if (mustBegin) connection.statementCache.dropUnnamed();
       const toValidate = findStatementsNeedingColumnCheck(request, connection);
-      if (toValidate.length > 0) {
+      const mustNotTakeSnapshot = transaction?.hasRunQuery === false && state.usesOneSnapshot;
+      if (toValidate.length > 0 && (!mustNotTakeSnapshot || analyzesQuery(request))) {
         if (inFlight.size > 0) return 'blocked';
         // If validation rejects a statement, the error must abort the client's transaction, so open the transaction
         // first. The exception is a request that sets transaction modes: validation takes a snapshot, after which
@@ -132,16 +136,10 @@ export class RequestSender {
 
   /** Writes the request's unsent messages. */
   #write(request: ClientRequest, connection: BackendConnection, commit: PendingCommit | null): DispatchResult {
-    const { sendContext, state, backends, inFlight, classifier, catalog } = this.#components;
+    const { sendContext, state, backends, classifier, catalog } = this.#components;
     connection.record({ kind: 'used', session: backends, searchPathKey: state.settings.current.searchPathKey });
-    if (
-      connection.role === 'primary' &&
-      (mayWrite(request) || mayWriteDespiteClassification(request)) &&
-      state.transaction?.hasReusedSequenceValues !== true &&
-      // The previous owner's values have not been discarded in a failed transaction.
-      !isConfinedToFailedTransaction(request, inFlight.last?.statusBefore ?? 'I')
-    )
-      connection.record({ kind: 'sequences-taken', session: backends });
+    if (connection.role === 'primary' && (mayWrite(request) || mayWriteDespiteClassification(request)))
+      connection.record({ kind: 'sequences-used', session: backends });
     if (connection.role === 'primary')
       state.unloggedData.record(request, classifier, catalog, state.transactionHasWritten);
     backends.countRequest();

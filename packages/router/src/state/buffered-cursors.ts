@@ -4,15 +4,16 @@
 
 import {
   closesAllCursors,
+  type LatestCatalogLookup,
   mayChangeOutputSettings,
   mayUseCursor,
   OUTPUT_SETTINGS,
-  type SessionEffect,
 } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { getPortalName } from '../requests/portals.ts';
+import type { InFlightRequest } from './in-flight-request.ts';
 
 /** Limits for all of a session's cursors together. A cursor that does not fit is declared on the primary. */
 const MAX_CURSORS = 16;
@@ -30,6 +31,7 @@ export interface BufferedCursor extends CursorResult {
   readonly declaration: Buffer;
   /** The session's settings when the rows got their text. */
   readonly settings: SettingValueMap;
+  readonly catalog: LatestCatalogLookup;
   /** As in PostgreSQL: 0 is before the first row, and one more than the number of rows is after the last. */
   position: number;
 }
@@ -77,8 +79,13 @@ export class BufferedCursors {
   }
 
   /** Applies the effects of a completed request, after which the transaction status is `status`. */
-  applyEffects(effects: readonly SessionEffect[], status: TransactionStatus): void {
-    if (effects.some(closesAllCursors)) this.clear();
+  applyEffects(
+    { request: { statements, effects }, failed, commandCompleteCount }: InFlightRequest,
+    status: TransactionStatus,
+  ): void {
+    // No rollback undoes a CLOSE.
+    const completed = failed ? statements.slice(0, commandCompleteCount) : statements;
+    if (completed.some(statement => statement.kind === 'session' && closesAllCursors(statement.effect))) this.clear();
     this.#hasUnknownOutputSettings =
       status !== 'I' && (this.#hasUnknownOutputSettings || effects.some(mayChangeOutputSettings));
   }
@@ -88,7 +95,9 @@ export class BufferedCursors {
     if (this.size === 0) return NO_CURSORS;
     const portals = new Set(messages.map(getPortalName));
     return [...this.#byName.values()].filter(
-      ({ name }) => portals.has(name) || texts.some(({ parsed }) => mayUseCursor(parsed, name)),
+      ({ name, catalog }) =>
+        portals.has(name) ||
+        texts.some(({ parsed }) => mayUseCursor(parsed, name, catalog.snapshot?.mayChangeCursors ?? true)),
     );
   }
 }

@@ -2,7 +2,13 @@
 
 import type { CheckoutRequest, CheckoutSession, SessionIdentity } from '@understudy/core/routing';
 import type { SessionEffect, Statement, StatementCacheEntry } from '@understudy/core/sql';
-import { type ClientRequest, getSideEffectsOfCalledCode } from '../requests/client-request.ts';
+import {
+  type ClientRequest,
+  getSideEffectsOfCalledCode,
+  mayWrite,
+  mayWriteDespiteClassification,
+} from '../requests/client-request.ts';
+import { changesNameResolution, hasSideEffects } from '../requests/send-request.ts';
 import { pinsSessionToBackend } from './pins.ts';
 import type { SessionState } from './session-state.ts';
 
@@ -40,6 +46,8 @@ export function describeRequestForCheckout(
   const sideEffects = getSideEffectsOfCalledCode(request);
   return {
     runsQueries: statements.some(isQuery),
+    mayWrite: mayWrite(request) || mayWriteDespiteClassification(request),
+    isComplete: request.complete,
     runsUnknownSql: sideEffects === 'state' || sideEffects === 'unknown',
     readsSequenceState: effects.some(readsSequenceState),
     readsSettings: texts.some(readsSettings),
@@ -47,6 +55,8 @@ export function describeRequestForCheckout(
       effects.some(pinsSessionToBackend) ||
       statements.some(isTransactionControl) ||
       cursors.findUsedBy(request).length > 0,
+    mayChangeSearchPath: effects.some(changesNameResolution) || texts.some(hasSideEffects),
+    usesAmbiguousDeclarations: texts.some(({ parsed }) => parsed.usesAmbiguousDeclarations),
     createsFirstTemporaryObject:
       effects.some(({ kind }) => kind === 'temporary-object') && !pins.has('temporary objects'),
     definedSettingNames: customSettingNamesDefinedBy(effects),

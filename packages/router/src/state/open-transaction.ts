@@ -68,8 +68,8 @@ type TransactionPlace =
   | { readonly kind: 'on-replica'; readonly connection: BackendConnection }
   /** `id` is the xid8 in decimal. It is undefined until the router asks for it, and then null until there is one. */
   | { readonly kind: 'on-primary'; readonly connection: BackendConnection; readonly id?: string | null }
-  /** The router has taken the transaction off its server. A replay opens it again. */
-  | { readonly kind: 'detached' }
+  /** The router has taken the transaction off its server. A replay opens it again. See `fetchSnapshot`. */
+  | { readonly kind: 'detached'; readonly snapshot: Promise<string | null> | null }
   /** `decideRecovery` decides whether a replay may open the transaction again. */
   | { readonly kind: 'lost'; readonly loss: TransactionLoss };
 
@@ -136,8 +136,9 @@ class Transaction {
   }
 
   /** The session rolls back what the connection still has. */
-  becomeDetached(): void {
-    this.place = { kind: this.hasOnlySetup && this.#recordedRequests.length === 0 ? 'deferred' : 'detached' };
+  becomeDetached(snapshot: Promise<string | null> | null = null): void {
+    this.place =
+      this.hasOnlySetup && this.#recordedRequests.length === 0 ? { kind: 'deferred' } : { kind: 'detached', snapshot };
   }
 
   becomeLost(loss: TransactionLoss): void {

@@ -11,11 +11,13 @@ import {
   type ClientRequest,
   getSideEffectsOfCalledCode,
   isCommit,
+  mayWrite,
   predictTransactionStatus,
 } from '../requests/client-request.ts';
 import type { InternalCommands } from '../requests/request-progress.ts';
-import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
-import type { InFlightRequest } from './in-flight-request.ts';
+import { hasSideEffects, isDoBlock } from '../requests/send-request.ts';
+import { isRollbackOrRollbackTo } from './applied-effects.ts';
+import { readsSequenceState } from './checkout-facts.ts';
 import type { SessionSettings } from './session-settings.ts';
 
 /** The startup settings that were reset, by name, each with the scope of the reset. */
@@ -115,8 +117,8 @@ function mayDependOnSettings(statement: Statement): boolean {
  * Ignores `PER_PROCESS_SETTINGS`. `namesResetByFunctions` lists the settings that are reset by any function in the
  * database; the entry `all` stands for every setting.
  *
- * Also returns true if the request may replace a startup role with NONE. On a shared connection, the router could not
- * tell that value from the result of a RESET in a function, and would restore the role.
+ * A shared connection does not show whether the role or a custom setting was reset, or set to `none` or ''. With such
+ * a startup setting, every request counts, except an autocommit read without any effect on the session.
  */
 export function mayResetStartupSettingsIndirectly(
   request: ClientRequest,
@@ -124,47 +126,19 @@ export function mayResetStartupSettingsIndirectly(
   namesResetByFunctions: ReadonlySet<string> | undefined,
   { values }: SettingValueMap,
 ): boolean {
-  if (values.has('role') && request.effects.some(maySetRoleToNone)) return true;
+  const isPlain =
+    status === 'I' && predictTransactionStatus(request, status) === 'I' && !request.texts.some(hasSideEffects);
+  // A switch loses the session's sequence values, so it must precede a write, and must not precede a lastval().
+  const { effects, complete } = request;
+  if (!isPlain || !complete || (effects.length === 0 ? mayWrite(request) : !effects.every(readsSequenceState)))
+    for (const name of values.keys()) if (name === 'role' || name.includes('.')) return true;
+  if (isPlain) return false;
   const resetsAny =
     namesResetByFunctions?.has('all') === true ||
     (request.statements.some(isDoBlock) && getSideEffectsOfCalledCode(request) === 'unknown');
-  if (!resetsAny && !namesResetByFunctions?.size) return false;
-  if (
-    status === 'I' &&
-    predictTransactionStatus(request, status) === 'I' &&
-    request.texts.every(text => text.parsed.sideEffects === 'nothing')
-  )
-    return false;
   for (const name of values.keys())
     if (!PER_PROCESS_SETTINGS.has(name) && (resetsAny || namesResetByFunctions?.has(name))) return true;
   return false;
-}
-
-/**
- * Returns the startup settings that a completed request may have left at the server's default. `namesResetByFunctions`
- * lists the settings that are reset by any function in the database.
- */
-export function findSettingsPossiblyAtServerDefault(
-  inFlight: InFlightRequest,
-  namesResetByFunctions: ReadonlySet<string> | undefined,
-  startupSettings: SettingValueMap,
-): readonly string[] {
-  const { request } = inFlight;
-  const sideEffects = getSideEffectsOfCalledCode(request);
-  const applied = getAppliedSessionEffects(inFlight);
-  const resets =
-    request.progress.internalCommands === null ? findStartupSettingResets(applied, startupSettings) : NO_RESETS;
-  const resetsAny = sideEffects === 'unknown' || namesResetByFunctions?.has('all') === true;
-  // The classifier reports only custom settings among the effects of a DO block, so assume that the block may have
-  // reset the role or the session user.
-  const mayBeResetByStatement = (name: string): boolean =>
-    (IDENTITY_SETTINGS.has(name) && sideEffects !== 'nothing' && request.statements.some(isDoBlock)) ||
-    applied.some(effect => effect.kind === 'set-config' && effect.name === name && effect.resets === true);
-  const mayBeResetByFunction = (name: string): boolean =>
-    sideEffects !== 'nothing' && (resetsAny || namesResetByFunctions?.has(name) === true);
-  return [...startupSettings.values.keys()].filter(
-    name => resets.get(name) === 'session' || mayBeResetByStatement(name) || mayBeResetByFunction(name),
-  );
 }
 
 /** Returns true if the request resets a setting that the session's current role may not be allowed to set again. */
@@ -186,12 +160,6 @@ const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
   'search_path',
   'timezone',
 ]);
-
-const maySetRoleToNone = (effect: SessionEffect): boolean =>
-  (effect.kind === 'set' && effect.name === 'role' && effect.value === "'none'" && effect.scope !== 'transaction') ||
-  (effect.kind === 'set-config' && effect.name === 'role' && effect.scope !== 'transaction');
-
-const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
 /**
  * Settings that typically differ for each application process. The router does not open separate connections to protect

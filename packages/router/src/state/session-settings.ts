@@ -46,8 +46,6 @@ export class SessionSettings {
    * value.
    */
   #mayBeReset = false;
-  /** Startup settings that the backend may have reverted to the server's default. */
-  #namesPossiblyAtServerDefault: Set<string> | null = null;
 
   /** The settings that a replica last refused. */
   #refusedByReplica: SettingValueMap | null = null;
@@ -166,24 +164,12 @@ export class SessionSettings {
   }
 
   /**
-   * Records that a reset may have left these startup settings at the server's default instead of the client's startup
-   * value.
-   */
-  markPossiblyAtServerDefault(names: Iterable<string>): void {
-    for (const name of names) (this.#namesPossiblyAtServerDefault ??= new Set()).add(name);
-  }
-
-  /**
    * Returns true if the session deliberately set `role` to `none` or a custom setting to '', overriding a default. The
    * backend shows the same values when these settings are simply unset, so the value counts as deliberate only if a
    * default would otherwise apply. `namesWithDefault` lists the settings for which the backend has a default.
    */
   #isExplicitlyCleared(name: string, value: string | null, namesWithDefault: ReadonlySet<string>): boolean {
-    if (name === 'role' ? value !== 'none' : value !== '' || !isCustom(name)) return false;
-    return (
-      namesWithDefault.has(name) ||
-      (this.#startupSettings.values.has(name) && this.#namesPossiblyAtServerDefault?.has(name) !== true)
-    );
+    return namesWithDefault.has(name) && (name === 'role' ? value === 'none' : value === '' && isCustom(name));
   }
 
   /**
@@ -206,8 +192,7 @@ export class SessionSettings {
         if (effect.scope === 'transaction') return true;
         if (effect.name === null) return false;
         // set_config() with a NULL value resets the setting, and only the `source` column of pg_settings shows that.
-        if (this.#startupSettings.values.has(effect.name) && (effect.resets || !isCustom(effect.name)))
-          this.#markPossiblyReset([effect.name]);
+        if (this.#startupSettings.values.has(effect.name)) this.#markPossiblyReset([effect.name]);
         else this.#markChanged([effect.name]);
         return true;
       case 'set-characteristics':
@@ -249,7 +234,6 @@ export class SessionSettings {
       ({ name, value, isSetInSession }) =>
         [name, isSetInSession || this.#isExplicitlyCleared(name, value, namesWithDefault) ? value : null] as const,
     );
-    this.#namesPossiblyAtServerDefault = null;
     this.#current = this.#current.with(
       changes.map(([name, value]) => [name, value ?? startupSettings.values.get(name) ?? null] as const),
     );
@@ -291,7 +275,6 @@ export class SessionSettings {
     );
     const allValues = new Map([...sessionValues, ...customValuesInEffect]);
     if (!sessionValues.has('role') && isDeliberateValue('role', 'none')) allValues.set('role', 'none');
-    this.#namesPossiblyAtServerDefault = null;
     this.#current = SettingValueMap.of(new Map([...this.startupSettings.values, ...allValues]));
     return SettingValueMap.of(allValues);
   }

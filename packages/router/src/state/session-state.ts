@@ -22,6 +22,7 @@ import {
   type SessionEffect,
   type SideEffectLevel,
   type TransactionModes,
+  takesSnapshot,
   UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
@@ -38,6 +39,7 @@ import {
   getCommitOrRollback,
   getHints,
   isCommit,
+  isConfinedToFailedTransaction,
   mayWrite,
   mayWriteDespiteClassification,
   opensTransaction,
@@ -45,10 +47,11 @@ import {
 } from '../requests/client-request.ts';
 import { isLimitedReadRequest, isPlainReadRequest } from '../requests/leading-requests.ts';
 import { describeOpenPortals } from '../requests/portals.ts';
+import { analyzesQuery } from '../requests/prepare.ts';
 import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
 import { BufferedCursors } from './buffered-cursors.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
-import { createTransaction, type OpenTransaction } from './open-transaction.ts';
+import { createTransaction, type OpenTransaction, type RecordedRequest } from './open-transaction.ts';
 import { BackendPins } from './pins.ts';
 import { type LastRoute, type RouterSettings, toConsistencyLevel } from './router-settings.ts';
 import { SequenceHold } from './sequence-hold.ts';
@@ -251,6 +254,8 @@ class State {
     return (
       canRunTransactionOnReplica(transaction.modes, defaults) &&
       !this.pins.requiresTransactionsOnPrimary &&
+      // pg_dump needs the primary for locks and sequences after it has taken its snapshot, and does not retry.
+      this.settings.startupSettings.values.get('application_name') !== 'pg_dump' &&
       !this.#mustStartTransactionsOnPrimary
     );
   }
@@ -332,6 +337,19 @@ class State {
   get hasRepeatableReadSnapshot(): boolean {
     const { transaction } = this;
     return transaction?.modes != null && transaction.hasRunQuery && this.isolation === 'repeatable read';
+  }
+
+  /** True if all statements of the transaction use the snapshot of its first query. */
+  get usesOneSnapshot(): boolean {
+    return this.isolation === 'repeatable read' || this.isolation === 'serializable';
+  }
+
+  /** True if the open transaction may have a snapshot that its later statements must use too. */
+  get mustKeepSnapshot(): boolean {
+    const mayTakeSnapshot = ({ request, ranInFailedTransaction }: RecordedRequest): boolean =>
+      !isConfinedToFailedTransaction(request, ranInFailedTransaction ? 'E' : 'T') &&
+      (request.statements.some(takesSnapshot) || mayWrite(request) || analyzesQuery(request));
+    return this.usesOneSnapshot && this.transaction?.recordedRequests.some(mayTakeSnapshot) === true;
   }
 
   get isTransactionOnReplica(): boolean {
@@ -416,7 +434,7 @@ class State {
     this.routerSettingScopes.applyStatements(request.statements, failed, status !== 'I');
     const effects = getAppliedSessionEffects(inFlight);
     if (effects.length > 0) this.#applySettingEffects(request, effects);
-    this.cursors.applyEffects(effects, status);
+    this.cursors.applyEffects(inFlight, status);
     if (mayHaveRolledBack) {
       this.settings.markPossiblyRolledBack();
       this.#settingRequests = null;

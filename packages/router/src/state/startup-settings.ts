@@ -44,6 +44,9 @@ export function parseStartupSettings(parameters: ReadonlyMap<string, string>): S
   else for (const [name, value] of options) addSetting(name, value);
   // As in PostgreSQL, a named parameter overrides `options`.
   for (const [name, value] of parameters) if (!NON_SETTING_PARAMETERS.has(name)) addSetting(name, value);
+  // A server reports some values, such as the user's name, only at login and in the encoding of that moment.
+  const encoding = settings.get('client_encoding');
+  if (encoding !== undefined && !/utf-?8|unicode/i.test(encoding)) startupOnly.set('client_encoding', encoding);
   return { settings: SettingValueMap.of(settings), startupOnly };
 }
 

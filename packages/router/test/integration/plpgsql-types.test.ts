@@ -46,3 +46,11 @@ test('a client with the original search path does not get the types of the other
   expect(await typeFor(b)).toBe('numeric');
   expect(await typeFor(a)).toBe('integer');
 });
+
+test('a change of search path inside a transaction neither gets nor leaves the types of another client', async () => {
+  expect(await typeFor(a)).toBe('integer');
+  for (const text of ['BEGIN', 'INSERT INTO log DEFAULT VALUES', 'SET LOCAL search_path = tenant']) await b.query(text);
+  expect(await typeFor(b)).toBe('numeric');
+  await b.query('COMMIT');
+  expect(await typeFor(a)).toBe('integer');
+});

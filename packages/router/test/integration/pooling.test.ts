@@ -198,6 +198,34 @@ describe('backends shared by sessions', () => {
       expect(await queryValue(b, onPrimary("SELECT current_setting('work_mem')"))).not.toBe('17MB');
     });
 
+    test.each([1, 100])('sequences with CACHE %i: a write that draws nothing inherits no lastval()', async cache => {
+      // A new role has a pool in which nobody has called lastval() yet.
+      const user = `cache_${cache}`;
+      await sql(
+        fixture.primary,
+        `CREATE ROLE ${user} SUPERUSER LOGIN PASSWORD 'pw'; CREATE TABLE ${user} (id int GENERATED ALWAYS AS IDENTITY (CACHE ${cache}))`,
+      );
+      const connect = (): Promise<pg.Client> => connectClient(fixture, { user, password: 'pw' });
+      const [a, b] = [await connect(), await connect()];
+      await eventually(async () => {
+        await a.query(`TABLE ${user}`);
+        return (await lastRoute(a)).startsWith('n2');
+      }, 'the catalog has the table');
+      for (const [i, c] of [a, b, a].entries())
+        expect(await queryValue(c, `INSERT INTO ${user} DEFAULT VALUES RETURNING id`)).toBe(i + 1);
+      await b.query(`INSERT INTO ${user} SELECT WHERE false`);
+      await expect(b.query('SELECT lastval()')).rejects.toMatchObject({ code: '55000' });
+      await Promise.all([a.end(), b.end()]);
+    });
+
+    test('a prepared statement is not read in another client_encoding than its own', async () => {
+      const c = await connectClient(fixture);
+      const statement = { name: 'accent', text: "SELECT length('é')" };
+      await c.query(statement);
+      await c.query('SET client_encoding = latin1');
+      await expect(c.query(statement)).rejects.toMatchObject({ code: '0A000' });
+    });
+
     test('sequences: currval returns the value of the same client or an error, never the value of another client', async () => {
       const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
       await a.query('CREATE SEQUENCE numbers');

@@ -74,6 +74,22 @@ describe('a read-only transaction', () => {
     await reader.query('COMMIT');
   });
 
+  test('at repeatable read moves to the primary only with the same snapshot, and its retry starts there', async () => {
+    const [writer, reader] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
+    const begin = 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY';
+    const report = async (write: string): Promise<void> => {
+      for (const statement of [begin, 'SELECT 1']) await reader.query(statement);
+      await writer.query(write);
+      await reader.query('SELECT pg_backend_pid(), count(*) FROM t').finally(() => reader.query('ROLLBACK'));
+    };
+    await eventually(async () => (await servingMember(reader, begin, 'SELECT 1')) === 'n2', 'a replica answers');
+    await report('');
+    await expect(report('INSERT INTO t VALUES (5)')).rejects.toMatchObject({ code: '40001' });
+    await report('INSERT INTO t VALUES (6)');
+    const dump = await connectClient(fixture, { application_name: 'pg_dump' });
+    expect(await servingMember(dump, begin, 'SELECT 1')).toBe('n1');
+  });
+
   test('that must move to the primary fails instead of getting a different now() from a view', async () => {
     await sql(fixture.primary, 'CREATE VIEW moment AS SELECT now()::text AS at; CREATE SEQUENCE counter');
     const reader = await connectClient(fixture);

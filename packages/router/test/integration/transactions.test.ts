@@ -156,16 +156,15 @@ describe('a read-only transaction whose replica is lost', () => {
     fixture.topology.set(fullTopology);
   };
 
-  test('continues if the replay returns the same results', async () => {
+  test.each([
+    ['read committed', 'continues', ['SELECT [[4]] T', 'COMMIT [] I']],
+    ['repeatable read', 'has lost its snapshot', [expect.stringMatching(/^40001 .*snapshot.* E$/), 'ROLLBACK [] I']],
+  ])('with the same results at %s %s', async (level, _outcome, expected) => {
     const c = await connectClient(fixture);
-    await runStatements(c, [
-      'begin isolation level repeatable read read only',
-      'savepoint a',
-      'select i from t order by i',
-    ]);
+    await runStatements(c, [`begin isolation level ${level} read only`, 'savepoint a', 'select i from t order by i']);
     expect(await lastRoute(c)).toMatch(/^n2/);
     await dropReplicaBriefly();
-    expect(await runStatements(c, ['select 4', 'commit'])).toEqual(['SELECT [[4]] T', 'COMMIT [] I']);
+    expect(await runStatements(c, ['select 4', 'commit'])).toEqual(expected);
   });
 
   test('fails with 40001 if the replay returns different results', async () => {

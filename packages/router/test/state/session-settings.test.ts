@@ -64,7 +64,6 @@ describe('SessionSettings', () => {
       SettingValueMap.EMPTY,
       new Set(),
     );
-    settings.markPossiblyAtServerDefault(['app.start']);
     for (const effect of requestFromSql("set app.new = 'z'").effects) settings.applyEffect(effect);
     expect([...settings.customSettingNames].sort()).toEqual(['app.emptied', 'app.new', 'app.set', 'app.start']);
     const values = { 'app.set': 'y', 'app.emptied': '', 'app.new': 'z', 'app.start': '' };

@@ -18,3 +18,12 @@ describe('startup settings', () => {
     expect(parse({ options: '-e -c work_mem=9MB' })).toEqual([{}, { options: '-e -c work_mem=9MB' }]);
   });
 });
+
+it.each([
+  ['LATIN1', true],
+  ['utf-8', false],
+])('client_encoding %s is passed at login: %s', (encoding, isPassed) => {
+  expect(parseStartupSettings(new Map([['client_encoding', encoding]])).startupOnly.has('client_encoding')).toBe(
+    isPassed,
+  );
+});

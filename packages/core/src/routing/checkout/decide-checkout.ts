@@ -4,7 +4,7 @@
 // The goal is that a client observes only its own session, as on a connection of its own. To handle a new kind of
 // leftover, add a field to `ConnectionLeftovers`, a rule here, and rows to the table test.
 
-import type { ConnectionLeftovers, SessionIdentity } from './leftovers.ts';
+import { type ConnectionLeftovers, type SessionIdentity } from './leftovers.ts';
 
 /** A set of session settings. */
 export interface CheckoutSettings {
@@ -21,8 +21,8 @@ export interface CheckoutConnection {
   readonly isNew: boolean;
   readonly appliedSettings: CheckoutSettings;
   readonly leftovers: ConnectionLeftovers;
-  /** `clientsUseCurrval` is true once a client of the connection's pool has called currval() or lastval(). */
-  readonly pool: { readonly clientsUseCurrval: boolean } | null;
+  /** `keepsSequenceCaches` is true if a sequence has a CACHE, and no client of the pool has read sequence values. */
+  readonly pool: { readonly keepsSequenceCaches: boolean } | null;
 }
 
 export interface CheckoutSession {
@@ -43,12 +43,20 @@ export interface CheckoutRequest {
   readonly runsQueries: boolean;
   /** True if the request may run SQL that the router has not seen, which can do anything. */
   readonly runsUnknownSql: boolean;
+  /** True if the request may write, and so call nextval(). */
+  readonly mayWrite: boolean;
+  /** False if more messages of the request will follow, which may do anything. */
+  readonly isComplete: boolean;
   /** True if the request's own text calls currval() or lastval(). */
   readonly readsSequenceState: boolean;
   /** True if the request's own text reads a setting that may be a custom one. */
   readonly readsSettings: boolean;
   /** True if the session may be unable to change its connection after the request, as after BEGIN. */
   readonly keepsConnection: boolean;
+  /** True if the request, or code that it calls, may change the search path or the role. */
+  readonly mayChangeSearchPath: boolean;
+  /** See `ParsedQuery.usesAmbiguousDeclarations`. */
+  readonly usesAmbiguousDeclarations: boolean;
   /** True if the request creates a temporary object, and the session has none yet. */
   readonly createsFirstTemporaryObject: boolean;
   /** The custom settings that the request sets. */
@@ -80,7 +88,9 @@ export type CheckoutDecision =
   /** Run the step on the idle connection, and decide again. */
   | { readonly kind: 'reset'; readonly step: ResetStep }
   /** No command removes the leftover. Return the connection to its pool, and open a new one. */
-  | { readonly kind: 'replace'; readonly leftover: 'row-types' | 'custom-settings' };
+  | { readonly kind: 'replace'; readonly leftover: 'row-types' | 'custom-settings' }
+  /** The request could observe the leftover, and it is too late to reset or replace the connection. */
+  | { readonly kind: 'refuse'; readonly leftover: 'row-types' | 'sequence-values' };
 
 /**
  * Assumed until the catalog has been read. Sequence state needs no assumption, because a request that uses an unknown
@@ -101,52 +111,69 @@ export function decideCheckout(
   catalog: CheckoutCatalog | null,
 ): CheckoutDecision {
   const code = catalog ?? UNKNOWN_CATALOG;
-  const leftover = findPermanentLeftover(connection, session, request, code);
-  if (leftover !== null) return { kind: 'replace', leftover };
+  const { role, isNew, leftovers } = connection;
+  const { searchPathKey } = session.settings;
+  const isShared = (leftovers.onlySession ?? session.identity) !== session.identity;
+  const mayMixPaths =
+    isShared && (leftovers.searchPathKey !== searchPathKey || (catalog !== null && request.mayChangeSearchPath));
+  if (isNew || session.hasBackendTransaction || (session.isPinned && role === 'primary')) {
+    // This happens only if the declarations were not known to be ambiguous when the session got the connection.
+    if (mayMixPaths && request.usesAmbiguousDeclarations) return { kind: 'refuse', leftover: 'row-types' };
+  } else {
+    // A session that keeps the connection may change its path later, when it can no longer get another one.
+    const mayMixLater = catalog !== null && isShared && (session.status !== 'I' || request.keepsConnection);
+    if (code.hasAmbiguousDeclarations && (mayMixPaths || mayMixLater))
+      return { kind: 'replace', leftover: 'row-types' };
+    if (maySeeOtherSettingNames(connection, session, request, code))
+      return { kind: 'replace', leftover: 'custom-settings' };
+  }
   const step =
-    findSequenceStep(connection, session, request, code) ??
     (session.hasBackendTransaction ? null : findSettingsStep(connection, session, request, code)) ??
     findPlansStep(connection, session, request);
-  return step === null ? { kind: 'use' } : { kind: 'reset', step };
+  return step === null ? decideOnSequenceValues(connection, session, request, code) : { kind: 'reset', step };
 }
 
-function findPermanentLeftover(
-  { role, isNew, leftovers }: CheckoutConnection,
+function maySeeOtherSettingNames(
+  { leftovers }: CheckoutConnection,
   session: CheckoutSession,
   request: CheckoutRequest,
   catalog: CheckoutCatalog,
-): 'row-types' | 'custom-settings' | null {
-  if (isNew || session.hasBackendTransaction || (session.isPinned && role === 'primary')) return null;
-  const { identity, settings, customSettingNames } = session;
-  const hasOtherSearchPath = (leftovers.searchPathKey ?? settings.searchPathKey) !== settings.searchPathKey;
-  if (catalog.hasAmbiguousDeclarations && hasOtherSearchPath && leftovers.onlySession !== identity) return 'row-types';
-  if (!mayReadSettings(session, request, catalog)) return null;
+): boolean {
+  const { settings, customSettingNames } = session;
+  if (!mayReadSettings(session, request, catalog)) return false;
   for (const name of leftovers.customSettingNames)
     if (!customSettingNames.has(name) && !settings.values.has(name) && !request.definedSettingNames.includes(name))
-      return 'custom-settings';
-  return null;
+      return true;
+  return false;
 }
 
 /**
- * Discarding costs a round trip, and takes the values away from an owner that may return for them. It is therefore left
- * out where nothing suggests that the values will be read.
+ * Another session's values are discarded before this one can draw or read any. That comes last, because outside a
+ * transaction the router sends the DISCARD together with the request.
+ *
+ * DISCARD SEQUENCES also drops the unused values of a sequence with a CACHE, so each change of session could use up a
+ * whole cache. A pool that `keepsSequenceCaches` therefore lets the values mix until a client wants to read them.
  */
-function findSequenceStep(
-  { role, leftovers: { sequenceOwner }, pool }: CheckoutConnection,
+function decideOnSequenceValues(
+  { role, leftovers: { sequenceOwner, onlySession }, pool }: CheckoutConnection,
   session: CheckoutSession,
   request: CheckoutRequest,
   catalog: CheckoutCatalog,
-): ResetStep | null {
-  if (role !== 'primary' || sequenceOwner === session.identity) return null;
-  if (!canRunCommandFirst(session, request)) return null;
-  // Once a transaction is open, it may be too late to discard, so its first request stands for all later ones.
+): CheckoutDecision {
+  const owner = sequenceOwner ?? onlySession ?? session.identity;
+  if (role !== 'primary' || owner === session.identity) return { kind: 'use' };
   const beginsTransaction = session.status !== 'I' && !session.hasBackendTransaction;
-  if (request.readsSequenceState || (catalog.readsSequenceState && (request.runsQueries || beginsTransaction)))
-    return { kind: 'discard-sequences', isRead: true };
-  if (sequenceOwner === null) return null;
-  return sequenceOwner.hasEnded || pool?.clientsUseCurrval || request.runsUnknownSql
-    ? { kind: 'discard-sequences', isRead: false }
-    : null;
+  const isRead =
+    request.readsSequenceState || (catalog.readsSequenceState && (request.runsQueries || beginsTransaction));
+  if (!canRunCommandFirst(session, request)) {
+    const mayRead = request.runsQueries && (isRead || request.runsUnknownSql);
+    return mayRead ? { kind: 'refuse', leftover: 'sequence-values' } : { kind: 'use' };
+  }
+  const mayDraw = beginsTransaction || (session.status === 'I' && (request.mayWrite || request.keepsConnection));
+  const keepsCaches = pool?.keepsSequenceCaches && sequenceOwner?.hasEnded === false;
+  return isRead || request.runsUnknownSql || !request.isComplete || (mayDraw && !keepsCaches)
+    ? { kind: 'reset', step: { kind: 'discard-sequences', isRead } }
+    : { kind: 'use' };
 }
 
 function findSettingsStep(

@@ -20,7 +20,7 @@ export interface ConnectionLeftovers {
    * table type of a variable once for each backend, with the search path of the first caller.
    */
   readonly searchPathKey: string | typeof SEVERAL | null;
-  /** The session whose values currval() and lastval() may return. Null if the values are nobody's. */
+  /** The session whose values currval() and lastval() may return, or `MIXED_SESSIONS`. Null if none has drawn any. */
   readonly sequenceOwner: SessionIdentity | null;
   /**
    * The custom settings (such as `app.tenant`) that are defined. Once set, a name stays defined until the backend
@@ -61,6 +61,8 @@ export function withUse(
   };
 }
 
+/** Owns sequence values that no session may read, because they may not all be its own. */
+export const MIXED_SESSIONS: SessionIdentity = { hasEnded: false };
 const ENDED_SESSION: SessionIdentity = { hasEnded: true };
 
 /** The fields that say whose settings and plans, and whose sequence values, a backend holds. */
@@ -86,10 +88,17 @@ export type LeftoverEvent =
   | { readonly kind: 'used'; readonly session: SessionIdentity; readonly searchPathKey: string }
   | { readonly kind: 'settings-defined'; readonly names: Iterable<string> }
   | { readonly kind: 'disowned'; readonly session: SessionIdentity; readonly field: OwnerField }
-  | { readonly kind: 'sequences-taken'; readonly session: SessionIdentity | null }
+  | { readonly kind: 'sequences-used'; readonly session: SessionIdentity }
   /** A checkout has run the `ResetStep` of this name for `session`. */
-  | { readonly kind: 'reset-settings' | 'discard-plans'; readonly session: SessionIdentity }
-  | { readonly kind: 'untracked-code-ran' | 'plans-became-stale' | 'stale-plans-discarded' | 'all-discarded' };
+  | { readonly kind: 'reset-settings' | 'discard-plans' | 'discard-sequences'; readonly session: SessionIdentity }
+  | {
+      readonly kind:
+        | 'untracked-code-ran'
+        | 'search-path-changed'
+        | 'plans-became-stale'
+        | 'stale-plans-discarded'
+        | 'all-discarded';
+    };
 
 /** Returns the leftovers after the event. */
 export function applyLeftoverEvent(leftovers: ConnectionLeftovers, event: LeftoverEvent): ConnectionLeftovers {
@@ -100,12 +109,17 @@ export function applyLeftoverEvent(leftovers: ConnectionLeftovers, event: Leftov
       return withSettingNames(leftovers, event.names);
     case 'disowned':
       return withoutOwner(leftovers, event.field, event.session);
-    case 'sequences-taken':
+    case 'sequences-used':
+      if (leftovers.sequenceOwner === event.session) return leftovers;
+      return { ...leftovers, sequenceOwner: leftovers.sequenceOwner === null ? event.session : MIXED_SESSIONS };
+    case 'discard-sequences':
       return { ...leftovers, sequenceOwner: event.session };
     case 'reset-settings':
       return { ...leftovers, hasStalePlans: false, mayHaveUntrackedSettings: false, lastSession: event.session };
     case 'discard-plans':
       return { ...leftovers, hasStalePlans: false, mayHavePlans: false, lastSession: event.session };
+    case 'search-path-changed':
+      return { ...leftovers, searchPathKey: SEVERAL };
     case 'untracked-code-ran':
       return { ...leftovers, mayHaveUntrackedSettings: true };
     case 'plans-became-stale':

@@ -85,6 +85,7 @@ export class CatalogGraph {
       dependsOnTime: (flags & EffectFlag.dependsOnTime) !== 0,
       ...((flags & EffectFlag.unrepeatable) !== 0 && { isUnrepeatable: true }),
       ...((flags & EffectFlag.unloggedData) !== 0 && { usesUnloggedData: true }),
+      ...((flags & EffectFlag.ambiguousDeclarations) !== 0 && { usesAmbiguousDeclarations: true }),
     };
   }
 

@@ -27,6 +27,7 @@ const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEff
   dependsOnTime: a.dependsOnTime === true || b.dependsOnTime === true,
   ...((a.isUnrepeatable || b.isUnrepeatable) && { isUnrepeatable: true }),
   ...((a.usesUnloggedData || b.usesUnloggedData) && { usesUnloggedData: true }),
+  ...((a.usesAmbiguousDeclarations || b.usesAmbiguousDeclarations) && { usesAmbiguousDeclarations: true }),
 });
 
 /** The router cannot tell which temporary schema is the session's own, so such a function may do anything. */
@@ -153,6 +154,11 @@ export class CatalogSnapshot implements CatalogLookup {
     return this.#has(EffectFlag.foreignTable);
   }
 
+  /** See `FunctionSourceAnalysis.mayChangeCursors`. */
+  get mayChangeCursors(): boolean {
+    return this.#has(EffectFlag.changesCursors);
+  }
+
   get hasUnloggedTables(): boolean {
     return this.#graph.index.unloggedTables.size > 0;
   }
@@ -214,6 +220,7 @@ export class CatalogSnapshot implements CatalogLookup {
     return {
       ...readEffects,
       ...(writeEffects.usesUnloggedData && { writeUsesUnloggedData: true }),
+      ...(writeEffects.usesAmbiguousDeclarations && { usesAmbiguousDeclarations: true }),
       isPrimaryOnlyByKind:
         relations.some(({ kind }) => kind !== '') &&
         !relations.some(({ id }) => index.getDependencies(id).some(needsPrimary)),

@@ -18,6 +18,8 @@ export interface TransitiveEffects {
   readonly isUnrepeatable?: boolean;
   /** True if the rows of an unlogged relation may be read or written. */
   readonly usesUnloggedData?: boolean;
+  /** See `ParsedQuery.usesAmbiguousDeclarations`. For a relation, this covers writes too. */
+  readonly usesAmbiguousDeclarations?: boolean;
 }
 
 /** The effects of an object that can be used on a replica and has no session side effects. */

@@ -13,8 +13,8 @@ import {
   isReplicaReadReason,
 } from './classify-statement.ts';
 import { onlySelectsLiterals, onlySetsConstants } from './constant-settings.ts';
+import { findReachedObjects, NO_UNLOGGED_DATA } from './reached-objects.ts';
 import { findTemporaryFunction } from './temporary-function.ts';
-import { findUnloggedDataUse, NO_UNLOGGED_DATA } from './unlogged-data.ts';
 
 /**
  * Classifies all statements of one query. The statements run on the same server, so the query goes to the primary if
@@ -44,7 +44,7 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
       'nothing',
     ),
     dependsOnTime: classified.some(classification => classification.dependsOnTime === true),
-    unloggedData: findUnloggedDataUse(tree, context.facts),
+    ...findReachedObjects(tree, context.facts),
     mayBeRewritten: classified.some(classification => classification.mayBeRewritten === true),
     onlySetsConstants: onlySetsConstants(tree),
     onlySelectsLiterals: onlySelectsLiterals(tree),
@@ -92,6 +92,7 @@ export function buildFallbackClassification(
     sideEffects,
     dependsOnTime: false,
     unloggedData: NO_UNLOGGED_DATA,
+    usesAmbiguousDeclarations: false,
     mayBeRewritten: true,
     onlySetsConstants: false,
     onlySelectsLiterals: false,

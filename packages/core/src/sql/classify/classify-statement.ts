@@ -152,13 +152,12 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
     case 'do-block': {
       const source = getDoBlockSource(fields);
       // A DO block is not in the catalog, so its body is analyzed here to find the settings that the block changes.
-      const { customSettingNames, resetSettingNames } = analyzeFunctionSource(source, 'plpgsql');
+      const { customSettingNames } = analyzeFunctionSource(source, 'plpgsql');
       const effects = [...customSettingNames].map(
         (name): SessionEffect => ({
           kind: 'set-config',
           name,
           scope: 'session',
-          ...(resetSettingNames.has(name) && { resets: true }),
         }),
       );
       return { ...classified, effects, sideEffects: facts.getCodeBlockEffects(source).sideEffects };

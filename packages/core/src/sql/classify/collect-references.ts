@@ -17,7 +17,6 @@ import {
   getRecordField,
   getStringNodeValue,
   getTextField,
-  isNullConstant,
   isRecord,
   unwrapNode,
 } from '../syntax/parse-tree.ts';
@@ -29,8 +28,6 @@ export interface FunctionCallSite extends FunctionCall {
    * The constant arguments as text, in order. An entry is null if the argument is not a constant or is passed by name.
    */
   readonly constantArguments: readonly (string | null)[];
-  /** For each argument, whether it is the constant NULL. */
-  readonly isNullArgument?: readonly boolean[];
 }
 
 /** Everything that a statement refers to, including in its subqueries and WITH queries. */
@@ -318,6 +315,5 @@ function toCallSite(node: ParseNode): FunctionCallSite {
     schema: path.length > 1 ? (path[path.length - 2] as string) : null,
     name: path[path.length - 1] ?? '',
     constantArguments: getListField(node, 'args').map(getConstantText),
-    isNullArgument: getListField(node, 'args').map(isNullConstant),
   };
 }

@@ -55,12 +55,11 @@ function getSetConfigEffect(call: FunctionCallSite): SessionEffect {
   // The random seed is not an ordinary setting: the router cannot restore the seed on another connection, and the seed
   // outlasts the transaction.
   if (name !== null && normalizeSettingName(name) === 'seed') return { kind: 'random-seed' };
-  const effect = {
+  return {
     kind: 'set-config',
     name: name === null ? null : normalizeSettingName(name),
     scope: getSetConfigScope(call),
-  } as const;
-  return call.isNullArgument?.[1] === true ? { ...effect, resets: true } : effect;
+  };
 }
 
 function getSetConfigScope(call: FunctionCallSite): SettingScope {

@@ -36,15 +36,31 @@ export const OUTPUT_SETTINGS: readonly string[] = [
 ];
 
 export const mayChangeOutputSettings = (effect: SessionEffect): boolean =>
+  mayChangeSetting(effect, name => OUTPUT_SETTINGS.includes(name));
+
+/** Returns true if the effect may set or reset a setting whose name matches. */
+export const mayChangeSetting = (effect: SessionEffect, matches: (name: string) => boolean): boolean =>
   effect.kind === 'reset-all' ||
   ((effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config') &&
-    (effect.name === null || OUTPUT_SETTINGS.includes(effect.name)));
+    (effect.name === null || matches(effect.name)));
 
 const CURSOR_FUNCTIONS: ReadonlySet<string> = new Set(['pg_cursor', 'cursor_to_xml', 'cursor_to_xmlschema']);
 
-/** Returns true if the query names this cursor, or may look at all cursors. */
-export function mayUseCursor({ effects, statements, functions }: ParsedQuery, name: string): boolean {
+/**
+ * Returns true if the query names this cursor, may look at all cursors, or runs code that may close them or change the
+ * text of their rows. `codeMayChangeCursors` is false if no known function of the database does that.
+ */
+export function mayUseCursor(
+  { effects, statements, functions, sideEffects, unknownFunctions }: ParsedQuery,
+  name: string,
+  codeMayChangeCursors: boolean,
+): boolean {
+  const runsUnknownCode =
+    sideEffects === 'unknown' ||
+    unknownFunctions.length > 0 ||
+    statements.some(({ reason }) => reason.code === 'do-block');
   return (
+    (sideEffects !== 'nothing' && (codeMayChangeCursors || runsUnknownCode)) ||
     effects.some(effect => isCursorEffect(effect) && effect.name === name) ||
     functions.some(call => CURSOR_FUNCTIONS.has(call.name)) ||
     statements.some(({ reason }) => reason.detail === 'pg_cursors')

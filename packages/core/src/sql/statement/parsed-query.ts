@@ -53,9 +53,9 @@ export type SessionEffect =
   | { readonly kind: 'reset-all' }
   /**
    * set_config(). `name` is null unless the name argument is a constant. The value is unavailable, because literals are
-   * stripped before parsing. `resets` is set if the call may restore the default.
+   * stripped before parsing.
    */
-  | { readonly kind: 'set-config'; readonly name: string | null; readonly scope: SettingScope; readonly resets?: true }
+  | { readonly kind: 'set-config'; readonly name: string | null; readonly scope: SettingScope }
   /** SET TRANSACTION, SET transaction_read_only and similar, which affect only the current transaction. */
   | { readonly kind: 'set-transaction'; readonly modes: TransactionModes }
   | { readonly kind: 'import-snapshot' }
@@ -168,6 +168,8 @@ export interface ParsedQuery {
   /** True if the result depends on the current time, directly or through a view or function. */
   readonly dependsOnTime: boolean;
   readonly unloggedData: UnloggedDataUse;
+  /** True if the query reaches a function with a variable whose type depends on the search path of its first call. */
+  readonly usesAmbiguousDeclarations: boolean;
   /** True if a rewrite rule (CREATE RULE) may turn a write into several statements, each with its own result. */
   readonly mayBeRewritten: boolean;
   /**

@@ -185,6 +185,7 @@ describe('StatementCache', () => {
     dependsOnTime: false,
     isShareable: false,
     unloggedData: { isUsed: false, unknownNames: [] },
+    usesAmbiguousDeclarations: false,
     mayBeRewritten: false,
     onlySetsConstants: false,
     onlySelectsLiterals: false,

@@ -30,7 +30,9 @@ it.each([
   [`select cursor_to_xml('c', 1, true, true, '')`, true],
   ['fetch d', false],
   ['update t set i = 1', false],
-])('whether %s may use the cursor c', (sql, expected) => expect(mayUseCursor(classify(sql), 'c')).toBe(expected));
+])('whether %s may use the cursor c', (sql, expected) =>
+  expect(mayUseCursor(classify(sql), 'c', false)).toBe(expected),
+);
 
 it.each([
   ['declare c no scroll cursor with hold for select 1', true],

@@ -1,17 +1,16 @@
-// Finds out whether a query reads or writes the rows of unlogged relations. Those rows are gone after a failover or a
-// crash, so a session that has used them cannot continue.
+// Finds what a query reaches through the objects that it names: the rows of unlogged relations, which a primary loses
+// when it crashes or is replaced, and functions with ambiguous declarations.
 
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import type { CatalogLookup } from '../catalog/database-facts.ts';
 import type { TransitiveEffects } from '../catalog/dependency-closure.ts';
-import type { UnloggedDataUse } from '../statement/parsed-query.ts';
+import type { ParsedQuery, UnloggedDataUse } from '../statement/parsed-query.ts';
 import { getListField, getRecordField, getTextField, unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseNode, ParseTree } from '../syntax/parser.ts';
 import { getDoBlockSource } from './classify-statement.ts';
 import { collectReferences } from './collect-references.ts';
 
 export const NO_UNLOGGED_DATA: UnloggedDataUse = { isUsed: false, unknownNames: [] };
-const USES_UNLOGGED_DATA: UnloggedDataUse = { isUsed: true, unknownNames: [] };
 
 /** The statements that read or write rows. Other statements, such as DROP or VACUUM, do not depend on the rows. */
 const STATEMENTS_THAT_USE_ROWS: ReadonlySet<string> = new Set([
@@ -28,13 +27,17 @@ const STATEMENTS_THAT_USE_ROWS: ReadonlySet<string> = new Set([
 ]);
 
 /** Follows the query's relations and functions through views, triggers, rules, partitions and foreign keys. */
-export function findUnloggedDataUse(tree: ParseTree, catalog: CatalogLookup): UnloggedDataUse {
+export function findReachedObjects(
+  tree: ParseTree,
+  catalog: CatalogLookup,
+): Pick<ParsedQuery, 'unloggedData' | 'usesAmbiguousDeclarations'> {
+  let isUsed = false;
   const reached: (TransitiveEffects | null)[] = [];
   const unknownNames = new Set<string>();
   for (const { stmt } of tree.stmts ?? []) {
     const node = unwrapNode(stmt);
     if (!node) continue;
-    if (movesRowsIntoUnloggedTable(node.fields)) return USES_UNLOGGED_DATA;
+    if (movesRowsIntoUnloggedTable(node.fields)) isUsed = true;
     if (node.type === 'DoStmt') reached.push(catalog.getCodeBlockEffects(getDoBlockSource(node.fields)));
     if (!STATEMENTS_THAT_USE_ROWS.has(node.type)) continue;
     const references = collectReferences(node.fields);
@@ -43,7 +46,7 @@ export function findUnloggedDataUse(tree: ParseTree, catalog: CatalogLookup): Un
       const { schema, name } = relation;
       const effects = catalog.getRelationEffects(schema, name);
       if (effects === null && !cteNames.has(name)) unknownNames.add(schema === null ? name : `${schema}.${name}`);
-      if (effects?.writeUsesUnloggedData && writtenRelations.includes(relation)) return USES_UNLOGGED_DATA;
+      if (effects?.writeUsesUnloggedData && writtenRelations.includes(relation)) isUsed = true;
       reached.push(effects);
     }
     for (const { schema, name } of calls) {
@@ -53,8 +56,11 @@ export function findUnloggedDataUse(tree: ParseTree, catalog: CatalogLookup): Un
     }
     for (const name of operators.keys()) reached.push(catalog.getOperatorEffects(name, references));
   }
-  if (reached.some(effects => effects?.usesUnloggedData)) return USES_UNLOGGED_DATA;
-  return unknownNames.size === 0 ? NO_UNLOGGED_DATA : { isUsed: false, unknownNames: [...unknownNames] };
+  if (reached.some(effects => effects?.usesUnloggedData)) isUsed = true;
+  return {
+    unloggedData: { isUsed, unknownNames: isUsed ? [] : [...unknownNames] },
+    usesAmbiguousDeclarations: reached.some(effects => effects?.usesAmbiguousDeclarations),
+  };
 }
 
 /** Returns true for CREATE UNLOGGED TABLE … AS, SELECT … INTO UNLOGGED and ALTER TABLE … SET UNLOGGED. */
