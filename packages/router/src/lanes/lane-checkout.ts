@@ -20,10 +20,14 @@ import type { CheckoutWish } from '../pool/pool.ts';
 /** Stands for any read on a lane. Such a read calls no sequence function, so no sequence state is discarded for it. */
 const ANY_LANE_READ: CheckoutRequest = {
   runsQueries: true,
+  mayWrite: false,
+  isComplete: true,
   runsUnknownSql: false,
   readsSequenceState: false,
   readsSettings: true,
   keepsConnection: false,
+  mayChangeSearchPath: false,
+  usesAmbiguousDeclarations: false,
   createsFirstTemporaryObject: false,
   definedSettingNames: [],
   isSetup: false,

@@ -266,8 +266,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     this.#hasSequenceAffinity = true;
   }
 
-  get clientsUseCurrval(): boolean {
-    return this.#hasSequenceAffinity;
+  get keepsSequenceCaches(): boolean {
+    return this.key.user.defaults.hasCachedSequences && !this.#hasSequenceAffinity;
   }
 
   /** Returns the idle connections that a checkout may take without queueing. */

@@ -4,7 +4,6 @@ import {
   type CheckoutDecision,
   type CheckoutRequest,
   decideCheckout,
-  findPermanentLeftover,
   type ResetStep,
   routeReason,
 } from '@understudy/core/routing';
@@ -13,6 +12,7 @@ import { reapplySettings, runResetStep } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
+import { leftoverOfOtherClientError } from '../errors.ts';
 import { RESERVED_NAME_SQLSTATE } from '../frontend/in-flight-queue.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { CheckoutWish } from '../pool/pool.ts';
@@ -21,7 +21,7 @@ import { describeRequestForCheckout, describeSessionForCheckout } from '../state
 import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
 import { getSetTransactionBeforeFirstQuery } from './transaction-modes.ts';
 
-type Components = SessionComponents<'catalog' | 'state' | 'backends'>;
+type Components = SessionComponents<'catalog' | 'state' | 'responder' | 'backends'>;
 
 /** A connection that this many transactions had to leave is closed, because few clients use its setting names. */
 const MAX_RESTARTS = 200;
@@ -42,7 +42,7 @@ export class SessionCheckout {
     const facts = describeRequestForCheckout(request, state, true);
     const mayWriteLater = state.status !== 'I' && state.isTransactionWritable;
     return {
-      accepts: connection => findPermanentLeftover(connection, session, facts, catalog.lookup.snapshot) === null,
+      accepts: connection => decideCheckout(connection, session, facts, catalog.lookup.snapshot).kind !== 'replace',
       prefersNew: role === 'primary',
       isFallbackRead:
         role === 'primary' &&
@@ -58,6 +58,7 @@ export class SessionCheckout {
    */
   canPipeline(request: ClientRequest, connection: BackendConnection, status: TransactionStatus): boolean {
     const { state, backends, catalog } = this.#components;
+    if (status === 'I' && this.#needsLoginSettings(request)) return false;
     const session = { ...describeSessionForCheckout(state, backends), status, hasBackendTransaction: status !== 'I' };
     // The in-flight requests may make it impossible to restart the transaction.
     const facts = { ...describeRequestForCheckout(request, state, true), isSetup: false };
@@ -70,11 +71,23 @@ export class SessionCheckout {
    * connection or none. Rejects with `StatementRefused` if the server refuses the step.
    */
   prepare(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
-    const { state } = this.#components;
+    const { state, backends, responder } = this.#components;
     const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
     const decision = this.#decide(connection, describeRequestForCheckout(request, state, setTransactionSql !== null));
     if (decision.kind === 'use') return null;
     if (decision.kind === 'replace') return this.#giveBack(connection);
+    if (decision.kind === 'refuse')
+      return responder.abortBackendTransaction(request).then(() => {
+        throw new StatementRefused(leftoverOfOtherClientError(decision.leftover).fields);
+      });
+    if (decision.step.kind === 'discard-sequences') {
+      if (decision.step.isRead) connection.pool?.recordCurrvalUse();
+      if (!state.hasBackendTransaction) {
+        connection.prependQuery('DISCARD SEQUENCES');
+        connection.record({ kind: 'discard-sequences', session: backends });
+        return null;
+      }
+    }
     return this.#reset(connection, decision.step, setTransactionSql).catch((error: Error) => {
       // The request has not been sent yet, so another connection or the next primary can run it.
       if (connection.isLost) return;
@@ -163,6 +176,11 @@ export class SessionCheckout {
    * restore them.
    */
   switchLoginSettingsIfRequestMayReset(request: ClientRequest): void {
+    const { backends, state } = this.#components;
+    if (this.#needsLoginSettings(request)) backends.switchLoginSettings(state.settings.startupSettings);
+  }
+
+  #needsLoginSettings(request: ClientRequest): boolean {
     const { catalog, backends, state } = this.#components;
     const { startupSettings } = state.settings;
     if (
@@ -171,8 +189,8 @@ export class SessionCheckout {
       state.pins.isPinned ||
       backends.user.connectionSharing !== 'shared'
     )
-      return;
-    if (
+      return false;
+    return (
       mayLackPrivilegeToRestoreSettings(request, state.settings) ||
       mayResetStartupSettingsIndirectly(
         request,
@@ -180,7 +198,6 @@ export class SessionCheckout {
         catalog.lookup.snapshot?.resetSettingNames,
         startupSettings,
       )
-    )
-      backends.switchLoginSettings(startupSettings);
+    );
   }
 }

@@ -15,7 +15,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { transactionReplayFailedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import { forceTransactionIntoFailedState } from '../recovery/replay.ts';
+import { fetchSnapshot, forceTransactionIntoFailedState } from '../recovery/replay.ts';
 import { type ClientRequest, onlyFetchesFromPortals, referencedStatements } from '../requests/client-request.ts';
 import { isPlainReadRequest } from '../requests/leading-requests.ts';
 import { mayFetchFromPortalLater } from '../requests/portals.ts';
@@ -132,7 +132,7 @@ export class ReplicaTransactionDispatcher {
       );
       return 'dispatched';
     }
-    transaction.becomeDetached();
+    transaction.becomeDetached(state.mustKeepSnapshot ? fetchSnapshot(from) : null);
     request.progress.recordAttempt({ kind: 'needs-primary', reason });
     context.stats.countRetry('moved');
     this.#auditor.rollBackAbandonedTransaction(from);

@@ -2,8 +2,14 @@
 
 import type { CheckoutRequest, CheckoutSession, SessionIdentity } from '@understudy/core/routing';
 import type { SessionEffect, Statement, StatementCacheEntry } from '@understudy/core/sql';
-import { type ClientRequest, getSideEffectsOfCalledCode } from '../requests/client-request.ts';
+import {
+  type ClientRequest,
+  getSideEffectsOfCalledCode,
+  mayWrite,
+  mayWriteDespiteClassification,
+} from '../requests/client-request.ts';
 import { isPlainEndRequest, isSetupRequest } from '../requests/leading-requests.ts';
+import { changesNameResolution, hasSideEffects } from '../requests/send-request.ts';
 import { pinsSessionToBackend } from './pins.ts';
 import type { SessionState } from './session-state.ts';
 
@@ -43,6 +49,8 @@ export function describeRequestForCheckout(
   const sideEffects = getSideEffectsOfCalledCode(request);
   return {
     runsQueries: statements.some(isQuery),
+    mayWrite: mayWrite(request) || mayWriteDespiteClassification(request),
+    isComplete: request.complete,
     runsUnknownSql: sideEffects === 'state' || sideEffects === 'unknown',
     readsSequenceState: effects.some(readsSequenceState),
     readsSettings: texts.some(readsSettings),
@@ -50,6 +58,8 @@ export function describeRequestForCheckout(
       effects.some(pinsSessionToBackend) ||
       statements.some(isTransactionControl) ||
       cursors.findUsedBy(request).length > 0,
+    mayChangeSearchPath: effects.some(changesNameResolution) || texts.some(hasSideEffects),
+    usesAmbiguousDeclarations: texts.some(({ parsed }) => parsed.usesAmbiguousDeclarations),
     createsFirstTemporaryObject:
       effects.some(({ kind }) => kind === 'temporary-object') && !pins.has('temporary objects'),
     definedSettingNames: customSettingNamesDefinedBy(effects),

@@ -22,8 +22,8 @@ import {
 } from './classify-statement.ts';
 import { collectReferences } from './collect-references.ts';
 import { onlySelectsLiterals, onlySetsConstants } from './constant-settings.ts';
+import { findReachedObjects, NO_UNLOGGED_DATA } from './reached-objects.ts';
 import { findTemporaryFunction } from './temporary-function.ts';
-import { findUnloggedDataUse, NO_UNLOGGED_DATA } from './unlogged-data.ts';
 
 /**
  * Classifies all statements of one query. The statements run on the same server, so the query goes to the primary if
@@ -53,8 +53,8 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
       'nothing',
     ),
     dependsOnTime: classified.some(classification => classification.dependsOnTime === true),
-    unloggedData: findUnloggedDataUse(tree, context.facts),
     referencedNames: findReferencedNames(nodes.filter((_, i) => takesSnapshot(statements[i]!))),
+    ...findReachedObjects(tree, context.facts),
     mayBeRewritten: classified.some(classification => classification.mayBeRewritten === true),
     onlySetsConstants: onlySetsConstants(tree),
     onlySelectsLiterals: onlySelectsLiterals(tree),
@@ -112,6 +112,7 @@ export function buildFallbackClassification(
     dependsOnTime: false,
     unloggedData: NO_UNLOGGED_DATA,
     referencedNames: findReferencedNames([]),
+    usesAmbiguousDeclarations: false,
     mayBeRewritten: true,
     onlySetsConstants: false,
     onlySelectsLiterals: false,

@@ -186,6 +186,7 @@ describe('StatementCache', () => {
     isShareable: false,
     referencedNames: { relations: [], functions: [], operators: [] },
     unloggedData: { isUsed: false, unknownNames: [] },
+    usesAmbiguousDeclarations: false,
     mayBeRewritten: false,
     onlySetsConstants: false,
     onlySelectsLiterals: false,
