@@ -20,6 +20,7 @@ const PROGRAMS = {
     idle: ['bench/idle/main.ts', 'CPU time and memory of an idle cluster'],
     interruptions: ['bench/machines/interruptions.ts', 'network interruptions under each failover profile'],
     machines: ['bench/machines/main.ts', 'failover across machines beside Patroni'],
+    migrations: ['bench/migrations.ts', 'a migration under readers and a pg_restore, beside a direct connection'],
     poolers: ['bench/main.ts', 'single statements, large results and logins beside other poolers'],
     routing: ['bench/micro/routing.ts', 'the cost of routing one statement'],
     stall: ['bench/stalled-replica.ts', 'reads while one of two replicas stalls, beside a cluster with one replica'],

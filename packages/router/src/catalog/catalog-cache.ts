@@ -34,6 +34,14 @@ export class CatalogCache {
     return this.#poller.isStale;
   }
 
+  get mayLackStatefulCode(): boolean {
+    return this.#poller.mayLackStatefulCode;
+  }
+
+  keepPolling(): void {
+    this.#poller.keepPolling();
+  }
+
   recordUse(unknownNames: readonly string[]): boolean {
     return this.#poller.recordUse(unknownNames);
   }

@@ -1,7 +1,7 @@
 // Keeps an in-memory copy of one database's catalog up to date. The SQL classifier uses the copy to find out whether a
 // statement can write through a function, view or other object.
 //
-// A loop polls a fingerprint of the catalog, at once if the router has seen DDL, and reads the parts that have changed.
+// A loop polls a fingerprint of the catalog, sooner if the router has seen DDL, and reads the parts that have changed.
 // The loop stops when the database is no longer used.
 
 import { performance } from 'node:perf_hooks';
@@ -12,6 +12,7 @@ import {
   PREPARE_CATALOG_POLLS_SQL,
   READ_CATALOG_ACTIVITY_SQL,
   readCatalogChanges,
+  type SchemaChange,
 } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
@@ -20,6 +21,8 @@ import { ResultTypeCheck } from './result-type-check.ts';
 
 /** Schema changes that bypass the router are detected within this interval. */
 const POLL_INTERVAL_MS = 1_000;
+/** Minor changes that no statement needs yet are read when there has been none for this long. */
+const DDL_QUIET_MS = 100;
 /**
  * The pause between polls is at least this many times the duration of a poll, which limits the load from a large
  * catalog.
@@ -87,6 +90,10 @@ export class CatalogPoller {
   #pollingSinceMs = 0;
   /** Number of changes to plain tables that this router has seen, and that no finished poll has covered. */
   #unreadTableChanges = 0;
+  /** The same for `stateless` changes. */
+  #unreadStatelessChanges = 0;
+  /** Runs while the poll for such changes is postponed. */
+  #postponement: NodeJS.Timeout | null = null;
   /**
    * True if polling is suspended because of {@link disconnect} or because the database was dropped. The next statement
    * in the database resumes polling.
@@ -113,6 +120,11 @@ export class CatalogPoller {
 
   /** True if the copy may not match the database's current catalog. */
   get isStale(): boolean {
+    return this.mayLackStatefulCode || this.#unreadStatelessChanges > 0;
+  }
+
+  /** True if the copy is too stale even to classify DDL as stateless. */
+  get mayLackStatefulCode(): boolean {
     return this.#needsPoll || this.#handledInvalidations !== this.#invalidations;
   }
 
@@ -139,18 +151,24 @@ export class CatalogPoller {
    * looked up. Always returns false if the last poll failed.
    */
   recordUse(unknownNames: readonly string[]): boolean {
-    this.#wasUsedSinceLastPoll = true;
-    this.#isPollingSuspended = false;
-    if (!this.#isPolling && !this.#stopped) {
-      this.#needsPoll = true;
-      void this.#pollLoop();
-    }
+    this.keepPolling();
+    this.#endPostponement();
     const mayLoad = this.#failingSinceMs === null && !this.#stopped;
     if (unknownNames.length === 0) return this.isStale && mayLoad;
     const requested = unknownNames.filter(name => !this.#lookedUpNames.has(name));
     for (const name of requested) if (this.#requestedNames.size < MAX_MISSING_NAMES) this.#requestedNames.add(name);
     if (requested.length > 0) this.#interruptSleep?.();
     return (this.isStale || requested.length > 0) && mayLoad;
+  }
+
+  /** Like {@link recordUse}, for a statement that does not depend on minor changes. */
+  keepPolling(): void {
+    this.#wasUsedSinceLastPoll = true;
+    this.#isPollingSuspended = false;
+    if (!this.#isPolling && !this.#stopped) {
+      this.#needsPoll = true;
+      void this.#pollLoop();
+    }
   }
 
   /**
@@ -222,10 +240,18 @@ export class CatalogPoller {
     this.#interruptSleep?.();
   }
 
-  /** Like {@link invalidate}, for a change after which the copy stays safe to use until it has been read. */
-  recordTableChange(): void {
-    this.#unreadTableChanges += 1;
+  /** Like {@link invalidate}, but the poll waits for a statement that needs it, or for the end of a run of DDL. */
+  recordMinorChange(change: Exclude<SchemaChange, 'any'>): void {
+    if (change === 'plain-tables') this.#unreadTableChanges += 1;
+    else this.#unreadStatelessChanges += 1;
     this.#lookedUpNames.clear();
+    (this.#postponement ??= setTimeout(() => this.#endPostponement(), DDL_QUIET_MS).unref()).refresh();
+  }
+
+  #endPostponement(): void {
+    if (this.#postponement === null) return;
+    clearTimeout(this.#postponement);
+    this.#postponement = null;
     this.#interruptSleep?.();
   }
 
@@ -330,16 +356,19 @@ export class CatalogPoller {
 
   async #poll(connection: BackendConnection): Promise<void> {
     const [invalidations, tableChanges] = [this.#invalidations, this.#unreadTableChanges];
+    const statelessChanges = this.#unreadStatelessChanges;
     const beganAtMs = performance.now();
     const requested = [...this.#requestedNames];
     const activity = await this.#queryValue(connection, READ_CATALOG_ACTIVITY_SQL);
     const hasChanged = (activity === null || activity !== this.#lastActivity) && (await this.#readChanges(connection));
     // The fingerprint does not cover the types of columns, so any DDL counts here.
-    this.#resultTypes.isOutdated ||= hasChanged || tableChanges > 0 || invalidations !== this.#handledInvalidations;
+    this.#resultTypes.isOutdated ||=
+      hasChanged || tableChanges + statelessChanges > 0 || invalidations !== this.#handledInvalidations;
     await this.#withTimeout(connection, this.#resultTypes.runIfQuick(connection));
     this.#lastActivity = activity;
     if (activity !== null) this.#primaryPolledAtMs = beganAtMs;
     this.#unreadTableChanges -= tableChanges;
+    this.#unreadStatelessChanges -= statelessChanges;
     this.#markLookedUp(requested, beganAtMs);
     this.#handledInvalidations = invalidations;
     this.#needsPoll = false;
@@ -410,7 +439,8 @@ export class CatalogPoller {
   /** Waits until the next poll is due, which is sooner if statements are waiting. */
   async #pause(): Promise<void> {
     if (this.#failingSinceMs !== null) return await this.#sleep(POLL_INTERVAL_MS, 'uninterruptible');
-    if (!this.#isPollUrgent && this.#unreadTableChanges === 0)
+    const isPostponed = this.#postponement !== null && !this.mayLackStatefulCode && this.#loadWaiters.size === 0;
+    if (isPostponed || (!this.#isPollUrgent && this.#unreadTableChanges === 0))
       await this.#sleep(Math.max(POLL_INTERVAL_MS, POLL_BACKOFF_FACTOR * this.#scanDurationMs), 'interruptible');
     const backoffMs = this.#nextPollAtMs - performance.now();
     if (backoffMs > 0) await this.#sleep(backoffMs, 'uninterruptible');

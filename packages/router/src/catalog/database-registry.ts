@@ -166,13 +166,13 @@ export class DatabaseRegistry {
     return caches;
   }
 
-  /** Records a schema change. After `any` change, the database's statements run on the primary until it is read. */
+  /** Records a schema change. Unless it is `plain-tables`, reads run on the primary until it has been loaded. */
   onSchemaChange(name: string, change: SchemaChange): void {
     const database = this.#databases.get(name);
     if (database === undefined) return;
     invalidateStatements(database.schemaVersions);
-    if (change === 'plain-tables') database.poller.recordTableChange();
-    else database.poller.invalidate();
+    if (change === 'any') database.poller.invalidate();
+    else database.poller.recordMinorChange(change);
   }
 
   /**

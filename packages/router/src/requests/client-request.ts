@@ -7,6 +7,7 @@ import {
   getSoleTransactionControl,
   getTransactionEndCommand,
   isQueryReplayable,
+  isStatelessDdl,
   mayChangeSearchPath,
   mayDependOnSearchPath,
   NO_HINTS,
@@ -366,6 +367,12 @@ export function isOnlySetOrShow({ complete, texts }: ClientRequest): boolean {
       ? SET_OR_RESET_EFFECTS.has(statement.effect.kind)
       : statement.kind === 'utility' && statement.reason.code === 'show';
   return complete && texts.length > 0 && texts.every(text => text.parsed.statements.every(isSetOrShow));
+}
+
+/** Returns true if the request consists only of transaction control and of DDL that involves no stateful code. */
+export function isOnlyStatelessDdlOrControl({ complete, runsUnknownSql, texts }: ClientRequest): boolean {
+  const matches = (statement: Statement): boolean => statement.kind === 'transaction' || isStatelessDdl(statement);
+  return complete && !runsUnknownSql && texts.length > 0 && texts.every(text => text.parsed.statements.every(matches));
 }
 
 /** Returns the replicas that can run the request, or null unless it only sets up or cleans a session. */

@@ -16,6 +16,7 @@ import {
   type ClientRequest,
   getUnresolvedCatalogNames,
   isOnlySetOrShow,
+  isOnlyStatelessDdlOrControl,
   isSyntacticallyRead,
   reclassifyRequest,
 } from '../requests/client-request.ts';
@@ -197,9 +198,14 @@ export class RequestDispatcher {
    */
   #loadCatalogNamesAndWaitIfRead(request: ClientRequest): Promise<void> | null {
     const { context, catalog, inFlight } = this.#components;
+    if (isOnlySetOrShow(request) || isOnlyStatelessDdlOrControl(request)) {
+      catalog.keepPolling();
+      request.progress.recordCatalogState({ isStale: catalog.mayLackStatefulCode && !isOnlySetOrShow(request) });
+      return null;
+    }
     const names = getUnresolvedCatalogNames(request);
     const isLoading = catalog.recordUse(names);
-    request.progress.recordCatalogState({ isStale: catalog.isStale && !isOnlySetOrShow(request) });
+    request.progress.recordCatalogState({ isStale: catalog.isStale });
     if (
       !isLoading ||
       inFlight.size > 0 ||

@@ -19,8 +19,10 @@ import {
   getSoleTransactionControl,
   isChained,
   isEndOfTransaction,
+  isStatelessDdl,
   type SessionEffect,
   type SideEffectLevel,
+  type Statement,
   type TransactionModes,
   UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
@@ -114,6 +116,8 @@ class State {
   transaction: OpenTransaction | null = null;
   /** True if the open transaction has left state on its replica connection that no other session may see. */
   #isReplicaConnectionDirty = false;
+  /** True if the latest transaction may have changed the search path. */
+  #hasSetSearchPath = false;
   /** When the session last ran user code, which may have included DDL (monotonic clock). */
   #lastPossibleDdlAtMs = Number.NEGATIVE_INFINITY;
   /** True if the open transaction has run a request that is classified as possibly writing. */
@@ -179,6 +183,7 @@ class State {
     const hadFailed = this.status === 'E';
     if (control?.kind === 'begin') {
       this.transaction = createTransaction(control.modes, getHints(request));
+      this.#hasSetSearchPath = false;
       this.status = 'T';
     } else if (modes !== null) this.transaction?.applySetTransaction(modes);
     else if (request.statements.some(isChained)) {
@@ -387,10 +392,14 @@ class State {
       this.pins.add(isPermanent ? 'state of an extension' : 'settings that cannot be known');
     }
     // Query the backend's session state after the transaction if functions may have changed that state. Also query it
-    // if a pinned session may have lost its pin: DDL can drop temporary objects, and user code can release locks.
+    // if DDL may have created or dropped temporary objects, or user code may have released a pinned session's locks.
     this.pins.needsAudit ||=
       sideEffects !== 'nothing' ||
-      (this.pins.isPinned && request.statements.some(s => s.reason.code === 'ddl' || runsUserCode(s)));
+      request.statements.some(statement =>
+        statement.reason.code === 'ddl'
+          ? this.#mayDdlChangePins(statement)
+          : this.pins.isPinned && runsUserCode(statement),
+      );
     if (status !== 'I' && !request.statements.some(isEndOfTransaction)) return false;
     this.pins.recordTransactionEnd('unknown');
     const committed =
@@ -404,10 +413,18 @@ class State {
     return committed;
   }
 
+  #mayDdlChangePins(statement: Statement): boolean {
+    // With pg_temp first in the search path, every object created without a schema is temporary.
+    if (this.#hasSetSearchPath || this.settings.current.values.get('search_path')?.includes('pg_temp')) return true;
+    return isStatelessDdl(statement) ? this.pins.has('temporary objects') : this.pins.isPinned;
+  }
+
   /** Updates the session after a request has completed on any server. Returns the request's effects on the session. */
   #applyCompletedRequest(inFlight: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
     const { request, failed } = inFlight;
     const mayHaveRolledBack = failed || this.status === 'E' || request.statements.some(isRollbackOrRollbackTo);
+    if (this.status === 'I') this.#hasSetSearchPath = false;
+    this.#hasSetSearchPath ||= request.effects.some(setsSearchPath);
     this.transaction = updateTransaction(this, inFlight, status);
     this.status = status;
     // If the request failed, first apply the statements that completed before the error.
@@ -585,6 +602,9 @@ class State {
     };
   }
 }
+
+const setsSearchPath = (effect: SessionEffect): boolean =>
+  (effect.kind === 'set' || effect.kind === 'set-config') && (effect.name ?? 'search_path') === 'search_path';
 
 const isRepeatableSettingChange = (request: ClientRequest): boolean =>
   request.complete &&

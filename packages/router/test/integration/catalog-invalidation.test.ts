@@ -1,3 +1,4 @@
+import { readFileSync } from 'node:fs';
 import { CatalogIndex, PREPARE_CATALOG_POLLS_SQL, readCatalogChanges } from '@understudy/core/sql';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -271,4 +272,74 @@ test('a schema change that another session commits with COMMIT PREPARED takes ef
   expect((await c.query("SELECT current_setting('work_mem') AS set, txid_current()")).rows).toMatchObject([
     { set: '7MB' },
   ]);
+});
+
+describe('a run of DDL', () => {
+  const connect = async (): Promise<pg.Client> => {
+    const c = await connectClient(fixture, { database: 'migrated' });
+    await eventually(async () => (await c.query('SELECT 1')) && (await lastRoute(c)).startsWith('n2'), 'the catalog');
+    return c;
+  };
+
+  beforeAll(async () => {
+    await sql(fixture.primary, 'CREATE DATABASE migrated');
+    await sql(fixture.primary, "ALTER DATABASE migrated SET log_statement = 'all'");
+    await (await connect()).query(`CREATE TABLE filled AS SELECT 1 AS i;
+      CREATE FUNCTION stateful() RETURNS text LANGUAGE sql AS $$ SELECT set_config('work_mem', '7MB', false) $$`);
+  });
+
+  test('causes no audit and few other statements on the primary, also under an advisory lock', async () => {
+    const c = await connect();
+    await c.query('SELECT pg_advisory_lock(1)');
+    const statements = Array.from({ length: 30 }, (_, i) => [
+      `CREATE TYPE e${i} AS ENUM ('a')`,
+      `CREATE TABLE t${i} (id serial, parent int, e e${i} DEFAULT 'a')`,
+      `ALTER TABLE t${i} OWNER TO migrator`,
+      `CREATE FUNCTION f${i}() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.id := abs(NEW.id); RETURN NEW; END'`,
+      `CREATE TRIGGER f BEFORE INSERT ON t${i} FOR EACH ROW EXECUTE FUNCTION f${i}()`,
+      'BEGIN',
+      `CREATE UNIQUE INDEX ON t${i} (id)`,
+      `ALTER TABLE t${i} ADD FOREIGN KEY (parent) REFERENCES t${i} (id)`,
+      'COMMIT',
+      `CREATE VIEW v${i} AS TABLE t${i}`,
+    ]).flat();
+    for (const statement of statements) await c.query(statement);
+    const log = readFileSync(fixture.primary.spec.paths.logFile, 'utf8').split('CREATE TYPE e0')[1]!;
+    expect(log.match(/pg_lock_status/g)).toBeNull();
+    // Each COMMIT needs the transaction's ID, and the regular polls continue.
+    expect(log.match(/@migrated LOG: +(statement|execute)/g)?.length).toBeLessThan(1.5 * statements.length);
+    await c.query('TABLE v29');
+    expect(await lastRoute(c)).toMatch(/^n2/);
+  });
+
+  test.each([
+    ['a known function', 'ALTER TABLE filled ADD a text DEFAULT stateful()'],
+    [
+      'a new function',
+      "CREATE FUNCTION wrapper() RETURNS text LANGUAGE sql AS 'SELECT stateful()'",
+      'ALTER TABLE filled ADD b text DEFAULT wrapper()',
+    ],
+    ['a new domain', "CREATE DOMAIN d AS int CHECK (stateful() > '')", 'ALTER TABLE filled ADD c d DEFAULT 1'],
+    [
+      'a constraint',
+      "ALTER TABLE filled ADD CONSTRAINT k CHECK (stateful() > '') NOT VALID",
+      'ALTER TABLE filled VALIDATE CONSTRAINT k',
+    ],
+  ])('keeps a setting that it changes through %s in its session', async (name, ...statements) => {
+    const [c, other] = [await connect(), await connect()];
+    for (const statement of [`CREATE SEQUENCE "${name}"`, ...statements]) await c.query(statement);
+    const show = "SELECT current_setting('work_mem') AS value, txid_current()";
+    expect((await other.query(show)).rows[0].value).not.toBe('7MB');
+    expect((await c.query(show)).rows[0].value).toBe('7MB');
+  });
+
+  test.each([
+    ['SET search_path = pg_temp', 'CREATE TABLE mine ()'],
+    ['BEGIN', 'SET LOCAL search_path = pg_temp', 'CREATE TABLE mine ()', 'COMMIT'],
+  ])('keeps a table that the search path makes temporary in its session: %s', async (...statements) => {
+    const [c, other] = [await connect(), await connect()];
+    for (const statement of statements) await c.query(statement);
+    await expect(other.query('DROP TABLE mine')).rejects.toThrow('does not exist');
+    await c.query('DROP TABLE mine');
+  });
 });

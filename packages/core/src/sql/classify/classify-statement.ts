@@ -35,7 +35,7 @@ import {
   isTemporaryRelation,
   type StatementReferences,
 } from './collect-references.ts';
-import { getDdlSideEffects } from './ddl-side-effects.ts';
+import { getDdlSideEffects, involvesOnlyStatelessObjects } from './ddl-side-effects.ts';
 import { getSessionEffectOfCall } from './function-effects.ts';
 import { isPlainTableDdl } from './plain-table-ddl.ts';
 import { type ReferencedObjectEffects, resolveReferencedObjectEffects } from './resolve-references.ts';
@@ -134,6 +134,20 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
   if (type === 'DeallocateStmt') return classified;
   if (type === 'PrepareStmt')
     return { ...classified, effects: [...classified.effects, ...getPrepareStatementEffects(fields, context)] };
+  const { statement } = classified;
+  if (
+    statement.kind === 'write' &&
+    statement.reason.code === 'ddl' &&
+    involvesOnlyStatelessObjects(type, fields, facts)
+  ) {
+    const { effects, functions, sideEffects } = classifyCalls(collectReferences(fields), context);
+    if (effects.length === 0 && sideEffects === 'nothing')
+      return {
+        ...classified,
+        statement: { ...statement, isStatelessDdl: true },
+        functions: type === 'AlterTableStmt' ? functions : [],
+      };
+  }
   // ALTER TABLE and EXECUTE both evaluate expressions, which may call functions. ALTER TABLE evaluates a new default
   // for the existing rows, and EXECUTE evaluates its arguments.
   if (type === 'AlterTableStmt' || type === 'ExecuteStmt') {
@@ -148,7 +162,7 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
       ),
     };
   }
-  switch (classified.statement.reason.code) {
+  switch (statement.reason.code) {
     case 'do-block': {
       const source = getDoBlockSource(fields);
       // A DO block is not in the catalog, so its body is analyzed here to find the settings that the block changes.

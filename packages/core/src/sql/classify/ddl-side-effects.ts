@@ -3,7 +3,7 @@
 
 import type { CatalogLookup } from '../catalog/database-facts.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
-import { getListField, isRecord } from '../syntax/parse-tree.ts';
+import { getListField, getStringNodeValue, isRecord, unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
 
 /**
@@ -20,8 +20,52 @@ export function getDdlSideEffects(type: string, fields: ParseNode, facts: Catalo
     (type === 'TruncateStmt' && fields['behavior'] === 'DROP_CASCADE')
   )
     return worst;
+  return maxSideEffectLevel('state', getSideEffectsOfNamedObjects(type, collectStrings(fields), facts));
+}
+
+/** Commands that run, and attach to other objects, only the code of the objects that they name. */
+const SELF_CONTAINED_COMMANDS: ReadonlySet<string> = new Set(
+  `AlterDefaultPrivilegesStmt AlterEnumStmt AlterOwnerStmt AlterSeqStmt AlterTableStmt CommentStmt CreateEnumStmt
+   CreateFunctionStmt CreatePolicyStmt CreateSchemaStmt CreateSeqStmt CreateStatsStmt CreateStmt CreateTrigStmt DropStmt
+   GrantStmt IndexStmt RenameStmt ViewStmt`.split(/\s+/),
+);
+
+/**
+ * Returns true if neither an event trigger nor an object that the command names has side effects. The caller checks the
+ * calls of built-in and unknown functions.
+ *
+ * Such a command creates only objects without side effects. The answer for the next command therefore stays right,
+ * although the cached catalog lacks those objects.
+ */
+export function involvesOnlyStatelessObjects(type: string, fields: ParseNode, facts: CatalogLookup): boolean {
+  if (!SELF_CONTAINED_COMMANDS.has(type) || fields['renameType'] === 'OBJECT_SCHEMA') return false;
+  const strings = collectStrings(fields);
+  if ([...strings].some(text => text.includes('pg_temp'))) return false;
+  if (type === 'CreateFunctionStmt' && !isNewStatelessFunction(fields, facts)) return false;
+  return getSideEffectsOfNamedObjects(type, strings, facts) === 'nothing';
+}
+
+/** The validators of other languages load libraries or run code, and a SET clause can define a custom setting. */
+function isNewStatelessFunction(fields: ParseNode, facts: CatalogLookup): boolean {
+  const name = getStringNodeValue(getListField(fields, 'funcname').at(-1)) ?? '';
+  if (facts.getFunctionEffects({ schema: null, name }) !== null && fields['replace'] === true) return false;
+  return getListField(fields, 'options').every(node => {
+    const option = unwrapNode(node)?.fields ?? {};
+    const values = [...collectStrings(option)];
+    switch (option['defname']) {
+      case 'language':
+        return values[0] === 'sql' || values[0] === 'plpgsql';
+      case 'as':
+        return values.every(body => facts.getCodeBlockEffects(body).sideEffects === 'nothing');
+      default:
+        return option['defname'] !== 'set';
+    }
+  });
+}
+
+function getSideEffectsOfNamedObjects(type: string, strings: Iterable<string>, facts: CatalogLookup): SideEffectLevel {
   const levels = [facts.ddlSideEffects, facts.implicitCastEffects.sideEffects];
-  for (const text of collectStrings(fields))
+  for (const text of strings)
     levels.push(
       facts.getFunctionEffects({ schema: null, name: text })?.sideEffects ?? 'nothing',
       facts.getRelationEffects(null, text)?.writeSideEffects ?? 'nothing',
@@ -30,7 +74,7 @@ export function getDdlSideEffects(type: string, fields: ParseNode, facts: Catalo
       // The session may call a new function before the router has read it.
       type === 'CreateFunctionStmt' && text.includes('(') ? facts.getCodeBlockEffects(text).sideEffects : 'nothing',
     );
-  return levels.reduce(maxSideEffectLevel, 'state');
+  return levels.reduce(maxSideEffectLevel);
 }
 
 const COLUMN_LISTS: ReadonlySet<string> = new Set(['keys', 'including', 'fk_attrs', 'pk_attrs', 'va_cols']);

@@ -113,8 +113,14 @@ export interface FunctionCall {
  */
 export type Statement =
   | { readonly kind: 'read'; readonly reason: ClassificationReason }
-  /** `isPlainTableDdl` marks DDL that leaves the cached catalog safe to use (classify/plain-table-ddl.ts). */
-  | { readonly kind: 'write'; readonly reason: ClassificationReason; readonly isPlainTableDdl?: true }
+  | {
+      readonly kind: 'write';
+      readonly reason: ClassificationReason;
+      /** Marks DDL that leaves the cached catalog safe to use (classify/plain-table-ddl.ts). */
+      readonly isPlainTableDdl?: true;
+      /** Marks DDL that neither runs nor defines code with session side effects (classify/ddl-side-effects.ts). */
+      readonly isStatelessDdl?: true;
+    }
   | { readonly kind: 'transaction'; readonly reason: ClassificationReason; readonly control: TransactionControl }
   | { readonly kind: 'session'; readonly reason: ClassificationReason; readonly effect: SessionEffect }
   | { readonly kind: 'utility'; readonly reason: ClassificationReason }

@@ -8,8 +8,14 @@ const MAX_SAVEPOINTS = 1_000;
 /** Returns true for DDL, and for DO blocks, because migrations often run DDL in them. */
 export const mayChangeCatalog = ({ reason }: Statement): boolean => reason.code === 'ddl' || reason.code === 'do-block';
 
-/** `plain-tables` means that every statement was marked `isPlainTableDdl`. */
-export type SchemaChange = 'plain-tables' | 'any';
+export const isStatelessDdl = (statement: Statement): boolean =>
+  statement.kind === 'write' && statement.isStatelessDdl === true;
+
+/**
+ * `plain-tables` means that every statement was marked `isPlainTableDdl`, and `stateless` that the others were marked
+ * `isStatelessDdl`.
+ */
+export type SchemaChange = 'plain-tables' | 'stateless' | 'any';
 
 /** How a statement made DDL visible: at once, or whenever the prepared transaction `name` is committed. */
 export type DdlOutcome =
@@ -29,8 +35,9 @@ export class PendingDdl {
    * and PREPARE TRANSACTION then roll back.
    */
   apply(statement: Statement, isAborted: boolean): DdlOutcome {
-    if (mayChangeCatalog(statement) && this.#change !== 'any')
-      this.#change = statement.kind === 'write' && statement.isPlainTableDdl ? 'plain-tables' : 'any';
+    if (statement.kind === 'write' && statement.isPlainTableDdl) this.#change ??= 'plain-tables';
+    else if (mayChangeCatalog(statement) && this.#change !== 'any')
+      this.#change = isStatelessDdl(statement) ? 'stateless' : 'any';
     if (statement.kind !== 'transaction') return NONE;
     const { control } = statement;
     switch (control.kind) {

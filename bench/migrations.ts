@@ -1,0 +1,140 @@
+// Measures DDL through the router beside a direct connection to the primary, in alternating rounds.
+//
+//     npm run bench -- migrations [--rounds 3] [--data DIR]
+//
+// It needs pgbench, and either the server's version of pg_dump on the PATH or micromamba. `--data` keeps the cluster for
+// the next run. Statements are counted in the primary's log, where a query string counts once, and so does each
+// function call of the router's probes.
+
+import { readFileSync, statSync } from 'node:fs';
+import { dirname, join, resolve } from 'node:path';
+import { performance } from 'node:perf_hooks';
+import { parseArgs } from 'node:util';
+import { ensureCondaBinaries } from '../packages/server/src/postgres/install/conda.ts';
+import { expectSuccess, run } from '../test/support/program.ts';
+import { until } from '../test/support/wait.ts';
+import { BenchCluster } from './lib/cluster.ts';
+import { median, ratioOfRounds, rotate } from './lib/stats.ts';
+import type { Endpoint } from './peers/peer.ts';
+
+const ALTERATIONS = 40;
+const READERS = 4;
+const TABLES = 200;
+/** A migration takes milliseconds, so it needs more rounds than a restore. */
+const MIGRATIONS_PER_ROUND = 3;
+
+const { values } = parseArgs({ options: { rounds: { type: 'string', default: '3' }, data: { type: 'string' } } });
+const rounds = Number(values.rounds);
+if (!Number.isInteger(rounds) || rounds < 1) throw new Error('--rounds must be a positive integer');
+
+const keptDirectory = values.data === undefined ? null : resolve(values.data);
+const cluster = await BenchCluster.start({ keptDirectory, replicas: 2, postgres: { log_statement: 'all' } });
+const dumpFile = join(cluster.directory, 'tables.dump');
+let migrationCount = 0;
+let toolDirectory = '';
+
+async function countLockWaiters(): Promise<number> {
+  let count = 0;
+  for (const server of [cluster.primary, ...cluster.replicas])
+    count += (await cluster.query(server, 'SELECT FROM pg_locks WHERE NOT granted')).length;
+  return count;
+}
+
+/** Returns the milliseconds for the statements and their commit, while readers wait for the table. */
+function migrate(server: Endpoint): Promise<readonly number[]> {
+  // A real migration's statements are new to the router.
+  const table = `orders_${migrationCount++}`;
+  return cluster.withClient(server, async client => {
+    await client.query(`CREATE TABLE ${table} AS SELECT 1 AS id`);
+    await client.query(`TABLE ${table}`);
+    await client.query('BEGIN');
+    await client.query(`LOCK ${table}`);
+    // Another commit flushes the lock's WAL record, so that the replicas take the lock too.
+    await cluster.query(cluster.primary, "SELECT pg_logical_emit_message(true, 'bench', '')");
+    await cluster.waitForReplicas();
+    const reads = Array.from({ length: READERS }, (_, i) => cluster.query(server, `SELECT id AS c${i} FROM ${table}`));
+    await until('waiting readers', async () => ((await countLockWaiters()) >= READERS ? true : null));
+    const beganAtMs = performance.now();
+    for (let i = 0; i < ALTERATIONS; i++) await client.query(`ALTER TABLE ${table} ADD c${i} int`);
+    await client.query('COMMIT');
+    const ms = performance.now() - beganAtMs;
+    await Promise.all(reads);
+    await client.query(`DROP TABLE ${table}`);
+    return [ms];
+  });
+}
+
+/** Returns '' if the programs on the PATH will do. */
+async function findToolDirectory(): Promise<string> {
+  const [shown] = await cluster.query(cluster.primary, 'SHOW server_version');
+  const major = Number.parseInt(String(shown?.['server_version']), 10);
+  const { stdout } = await run('pg_dump', ['--version']);
+  return stdout.includes(`) ${major}.`) ? '' : await ensureCondaBinaries(major, null);
+}
+
+async function runTool(program: string, { host, port, user, password }: Endpoint, ...args: string[]): Promise<void> {
+  const env = { PGHOST: host, PGPORT: String(port), PGUSER: user, PGPASSWORD: password };
+  expectSuccess(await run(join(toolDirectory, program), args, { env }));
+}
+
+/** Runs `use` with the name of a new database. */
+async function withDatabase<T>(use: (database: string) => Promise<T>): Promise<T> {
+  const database = `restored_${Date.now()}`;
+  await cluster.query(cluster.primary, `CREATE DATABASE ${database}`);
+  await cluster.waitForReplicas();
+  return await use(database).finally(() => cluster.query(cluster.router, `DROP DATABASE ${database} (FORCE)`));
+}
+
+async function createDump(database: string): Promise<void> {
+  await cluster.withClient({ ...cluster.primary, database }, async client => {
+    for (let i = 0; i < TABLES; i++)
+      await client.query(`CREATE TABLE t${i} (id serial PRIMARY KEY, parent int REFERENCES t${Math.max(0, i - 1)},
+          name text NOT NULL CHECK (name <> ''), created timestamptz DEFAULT now());
+        CREATE INDEX ON t${i} (parent);
+        INSERT INTO t${i} (parent, name) SELECT n, md5(n::text) FROM generate_series(1, 50) n`);
+  });
+  await runTool('pg_dump', cluster.primary, '--format=custom', '--file', dumpFile, database);
+}
+
+/** Returns the milliseconds, and the statements that the client and the router have run on the primary. */
+async function restore(server: Endpoint, database: string): Promise<readonly number[]> {
+  const [shown] = await cluster.query(cluster.primary, 'SHOW data_directory');
+  const logFile = join(dirname(String(shown?.['data_directory'])), 'postgres.log');
+  const [logStart, beganAtMs] = [statSync(logFile).size, performance.now()];
+  await runTool('pg_restore', server, '--exit-on-error', '--dbname', database, dumpFile);
+  const ms = performance.now() - beganAtMs;
+  const log = readFileSync(logFile).toString('utf8', logStart);
+  const roles = server.port === cluster.router.port ? 'postgres|understudy_router' : 'postgres';
+  const statements = log.match(new RegExp(` (${roles})@\\w+ LOG: +(statement|execute|fastpath)`, 'g'))?.length ?? 0;
+  if (statements < TABLES) throw new Error(`${logFile} lacks the statements of the restore`);
+  return [ms, statements];
+}
+
+/** Prints one row for each of the values that `measure` returns. */
+async function compare(
+  titles: readonly string[],
+  roundCount: number,
+  measure: (server: Endpoint) => Promise<readonly number[]>,
+): Promise<void> {
+  const results: Record<'primary' | 'router', (readonly number[])[]> = { primary: [], router: [] };
+  for (let round = 0; round < roundCount; round++)
+    for (const side of rotate(['primary', 'router'] as const, round)) results[side].push(await measure(cluster[side]));
+  for (const [i, title] of titles.entries()) {
+    const [direct, routed] = [results.primary.map(row => row[i]!), results.router.map(row => row[i]!)];
+    const ratio = ratioOfRounds(routed, direct)!;
+    const range = `${ratio.median.toFixed(2)} (${ratio.least.toFixed(2)}–${ratio.greatest.toFixed(2)})`;
+    process.stdout.write(`| ${title} | ${median(direct).toFixed(0)} | ${median(routed).toFixed(0)} | ${range} |\n`);
+  }
+}
+
+try {
+  toolDirectory = await findToolDirectory();
+  await withDatabase(createDump);
+  process.stdout.write('| | Direct | Router | Ratio (range) |\n| --- | ---: | ---: | ---: |\n');
+  const restoreTitles = [`\`pg_restore\` of ${TABLES} tables, ms`, 'its statements on the primary'];
+  await compare(restoreTitles, rounds, server => withDatabase(database => restore(server, database)));
+  const migrationTitle = `${ALTERATIONS} \`ALTER TABLE\` with ${READERS} waiting readers, ms`;
+  await compare([migrationTitle], rounds * MIGRATIONS_PER_ROUND, migrate);
+} finally {
+  await cluster.stop();
+}
