@@ -254,6 +254,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
         this.#refresh();
       });
     }
+    // While nobody reads, the next commit would outdate the result unused, so the probe waits for a pause or a slow poll.
+    if (this.#refreshesLeft === 0) this.#probeTimer?.refresh();
     this.#probeTimer ??= setTimeout(() => {
       this.#probeTimer = null;
       if (this.#nextProbePurpose() === 'floor') this.probePrimary('floor');
