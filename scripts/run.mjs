@@ -32,6 +32,7 @@ const PROGRAMS = {
     consistency: ['test/consistency/main.ts', 'stale reads at each consistency level'],
     machines: ['test/machines/main.ts', 'network and machine faults, in network namespaces'],
     mutation: ['test/mutation/main.ts', "deliberate faults in the router's decisions, against their table tests"],
+    migrations: ['test/migrations/main.ts', 'random migrations under readers, reports and exports'],
     node: ['scripts/test-node.mjs', 'the unit tests and one cluster on other versions of Node.js'],
     overload: ['test/overload/main.ts', 'kills of the primary beside busy processes: one promotion each'],
     protocol: ['test/twin/protocol/main.ts', 'random protocol messages through the router and on a plain server'],
