@@ -20,6 +20,7 @@ import {
   isChained,
   isEndOfTransaction,
   isStatelessDdl,
+  mayChangeSearchPath,
   type SessionEffect,
   type SideEffectLevel,
   type Statement,
@@ -116,8 +117,6 @@ class State {
   transaction: OpenTransaction | null = null;
   /** True if the open transaction has left state on its replica connection that no other session may see. */
   #isReplicaConnectionDirty = false;
-  /** True if the latest transaction may have changed the search path. */
-  #hasSetSearchPath = false;
   /** When the session last ran user code, which may have included DDL (monotonic clock). */
   #lastPossibleDdlAtMs = Number.NEGATIVE_INFINITY;
   /** True if the open transaction has run a request that is classified as possibly writing. */
@@ -183,7 +182,6 @@ class State {
     const hadFailed = this.status === 'E';
     if (control?.kind === 'begin') {
       this.transaction = createTransaction(control.modes, getHints(request));
-      this.#hasSetSearchPath = false;
       this.status = 'T';
     } else if (modes !== null) this.transaction?.applySetTransaction(modes);
     else if (request.statements.some(isChained)) {
@@ -397,7 +395,7 @@ class State {
       sideEffects !== 'nothing' ||
       request.statements.some(statement =>
         statement.reason.code === 'ddl'
-          ? this.#mayDdlChangePins(statement)
+          ? this.#mayDdlChangePins(statement, request)
           : this.pins.isPinned && runsUserCode(statement),
       );
     if (status !== 'I' && !request.statements.some(isEndOfTransaction)) return false;
@@ -413,9 +411,9 @@ class State {
     return committed;
   }
 
-  #mayDdlChangePins(statement: Statement): boolean {
+  #mayDdlChangePins(statement: Statement, { searchPath, texts }: ClientRequest): boolean {
     // With pg_temp first in the search path, every object created without a schema is temporary.
-    if (this.#hasSetSearchPath || this.settings.current.values.get('search_path')?.includes('pg_temp')) return true;
+    if (searchPath === null || searchPath.includes('pg_temp') || texts.some(mayChangeSearchPath)) return true;
     return isStatelessDdl(statement) ? this.pins.has('temporary objects') : this.pins.isPinned;
   }
 
@@ -423,8 +421,6 @@ class State {
   #applyCompletedRequest(inFlight: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
     const { request, failed } = inFlight;
     const mayHaveRolledBack = failed || this.status === 'E' || request.statements.some(isRollbackOrRollbackTo);
-    if (this.status === 'I') this.#hasSetSearchPath = false;
-    this.#hasSetSearchPath ||= request.effects.some(setsSearchPath);
     this.transaction = updateTransaction(this, inFlight, status);
     this.status = status;
     // If the request failed, first apply the statements that completed before the error.
@@ -602,9 +598,6 @@ class State {
     };
   }
 }
-
-const setsSearchPath = (effect: SessionEffect): boolean =>
-  (effect.kind === 'set' || effect.kind === 'set-config') && (effect.name ?? 'search_path') === 'search_path';
 
 const isRepeatableSettingChange = (request: ClientRequest): boolean =>
   request.complete &&
