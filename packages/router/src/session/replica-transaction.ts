@@ -69,6 +69,7 @@ export class ReplicaTransactionDispatcher {
     const reason = routeReason('replica-behind', connection.member);
     if (this.#canReadBesideTransaction(request))
       return this.#waitForWalReplay(request, connection, freshWaitMs) ?? this.#primary.dispatch(request, reason);
+    if (state.status === 'T' && state.isTransactionReadCommitted) state.transaction?.forgetFinishedReads();
     const timeoutMs = state.transaction?.replayDisabledReason === null ? freshWaitMs : holdTimeoutMs;
     return this.#waitForWalReplay(request, connection, timeoutMs) ?? this.moveToPrimary(request, connection, reason);
   }

@@ -16,6 +16,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import type { ReplicaRun } from '../freshness/replica-poll.ts';
 import { type ClientRequest, getSideEffectsOfCalledCode } from '../requests/client-request.ts';
 import { isSetupRequest } from '../requests/leading-requests.ts';
+import { updateOpenReads } from '../requests/open-reads.ts';
 
 /** Limits on the record of a transaction. A larger transaction cannot be replayed. */
 const MAX_RECORDED_REQUESTS = 1_000;
@@ -73,6 +74,8 @@ type TransactionPlace =
   /** `decideRecovery` decides whether a replay may open the transaction again. */
   | { readonly kind: 'lost'; readonly loss: TransactionLoss };
 
+const NO_READS: ReadonlySet<string> = new Set();
+
 class Transaction {
   place: TransactionPlace = { kind: 'deferred' };
   /**
@@ -124,6 +127,9 @@ class Transaction {
   #isolationOverride: TransactionModes['isolation'] = null;
   readonly #recordedRequests: RecordedRequest[] = [];
   #recordedBytes = 0;
+  /** See {@link updateOpenReads}. Null once the transaction has done anything besides reads and `#setupRequests`. */
+  #openReads: ReadonlySet<string> | null = NO_READS;
+  readonly #setupRequests: RecordedRequest[] = [];
 
   constructor(modes: TransactionModes | null, hints: RoutingHints, inheritedModes: TransactionModes | null) {
     this.modes = modes;
@@ -232,6 +238,25 @@ class Transaction {
       this.#recordedRequests.length < MAX_SETUP_REQUESTS &&
       this.#recordedBytes < MAX_SETUP_BYTES &&
       isSetupRequest(request);
+  }
+
+  /** Call this after {@link record}. */
+  trackOpenReads(request: ClientRequest, outcome: 'done' | 'suspended' | 'failed'): void {
+    const recorded = this.#recordedRequests.at(-1);
+    if (this.#openReads === null || outcome === 'failed' || this.hasBeenOnPrimary) this.#openReads = null;
+    else if (recorded?.request === request && isSetupRequest(request)) this.#setupRequests.push(recorded);
+    else this.#openReads = updateOpenReads(this.#openReads, request, outcome === 'suspended');
+  }
+
+  /**
+   * If all reads have ended, leaves only the savepoints and settings for a replay, which therefore cannot fail because
+   * of other clients' writes. Only for READ COMMITTED.
+   */
+  forgetFinishedReads(): void {
+    if (this.#openReads?.size !== 0) return;
+    this.#recordedRequests.splice(0, Number.POSITIVE_INFINITY, ...this.#setupRequests);
+    this.#recordedBytes = this.#setupRequests.reduce((sum, { request }) => sum + request.bytes, 0);
+    this.replayDisabledReason = null;
   }
 
   /** Records a plain read at READ COMMITTED, which a replay need not repeat. Even a Parse takes a snapshot. */

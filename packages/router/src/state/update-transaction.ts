@@ -76,6 +76,7 @@ export function updateTransaction(
   if (replacesPortal || (!failed && request.messages.some(bindsUnnamedPortal)))
     transaction.recordUnnamedPortal(mayFetchFromPortalLater(request) ? 'recorded' : 'finished');
   transaction.record(request, digest?.value ?? null, returnedRows ?? [], state.status === 'E');
+  transaction.trackOpenReads(request, failed ? 'failed' : wasSuspended ? 'suspended' : 'done');
   transaction.trackSnapshotAndIsolation(request.statements, failed ? 'failed' : 'done');
   return transaction;
 }

@@ -174,6 +174,24 @@ describe('G11: while replay waits for an export', () => {
     expect((await exporter.query('COMMIT')).command).toBe('COMMIT');
   });
 
+  test('its transaction can export the next table after it has closed its cursor', async () => {
+    const exporter = await startExportAndVacuum('first');
+    await exporter.query('CLOSE c');
+    await exporter.query('DECLARE c CURSOR FOR TABLE first');
+    expect([(await exporter.query('FETCH ALL FROM c')).rowCount, await serverOf(exporter)]).toEqual([9999, 'n1']);
+  });
+
+  test('its transaction goes on with its settings after a result that is too large for a replay', async () => {
+    const exporter = await setUp(createOrders('large'), { freshWaitMs: 200 });
+    await exporter.query('BEGIN READ ONLY');
+    await exporter.query("SET LOCAL work_mem = '7MB'");
+    // With a row limit, node-postgres reads a portal in parts.
+    await exporter.query({ text: "SELECT repeat('x', 500) FROM large", rows: 15_000 } as pg.QueryConfig);
+    await sql(cluster.primary, 'TRUNCATE large');
+    await untilServerHas(REPLAY_WAITS);
+    expect(await value(exporter, "SELECT count(*) || ' ' || current_setting('work_mem') FROM large")).toBe('0 7MB');
+  });
+
   test("another router's read does not stay in the queue for the lock", async () => {
     await startExportAndVacuum('queued');
     const second = await startExtraProxy(cluster, { roleReplicas: { nobody: 'n2' } });
