@@ -232,12 +232,6 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
-    what: 'Repeated unnamed statements',
-    how: 'After several runs PostgreSQL may use a generic plan, as it does for named statements. A constant expression that always fails, such as `1/0`, then fails even in a branch that is never taken.',
-    why: 'Repeated queries are prepared once for all clients.',
-    allows: null,
-  },
-  {
     what: 'PREPARE and the protocol',
     how: 'SQL-level and protocol-level prepared statements have separate names. Use EXECUTE for statements created with PREPARE, and Bind for protocol-level ones. A `DEALLOCATE` of a protocol-level statement must be alone in its query string, apart from SAVEPOINT and RELEASE.',
     why: 'Protocol-level statements follow the client to each server, under names that the router assigns.',

@@ -43,6 +43,8 @@ export interface ClientPreparedStatement {
   state: 'pending' | 'accepted' | 'refused';
   /** True if the Parse was not sent, because a backend had parsed the same text very recently. */
   parsedFromCache: boolean;
+  /** The number of Binds that were sent for the statement, to any backend. */
+  runCount?: number;
 }
 
 /**
@@ -58,6 +60,8 @@ interface CacheEntry {
   /** The sync group in which the Parse was sent, or CONFIRMED once the backend has accepted it. */
   syncGroup: number;
   lastUse: number;
+  /** The number of Binds since the Parse, by all clients. */
+  runCount: number;
 }
 
 interface UnnamedStatement {
@@ -66,6 +70,8 @@ interface UnnamedStatement {
 }
 
 const CONFIRMED = -1;
+/** PostgreSQL plans this many runs of a statement for their parameters (choose_custom_plan in plancache.c). */
+const CUSTOM_PLAN_RUNS = 5;
 const CLOSE_STATEMENT = 'S'.charCodeAt(0);
 
 /**
@@ -201,6 +207,23 @@ export class BackendStatementCache {
     return true;
   }
 
+  /** Records a Bind of the client's statement, which has this name on the backend. */
+  recordRun(statement: ClientPreparedStatement, name: string): void {
+    statement.runCount = (statement.runCount ?? 0) + 1;
+    const entry = name === '' ? undefined : this.#entries.get(statement.backendStatement!.id);
+    if (entry !== undefined) entry.runCount += 1;
+  }
+
+  /**
+   * Returns true if the shared statement may use an earlier plan, whereas a server of the client's own would plan the
+   * next run. Without parameters only the first run is planned, for the values of now() or current_setting().
+   */
+  mayReusePlanEarly({ backendStatement, runCount = 0 }: ClientPreparedStatement): boolean {
+    if (backendStatement === null || runCount >= CUSTOM_PLAN_RUNS) return false;
+    const plannedRuns = backendStatement.description?.parameterTypes.readUInt16BE() === 0 ? 1 : CUSTOM_PLAN_RUNS;
+    return runCount < plannedRuns && (this.#entries.get(backendStatement.id)?.runCount ?? 0) >= plannedRuns;
+  }
+
   /**
    * True if `statement` is the backend's unnamed statement and the next message can use it. An unconfirmed Parse is
    * treated as in {@link has}.
@@ -232,7 +255,7 @@ export class BackendStatementCache {
 
   /** Records that the statement is being prepared. Call the returned function with the outcome. */
   add(statement: BackendPreparedStatement): (outcome: PrepareOutcome) => void {
-    const entry = { statement, syncGroup: this.#syncGroup, lastUse: ++this.#useCounter };
+    const entry = { statement, syncGroup: this.#syncGroup, lastUse: ++this.#useCounter, runCount: 0 };
     this.#entries.set(statement.id, entry);
     return outcome => {
       if (outcome === 'prepared') entry.syncGroup = CONFIRMED;

@@ -19,8 +19,8 @@ const MAX_TEXT_BYTES = 16 * 1024;
 /** Limit of the total size of all cached texts. */
 const MAX_TOTAL_BYTES = 16 * 1024 * 1024;
 /**
- * Once the text of a client's unnamed statement has been seen this many times, the router prepares it on backends as a
- * named statement.
+ * Once the text of a client's unnamed statement has been seen this many times, the router may prepare it on backends as
+ * a named statement.
  */
 const MIN_USES_TO_PREPARE = 2;
 /**

@@ -1,7 +1,6 @@
 // Captures a prepared statement's parameter types and result columns, so that the router can verify that a query text
 // has the same meaning on another backend.
 
-import { createHash } from 'node:crypto';
 import { BackendMessageType, FRAME_HEADER_BYTES } from '@understudy/wire';
 import type { ResponseHandler } from './pending-responses.ts';
 
@@ -13,12 +12,12 @@ import type { ResponseHandler } from './pending-responses.ts';
 export interface StatementDescription {
   /** Encoded as at the end of a Parse message: the count, then the type OIDs. */
   readonly parameterTypes: Buffer;
-  /** A hash of the result columns, or '' if the statement returns no rows. */
-  readonly resultColumnsHash: string;
+  /** Equal for equal result columns, and '' if the statement returns no rows. */
+  readonly resultColumnsKey: string;
 }
 
 export function isSameStatementDescription(a: StatementDescription, b: StatementDescription): boolean {
-  return a === b || (a.resultColumnsHash === b.resultColumnsHash && a.parameterTypes.equals(b.parameterTypes));
+  return a === b || (a.resultColumnsKey === b.resultColumnsKey && a.parameterTypes.equals(b.parameterTypes));
 }
 
 /** Lower OIDs belong to built-in objects (FirstNormalObjectId in transam.h). */
@@ -55,27 +54,25 @@ export function createDescribeHandler(
       if (type === BackendMessageType.parameterDescription)
         parameterTypes = Buffer.from(chunk.subarray(start + FRAME_HEADER_BYTES, end));
       else if (type === BackendMessageType.rowDescription)
-        onDescription({ parameterTypes, resultColumnsHash: hashResultColumns(chunk, start, end) });
-      else if (type === BackendMessageType.noData) onDescription({ parameterTypes, resultColumnsHash: '' });
+        onDescription({ parameterTypes, resultColumnsKey: toResultColumnsKey(chunk, start, end) });
+      else if (type === BackendMessageType.noData) onDescription({ parameterTypes, resultColumnsKey: '' });
     },
   };
 }
 
 /**
- * Hashes the names, types and type modifiers in a RowDescription. These are the attributes that PostgreSQL compares to
+ * Joins the names, types and type modifiers in a RowDescription. These are the attributes that PostgreSQL compares to
  * detect a changed result type; it ignores the table that a column comes from. PostgreSQL also compares collations, but
  * the protocol does not report them.
  */
-function hashResultColumns(chunk: Buffer, start: number, end: number): string {
-  const hash = createHash('sha256');
+function toResultColumnsKey(chunk: Buffer, start: number, end: number): string {
   const bodyStart = start + FRAME_HEADER_BYTES;
-  hash.update(chunk.subarray(bodyStart, bodyStart + 2));
+  let key = chunk.toString('latin1', bodyStart, bodyStart + 2);
   for (let at = bodyStart + 2; at < end; ) {
     const nameEnd = chunk.indexOf(0, at) + 1;
     // The name is followed by table and column (6 bytes), type (4), type length (2), modifier (4) and format (2).
-    hash.update(chunk.subarray(at, nameEnd));
-    hash.update(chunk.subarray(nameEnd + 6, nameEnd + 16));
+    key += chunk.toString('latin1', at, nameEnd) + chunk.toString('latin1', nameEnd + 6, nameEnd + 16);
     at = nameEnd + BYTES_AFTER_COLUMN_NAME;
   }
-  return hash.digest('base64');
+  return key;
 }

@@ -37,7 +37,7 @@ export function sendParameterCheck(
 ): void {
   const { statement, chunk, start, end } = message;
   const description = statement?.backendStatement?.description;
-  if (!description?.resultColumnsHash || listUserDefinedTypes(description.parameterTypes).length > 0) return;
+  if (!description?.resultColumnsKey || listUserDefinedTypes(description.parameterTypes).length > 0) return;
   const { portal } = frontend.readBindNames(chunk, start, end);
   prepareEmptyStatement(description, connection, handler);
   sendRenamedBind(message, EMPTY_STATEMENT_NAME, connection, handler);

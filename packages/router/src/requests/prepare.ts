@@ -6,8 +6,9 @@
 // parameter types and describes it, hidden from the client. If the columns differ, the client gets the error that a
 // single server would give.
 //
-// If the same text was parsed recently, the router may answer a Parse from that cached result, which saves the backend
-// the work.
+// Sharing a statement must not give a client a generic plan sooner than its own statement would get one. An unnamed
+// statement therefore stays unnamed, unless plan_cache_mode is forced. In that case the router may even answer the Parse
+// from a recent result.
 
 import { performance } from 'node:perf_hooks';
 import type { Statement, StatementCacheEntry } from '@understudy/core/sql';
@@ -59,7 +60,7 @@ export const RESULT_TYPE_CHANGED_FRAME: Buffer = encodeErrorResponse(RESULT_TYPE
  * The description used for all utility commands. At Parse time they have no parameters and no columns, because
  * PostgreSQL only stores their text (stmt_requires_parse_analysis in analyze.c).
  */
-const EMPTY_DESCRIPTION: StatementDescription = { parameterTypes: Buffer.alloc(2), resultColumnsHash: '' };
+const EMPTY_DESCRIPTION: StatementDescription = { parameterTypes: Buffer.alloc(2), resultColumnsKey: '' };
 const KINDS_ANALYZED_AT_PARSE: ReadonlySet<string> = new Set(['read', 'write', 'unknown']);
 
 /**
@@ -91,11 +92,12 @@ export function sendParse(
   const canUseSharedCache =
     connection.status !== 'E' && statementCache.canShareStatements && textCache.isReusable(text);
   const atMs = performance.now();
-  if (canUseSharedCache && statement.clientName === '' && !request.progress.mustReparse) {
+  const mayShareUnnamed = request.progress.mayReusePlans && !request.progress.mustReparse;
+  if (canUseSharedCache && statement.clientName === '' && mayShareUnnamed) {
     const recentParse = textCache.findRecentParse(text, connection.nameResolutionKey, atMs);
     if (
       recentParse !== null &&
-      (canRetryTransparently(request) || recentParse.description?.resultColumnsHash === '') &&
+      (canRetryTransparently(request) || recentParse.description?.resultColumnsKey === '') &&
       statementCache.has(recentParse)
     ) {
       statement.backendStatement = recentParse;
@@ -117,7 +119,7 @@ export function sendParse(
     return (statement.backendStatement = textCache.recordParse(text, description, parserSettingsKey, parseContext));
   };
   const usesSharedStatement =
-    canUseSharedCache && (statement.clientName !== '' || (isWorthPreparing(text) && !request.progress.mustReparse));
+    canUseSharedCache && (statement.clientName !== '' || (mayShareUnnamed && isWorthPreparing(text)));
   const predicted = usesSharedStatement
     ? textCache.predictStatement(text, parserSettingsKey, connection.nameResolutionKey)
     : null;
@@ -192,18 +194,36 @@ export const isPrepared = (statement: ClientPreparedStatement, { statementCache 
   (statement.backendStatement !== null && statementCache.has(statement.backendStatement)) ||
   statementCache.hasUnnamed(statement);
 
+/** Returns true if the shared statement must be prepared again, so that the client's next run gets a plan of its own. */
+function needsNewPlan(
+  statement: ClientPreparedStatement,
+  request: ClientRequest,
+  connection: BackendConnection,
+): boolean {
+  const { statementCache, appliedSettings } = connection;
+  return (
+    statementCache.mayReusePlanEarly(statement) &&
+    !request.progress.mayReusePlans &&
+    statement.classification.parsed.statements.some(needsParseAnalysis) &&
+    // Under other settings, a new Parse could read the text's constants differently.
+    !statementCache.hasUnknownSettings &&
+    statement.backendStatement?.parserSettingsKey === appliedSettings.parserSettingsKey
+  );
+}
+
 /** Prepares the statement of a Bind or Describe on the backend if necessary, and returns the backend's name for it. */
 export function ensurePrepared(
   message: ClientMessage,
   statement: ClientPreparedStatement,
   target: RequestOnConnection,
 ): string {
-  const { connection } = target;
+  const { request, connection } = target;
   const { backendStatement } = statement;
-  if (backendStatement !== null && connection.statementCache.has(backendStatement))
+  const mustReplan = message.type === FrontendMessageType.bind && needsNewPlan(statement, request, connection);
+  if (backendStatement !== null && !mustReplan && connection.statementCache.has(backendStatement))
     return backendStatement.backendStatementName;
   if (connection.statementCache.hasUnnamed(statement)) return '';
-  if (backendStatement !== null) return ensurePreparedWithName(message, statement, target).backendStatementName;
+  if (backendStatement !== null) return prepareWithName(message, statement, target).backendStatementName;
   // The client parsed this statement earlier in the request, as the backend's unnamed statement. A later Parse has
   // replaced the unnamed statement, so parse the text again.
   connection.exchange(frontend.encodeParseWithName('', statement.text.textAndParameterTypes), {
@@ -213,14 +233,12 @@ export function ensurePrepared(
   return '';
 }
 
-/** Like {@link ensurePrepared}, but always uses a named statement. */
-function ensurePreparedWithName(
+function prepareWithName(
   message: ClientMessage,
   statement: ClientPreparedStatement,
   { request, connection, textCache }: RequestOnConnection,
 ): BackendPreparedStatement {
   const backendStatement = resolveBackendStatement(statement, connection, textCache);
-  if (connection.statementCache.has(backendStatement)) return backendStatement;
   const translateError = (error: Buffer) => toRevalidationResponse(message, error);
   prepareOnBackend(backendStatement, { isInternal: true, translateError }, connection, outcome => {
     if (outcome === 'mismatched') request.progress.recordResultTypeChange();
@@ -280,7 +298,7 @@ function prepareOnBackend(
       const outcome =
         description === null
           ? 'absent'
-          : description.resultColumnsHash === statement.description?.resultColumnsHash
+          : description.resultColumnsKey === statement.description?.resultColumnsKey
             ? 'prepared'
             : 'mismatched';
       recordOutcome(outcome);
@@ -310,10 +328,11 @@ export function sendParseForDeallocate(
  * unchanged.
  */
 export function findStatementsNeedingColumnCheck(
-  { messages, progress: { invalidStatement } }: ClientRequest,
+  request: ClientRequest,
   connection: BackendConnection,
 ): readonly ClientPreparedStatement[] {
-  if (invalidStatement?.connection === connection) return NO_STATEMENTS;
+  const { messages, progress } = request;
+  if (progress.invalidStatement?.connection === connection) return NO_STATEMENTS;
   let found: ClientPreparedStatement[] | null = null;
   for (const { type, statement, targetsPortal } of messages) {
     if (
@@ -323,9 +342,10 @@ export function findStatementsNeedingColumnCheck(
     )
       continue;
     const { backendStatement } = statement;
-    if (statement.state !== 'accepted' || backendStatement === null || !backendStatement.description?.resultColumnsHash)
+    if (statement.state !== 'accepted' || backendStatement === null || !backendStatement.description?.resultColumnsKey)
       continue;
-    if (isPrepared(statement, connection)) continue;
+    const mustReplan = type === FrontendMessageType.bind && needsNewPlan(statement, request, connection);
+    if (mustReplan ? connection.statementCache.hasUnnamed(statement) : isPrepared(statement, connection)) continue;
     if (!messages.some(other => other.type === FrontendMessageType.parse && other.statement === statement))
       (found ??= []).push(statement);
   }
@@ -367,7 +387,7 @@ export async function prepareAndFindInvalidStatement(
   }
   for (const statement of statements) {
     const backendStatement = resolveBackendStatement(statement, connection, textCache);
-    if (connection.statementCache.has(backendStatement)) continue;
+    if (connection.statementCache.has(backendStatement) && !needsNewPlan(statement, request, connection)) continue;
     prepareOnBackend(backendStatement, { isInternal: true, onError }, connection, outcome => {
       if (outcome !== 'prepared') firstInvalid ??= { statement, outcome };
     });

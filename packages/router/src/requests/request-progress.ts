@@ -80,6 +80,8 @@ class Progress {
   needsDedicatedConnection = false;
   /** The backend must get the client's unnamed Parse messages even if it has their texts prepared. */
   mustReparse = false;
+  /** True if the request's statements may use whatever plans their backend has for the same texts. */
+  mayReusePlans = false;
   /** The last attempt that has waited too long for its server. */
   lastDelay: Extract<AttemptOutcome, { kind: 'slow' | 'moved' }> | null = null;
   #failures = 0;
@@ -189,6 +191,10 @@ class Progress {
 
   recordCatalogState({ isStale }: { readonly isStale: boolean }): void {
     this.usedStaleCatalog = isStale;
+  }
+
+  allowPlanReuse(): void {
+    this.mayReusePlans = true;
   }
 
   requireReparse(): void {

@@ -311,6 +311,7 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
       connection,
     );
   const name = ensurePrepared(message, statement, target);
+  connection.statementCache.recordRun(statement, name);
   if (name === statement.clientName) connection.exchange(message);
   else sendRenamedBind(message, name, connection);
 }
@@ -329,11 +330,11 @@ function sendDescribe(message: ClientMessage, target: RequestOnConnection): void
   const { statements } = statement.classification.parsed;
   const { textAndParameterTypes, textBytes } = statement.text;
   const description = statements.every(returnsNoRows)
-    ? { parameterTypes: textAndParameterTypes.subarray(textBytes), resultColumnsHash: '' }
+    ? { parameterTypes: textAndParameterTypes.subarray(textBytes), resultColumnsKey: '' }
     : statements[0]?.kind === 'write'
       ? statement.backendStatement?.description
       : null;
-  if (description?.resultColumnsHash === '' && !isPrepared(statement, connection))
+  if (description?.resultColumnsKey === '' && !isPrepared(statement, connection))
     return sendDescribeWithoutColumns(description, connection);
   connection.exchange(frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(message, statement, target) }));
 }

@@ -115,6 +115,7 @@ export class RequestDispatcher {
       state.settings.preserveLoginDefaults(backends.user.defaults.overrides);
       reclassifyRequest(request, classifier, this.#searchPath.getPath(request, state, previous !== undefined));
       if (state.mustReparse(performance.now()) || state.settings.receivesLogMessages) progress.requireReparse();
+      if (state.settings.hasForcedPlanMode) progress.allowPlanReuse();
     }
 
     // 3. Whatever was lost with a server is recovered first.

@@ -120,11 +120,11 @@ describe('which reads can be multiplexed', () => {
   );
 });
 
-const description = (resultColumnsHash: string, ...types: readonly number[]): StatementDescription => {
+const description = (resultColumnsKey: string, ...types: readonly number[]): StatementDescription => {
   const parameterTypes = Buffer.alloc(2 + 4 * types.length);
   parameterTypes.writeInt16BE(types.length);
   types.forEach((oid, i) => parameterTypes.writeInt32BE(oid, 2 + 4 * i));
-  return { parameterTypes, resultColumnsHash };
+  return { parameterTypes, resultColumnsKey };
 };
 const sent = (atMs = 0, nameResolutionKey = '') => ({ nameResolutionKey, catalogVersion: texts.catalogVersion, atMs });
 

@@ -153,7 +153,7 @@ test.each([
     'new',
   ],
 ])('a frequently repeated query is parsed again after %s', async (_, text, change, expected) => {
-  const config = { options: '-c search_path=other,public' };
+  const config = { options: '-c search_path=other,public -c plan_cache_mode=force_generic_plan' };
   // A different role uses a different pool.
   const [c, migrator] = [
     await connectClient(fixture, config),
@@ -195,7 +195,7 @@ test('a view that replaces a table without the router seeing it is classified by
 
 test('a frequently repeated query is parsed again after a configuration reload changes the time zone', async () => {
   await sql(fixture.primary, 'CREATE TABLE events (at timestamptz, i int)');
-  const c = await connectClient(fixture);
+  const c = await connectClient(fixture, { options: '-c plan_cache_mode=force_generic_plan' });
   const isLocal = async (): Promise<boolean> =>
     (await c.query("INSERT INTO events VALUES ('2020-01-01', $1) RETURNING at::time = '00:00' AS local", [1])).rows[0]
       .local;

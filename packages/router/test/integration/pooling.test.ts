@@ -226,16 +226,45 @@ describe('backends shared by sessions', () => {
       }
     });
 
-    test('with the same text share one statement on the server, including unnamed ones', async () => {
+    test('with the same text share one statement on the server', async () => {
       const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
       const text = onPrimary('SELECT $1::int + 1000 AS sum');
-      for (const c of [a, b, a, b]) expect(await queryValue(c, text, [1])).toBe(1001);
+      for (const c of [a, b, a, b])
+        expect((await c.query({ name: 'sum', text, values: [1] })).rows).toEqual([{ sum: 1001 }]);
       await a.query({ name: 'mine', text, values: [1] });
       const own = await queryValue(
         a,
         onPrimary("SELECT count(*)::int FROM pg_prepared_statements WHERE statement LIKE '%+ 1000%' AND name <> ''"),
       );
       expect(own).toBe(1);
+    });
+
+    // Only a generic plan evaluates the division, because it cannot drop the branch.
+    const FAILS_IF_GENERIC = 'SELECT CASE WHEN $1::int > 0 THEN 1 ELSE 1 / 0 END';
+
+    test.each([
+      ['a read', FAILS_IF_GENERIC],
+      ['a write', `${FAILS_IF_GENERIC}, txid_current()`],
+    ])('get a generic plan for %s no sooner than on a server', async (_, text) => {
+      const c = await connectClient(fixture);
+      for (let i = 0; i < 20; i++) await c.query(text, [1]);
+      for (let i = 0; i < 20; i++) await c.query({ name: `once${i}`, text, values: [1] });
+      for (let i = 0; i < 20; i++) await c.query({ name: `five${i % 4}`, text, values: [1] });
+      const repeat = async (): Promise<void> => {
+        for (let i = 0; i < 50; i++) await c.query({ name: 'five0', text, values: [1] });
+      };
+      await expect(repeat()).rejects.toThrow('division by zero');
+    });
+
+    test.each([
+      ['auto', 0],
+      ['force_custom_plan', 1],
+    ])('that are unnamed leave, with the plan cache mode %s, %i on the server', async (mode, count) => {
+      const c = await connectClient(fixture, { options: `-c plan_cache_mode=${mode}` });
+      const text = onPrimary(`SELECT count(*)::int AS ${mode} FROM pg_prepared_statements WHERE statement LIKE $1`);
+      const countCopies = (): Promise<unknown> => queryValue(c, text, [`%AS ${mode}%`]);
+      for (let i = 0; i < 10; i++) await countCopies();
+      await eventually(async () => (await countCopies()) === count, 'the number of statements');
     });
 
     test('survive a change to the table that they read', async () => {
