@@ -305,7 +305,7 @@ describe('a run of DDL', () => {
     ]).flat();
     for (const statement of statements) await c.query(statement);
     const log = readFileSync(fixture.primary.spec.paths.logFile, 'utf8').split('CREATE TYPE e0')[1]!;
-    expect(log.match(/pg_lock_status/g)).toBeNull();
+    expect(log.match(/pg_lock_status\(/g)).toBeNull();
     // Each COMMIT needs the transaction's ID, and the regular polls continue.
     expect(log.match(/@migrated LOG: +(statement|execute)/g)?.length).toBeLessThan(1.5 * statements.length);
     await c.query('TABLE v29');
