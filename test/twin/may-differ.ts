@@ -215,7 +215,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Parser notices, such as `identifier … will be truncated`',
-    how: 'They are sent when a server parses a query. A repeated query is not parsed again, so it produces none.',
+    how: 'They are sent when a server parses a query. If `plan_cache_mode` is forced, a repeated query is not parsed again, so it produces none.',
     why: 'Repeated queries are prepared once for all clients.',
     allows: null,
   },
