@@ -30,6 +30,8 @@ const MAX_PARTITIONED_TABLES = 100;
 const LONG_READ_MS = 1_000;
 /** Looking up any table by name reads the pending invalidations (relation_openrv_extended in relation.c). */
 const READ_INVALIDATIONS_SQL = 'SELECT FROM pg_catalog.pg_am WHERE false';
+/** Returns no rows, and is allowed on any server and in any transaction. */
+const NO_OP_SQL = 'UNLISTEN understudy_none';
 
 interface Dependencies {
   readonly context: SessionContext;
@@ -64,6 +66,8 @@ export class SnapshotProtection {
   prepare(request: ClientRequest): Promise<void> | 'blocked' | null {
     const { context, state, inFlight, user } = this.#dependencies;
     const { primary, term } = context.topologyTracker.topology;
+    // If locking the partitions fails, the backend skips to the next Sync, which a simple Query does not have.
+    if (this.#holder !== null && inFlight.last?.request.kind === 'query') return 'blocked';
     const reader = state.transaction ?? request;
     if (this.#holder !== null && this.#reader !== reader && !this.#holder.isJoinable) {
       // A client that never pauses would otherwise keep one holder for ever.
@@ -111,6 +115,9 @@ export class SnapshotProtection {
         `SELECT (SELECT pg_catalog.pg_partition_tree(t) LIMIT 1) FROM pg_catalog.unnest('{${tables}}'::pg_catalog.regclass[]) AS t`,
         connection,
       );
+    // After an Execute, PostgreSQL 18 commits a simple Query only if that has several statements.
+    if (tables.length > 0 && status === 'I' && request.kind === 'query' && request.statements.length === 1)
+      request.progress.addInternalCommands(() => [NO_OP_SQL]);
     const mayReusePlan =
       connection.status === 'T' && transaction?.hasRunQuery && !this.#hasTransactionSnapshot(request);
     if (mayReusePlan && request.kind === 'extended') sendInternalExtendedCommand(READ_INVALIDATIONS_SQL, connection);

@@ -146,14 +146,14 @@ export class RequestSender {
       connection.record({ kind: 'sequences-taken', session: backends });
     if (connection.role === 'primary')
       state.unloggedData.record(request, classifier, catalog, state.transactionHasWritten);
-    if (connection.role === 'replica')
-      this.#components.snapshots.beforeSend(request, connection, inFlight.last!.statusBefore);
     backends.countRequest();
     if (request.hasNextPart) this.#components.client.deferParameters();
     if (!backends.usesLoginSettings(state.settings.startupSettings))
       request.progress.addInternalCommands(
         createStartupSettingsRestorer(request, this.predictedStatus, state.settings.startupSettings),
       );
+    if (connection.role === 'replica')
+      this.#components.snapshots.beforeSend(request, connection, inFlight.last!.statusBefore);
     const beforeSync = commit?.idQueryTiming === 'after-statement' ? () => requestCommitId(commit, connection) : null;
     sendRequest(request, connection, sendContext, beforeSync);
     connection.flush();

@@ -1,10 +1,11 @@
 // Reports, exports and slow reads on replicas, beside schema changes, cancels and a replica that stalls.
 
 import { createConnection } from 'node:net';
+import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
 import { signalAll } from '../../../../../test/support/freeze.ts';
-import { eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -13,6 +14,7 @@ import {
   startProxyOn,
   startTestCluster,
 } from '../../../../../test/support/proxy-fixture.ts';
+import { WireClient } from '../../../../../test/support/wire-client.ts';
 
 let fixture: ProxyFixture;
 let cluster: ProxyFixture;
@@ -128,6 +130,25 @@ describe('G10: a snapshot on a replica', () => {
     expect(await value(report, 'SELECT count(*) FROM parted')).toBe('2');
   });
 
+  test('ends with its simple Query if a function reads partitions, also if their locks time out', async () => {
+    const reader =
+      await setUp(`CREATE TABLE tree (i int) PARTITION BY LIST (i); CREATE TABLE leaf PARTITION OF tree DEFAULT;
+      CREATE FUNCTION count_tree() RETURNS int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT count(*) FROM tree); END'`);
+    expect(await value(reader, 'SELECT count_tree() -- comment')).toBe(0);
+    expect(await serverOf(reader)).not.toBe('n1');
+    await expect(reader.query('SAVEPOINT s')).rejects.toMatchObject({ code: '25P01' });
+    await (await connect({ port: cluster.primary.spec.settings.port })).query('BEGIN; LOCK leaf');
+    await reader.query('UPDATE other SET i = 1');
+    await reader.query("SET lock_timeout = '10ms'");
+    await expect(reader.query('SELECT count_tree()')).rejects.toMatchObject({ code: '55P03' });
+    const pipelining = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
+    const texts = ["SET lock_timeout = '10ms'", BEGIN_REPORT, 'TABLE tree', 'ROLLBACK'];
+    pipelining.send(...texts.map(text => frontend.encodeQuery(text)));
+    for (const types of ['CZ', 'CZ', 'EZ', 'CZ'])
+      expect((await pipelining.untilReady()).map(({ type }) => type).join('')).toBe(types);
+    await pipelining.end();
+  });
+
   test('does not use a cached plan with an index that is being dropped concurrently', async () => {
     const reader = await setUp(`${createOrders('dropped')} CREATE INDEX dying ON dropped (customer)`);
     const count = async (): Promise<unknown> =>
@@ -179,6 +200,29 @@ describe('G11: while replay waits for an export', () => {
     await exporter.query('CLOSE c');
     await exporter.query('DECLARE c CURSOR FOR TABLE first');
     expect([(await exporter.query('FETCH ALL FROM c')).rowCount, await serverOf(exporter)]).toEqual([9999, 'n1']);
+  });
+
+  test('a second open cursor gets an error instead of stale rows, if the fetched rows have changed', async () => {
+    const exporter = await startExportAndVacuum('nested');
+    await expect(exporter.query('DECLARE d CURSOR FOR TABLE nested')).rejects.toMatchObject({ code: '40001' });
+  });
+
+  test('TMP deadlock', async () => {
+    const r = await setUp(createOrders('da') + createOrders('db'));
+    await r.query(BEGIN_REPORT);
+    await r.query('SELECT count(*) FROM da');
+    const m = await connect({ port: cluster.primary.spec.settings.port });
+    await m.query('BEGIN; ALTER TABLE db ADD x int');
+    await sql(cluster.primary, 'DELETE FROM da WHERE id = 1; ALTER TABLE da ADD x int');
+    await m.query('COMMIT');
+    await untilServerHas(REPLAY_WAITS);
+    console.log(
+      'TMP',
+      await r.query('SELECT count(*) FROM db').then(
+        x => x.rows,
+        e => e.code + e.message,
+      ),
+    );
   });
 
   test('its transaction goes on with its settings after a result that is too large for a replay', async () => {
