@@ -207,24 +207,6 @@ describe('G11: while replay waits for an export', () => {
     await expect(exporter.query('DECLARE d CURSOR FOR TABLE nested')).rejects.toMatchObject({ code: '40001' });
   });
 
-  test('TMP deadlock', async () => {
-    const r = await setUp(createOrders('da') + createOrders('db'));
-    await r.query(BEGIN_REPORT);
-    await r.query('SELECT count(*) FROM da');
-    const m = await connect({ port: cluster.primary.spec.settings.port });
-    await m.query('BEGIN; ALTER TABLE db ADD x int');
-    await sql(cluster.primary, 'DELETE FROM da WHERE id = 1; ALTER TABLE da ADD x int');
-    await m.query('COMMIT');
-    await untilServerHas(REPLAY_WAITS);
-    console.log(
-      'TMP',
-      await r.query('SELECT count(*) FROM db').then(
-        x => x.rows,
-        e => e.code + e.message,
-      ),
-    );
-  });
-
   test('its transaction goes on with its settings after a result that is too large for a replay', async () => {
     const exporter = await setUp(createOrders('large'), { freshWaitMs: 200 });
     await exporter.query('BEGIN READ ONLY');
