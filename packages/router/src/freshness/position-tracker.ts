@@ -49,6 +49,8 @@ const IDLE_POLL_SLOWDOWN_FACTOR = 4;
  * router still knows the position that a replica must reach for the commit to be visible.
  */
 const POST_COMMIT_PROBE_MS = 5;
+/** Further commits without a read, as in a restore, are covered by the slow poll. */
+const MAX_PROBED_COMMITS_PER_READ = 50;
 /**
  * After a read, this many commits are each followed by a refresh: all servers are asked for their positions at once, so
  * that the next read finds a fresh replica without asking. With the limit, a load of mostly writes pays little for it.
@@ -80,6 +82,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   #slowPollCount = 0;
   /** Number of slow polls since the last read. */
   #pollsSinceLastRead = 0;
+  #commitsSinceLastRead = 0;
   #refreshesLeft = 0;
   #isRefreshScheduled = false;
   #lastRefreshAtMs = Number.NEGATIVE_INFINITY;
@@ -225,6 +228,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   /** Keeps the servers polled at the normal rate. Must be called for every read. */
   recordRead(): void {
     this.#pollsSinceLastRead = 0;
+    this.#commitsSinceLastRead = 0;
     this.#refreshesLeft = MAX_REFRESHES_PER_READ;
   }
 
@@ -254,8 +258,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
         this.#refresh();
       });
     }
-    // While nobody reads, the next commit would outdate the result unused, so the probe waits for a pause or a slow poll.
-    if (this.#refreshesLeft === 0) this.#probeTimer?.refresh();
+    if (++this.#commitsSinceLastRead > MAX_PROBED_COMMITS_PER_READ) return;
     this.#probeTimer ??= setTimeout(() => {
       this.#probeTimer = null;
       if (this.#nextProbePurpose() === 'floor') this.probePrimary('floor');
