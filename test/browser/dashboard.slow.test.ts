@@ -1,5 +1,6 @@
 import type { Page } from 'playwright-core';
 import { describe, expect, it } from 'vitest';
+import { findSession } from '../e2e/proxy/activity.ts';
 import { primaryOf } from '../support/cluster.ts';
 import { has } from '../support/requirements.ts';
 import { APPEARANCES, findAccessibilityViolations, screenshot } from './browser.ts';
@@ -26,6 +27,24 @@ describe.runIf(has('chromium'))('the dashboard', () => {
       await page.close();
     },
   );
+
+  it('lists the activity, and cancels a statement', async () => {
+    const { page } = await dashboard.open();
+    const client = dashboard.cluster.client();
+    await client.connect();
+    const statement = client.query('select pg_sleep(600), txid_current()').catch((error: unknown) => error);
+    await findSession(dashboard.cluster, client);
+    const panel = page.locator('.activity');
+    await panel.getByRole('button', { name: 'Show' }).click();
+    const stop = panel.getByRole('row', { name: 'pg_sleep' }).getByRole('button');
+    await stop.scrollIntoViewIfNeeded();
+    expect(await findAccessibilityViolations(page)).toEqual([]);
+    await screenshot(page, 'activity');
+    await stop.click();
+    await page.getByRole('button', { name: 'Cancel statement' }).click();
+    expect(await statement).toMatchObject({ code: '57014' });
+    await Promise.all([client.end(), page.close()]);
+  });
 
   it('works by keyboard: a switchover is previewed, cancelled with Escape, and confirmed with Enter', async () => {
     const { page } = await dashboard.open();

@@ -52,6 +52,10 @@ export const refuse = (): Promise<never> =>
  * are hard to produce. All its figures are made up.
  */
 export class FakeCluster implements ClusterFacade {
+  readonly activity: ClusterFacade['activity'] = {
+    list: async () => ({ sessions: [], missingMembers: [], hasAllClients: true }),
+    stop: async () => ({ message: 'Stopped.', member: null, term: null }),
+  };
   readonly extensions: ClusterFacade['extensions'] = {
     add: async ({ name }) => ({ message: `${name} is ready.`, member: null, term: 1 }),
     statementStatistics: async () => ({ statements: [], missingMembers: [] }),

@@ -17,7 +17,12 @@ const imports = readdirSync(SOURCES, { recursive: true, encoding: 'utf8' })
   );
 
 /** The only files that import values from core: wording and backoff that they share with the server. */
-const USERS_OF_CORE = new Set(['state/feed.ts', 'view/glossary-tooltip.tsx', 'view/events.tsx']);
+const USERS_OF_CORE = new Set([
+  'state/feed.ts',
+  'view/glossary-tooltip.tsx',
+  'view/events.tsx',
+  'view/workload/activity.tsx',
+]);
 
 describe('the page', () => {
   it('imports only API types, cluster types and shared wording from other packages', () => {

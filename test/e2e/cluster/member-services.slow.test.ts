@@ -26,6 +26,7 @@ import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../../support/ledger.ts
 import { expectSuccess, type ProcessResult, run } from '../../support/program.ts';
 import { DEBIAN_BIN, has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
+import { findSession } from '../proxy/activity.ts';
 
 /** Debian's PostgreSQL. */
 
@@ -181,6 +182,17 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
   const machines = new TwoMachines();
   beforeAll(() => machines.start());
   afterAll(() => machines.stop());
+
+  it('activity on one machine names and cancels the client of a router on another', async () => {
+    const client = machines.client();
+    await client.connect();
+    onTestFinished(() => client.end());
+    const statement = client.query('do $$begin perform pg_sleep(600); end$$').catch((error: unknown) => error);
+    const command = (...args: string[]): Promise<ProcessResult> =>
+      run(process.execPath, [UNDERSTUDY_BIN, ...args, '--data', join(machines.directory, 'data', 'n2')]);
+    expectSuccess(await command('activity', 'cancel', (await findSession({ command }, client)).id));
+    expect(await statement).toMatchObject({ code: '57014' });
+  });
 
   it('a primary whose service is stopped hands over without losing a row, although commits do not wait for a replica', async () => {
     const before = await machines.whenStatus('a healthy cluster', s => s.verdict === 'healthy');

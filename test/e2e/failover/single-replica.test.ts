@@ -7,6 +7,7 @@ import { freeze } from '../../support/freeze.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { isSettled } from '../../support/settled.ts';
 import { until } from '../../support/wait.ts';
+import { beginReport, waitForBlockedReplica } from './blocked-replay.ts';
 
 // Use a shorter lease, because the test waits two leases for a replica to be considered lost.
 useRelaxedTimeouts({ leaseMs: 2500 });
@@ -79,6 +80,25 @@ describe('a cluster that blocks commits when it has no replica', () => {
     await client.query('insert into notes select generate_series(101, 150)');
     await consume(seen);
     expect([...seen].filter(n => n > 0).sort((a, b) => a - b)).toEqual(Array.from({ length: 150 }, (_, i) => i + 1));
+  });
+
+  it('status names a reader that holds replay back, and a failover cancels it without disconnecting it', async () => {
+    await cluster.waitForStatus('a settled cluster', isSettled);
+    const reader = await beginReport(cluster, 'notes');
+    await client.query('alter table notes add m int');
+    const { id, replayBlocker } = await waitForBlockedReplica(cluster);
+    const { code, stdout } = await cluster.command('status');
+    expect([code, stdout]).toEqual([
+      0,
+      expect.stringContaining(`${id}: Replay waits for process ${replayBlocker!.pid}`),
+    ]);
+    expect(stdout).toMatch(/from\s+notes/);
+    expect(stdout).not.toContain('secret');
+    const withoutToken = await fetch(`${(await cluster.status()).endpoints.http}/status`);
+    expect(await withoutToken.text()).not.toContain('notes');
+    expect(await cluster.killPrimary()).toBe(id);
+    await reader.query('rollback');
+    await reader.query('select m from notes');
   });
 
   async function isCopied(url: string): Promise<boolean> {

@@ -7,6 +7,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
+import { findSession } from './activity.ts';
 
 useRelaxedTimeouts();
 
@@ -143,6 +144,19 @@ describe('several workers act as one proxy', () => {
       await once(socket, 'close');
       expect(await sleeping).toBe('57014');
     }
+  });
+
+  it('activity names the clients of all workers and what they block, and cancels a statement', async () => {
+    await a.query('BEGIN; LOCK notes');
+    const insert = b.query("INSERT INTO notes VALUES (length('secret'))").catch((error: unknown) => error);
+    const waiter = await findSession(cluster, b);
+    expect(waiter).toMatchObject({ role: 'postgres', application: expect.stringContaining('of 2'), state: 'active' });
+    expect(waiter.statement).toMatch(/^insert into notes(?!.*secret)/i);
+    expect(await findSession(cluster, a)).toMatchObject({ state: 'idle in transaction', blocks: [waiter.pid] });
+    expect((await fetch(`${(await cluster.status()).endpoints.http}/activity`)).status).toBe(401);
+    expect(await cluster.command('activity', 'cancel', waiter.id)).toMatchObject({ code: 0 });
+    expect(await insert).toMatchObject({ code: '57014' });
+    await a.query('ROLLBACK');
   });
 
   it('reloads settings on a file change or SIGHUP without losing a client, and reports invalid ones without applying them', async () => {

@@ -115,6 +115,11 @@ export const ERROR_CATALOG = {
     action: 'Remove the cause and run the command again. It continues where it stopped.',
     exit: 'error',
   },
+  'session-not-stopped': {
+    message: '{id} was not stopped: {why}.',
+    action: '`understudy activity` lists what runs now.',
+    exit: 'refused',
+  },
   'statistics-unavailable': {
     message: 'There are no statement statistics: {why}.',
     action: '`understudy extension add pg_stat_statements` turns them on.',

@@ -24,6 +24,7 @@ const EVENT_LOG_LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   'agent-exited': 'warn',
   'clone-failed': 'warn',
   'intent-refused': 'warn',
+  'readers-cancelled': 'warn',
   'router-held': 'warn',
   'router-warning': 'warn',
   'start-failed': 'warn',

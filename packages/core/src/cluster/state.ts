@@ -346,6 +346,12 @@ export interface MemberReport {
   readonly diskVerifiedAgoMs?: number;
   /** True if the primary's agent is silent, and this member's test commit on the primary has timed out. */
   readonly primaryCommitHangs?: boolean;
+  /** On a replica: the reader for which replay waits. */
+  readonly replayBlocker?: ReplayBlocker;
+  /** On a replica: the backends that the agent is about to terminate, or just has, so that replay can continue. */
+  readonly cancelledPids?: readonly number[];
+  /** On a primary: a position after the last commit that was seen to wait for blocked replay, as with remote_apply. */
+  readonly awaitedReplayLsn?: Lsn;
   /**
    * Which other members this replica can connect to. Replicas probe each other only while one of them has lost contact
    * with the primary; at other times this field is null or absent.
@@ -376,6 +382,18 @@ export interface CrashRestart {
   readonly timeline: number;
   /** The position of the crashed server's last checkpoint, as text. */
   readonly checkpointLsn: string;
+}
+
+/** The oldest session that holds back a replica's replay. */
+export interface ReplayBlocker {
+  readonly pid: number;
+  /** False if this is only the most likely session. PostgreSQL names the session only in a conflict over a lock. */
+  readonly isCertain: boolean;
+  readonly role: string;
+  /** The age of its transaction. */
+  readonly ageMs: number;
+  /** Its current or last statement, without constants. The API shows it only to requests with the token. */
+  readonly statement?: string | undefined;
 }
 
 /** A problem that an agent found on its server. */

@@ -36,6 +36,7 @@ export * from './operations/restart-view.ts';
 export * from './operations/restore.ts';
 export * from './operations/rolling-restart.ts';
 export * from './operations/settings-rollback.ts';
+export { countMembersFlushedTo } from './replication/cohort.ts';
 export {
   doElectionAndCommitQuorumsOverlap,
   isElectionQuorumAtLeastAsStrict,
@@ -51,6 +52,7 @@ export {
   type LogicalSlotRisk,
 } from './replication/logical-slots.ts';
 export * from './replication/repeated-fault.ts';
+export * from './replication/replay-conflict.ts';
 export { getAppliedLagMs, getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from './replication/simulated-lag.ts';
 export * from './replication/slot-maintenance.ts';
 export { ARCHIVE_SLOT, MANAGED_SLOT_PREFIX, memberSlotName } from './replication/slots.ts';

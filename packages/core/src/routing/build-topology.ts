@@ -69,10 +69,16 @@ export function buildTopology(
     ...(primaryServer?.kind === 'starting' && rule.established && !isElectionInProgress(state, rule)
       ? { restartsOn: rule.timeline }
       : {}),
+    ...collectCancelledPids(reports),
     primary: computePrimaryState(state, rule, reports, drainDeadline),
     replicas: Object.keys(state.members).flatMap(id => toReadableReplica(state, rule, id, reports) ?? []),
     history: primaryServer?.kind === 'primary' && primaryServer.timeline === rule.timeline ? primaryServer.history : [],
   };
+}
+
+function collectCancelledPids(reports: ReadonlyMap<MemberId, MemberReport>): Pick<Topology, 'cancelledPids'> {
+  const entries = [...reports].flatMap(([id, { cancelledPids }]) => (cancelledPids ? [[id, cancelledPids]] : []));
+  return entries.length === 0 ? {} : { cancelledPids: Object.fromEntries(entries) };
 }
 
 /**
@@ -88,6 +94,7 @@ function buildStandbyClusterTopology(
   const reason = `this is a standby cluster, and writes are taken by its source (${elsewhere})`;
   return {
     term: state.rule?.term ?? 0,
+    ...collectCancelledPids(reports),
     primary: { kind: 'absent', reason, elsewhere },
     replicas: Object.keys(state.members).flatMap(id => toStandbyClusterReplica(state, id, reports) ?? []),
     history: [],

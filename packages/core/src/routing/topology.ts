@@ -113,6 +113,11 @@ export interface Topology {
    * `startedAtMs`.
    */
   readonly restartsOn?: number;
+  /**
+   * By replica, the backends that its agent terminates so that replay can continue. Their clients recover as from the
+   * loss of that replica. Absent if there are none.
+   */
+  readonly cancelledPids?: Readonly<Record<string, readonly number[]>>;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: Lsn }[];
 }

@@ -3,6 +3,8 @@
 import type { ClusterEvent } from '@understudy/core/cluster';
 import { createParser, type EventSourceMessage } from 'eventsource-parser';
 import type {
+  ActivityAction,
+  ActivityResponse,
   ErrorResponse,
   OperationPlanResponse,
   ResourceUsageResponse,
@@ -66,6 +68,20 @@ export async function fetchResourceUsage(): Promise<ResourceUsageResponse> {
 
 export async function fetchStatementStatistics(token: string): Promise<StatementStatisticsResponse> {
   return (await getJson('statement-statistics', { authorization: `Bearer ${token}` })) as StatementStatisticsResponse;
+}
+
+/** Has no timeout of its own: the server limits its waits for the routers and the members. */
+export async function fetchActivity(): Promise<ActivityResponse> {
+  return (await parseResponse(await send('activity', {}))) as ActivityResponse;
+}
+
+export async function stopActivity(action: ActivityAction, id: string): Promise<OperationOutcome> {
+  const request = {
+    method: 'POST',
+    headers: { 'content-type': 'application/json' },
+    body: JSON.stringify({ action, id }),
+  };
+  return (await parseResponse(await send('activity', request))) as OperationOutcome;
 }
 
 export async function fetchTermHistory(): Promise<TermHistoryResponse> {

@@ -12,11 +12,12 @@ import { PageHeader } from './header.tsx';
 import { HealthBanner } from './health-banner.tsx';
 import { MemberDialog } from './member-dialog.tsx';
 import { ReadsPanel } from './reads.tsx';
-import { StatementStatisticsPanel } from './statement-statistics.tsx';
 import { StatementsPanel } from './statements.tsx';
 import { TopologyPanel } from './topology.tsx';
 import { TourPanel } from './tour.tsx';
 import { UnlockDialog } from './unlock-dialog.tsx';
+import { ActivityPanel } from './workload/activity.tsx';
+import { StatementStatisticsPanel } from './workload/statement-statistics.tsx';
 
 /** Renders the open dialog, if any. */
 export function ActiveDialog(): JSX.Element | null {
@@ -66,6 +67,7 @@ export function App(): JSX.Element {
       </div>
       <div class="wide">
         <ReadsPanel />
+        <ActivityPanel />
         <StatementsPanel />
         <StatementStatisticsPanel />
       </div>

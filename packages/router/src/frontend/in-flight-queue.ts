@@ -99,6 +99,8 @@ export interface InFlightObserver {
   onBackendDrained(): void;
   /** Returns true if closing this connection would lose any session state. */
   hasStateOn(connection: BackendConnection): boolean;
+  /** Returns true if a replica's agent has terminated this backend so that replay can continue. */
+  wasCancelledForReplay(connection: BackendConnection): boolean;
   /** Returns true if the session has set this extension or application setting. */
   hasCustomSetting(name: string): boolean;
   /**
@@ -516,7 +518,11 @@ export class InFlightQueue implements BackendConnectionOwner {
   }
 
   onLost(from: BackendConnection, cause: Error): void {
-    if (cause instanceof SessionEnded && !this.#isTerminationMeantForOtherClient(from)) {
+    if (
+      cause instanceof SessionEnded &&
+      !this.#observer.wasCancelledForReplay(from) &&
+      !this.#isTerminationMeantForOtherClient(from)
+    ) {
       // If the client has received only part of a row, it would read the error as the rest of that row.
       if (!from.isMidRow) this.#client.add(cause.fatalError);
       this.#observer.onSessionEnded();

@@ -228,6 +228,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#loop.processQueue();
   }
 
+  wasCancelledForReplay({ member, cancelKey }: BackendConnection): boolean {
+    const pids = this.#components.context.topologyTracker.topology.cancelledPids?.[member] ?? [];
+    return pids.some(pid => pid === cancelKey?.processId);
+  }
+
   hasStateOn(connection: BackendConnection): boolean {
     const { state, backends } = this.#components;
     return (

@@ -587,6 +587,11 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return this.#components.inFlight.head?.connection ?? null;
   }
 
+  /** Visits the connections that this client has to itself. */
+  forEachBackend(visit: (connection: BackendConnection) => void): void {
+    this.#components.backends.forEach(visit);
+  }
+
   get requestCount(): number {
     return this.#requestCount;
   }

@@ -44,6 +44,7 @@ import { requireSystemId } from './actions/repair.ts';
 import { AccessRulesSync } from './maintenance/access-sync.ts';
 import { LogAndSlotHousekeeping } from './maintenance/housekeeping.ts';
 import { isOnlyMemberOnHost, ServerMaintenance } from './maintenance/maintenance.ts';
+import { ReplayGuard } from './maintenance/replay-guard.ts';
 import { SettingsRollback } from './maintenance/settings-rollback.ts';
 import { ClusterSettingsSync, type SettingsProposal } from './maintenance/settings-sync.ts';
 import { SimulatedLagSync } from './maintenance/simulated-lag-sync.ts';
@@ -52,6 +53,7 @@ import { PrimaryCommitProbe } from './monitoring/commit-monitors.ts';
 import { IdleModeDetector } from './monitoring/idle-mode.ts';
 import { OverloadDetector } from './monitoring/overload.ts';
 import { PeerReachabilityProbe } from './monitoring/peer-probe.ts';
+import { RemoteApplyMonitor } from './monitoring/remote-apply-monitor.ts';
 import { ServerMonitor } from './monitoring/server-monitor.ts';
 import { SettingsMonitor } from './monitoring/settings-monitor.ts';
 import { SourceClusterMonitor } from './monitoring/source-monitor.ts';
@@ -123,6 +125,8 @@ export class Agent {
   readonly #settingsSync: ClusterSettingsSync;
   readonly #accessSync: AccessRulesSync;
   readonly #lagSync: SimulatedLagSync;
+  readonly #replayGuard: ReplayGuard;
+  readonly #remoteApply: RemoteApplyMonitor;
   readonly #commitProbe: PrimaryCommitProbe;
   readonly #peerProbe: PeerReachabilityProbe;
   readonly #sourceMonitor: SourceClusterMonitor;
@@ -179,6 +183,15 @@ export class Agent {
     this.#lagSync = new SimulatedLagSync(deps.server, error =>
       this.#emit('action-failed', `The simulated lag could not be changed: ${error.message}`),
     );
+    this.#replayGuard = new ReplayGuard({
+      server: deps.server,
+      now: monotonicMs,
+      view: () => (this.#stopping ? null : this.#buildView()),
+      publishReport: () => this.#publishReport(this.#buildReport(), monotonicMs()),
+      emit,
+      log,
+    });
+    this.#remoteApply = new RemoteApplyMonitor(deps.server, monotonicMs);
     this.#commitProbe = new PrimaryCommitProbe(deps.server);
     this.#peerProbe = new PeerReachabilityProbe(options.failover, () => this.#wakeup.notify());
     this.#sourceMonitor = new SourceClusterMonitor(
@@ -454,8 +467,7 @@ export class Agent {
       this.#monitor.hasNeverResponded,
     );
     this.#updateIdleMode(now);
-    if (!shouldLetLeaseExpire(this.#storeClient.state, report))
-      this.#storeClient.publishReport(report, now, this.#extraIdleWaitMs());
+    void this.#publishReport(report, now);
     if (this.#storeClient.state) void this.#accessSync.sync(this.#storeClient.state, report);
     if (this.#storeClient.state) void this.#lagSync.sync(this.#storeClient.state, report);
     const settingsProposal = this.#syncSettings(report);
@@ -471,6 +483,8 @@ export class Agent {
       selectPeersToProbe(view, this.#primarySilenceAtLastObservationMs(), now).map(id => view.state.members[id]!),
     );
     void this.#commitProbe.update(view);
+    void this.#remoteApply.update(view, report.server);
+    this.#replayGuard.update(observation);
     const decisions = decideNextActions(view, now);
     if (decisions.some(({ action }) => action.kind !== 'alarm')) this.#idleMode.exit();
     this.#maintenance.recordAccessProblem(this.#accessSync.describeProblem(view, report));
@@ -491,6 +505,11 @@ export class Agent {
     const isFree = !view.local.busy && decisions.every(({ action }) => action.kind === 'alarm');
     if (settingsProposal && isFree && this.#storeClient.msSinceLastConfirmation(now) < view.config.leaseMs / 2)
       void this.#storeClient.submitChange(settingsProposal.nextState, settingsProposal.reason, {});
+  }
+
+  async #publishReport(report: MemberReport | null, now: number): Promise<void> {
+    if (report && !shouldLetLeaseExpire(this.#storeClient.state, report))
+      await this.#storeClient.publishReport(report, now, this.#extraIdleWaitMs());
   }
 
   /** Returns the change that the cluster's settings need, after an ALTER SYSTEM or to roll a setting back, or null. */
@@ -611,6 +630,8 @@ export class Agent {
       ...this.#monitor.disk.reportFields,
       ...(this.#storeClient.state?.paused ? { isPaused: true } : {}),
       ...this.#maintenance.reportFields,
+      ...this.#replayGuard.reportFields,
+      ...this.#remoteApply.reportFields,
       ...(this.#commitProbe.hangs && { primaryCommitHangs: true }),
       sight: this.#peerProbe.reachability(this.#localState.primarySilentMs(monotonicMs())),
       unansweredMs: Math.round(this.#storeClient.msSinceLastConfirmation(monotonicMs())),

@@ -138,9 +138,9 @@ export class AgentStoreClient {
   /**
    * Publishes the report if a heartbeat is due, if `idleExtensionMs` has changed, or if a field that affects other
    * members' decisions has changed. `idleExtensionMs` is the extra delay before the next report while the cluster is
-   * idle. The report carries this delay as `restMs`.
+   * idle. The report carries this delay as `restMs`. Resolves when the store has responded, and never rejects.
    */
-  publishReport(report: MemberReport, now: number, idleExtensionMs: number): void {
+  async publishReport(report: MemberReport, now: number, idleExtensionMs: number): Promise<void> {
     const signature = joinDecisionRelevantFields(report);
     const lastPublished = this.#lastPublished;
     if (
@@ -151,7 +151,7 @@ export class AgentStoreClient {
       return;
     this.#lastPublished = { signature, atMs: now, idleExtensionMs };
     this.#lastPublishedSequence = report.sequence;
-    this.#deps.store.publishReport(idleExtensionMs === 0 ? report : { ...report, restMs: idleExtensionMs }).then(
+    await this.#deps.store.publishReport(idleExtensionMs === 0 ? report : { ...report, restMs: idleExtensionMs }).then(
       () => {
         this.#deps.localState.recordLeaseRenewal(now);
         if (now - this.#confirmedAtMs - lastPublished.idleExtensionMs > this.#options.failover.leaseMs)
@@ -249,6 +249,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     report.isDamaged,
     report.diskFailure,
     report.isPaused,
+    report.cancelledPids?.join(),
     report.diskFullForMs !== undefined,
     startedAtMs,
     report.restart?.before,

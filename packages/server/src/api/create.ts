@@ -12,6 +12,7 @@ import { isLoopback } from '@understudy/core/routing';
 import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { secureHeaders } from 'hono/secure-headers';
 import { addAccessRoutes } from './access.ts';
+import { addActivityRoutes } from './activity.ts';
 import { addDashboardRoutes } from './dashboard.ts';
 import { asUnderstudyError, httpStatusForError, toErrorResponse } from './errors.ts';
 import { createEventStream, DEFAULT_EVENTS_PER_RESPONSE, MAX_EVENTS_PER_RESPONSE } from './events.ts';
@@ -71,6 +72,7 @@ export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   addOperationRoutes(app, facade);
   addSettingsRoutes(app, facade);
   addExtensionRoutes(app, facade);
+  addActivityRoutes(app, facade);
   addAccessRoutes(app, facade);
   addTestingRoutes(app, facade);
   addTourRoutes(app, facade);
@@ -139,7 +141,7 @@ const KEEP_ALIVE_MS = 15_000;
 function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): void {
   app.get('/status', c => {
     const status = withoutRouterPassword(facade.status());
-    return c.json(isBearerToken(c.req.header('authorization'), facade.token) ? status : withoutExamples(status));
+    return c.json(isBearerToken(c.req.header('authorization'), facade.token) ? status : withoutStatements(status));
   });
   // Requires the token, because SQL statements reveal what an application does, even with the literals removed.
   app.get('/statements', rejectCrossSiteRequests(), requireToken(facade), c =>
@@ -192,11 +194,18 @@ function withoutRouterPassword(status: StatusDocument): StatusDocument {
   return { ...status, endpoints: { ...status.endpoints, router: removeUrlPassword(status.endpoints.router) } };
 }
 
-/** Example statements need the token, as the stream of statements does. */
-function withoutExamples(status: StatusDocument): StatusDocument {
+/** Texts of statements need the token, as the stream of statements does. */
+function withoutStatements(status: StatusDocument): StatusDocument {
   const { reads } = status;
-  if (reads === undefined) return status;
-  return { ...status, reads: { ...reads, reasons: reads.reasons.map(reason => ({ ...reason, example: undefined })) } };
+  const members = status.members.map(member =>
+    member.replayBlocker ? { ...member, replayBlocker: { ...member.replayBlocker, statement: undefined } } : member,
+  );
+  if (reads === undefined) return { ...status, members };
+  return {
+    ...status,
+    members,
+    reads: { ...reads, reasons: reads.reasons.map(reason => ({ ...reason, example: undefined })) },
+  };
 }
 
 async function respondWithPlan(facade: ClusterFacade, request: OperationRequest): Promise<OperationPlanResponse> {

@@ -7,6 +7,8 @@ import type { StatementSample, Topology } from '@understudy/core/routing';
 import type { ServerStatistics } from '../postgres/instance/statistics.ts';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type {
+  ActivityAction,
+  ActivityResponse,
   SettingsResponse,
   StatementOrder,
   StatementStatisticsResponse,
@@ -64,6 +66,7 @@ export interface ClusterFacade {
   readonly tour: TourController;
   readonly settings: SettingsController;
   readonly access: AccessController;
+  readonly activity: ActivityController;
   readonly extensions: ExtensionsController;
   readonly testing: TestingController;
   /** The bearer token that operations require. */
@@ -140,4 +143,11 @@ export interface AddExtensionRequest {
 export interface ExtensionsController {
   add(request: AddExtensionRequest, timeoutMs: number): Promise<OperationResult>;
   statementStatistics(order: StatementOrder, limit: number): Promise<StatementStatisticsResponse>;
+}
+
+/** Lists and stops what runs on the members. */
+export interface ActivityController {
+  list(): Promise<ActivityResponse>;
+  /** `id` is from the list, or `member/pid` for whatever that process runs now. Throws `session-not-stopped`. */
+  stop(action: ActivityAction, id: string): Promise<OperationResult>;
 }

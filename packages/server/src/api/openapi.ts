@@ -2,6 +2,7 @@
 
 import * as z from 'zod';
 import { accessChangeSchema } from './access.ts';
+import { stopActivitySchema } from './activity.ts';
 import { addExtensionSchema } from './extensions.ts';
 import { HEALTH_CHECKS } from './health.ts';
 import { API_OPERATIONS } from './operations.ts';
@@ -213,6 +214,19 @@ function operationPaths(): Json {
         summary: 'Change PostgreSQL settings on all members.',
         security,
         requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(settingsChangeSchema) } } },
+        responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
+      },
+    },
+    '/activity': {
+      get: {
+        summary: 'What runs on all members.',
+        security,
+        responses: { 200: jsonResponse('Activity', 'The sessions, the oldest first.'), default: ERROR_RESPONSE },
+      },
+      post: {
+        summary: 'Cancel a statement, or terminate a session.',
+        security,
+        requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(stopActivitySchema) } } },
         responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
       },
     },

@@ -8,6 +8,7 @@ import type {
   FailoverTiming,
   MemberId,
   PrimaryChange,
+  ReplayBlocker,
   TermRecord,
 } from '@understudy/core/cluster';
 import type { LogicalSlotRisk } from '@understudy/core/failover';
@@ -33,6 +34,7 @@ export interface ApiResponses {
   readonly Url: ConnectionUrlResponse;
   readonly Access: { readonly rules: string | null };
   readonly Settings: SettingsResponse;
+  readonly Activity: ActivityResponse;
   readonly StatementStatistics: StatementStatisticsResponse;
   readonly Tour: TourStatus;
   readonly TourChapter: TourChapter;
@@ -187,6 +189,8 @@ export interface MemberStatus {
   readonly lagStages?: ReplicationLagByStage | undefined;
   /** Present if an operator has paused replay. The replica then serves no reads. */
   readonly replayPaused?: true | undefined;
+  /** Present while replay waits for a reader. The replica still receives WAL and acknowledges commits. */
+  readonly replayBlocker?: ReplayBlocker | undefined;
   /** The running PostgreSQL version, such as 18.4. Absent while unknown. */
   readonly version?: string | undefined;
   /** The PostgreSQL version that will run after the next restart. Absent if it equals the running version. */
@@ -448,3 +452,39 @@ export interface OperationResult {
   /** The term (election epoch) when the operation finished, or null if the cluster has none yet. */
   readonly term: Integer | null;
 }
+
+/** The response of GET /activity. */
+export interface ActivityResponse {
+  /** The oldest first. */
+  readonly sessions: readonly SessionActivity[];
+  /** The members that did not answer. */
+  readonly missingMembers: readonly string[];
+  /** False if a router did not name all its clients. Those have the router's address. */
+  readonly hasAllClients: boolean;
+}
+
+/** A backend that runs a statement, has a transaction open, or blocks another. */
+export interface SessionActivity {
+  /** Identifies this transaction of this backend, for POST /activity. */
+  readonly id: string;
+  readonly member: string;
+  readonly pid: number;
+  /** The client behind the router. A statement that has only just begun has the router's address, or `local`. */
+  readonly clientAddress: string;
+  readonly application: string;
+  readonly role: string;
+  readonly database: string;
+  /** The age of the transaction, or how long the session has been idle. */
+  readonly ageMs: number;
+  /** pg_stat_activity.state. */
+  readonly state: string;
+  /** What a running statement waits for, such as `Lock:relation`. */
+  readonly waitEvent: string | null;
+  /** The processes on the same member that wait for a lock behind this one. */
+  readonly blocks: readonly number[];
+  readonly blocksReplay: 'yes' | 'probably' | 'no';
+  /** The current or last statement, without constants. */
+  readonly statement: string;
+}
+
+export type ActivityAction = 'cancel' | 'terminate';

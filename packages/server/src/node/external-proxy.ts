@@ -138,6 +138,7 @@ function handleProxyMessage(
       return fail(new UnderstudyError('internal-error', { why: message.message }));
     case 'pong':
     case 'stats':
+    case 'clients':
     case 'statements':
     case 'drained':
       return;

@@ -22,6 +22,7 @@ import type { EtcdStore } from '../store/etcd/store.ts';
 import { readTraceSettings } from '../telemetry/settings.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
+import { requestRouterClients } from './router-clients.ts';
 import { EVENTS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from './router-registry.ts';
 import { runSecretRotation } from './secret-rotation.ts';
 import { Supervisor } from './supervisor.ts';
@@ -78,6 +79,7 @@ export async function superviseMember(
     localMember: name,
     agentOptions: () => buildAgentOptionsForAllSecrets(config, resources),
     remoteRouters: routers,
+    listRemoteClients: () => requestRouterClients(store, name, routers.size),
     infrastructureProbes: {
       certificates: () =>
         [machineTls, config.etcdTls]

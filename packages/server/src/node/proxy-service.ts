@@ -20,6 +20,7 @@ import { MachineSecrets } from './machine-secrets.ts';
 import type { ServiceContext } from './member-service.ts';
 import { ProxyProcess } from './processes/proxy-process.ts';
 import { buildProxyOptions } from './proxy-options.ts';
+import { serveRouterClients } from './router-clients.ts';
 import { ROUTERS_TOPIC, type RouterReport } from './router-registry.ts';
 import { RouterSettingsReloader } from './router-reloader.ts';
 import { type ActivatedSocket, withActivatedSocketAddress } from './socket-activation.ts';
@@ -161,6 +162,7 @@ async function superviseProxy(
       secrets.otherGenerations.map(({ router }) => router),
     ),
   );
+  const stopServingClients = serveRouterClients(store, name, () => proxy.listClients());
   try {
     await proxy.listening;
     info(`Proxy ${name} listens on port ${settings.port}${socket === null ? '' : ', which systemd holds open'}.`);
@@ -175,5 +177,6 @@ async function superviseProxy(
     // cluster state. If that copy expired, the clients could not finish their work.
     const reportTimer = setInterval(() => void publishReport(), REPORT_INTERVAL_MS);
     await proxy.stop(settings.proxy.drainTimeoutMs).finally(() => clearInterval(reportTimer));
+    stopServingClients();
   }
 }

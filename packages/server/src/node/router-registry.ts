@@ -44,6 +44,10 @@ export class RouterRegistry {
     return [...this.#reports.values()].every(({ drained }) => drained === switchoverId);
   }
 
+  get size(): number {
+    return this.#reports.size;
+  }
+
   get secretsGenerations(): ReadonlyMap<string, number> {
     return new Map([...this.#reports].map(([name, report]) => [name, report.secretsGeneration ?? 0]));
   }

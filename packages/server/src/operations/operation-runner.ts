@@ -32,8 +32,10 @@ import { validateSettings } from '../postgres/config/validate.ts';
 import { listSwitchoverWarnings } from '../postgres/instance/unlogged.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } from '../provision/standby-source.ts';
+import type { RouterClients } from '../proxy/messages.ts';
 import { type InfrastructureProbes, ResourceUsageCache } from '../status/resource-usage-cache.ts';
 import { Tour } from '../tour/tour.ts';
+import { ClusterActivity } from './activity.ts';
 import { addExtension } from './add-extension.ts';
 import { ClusterAccessController } from './cluster-access.ts';
 import { ClusterSettingsController } from './cluster-settings.ts';
@@ -77,6 +79,7 @@ export interface OperationRunnerDeps extends OperationContextDeps {
   readonly setDataAside: SetDataAside;
   readonly topology: () => Topology;
   readonly stop: () => void;
+  readonly listRouterClients: () => Promise<RouterClients>;
   readonly watchStatements: (listener: (sample: StatementSample) => void) => () => void;
 }
 
@@ -88,6 +91,7 @@ export class OperationRunner implements ClusterFacade {
   readonly tour: Tour;
   readonly settings: ClusterSettingsController;
   readonly access: ClusterAccessController;
+  readonly activity: ClusterActivity;
   readonly extensions: ExtensionsController;
   readonly testing: TestActionRunner;
   readonly #adoptedServer: AdoptedServer | null;
@@ -139,6 +143,11 @@ export class OperationRunner implements ClusterFacade {
       settings: this.settings,
       rollingRestart: this.#rollingRestart,
     };
+    this.activity = new ClusterActivity(
+      this.#context,
+      member => this.#urls.memberEndpoint(member),
+      deps.listRouterClients,
+    );
     this.extensions = {
       add: (request, timeoutMs) =>
         addExtension(

@@ -227,7 +227,13 @@ export class TestActionRunner implements TestingController {
     const waitOn = async (server: MemberStatus): Promise<void> => {
       const result = await withConnection(this.#deps.urls.memberEndpoint(server), { timeoutMs }, connection =>
         pollUntil(
-          async () => Object.values((await connection.query(`SELECT ${condition}`))[0]?.[0] ?? {})[0] === 't' || null,
+          async () => {
+            if (Object.values((await connection.query(`SELECT ${condition}`))[0]?.[0] ?? {})[0] === 't') return true;
+            // An earlier test may have left a transaction open that holds replay back.
+            const blocker = this.#deps.context.status.members.find(({ id }) => id === server.id)?.replayBlocker;
+            if (blocker) await connection.query(`SELECT pg_terminate_backend(${blocker.pid})`);
+            return null;
+          },
           { timeoutMs, intervalMs: POLL_MS },
         ),
       ).catch((error: Error) => Promise.reject(failure(`${what} on ${server.id} was not confirmed: ${error.message}`)));

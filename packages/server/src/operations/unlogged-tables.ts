@@ -16,7 +16,7 @@ import type { OperationContext } from './context.ts';
 /**
  * Making the tables LOGGED writes their rows to the WAL, which increases the replicas' lag. A switchover to a replica
  * that is far behind would be refused, so the switchover waits (up to a timeout) until a replica's lag is below this
- * value.
+ * value. Only flushing counts, because replay may wait for a reader until the switchover begins.
  */
 const MAX_CAUGHT_UP_LAG_BYTES = 1024 ** 2;
 const CATCH_UP_TIMEOUT_MS = 30_000;
@@ -59,8 +59,8 @@ export class UnloggedTablePreserver {
       this.#emit(
         `The next primary will not have the rows of ${formatRelationNames(remaining)}: unlogged, and too large or locked.`,
       );
-    const isCaughtUp = ({ id, role, lagBytes }: MemberStatus): boolean =>
-      role === 'replica' && id === targetMember && lagBytes !== null && lagBytes < MAX_CAUGHT_UP_LAG_BYTES;
+    const isCaughtUp = ({ id, role, lagStages }: MemberStatus): boolean =>
+      role === 'replica' && id === targetMember && (lagStages?.flushed?.bytes ?? Infinity) < MAX_CAUGHT_UP_LAG_BYTES;
     const isReady = (): boolean => this.#context.status.members.some(isCaughtUp);
     await this.#context.waitUntil(isReady, 'A replica that has the tables', CATCH_UP_TIMEOUT_MS).catch(() => undefined);
     return logged;

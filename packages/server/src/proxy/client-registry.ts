@@ -7,7 +7,7 @@ import { TLSSocket } from 'node:tls';
 import type { RouterTraffic } from '@understudy/core/routing';
 import type { RouterFailure, Session } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
-import type { ClientTableRow } from './admin/tables.ts';
+import type { BackendClient, ClientTableRow } from './admin/tables.ts';
 import type { WorkerContext } from './workers/worker-context.ts';
 
 /**
@@ -128,6 +128,16 @@ export class ClientRegistry {
       if (session?.pinned) count.pinned += 1;
     }
     return count;
+  }
+
+  listBackendClients(): readonly BackendClient[] {
+    const clients: BackendClient[] = [];
+    for (const { session, clientAddress: address, applicationName } of this.#clients.values())
+      session?.forEachBackend(({ member, cancelKey, parameters }) => {
+        const application = parameters.get('application_name') || applicationName;
+        if (cancelKey) clients.push({ member, pid: cancelKey.processId, address, application });
+      });
+    return clients;
   }
 
   *tableRows(): IterableIterator<ClientTableRow> {

@@ -4,6 +4,7 @@
 import type { FailoverConfig, UnsavedEvent } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
 import type { ServerDiscoveryConfig } from '@understudy/router';
+import type { BackendClient } from './admin/tables.ts';
 import type { ProxyOptions } from './options.ts';
 import type { ProxyStats } from './proxy-stats.ts';
 
@@ -46,6 +47,8 @@ export type MessageToProxy =
   | { readonly kind: 'view-confirmed'; readonly atNs: bigint }
   /** Asks for a `pong`, which shows that the event loop is running. */
   | { readonly kind: 'ping' }
+  /** Asks for `clients`. */
+  | { readonly kind: 'list-clients'; readonly id: string }
   /** Starts or stops the sampling of routed statements. */
   | { readonly kind: 'watch'; readonly active: boolean }
   /**
@@ -60,6 +63,7 @@ export type MessageFromProxy =
   | { readonly kind: 'pong'; readonly task: string | null; readonly hasUnresponsiveWorker: boolean }
   | { readonly kind: 'stats'; readonly stats: ProxyStats }
   | { readonly kind: 'statements'; readonly sample: StatementSample }
+  | { readonly kind: 'clients'; readonly id: string; readonly list: RouterClients }
   | { readonly kind: 'event'; readonly event: UnsavedEvent }
   /**
    * No client has a transaction open on the primary any longer, so the switchover request whose ID is `intentId` can
@@ -69,3 +73,11 @@ export type MessageFromProxy =
   | { readonly kind: 'failed'; readonly message: string }
   /** The new options were rejected. The proxy keeps running with its previous options. */
   | { readonly kind: 'reload-failed'; readonly message: string };
+
+export interface RouterClients {
+  readonly clients: readonly BackendClient[];
+  /** False if clients may be missing, because a router or a worker did not answer or had too many. */
+  readonly isComplete: boolean;
+}
+
+export const UNKNOWN_CLIENTS: RouterClients = { clients: [], isComplete: false };

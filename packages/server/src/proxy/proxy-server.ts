@@ -23,7 +23,7 @@ import { backend } from '@understudy/wire';
 import { sleep } from '../waiting.ts';
 import { AdminConsole } from './admin/console.ts';
 import { explainForRole } from './admin/explain.ts';
-import type { AdminRowProviders, ServerTableRow } from './admin/tables.ts';
+import type { AdminRowProviders, BackendClient, ServerTableRow } from './admin/tables.ts';
 import { type AuthenticatedClient, ClientAcceptor } from './auth/client-acceptor.ts';
 import { ClientTls } from './auth/client-tls.ts';
 import { LoginLookup } from './auth/login-lookup.ts';
@@ -229,6 +229,10 @@ export class ProxyServer {
       readRoutes: this.#stats.readRoutes.report(performance.now()),
       listening: components?.server.listening ? this.#address(components.server) : null,
     };
+  }
+
+  listBackendClients(): readonly BackendClient[] {
+    return this.#clients.listBackendClients();
   }
 
   #createAdminRowProviders(context: () => SessionContext): AdminRowProviders {

@@ -282,6 +282,7 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
     lagMs: lag?.ms ?? null,
     ...(stages ? { lagStages: stages } : {}),
     ...(server?.kind === 'replica' && server.replayPaused ? { replayPaused: true as const } : {}),
+    ...(!isUnreachable && latest.report.replayBlocker && { replayBlocker: latest.report.replayBlocker }),
     ...buildVersionAndPendingRestart(latest?.report),
     ...(spec.applyDelayMs > 0 ? { applyDelayMs: spec.applyDelayMs } : {}),
     ...(simulatedLagMs > 0 ? { simulatedLagMs } : {}),

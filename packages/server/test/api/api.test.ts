@@ -597,6 +597,7 @@ describe('the OpenAPI document', () => {
           '/move': { from: 'n2', to: 'n4' },
           '/demote': { standbyOf: 'host=a' },
           '/extensions': { name: 'vector' },
+          '/activity': { action: 'cancel', id: 'n1/1' },
           '/access': { rules: null },
           '/test': { kind: 'snapshot' },
           '/rebuild': { member: 'n2' },

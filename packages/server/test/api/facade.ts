@@ -143,6 +143,10 @@ export class FakeClusterFacade implements ClusterFacade {
     return this.currentLoad;
   }
 
+  readonly activity: ClusterFacade['activity'] = {
+    list: async () => ({ sessions: [], missingMembers: [], hasAllClients: true }),
+    stop: async () => ({ message: 'Stopped.', member: null, term: null }),
+  };
   readonly extensions: ClusterFacade['extensions'] = {
     add: async ({ name }) => ({ message: `${name} is ready.`, member: null, term: 1 }),
     statementStatistics: async () => ({ statements: [], missingMembers: [] }),

@@ -81,6 +81,7 @@ async function serve({ state, reports, where = 'here' }: Cluster) {
     reports: () => refreshed().recentReports(),
     topology: () => view.topology(),
     stop: () => undefined,
+    listRouterClients: async () => ({ clients: [], isComplete: true }),
     watchStatements: () => () => undefined,
   });
   const app = createApi(runner, { host: '127.0.0.1', dashboardDirectory: null, version: '0' });

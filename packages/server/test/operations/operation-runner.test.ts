@@ -48,6 +48,7 @@ async function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') 
     reports: () => new Map(healthyReports().map(report => [report.id, { ...report, sequence: ++sequence }])),
     topology: () => ({ term: 0, primary: { kind: 'absent', reason: 'not asked' }, replicas: [], history: [] }),
     stop: () => undefined,
+    listRouterClients: async () => ({ clients: [], isComplete: true }),
     watchStatements: () => () => undefined,
   });
   return { operator: made, store, events };

@@ -41,6 +41,7 @@ import {
   canBecomePrimary,
   canBeSyncStandby,
   canReplacePrimary,
+  compareReplayBacklog,
   createDecision,
   createStateChangeDecision,
   getHighestTerm,
@@ -242,15 +243,17 @@ function chooseWinner(
 }
 
 /**
- * Chooses among voters with the same WAL position: the operator's target first, then by priority, then by name. A
- * member whose promotion has just failed comes last.
+ * Chooses among voters with the same WAL position: the operator's target first, then by priority, then by the WAL
+ * left to replay, then by name. A member whose promotion has just failed comes last.
  */
 function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): ElectionVote | null {
   const requestedPrimary = getRequestedPrimary(view.state.intent);
   const failedWinner = view.state.rule?.established === false ? view.state.rule.primary : null;
   const rank = (id: MemberId): number =>
     id === requestedPrimary ? 1001 : id === failedWinner ? -1 : (view.state.members[id]?.priority ?? 0);
-  return mostAdvancedVotes.toSorted((a, b) => rank(b.id) - rank(a.id) || (a.id < b.id ? -1 : 1))[0] ?? null;
+  const compare = ({ id: a }: ElectionVote, { id: b }: ElectionVote): number =>
+    rank(b) - rank(a) || compareReplayBacklog(getMemberReport(view, a), getMemberReport(view, b)) || (a < b ? -1 : 1);
+  return mostAdvancedVotes.toSorted(compare)[0] ?? null;
 }
 
 /**

@@ -18,7 +18,7 @@ import type {
   ReplicaServerReport,
   WalPosition,
 } from '../../cluster/index.ts';
-import { backoffMs, hasElectionQuorum, isElectable, isSyncEligible } from '../../cluster/index.ts';
+import { backoffMs, hasElectionQuorum, isElectable, isSyncEligible, lagBytes } from '../../cluster/index.ts';
 import type { AgentAction, AgentDecision } from './action.ts';
 import type { AgentView, LiveMemberReports } from './view.ts';
 
@@ -303,4 +303,17 @@ export function didTermBeginRecently(
 /** Returns true if data on this timeline is from before an in-place restore, and must never become the primary's. */
 export function predatesRestore({ restoredTimeline = 0 }: ClusterState, timeline: number): boolean {
   return timeline < restoredTimeline;
+}
+
+/** Any busy replica has a backlog of about this size at times, so a smaller one says nothing. */
+const BACKLOG_UNIT_BYTES = 16 * 1024 * 1024;
+
+/** Orders members by how soon they could be promoted: by the WAL left to replay, then by whether a reader blocks it. */
+export function compareReplayBacklog(a: MemberReport | null | undefined, b: MemberReport | null | undefined): number {
+  const cost = (report: typeof a): number => {
+    if (report?.server.kind !== 'replica') return 0;
+    const bytes = lagBytes(report.server.receiveLsn ?? 0n, report.server.replayLsn ?? 0n);
+    return Math.floor(bytes / BACKLOG_UNIT_BYTES) + (report.replayBlocker ? 0.5 : 0);
+  };
+  return cost(a) - cost(b);
 }

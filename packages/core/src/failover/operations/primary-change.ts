@@ -11,6 +11,7 @@ import {
   canBecomePrimary,
   canElectWithoutLoss,
   canVote,
+  compareReplayBacklog,
   isDiskFull,
   isElectionInProgress,
 } from '../model/view-queries.ts';
@@ -28,7 +29,8 @@ type Refusal = { readonly kind: 'refused'; readonly reason: string };
 
 /**
  * Returns the member that takes over in a switchover, or why none can. If `to` is null, the target is the eligible
- * member with the highest priority, and then the first by name. `server` is the report of the running primary.
+ * member with the highest priority, then with the least WAL to replay, then the first by name. `server` is the report
+ * of the running primary.
  */
 export function checkSwitchover(
   state: ClusterState,
@@ -39,7 +41,10 @@ export function checkSwitchover(
 ): { readonly kind: 'allowed'; readonly target: MemberId } | Refusal {
   const replicas = Object.values(state.members)
     .filter(({ id }) => id !== rule.primary)
-    .sort((a, b) => b.priority - a.priority || (a.id < b.id ? -1 : 1));
+    .sort(
+      (a, b) =>
+        b.priority - a.priority || compareReplayBacklog(reports.get(a.id), reports.get(b.id)) || (a.id < b.id ? -1 : 1),
+    );
   const blockers: string[] = [];
   for (const target of to === null ? replicas.map(({ id }) => id) : [to]) {
     const blocker =

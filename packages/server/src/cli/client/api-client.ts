@@ -4,6 +4,7 @@ import { type ClusterEvent, ERROR_CATALOG, type ErrorCode, UnderstudyError } fro
 import { type EventSourceMessage, EventSourceParserStream } from 'eventsource-parser/stream';
 import type { OperationResult } from '../../api/facade.ts';
 import type {
+  ActivityResponse,
   ConnectionUrlResponse,
   ErrorResponse,
   EventsResponse,
@@ -90,6 +91,10 @@ export class ApiClient {
 
   async settings(): Promise<SettingsResponse> {
     return (await this.#getJson('/settings')) as SettingsResponse;
+  }
+
+  async activity(): Promise<ActivityResponse> {
+    return (await this.#getJson('/activity', PLAN_TIMEOUT_MS)) as ActivityResponse;
   }
 
   async statementStatistics(order: StatementOrder, limit: number): Promise<StatementStatisticsResponse> {

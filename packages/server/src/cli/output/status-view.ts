@@ -8,6 +8,7 @@ import {
   formatBytes,
   formatCommitQuorum,
   formatDuration,
+  formatMeasuredDuration,
   pluralize,
 } from '@understudy/core/cluster';
 import { PAUSED_LAG_MS } from '@understudy/core/failover';
@@ -67,7 +68,7 @@ export function renderStatus(
     ...[...new Set(status.alarms.map(alarm => alarm.message))]
       .flatMap(message => withLabel('  alarm ', { member: null, message }))
       .map(line => colors.red(line)),
-    ...[...logicalSlotWarnings(status), ...warnings]
+    ...[...status.members.flatMap(replayWarnings), ...logicalSlotWarnings(status), ...warnings]
       .flatMap(warning => withLabel('  warning ', warning))
       .map(line => colors.yellow(line)),
     '',
@@ -94,6 +95,14 @@ function healthLines(status: StatusDocument, { columns, colors }: StatusViewOpti
   const summary = status.summary.replace(/^No primary: /, 'because ');
   const [first = '', ...otherLines] = wrapText(`${status.cluster} ${healthLabel} ${summary}`, columns);
   return [first.replace(healthLabel, colors.bold(colorize(healthLabel))), ...otherLines];
+}
+
+function replayWarnings({ id, replayBlocker }: MemberStatus): readonly { member: string; message: string }[] {
+  if (replayBlocker === undefined) return [];
+  const { pid, isCertain, role, ageMs, statement } = replayBlocker;
+  const session = `process ${pid} of role ${JSON.stringify(role)}, in a transaction for ${formatMeasuredDuration(ageMs)}`;
+  const text = statement ? `: ${statement.slice(0, 200)}` : '.';
+  return [{ member: id, message: `Replay waits for ${isCertain ? '' : 'a reader, probably '}${session}${text}` }];
 }
 
 /** Names the logical slots that a change of the primary would lose. */

@@ -8,7 +8,7 @@ const HELP_COMMAND_GROUP = 'Learn and get help:';
 export const HELP_GROUPS: Readonly<Record<string, readonly string[]>> = {
   'Start and stop:': ['up', 'down', 'list', 'destroy'],
   'Develop and test:': ['url', 'psql', 'run', 'test'],
-  'Monitor and troubleshoot:': ['status', 'events', 'logs', 'statements', 'explain', 'doctor', 'report'],
+  'Monitor and troubleshoot:': ['status', 'events', 'logs', 'activity', 'statements', 'explain', 'doctor', 'report'],
   'Manage replicas and failover:': ['replica', 'switchover', 'failover', 'pause', 'resume'],
   'Configure and upgrade:': ['config', 'access', 'extension', 'restart', 'upgrade'],
   'Back up and recover:': ['backup', 'restore', 'fork', 'promote', 'demote'],

@@ -2,7 +2,7 @@
 // `report`, `doctor`, `completion`).
 
 import { didYouMean, UnderstudyError } from '@understudy/core/cluster';
-import { type Command, InvalidArgumentError, Option } from 'commander';
+import { Argument, type Command, InvalidArgumentError, Option } from 'commander';
 import { type DefineCommand, hideRemoteClusterOptions } from './define.ts';
 
 export function addInspectionCommands(program: Command, define: DefineCommand): void {
@@ -59,9 +59,22 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
   );
   define(
     program,
+    'activity',
+    'List what runs on all members, or stop one statement or session.',
+    () => import('../commands/workload/activity.ts'),
+  )
+    .addArgument(
+      new Argument('[action]', 'cancel a statement, or terminate a session').choices(['cancel', 'terminate']),
+    )
+    .argument('[id]', 'an ID from the list, or MEMBER/PID')
+    .hook('preAction', command => {
+      if (command.args.length === 1) command.error("error: missing required argument 'id'");
+    });
+  define(
+    program,
     'statements',
     'Show pg_stat_statements, added up over all members.',
-    () => import('../commands/extension/statements.ts'),
+    () => import('../commands/workload/statements.ts'),
   )
     .addOption(
       new Option('--order <column>', 'the column to sort by').choices(['total', 'calls', 'mean']).default('total'),

@@ -1,11 +1,18 @@
 // Controls the proxy child process, which runs the router, from its parent: starts the proxy, gives it access to the
 // cluster state store over IPC, forwards reloads, receives its statistics, and replaces it if it hangs.
 
+import { randomUUID } from 'node:crypto';
+import { EventEmitter, once } from 'node:events';
 import { join } from 'node:path';
 import { type FailoverConfig, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
 import type { RouterStatus } from '../../api/types.ts';
-import type { MessageFromProxy, MessageToProxy } from '../../proxy/messages.ts';
+import {
+  type MessageFromProxy,
+  type MessageToProxy,
+  type RouterClients,
+  UNKNOWN_CLIENTS,
+} from '../../proxy/messages.ts';
 import type { ProxyOptions } from '../../proxy/options.ts';
 import type { ProxyStats } from '../../proxy/proxy-stats.ts';
 import { Watchdog } from '../../proxy/watchdog.ts';
@@ -16,6 +23,7 @@ import { createUnsavedEvent } from './member-process.ts';
 import { FIRST_INHERITED_FD, SupervisedProcess } from './supervised-process.ts';
 
 const STOP_TIMEOUT_MS = 5000;
+const LIST_CLIENTS_TIMEOUT_MS = 2500;
 
 /** The status of a router that does not accept clients yet. */
 export const STARTING_ROUTER_STATUS: RouterStatus = {
@@ -68,6 +76,8 @@ export class ProxyProcess {
   #isListening = false;
   #watchdog: Watchdog | null = null;
   #hasUnresponsiveWorker = false;
+  /** Emits each response to `list-clients` under the ID of its request. */
+  readonly #clientLists = new EventEmitter();
   readonly #statementListeners = new Set<(sample: StatementSample) => void>();
 
   constructor(options: ProxyProcessOptions) {
@@ -155,6 +165,16 @@ export class ProxyProcess {
     };
   }
 
+  /** Asks the router which client uses which backend. Never rejects. */
+  listClients(): Promise<RouterClients> {
+    const id = randomUUID();
+    this.#controlChannel?.send({ kind: 'list-clients', id } satisfies MessageToProxy);
+    return once(this.#clientLists, id, { signal: AbortSignal.timeout(LIST_CLIENTS_TIMEOUT_MS) }).then(
+      ([list]) => list,
+      () => UNKNOWN_CLIENTS,
+    );
+  }
+
   /** Stops the proxy, giving clients `drainMs` to finish their work. */
   async stop(drainMs = 0): Promise<void> {
     this.#rejectListening('the router was stopped');
@@ -214,6 +234,9 @@ export class ProxyProcess {
         return;
       case 'statements':
         notifyListeners(this.#statementListeners, watcher => watcher(message.sample));
+        return;
+      case 'clients':
+        this.#clientLists.emit(message.id, message.list);
         return;
       case 'event':
         onEvent(message.event);

@@ -240,7 +240,8 @@ export function renderDefaultsConf(settings: ServerSettings): string {
       ['max_connections', HOT_STANDBY_DEFAULTS.max_connections],
       ...Object.entries(computeMemorySettings(settings.memoryBytes)),
       // Replay waits for a conflicting reader, as DDL would on one server; routers send other reads elsewhere. The
-      // archive delay applies whenever the replica reads WAL from its own directory instead of the stream.
+      // archive delay applies whenever the replica reads WAL from its own directory instead of the stream. The agent
+      // ends the wait earlier when the cluster needs replay; see `findReasonToCancelReaders`.
       ['max_standby_streaming_delay', '1h'],
       ['max_standby_archive_delay', '1h'],
       // Feedback is off on a delayed replica, because it would hold back vacuum on the primary by the replica's whole

@@ -15,12 +15,13 @@ import { isUsableSlotCopy } from '@understudy/core/failover';
 import { ADMIN_APPLICATION_NAME, type Connection, type QueryRow } from '../client/connection.ts';
 import { parseConninfo } from '../client/conninfo.ts';
 import { queryPrepared } from '../client/prepared.ts';
-import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
+import { STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
 import { findSettingsLowerThanOnPrimary } from '../config/recovery-settings.ts';
 import { haveWalSendersLoadedStandbyNames } from '../config/synchronous-names.ts';
 import { readTimelineHistory, summarizeHistoryFiles } from '../formats/timeline-files.ts';
 import { computeWalEnd } from '../formats/wal-end.ts';
 import { PostgresError } from '../os/errors.ts';
+import { parseStartupProcess, STARTUP_PROCESS_SQL, type StartupProcess } from './replay-wait.ts';
 import { buildReplicationSlotsQuery, parseSlotRows } from './slots.ts';
 
 /** The fields of an observation that primaries and replicas have in common. */
@@ -49,12 +50,14 @@ interface WalReceiverDetails {
   readonly receivedAt: string | null;
 }
 
-/**
- * The state of a running primary or replica at one moment. On a replica, `source` has details of the walreceiver, or is
- * null if no walreceiver is running.
- */
-export type ServerObservation = CommonObservation &
-  (PrimaryServerReport | (ReplicaServerReport & { readonly source: WalReceiverDetails | null }));
+interface ReplicaDetails extends ReplicaServerReport {
+  /** Null if no walreceiver is running. */
+  readonly source: WalReceiverDetails | null;
+  readonly startup: StartupProcess | null;
+}
+
+/** The state of a running primary or replica at one moment. */
+export type ServerObservation = CommonObservation & (PrimaryServerReport | ReplicaDetails);
 
 const STANDBY_SETTINGS_SQL = `pg_catalog.current_setting('synchronous_standby_names') AS sync_names,
   pg_catalog.current_setting('synchronized_standby_slots', true) AS standby_slots`;
@@ -67,7 +70,6 @@ const STANDBY_SETTINGS_SQL = `pg_catalog.current_setting('synchronous_standby_na
 const IDENTITY_SQL = `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_id,
   (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::pg_catalog.int8 AS started_at_ms,
   pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('primary_conninfo') AS conninfo, ${STANDBY_SETTINGS_SQL}`;
-const STARTUP_WAIT_SQL = `SELECT EXISTS (SELECT FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'startup' AND wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream')) AS waits`;
 const RECEIVE_LSN_SQL = 'SELECT pg_catalog.pg_last_wal_receive_lsn() AS lsn';
 const REPLAY_SQL = `SELECT pg_catalog.pg_last_wal_replay_lsn() AS lsn, CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_is_wal_replay_paused() END AS paused,
   (extract(epoch FROM pg_catalog.pg_last_xact_replay_timestamp()) * 1000)::pg_catalog.int8 AS commit_ms`;
@@ -109,7 +111,7 @@ async function tryObserve(
   const knownIdentity = primaryIdentities.get(connection);
   const results = await queryPrepared(
     connection,
-    ...(knownIdentity ? [] : [IDENTITY_SQL, STARTUP_WAIT_SQL, RECEIVE_LSN_SQL, REPLAY_SQL, WAL_RECEIVER_SQL]),
+    ...(knownIdentity ? [] : [IDENTITY_SQL, STARTUP_PROCESS_SQL, RECEIVE_LSN_SQL, REPLAY_SQL, WAL_RECEIVER_SQL]),
     WAL_SENDERS_SQL,
     WRITE_POSITION_SQL,
     buildReplicationSlotsQuery(major),
@@ -206,19 +208,17 @@ interface ReplicaRows {
  * - A timeline switch resets the received position to the start of a segment. The replay position read afterwards still
  *   covers the WAL received before the switch.
  */
-async function buildReplicaReport(
-  dataDirectory: string,
-  rows: ReplicaRows,
-): Promise<ReplicaServerReport & { source: WalReceiverDetails | null }> {
+async function buildReplicaReport(dataDirectory: string, rows: ReplicaRows): Promise<ReplicaDetails> {
   const receiveLsn = lsnOrNull(rows.receivePosition?.['lsn']);
   const replayLsn = lsnOrNull(rows.replayPosition?.['lsn']);
   const source = rows.receiver ? readReceiverDetails(rows.receiver) : null;
+  const startup = parseStartupProcess(rows.startupWait);
   const end = computeWalEnd({
     receiveLsn,
     replayLsn,
     replayTimeline: rows.replayTimeline,
     receivedTimeline: source?.receivedTimeline ?? null,
-    startupWaitsForWal: rows.startupWait?.['waits'] === 't',
+    startupWaitsForWal: startup?.waitsForWal ?? false,
     // If a walreceiver reports the timeline, skip listing the history files. Every failover adds a file, so the listing
     // gets slower over time.
     newestTimeline:
@@ -235,6 +235,7 @@ async function buildReplicaReport(
     walEnd: end && { ...end, history },
     receiver: rows.receiver ? readReceiver(rows.receiver) : null,
     source,
+    startup,
     replayPaused: rows.replayPosition?.['paused'] === 't',
     ...readUpstream(rows.conninfo),
     replayedCommitAtMs: rows.replayPosition?.['commit_ms'] == null ? null : Number(rows.replayPosition['commit_ms']),

@@ -30,6 +30,7 @@ import type { PostgresProvider } from '../install/provider.ts';
 import { DiskProbe } from '../os/disk.ts';
 import { PostgresError } from '../os/errors.ts';
 import { openPostmasterPipe, type PostmasterPipe } from '../os/postmaster-pipe.ts';
+import { trySignal } from '../os/processes.ts';
 import { waitWhileProgressing } from '../os/progress.ts';
 import { describeCollationMismatches } from './collations.ts';
 import { fenceServer } from './fence.ts';
@@ -703,13 +704,5 @@ export class PostgresServer {
   /** Returns an error that explains, from the log, why the postmaster exited during startup. */
   async describeStartFailure(): Promise<PostgresError> {
     return classifyStartFailure(this.spec.settings.port, await this.readLogTail().catch(() => ''));
-  }
-}
-
-function trySignal(pid: number, signal: NodeJS.Signals): void {
-  try {
-    process.kill(pid, signal);
-  } catch {
-    // The process has already exited, which its `exited` promise reports.
   }
 }

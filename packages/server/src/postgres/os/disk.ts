@@ -172,7 +172,7 @@ export function isDiskFullError(error: unknown): boolean {
 }
 
 /** Returns the bytes available to an unprivileged account on the file system that contains `path`. */
-async function freeBytesAt(path: string): Promise<number> {
+export async function freeBytesAt(path: string): Promise<number> {
   const { bavail, bsize } = await statfs(path);
   return bavail * bsize;
 }

@@ -158,3 +158,12 @@ export async function hasOpenFilesUnder(dataDirectory: string, directory: string
   });
   return (await Promise.all(files)).flat().some(path => path.startsWith(prefix));
 }
+
+/** Sends a signal, and returns false if that fails, as it does when the process has exited. */
+export function trySignal(pid: number, signal: NodeJS.Signals | 0): boolean {
+  try {
+    return process.kill(pid, signal);
+  } catch {
+    return false;
+  }
+}

@@ -29,6 +29,15 @@ export interface ClientTableRow {
   readonly worker: number;
 }
 
+/** The client that has a backend to itself at the moment, for `understudy activity`. */
+export interface BackendClient {
+  readonly member: string;
+  readonly pid: number;
+  /** `address:port`. */
+  readonly address: string;
+  readonly application: string;
+}
+
 /** One row of `SHOW understudy.servers`. */
 export interface ServerTableRow {
   readonly member: string;

@@ -134,6 +134,8 @@ export class WorkerCoordinator {
           task: findCurrentTask(),
           hasUnresponsiveWorker: [...this.#workers.values()].some(({ watchdog }) => watchdog.isUnresponsive),
         });
+      case 'list-clients':
+        return this.#listClients(incoming.id);
       case 'watch':
         this.#isSamplingStatements = incoming.active;
         return this.#broadcast(incoming);
@@ -144,6 +146,19 @@ export class WorkerCoordinator {
       default:
         incoming satisfies never;
     }
+  }
+
+  #listClients(listId: string): void {
+    this.#peerRequests.request(
+      [...this.#workers.keys()],
+      { kind: 'backend-clients' },
+      (workerIndex, id, request) => this.#sendToWorker(workerIndex, { kind: 'peer-request', id, request }),
+      responses => {
+        const clients = responses.flatMap(response => (response.kind === 'backend-clients' ? response.clients : []));
+        const isComplete = responses.length >= this.#workers.size;
+        this.#sendToSupervisor({ kind: 'clients', id: listId, list: { clients, isComplete } });
+      },
+    );
   }
 
   #broadcast(message: MessageToProxy): void {
@@ -274,6 +289,7 @@ export class WorkerCoordinator {
         return worker.watchdog.onResponse(incoming.task);
       case 'stats':
         return this.#stats.record(workerIndex, incoming.stats);
+      case 'clients':
       case 'statements':
         return this.#sendToSupervisor(incoming);
       case 'event': {

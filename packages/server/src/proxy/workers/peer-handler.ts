@@ -34,6 +34,8 @@ export class WorkerPeerHandler implements PeerMessageHandler {
     switch (request.kind) {
       case 'table':
         return { kind: 'table', rows: this.#adminConsole.localRows(request.table) };
+      case 'backend-clients':
+        return { kind: 'backend-clients', clients: this.#clients.listBackendClients() };
       case 'role':
         return { kind: 'role', clients: this.#clients.countLocalByRole(request.user) };
       case 'cancel':

@@ -9,7 +9,7 @@ import { findCurrentTask } from '../../postgres/os/process-stats.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import { monotonicMs } from '../../waiting.ts';
-import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
+import type { MessageFromProxy, MessageToProxy, ProxyStartMessage, RouterClients } from '../messages.ts';
 import type { ProxyOptions } from '../options.ts';
 import { ProxyServer } from '../proxy-server.ts';
 import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
@@ -57,6 +57,13 @@ export function runProxyWorker(
       case 'ping':
         send({ kind: 'pong', task: findCurrentTask(), hasUnresponsiveWorker: false });
         return;
+      case 'list-clients':
+        // A failed start is reported above.
+        runningProxy.then(
+          server => send({ kind: 'clients', id: incoming.id, list: server.listClients() }),
+          () => undefined,
+        );
+        return;
       case 'watch':
         sampling.active = incoming.active;
         sampling.apply(incoming.active);
@@ -79,6 +86,7 @@ function ageMs(atNs: bigint): number {
 }
 
 interface RunningProxy {
+  listClients(): RouterClients;
   reload(options: ProxyOptions): Promise<void>;
   stop(drainMs: number): Promise<void>;
 }
@@ -153,6 +161,7 @@ async function startProxy(
   const stopDrainReports = startDrainReports(topology, server, send);
   const stopStatementReports = startStatementReports(server.statements, sampling, send);
   return {
+    listClients: () => ({ clients: server.listBackendClients(), isComplete: true }),
     reload: next => server.reload(next),
     stop: async drainMs => {
       await server.drain(drainMs);

@@ -4,12 +4,13 @@ import type { RouterTableName } from '@understudy/core/sql';
 import type { RouterPeerMessage } from '@understudy/router';
 import { SharedCommitCounter } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
-import type { AdminRowByTable } from '../admin/tables.ts';
+import type { AdminRowByTable, BackendClient } from '../admin/tables.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
 
 /** A request from one worker to others. */
 export type WorkerPeerRequest =
   | { readonly kind: 'table'; readonly table: RouterTableName }
+  | { readonly kind: 'backend-clients' }
   /** Asks how many clients are logged in as this PostgreSQL role. */
   | { readonly kind: 'role'; readonly user: string }
   /**
@@ -19,6 +20,7 @@ export type WorkerPeerRequest =
 
 export type WorkerPeerResponse =
   | { readonly kind: 'table'; readonly rows: readonly AdminRowByTable[RouterTableName][] }
+  | { readonly kind: 'backend-clients'; readonly clients: readonly BackendClient[] }
   | { readonly kind: 'role'; readonly clients: number }
   | { readonly kind: 'cancel' };
 

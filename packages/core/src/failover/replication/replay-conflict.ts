@@ -1,0 +1,54 @@
+// Decides when a replica's replay may no longer wait for the readers that conflict with it.
+// https://www.postgresql.org/docs/current/hot-standby.html#HOT-STANDBY-CONFLICT
+
+import { formatBytes } from '../../cluster/bytes.ts';
+import { lagBytes, type ReplicaServerReport } from '../../cluster/index.ts';
+import type { AgentView } from '../model/view.ts';
+import { getMemberReport, isElectionInProgress } from '../model/view-queries.ts';
+
+/** A replica must replay its backlog before it can be promoted or follow a new primary. */
+const MAX_BACKLOG_BYTES = 1024 ** 3;
+/** The backlog may take this share of the disk space that would be free without it. */
+const MAX_BACKLOG_DISK_SHARE = 1 / 4;
+
+/** The sessions for which the startup process waits. */
+export interface ReplayConflict {
+  /**
+   * PostgreSQL names the sessions only for a lock. For a snapshot, a buffer pin or a tablespace, `pids` has every open
+   * transaction, the most likely first.
+   */
+  readonly isCertain: boolean;
+  readonly pids: readonly number[];
+}
+
+/**
+ * Returns why replay on this member must not wait for readers, as a clause, or null if it may. This also applies in a
+ * paused cluster, as PostgreSQL's own limit does. `freeBytes` is the free space on the disk of the WAL.
+ */
+export function findReasonToCancelReaders(
+  view: AgentView,
+  server: ReplicaServerReport,
+  freeBytes: number,
+): string | null {
+  const { rule, intent } = view.state;
+  if (rule === null) return null;
+  if (isElectionInProgress(view.state) || intent?.kind === 'switchover') return 'the primary is changing';
+  // PostgreSQL starts a walreceiver, or promotes, only after it has replayed all the WAL that it has.
+  if (!server.receiver?.streaming) return 'the replica must finish replay before it can stream again or be promoted';
+  const primary = getMemberReport(view, rule.primary);
+  const replayLsn = server.replayLsn ?? 0n;
+  if (replayLsn < (primary?.openLsn ?? 0n)) return 'the replica has not yet replayed the start of the primary';
+  if (replayLsn < (primary?.awaitedReplayLsn ?? 0n) && rule.cohort.includes(view.self))
+    return 'a commit with synchronous_commit = remote_apply waits for replay';
+  const backlogBytes = lagBytes(server.receiveLsn ?? 0n, replayLsn);
+  const limitBytes = Math.min(MAX_BACKLOG_BYTES, (freeBytes + backlogBytes) * MAX_BACKLOG_DISK_SHARE);
+  return backlogBytes > limitBytes ? `more than ${formatBytes(limitBytes)} of WAL wait to be replayed` : null;
+}
+
+/**
+ * Returns the sessions to cancel, after `failedAttempts` at the same WAL position. Doubling their number spares most
+ * sessions that are not in the way, and still reaches all within a few attempts.
+ */
+export function selectReadersToCancel({ isCertain, pids }: ReplayConflict, failedAttempts: number): readonly number[] {
+  return isCertain ? pids : pids.slice(0, 2 ** failedAttempts);
+}

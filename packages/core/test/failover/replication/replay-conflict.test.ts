@@ -1,0 +1,43 @@
+import { expect, it } from 'vitest';
+import { findReasonToCancelReaders, selectReadersToCancel } from '../../../src/failover/index.ts';
+import { checkSwitchover } from '../../../src/failover/operations/primary-change.ts';
+import {
+  buildState,
+  buildView,
+  DEFAULT_RULE,
+  healthyReports,
+  primary,
+  replica,
+  report,
+  streaming,
+} from '../view-builder.ts';
+
+const MB = 1024 ** 2;
+const behind = (megabytes: number) => streaming('n2', { receiveLsn: 1000n + BigInt(megabytes * MB) });
+
+it.each([
+  ['a backlog below the limit', behind(1000), 100_000, {}, /^null$/],
+  ['a backlog above the limit', behind(1100), 100_000, {}, /GB of WAL/],
+  ['a backlog on a small disk', behind(110), 290, {}, /100.* MB of WAL/],
+  ['no stream', replica(), 100_000, {}, /stream again/],
+  ['a primary that has just started', behind(1), 100_000, { openLsn: 2000n }, /start of the primary/],
+  ['a commit that waits for replay', behind(1), 100_000, { awaitedReplayLsn: 2000n }, /remote_apply/],
+  ['such a commit already replayed', behind(1), 100_000, { awaitedReplayLsn: 1000n }, /^null$/],
+] as const)('decides whether replay may wait with %s', (_, server, freeMb, primaryFields, expected) => {
+  const view = buildView({ self: 'n2', reports: [report('n1', primary(), primaryFields)] });
+  expect(String(findReasonToCancelReaders(view, server, freeMb * MB))).toMatch(expected);
+});
+
+it('cancels all holders of a lock at once, and other readers in growing groups', () => {
+  const pids = [1, 2, 3];
+  expect(selectReadersToCancel({ isCertain: true, pids }, 0)).toEqual(pids);
+  expect([0, 1, 2].map(n => selectReadersToCancel({ isCertain: false, pids }, n))).toEqual([[1], [1, 2], pids]);
+});
+
+it.each([
+  [1, 'n2'],
+  [100, 'n3'],
+])('with %i MB to replay on n2, a switchover chooses %s', (megabytes, target) => {
+  const reports = new Map(healthyReports({ n2: behind(megabytes) }).map(each => [each.id, each]));
+  expect(checkSwitchover(buildState(), DEFAULT_RULE, primary(), reports, null)).toEqual({ kind: 'allowed', target });
+});
