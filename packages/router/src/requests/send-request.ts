@@ -281,6 +281,7 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
   const refusal = findRefusal(message, statement, target);
   if (refusal !== null) return sendFailingParse(refusal, connection);
   const name = ensurePrepared(message, statement, target);
+  connection.statementCache.recordRun(statement, name);
   if (name === statement.clientName) connection.exchange(message);
   else sendRenamedBind(message, name, connection);
 }
@@ -296,12 +297,12 @@ function sendDescribe(message: ClientMessage, target: RequestOnConnection): void
   const { textAndParameterTypes, textBytes } = statement.text;
   const shared = statement.backendStatement?.description;
   const description = statement.classification.parsed.statements.every(returnsNoRows)
-    ? { parameterTypes: textAndParameterTypes.subarray(textBytes), resultColumnsHash: '', response: backend.NO_DATA }
-    : shared?.resultColumnsHash === ''
+    ? { parameterTypes: textAndParameterTypes.subarray(textBytes), resultColumnsKey: '', response: backend.NO_DATA }
+    : shared?.resultColumnsKey === ''
       ? shared
       : statement.description;
   const avoidsParse =
-    description?.resultColumnsHash === '' ||
+    description?.resultColumnsKey === '' ||
     (target.request.progress.inTransaction && connection.status !== 'E' && !analyzesQuery(target.request));
   if (avoidsParse && description?.response && !isPrepared(statement, connection))
     return sendRecordedDescription(description, connection);

@@ -16,6 +16,7 @@ import {
   type ClientRequest,
   getUnresolvedCatalogNames,
   isOnlySetOrShow,
+  isOnlyStatelessDdlOrControl,
   isSyntacticallyRead,
   reclassifyRequest,
 } from '../requests/client-request.ts';
@@ -114,6 +115,7 @@ export class RequestDispatcher {
       state.settings.preserveLoginDefaults(backends.user.defaults.overrides);
       reclassifyRequest(request, classifier, this.#searchPath.getPath(request, state, previous !== undefined));
       if (state.mustReparse(performance.now()) || state.settings.receivesLogMessages) progress.requireReparse();
+      if (state.settings.hasForcedPlanMode) progress.allowPlanReuse();
     }
 
     // 3. Whatever was lost with a server is recovered first.
@@ -202,9 +204,14 @@ export class RequestDispatcher {
    */
   #loadCatalogNamesAndWaitIfRead(request: ClientRequest): Promise<void> | null {
     const { context, catalog, inFlight } = this.#components;
+    if (isOnlySetOrShow(request) || isOnlyStatelessDdlOrControl(request)) {
+      catalog.keepPolling();
+      request.progress.recordCatalogState({ isStale: catalog.mayLackStatefulCode && !isOnlySetOrShow(request) });
+      return null;
+    }
     const names = getUnresolvedCatalogNames(request);
     const isLoading = catalog.recordUse(names);
-    request.progress.recordCatalogState({ isStale: catalog.isStale && !isOnlySetOrShow(request) });
+    request.progress.recordCatalogState({ isStale: catalog.isStale });
     if (
       !isLoading ||
       inFlight.size > 0 ||

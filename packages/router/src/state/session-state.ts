@@ -19,8 +19,11 @@ import {
   getSoleTransactionControl,
   isChained,
   isEndOfTransaction,
+  isStatelessDdl,
+  mayChangeSearchPath,
   type SessionEffect,
   type SideEffectLevel,
+  type Statement,
   type TransactionModes,
   takesSnapshot,
   UNSPECIFIED_TRANSACTION_MODES,
@@ -405,10 +408,14 @@ class State {
       this.pins.add(isPermanent ? 'state of an extension' : 'settings that cannot be known');
     }
     // Query the backend's session state after the transaction if functions may have changed that state. Also query it
-    // if a pinned session may have lost its pin: DDL can drop temporary objects, and user code can release locks.
+    // if DDL may have created or dropped temporary objects, or user code may have released a pinned session's locks.
     this.pins.needsAudit ||=
       sideEffects !== 'nothing' ||
-      (this.pins.isPinned && request.statements.some(s => s.reason.code === 'ddl' || runsUserCode(s)));
+      request.statements.some(statement =>
+        statement.reason.code === 'ddl'
+          ? this.#mayDdlChangePins(statement, request)
+          : this.pins.isPinned && runsUserCode(statement),
+      );
     if (status !== 'I' && !request.statements.some(isEndOfTransaction)) return false;
     this.pins.recordTransactionEnd('unknown');
     const committed =
@@ -420,6 +427,12 @@ class State {
     this.transactionHasWritten = status !== 'I' && mayWrite(request);
     this.#mayHaveWrittenUndetected = status !== 'I' && mayWriteDespiteClassification(request);
     return committed;
+  }
+
+  #mayDdlChangePins(statement: Statement, { searchPath, texts }: ClientRequest): boolean {
+    // With pg_temp first in the search path, every object created without a schema is temporary.
+    if (searchPath === null || searchPath.includes('pg_temp') || texts.some(mayChangeSearchPath)) return true;
+    return isStatelessDdl(statement) ? this.pins.has('temporary objects') : this.pins.isPinned;
   }
 
   /** Updates the session after a request has completed on any server. Returns the request's effects on the session. */
