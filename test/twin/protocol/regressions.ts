@@ -27,4 +27,9 @@ export const REGRESSIONS: readonly string[] = [
   `Q begin read only | P '' table fixed§ | B b '' [] | S | E unknown 1 | H`,
   'Q begin isolation level repeatable read read only | P b commit | P b commit | S | E unknown 1',
   `Q begin read only | P '' table fixed§ | B '' '' [] | S | Q select 1 | P a delete from own§ | E '' 0`,
+  `Q begin read only | P a begin | Q select 1 | B '' a [] | S | E '' 0`,
+  // The commit fails after a RESET, for which the router adds a statement.
+  `${run('insert into own§ values (1), (1)')} | Q select 1; reset all`,
+  // A Parse whose result is cached follows an error that has not arrived yet.
+  `Q begin | Q delete from own§ | ${`${run('delete from own§')} | S | wait | `.repeat(6)}Q selec | P '' delete from own§ | S`,
 ];

@@ -49,14 +49,17 @@ export function sendQueryWithInternalCommands(
   }
 
   let [completedCommands, completedClientStatements, addedCharacters] = [0, 0, 0];
+  let clientTag: Buffer | null = null;
   const rewrite = (frame: Buffer): Buffer | null => {
     if (frame[0] === BackendMessageType.errorResponse) return shiftErrorPosition(frame, addedCharacters);
     if (frame[0] !== BackendMessageType.commandComplete) return frame;
     const internalCommandLength = internalCommandLengths[completedCommands++] ?? 0;
     addedCharacters += internalCommandLength;
-    if (internalCommandLength > 0) return null;
+    if (internalCommandLength === 0) clientTag = frame;
+    // The last CommandComplete of a Query confirms its commit, so a statement's tag waits for the commands after it.
+    if (internalCommandLengths[completedCommands]) return null;
     completedClientStatements += 1;
-    return frame;
+    return clientTag;
   };
   connection.exchange(buildFrame([...parts, text.subarray(copiedUpTo)]), {
     rewrite,

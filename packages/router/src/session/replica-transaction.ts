@@ -63,6 +63,8 @@ export class ReplicaTransactionDispatcher {
       entry?.request !== request ||
       entry.connection.role !== 'replica' ||
       entry.failed ||
+      // A replica that was promoted has every commit.
+      isPrimary(context.topologyTracker.topology, entry.connection.member) ||
       !request.messages
         .slice(request.progress.sentMessageCount)
         .some(({ type }) => type === FrontendMessageType.bind) ||

@@ -108,6 +108,9 @@ export class RequestSender {
     if (mustBegin) beginTransactionOn(transaction, connection, request);
     else if (inFlight.size === 0) takeSkippedSnapshot(request, state, connection);
 
+    // An earlier request may yet fail the transaction, and only the backend knows which Parse it then rejects.
+    if (statusBefore !== 'I' && inFlight.size > 0) request.progress.requireReparse();
+
     const commit = createPendingCommit(this.#components, request, connection, statusBefore);
     if (commit !== null) requestAddressAndServerRunId(connection);
     if (statusBefore === 'T' && connection.role === 'primary')

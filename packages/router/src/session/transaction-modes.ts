@@ -4,7 +4,7 @@
 import { buildEarlySetTransactionSql } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { type ClientRequest, mustRunBeforeFirstSnapshot } from '../requests/client-request.ts';
+import { type ClientRequest, mustRunBeforeFirstSnapshot, onlyFetchesFromPortals } from '../requests/client-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 
 /**
@@ -17,7 +17,13 @@ export function takeSkippedSnapshot(
   { status, transaction }: SessionState,
   connection: BackendConnection,
 ): void {
-  if (status === 'T' && transaction?.hasRunQuery && mustRunBeforeFirstSnapshot(request))
+  // The SELECT would replace the unnamed portal that an earlier request has bound.
+  if (
+    status === 'T' &&
+    transaction?.hasRunQuery &&
+    mustRunBeforeFirstSnapshot(request) &&
+    !onlyFetchesFromPortals(request)
+  )
     connection.prependStatement('SELECT');
 }
 

@@ -397,7 +397,7 @@ class State {
       status === 'T' &&
       inFlight.statusAfter === 'I' &&
       request.kind === 'extended' &&
-      request.messages.at(-1)?.type === FrontendMessageType.query
+      request.messages.some(({ type }) => type === FrontendMessageType.query)
     )
       this.pins.add('settings that cannot be known');
     if (sideEffects === 'unknown') {
