@@ -38,7 +38,7 @@ export function explainDifference(exchange: Exchange, at: number, answer: string
   const message = sent[causes[at]!];
   if (message === undefined) return null;
   // The other entries concern migrations and other clients' writes, which do not occur here.
-  if (plain[at]!.includes('C:08P01'))
+  if (plain[at]!.includes('C:08P01') || answer.includes('its snapshot does not exist there'))
     return findAllowedDifference({ step: '', setup: '', plain: [plain[at]!], router: [answer] })?.what ?? null;
   if (answer.includes('C:25P01 M:SET LOCAL') && !isInBlock(exchange, at)) return FLUSHED_READS.what;
   if (!answer.includes('C:34000') && !plain[at]!.includes('C:42P03')) return null;
