@@ -94,9 +94,8 @@ function describeLoss(
     receivedAllOutput: from.closeReason.receivedAllOutput,
     isMidRow: from.isMidRow && lost[0]?.responseStarted === true,
     session: {
-      continuity: state.routerSettings.continuity,
+      ...state.recoveryFacts,
       lostState: hasLostSettings ? [...lostPins, 'settings of the last transaction'] : lostPins,
-      replayDisabledReason: transaction?.replayDisabledReason ?? null,
     },
     transaction: transaction === null ? 'none' : transaction.connection === from ? lostTransaction : 'elsewhere',
     requests: describeLostRequests(lost, state.transactionMayHaveWritten),

@@ -1,26 +1,32 @@
-// Finds out whether lost requests may have had effects that a rollback does not undo. The requests are classified
-// again with an up-to-date catalog, which may have to be loaded from the next primary first.
+// Finds out what requests may have done on a server that was lost: written, changed the session, or had effects that a
+// rollback does not undo. The requests are classified again with the catalog of the next primary.
 
 import { performance } from 'node:perf_hooks';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import {
   type ClientRequest,
+  getSideEffectsOfCalledCode,
   getUnresolvedCatalogNames,
   isReplayable,
+  mayWrite,
+  mayWriteDespiteClassification,
   reclassifyRequest,
 } from '../requests/client-request.ts';
 
-const CATALOG_POLL_MS = 200;
+type Components = SessionComponents<'context' | 'classifier' | 'catalog' | 'state' | 'queue'>;
+
+export const CATALOG_POLL_MS = 200;
 
 /**
  * Returns why the open transaction may have had such effects, or null if it had none. This covers the recorded
  * requests, and the queued ones that the lost server may have run: `head` and those behind it in its transaction.
  */
 export async function findExternalEffect(
-  { classifier, catalog, state, queue }: SessionComponents<'classifier' | 'catalog' | 'state' | 'queue'>,
+  components: Components,
   head: ClientRequest,
   deadlineAtMs: number,
 ): Promise<string | null> {
+  const { catalog, state, queue } = components;
   const requests = (state.transaction?.recordedRequests ?? []).map(({ request }) => request);
   for (const queued of queue) {
     if (queued !== head && !queued.progress.inTransaction) break;
@@ -29,21 +35,68 @@ export async function findExternalEffect(
   // The cached catalog may lack DDL that the server had already applied when the requests ran.
   const usedStaleCatalog =
     catalog.lookup.snapshot !== null && requests.some(request => request.progress.usedStaleCatalog);
+  const obstacles = await filterWithCurrentCatalog(
+    requests,
+    request => !isReplayable(request) || (usedStaleCatalog && catalog.isStale),
+    components,
+    deadlineAtMs,
+  );
+  if (obstacles === null) return 'the catalog could not be read in time';
+  return obstacles.length === 0 ? null : describeObstacle(obstacles);
+}
+
+/** Resolves to true if any of these completed requests may have changed session state. */
+export const mayHaveChangedSessionState = (
+  requests: readonly ClientRequest[],
+  components: Components,
+): Promise<boolean> =>
+  mayMatch(requests, request => ['state', 'unknown'].includes(getSideEffectsOfCalledCode(request)), components);
+
+/** Resolves to true if the request may have written data on its server before that server was lost. */
+export const lostRequestMayHaveWritten = (request: ClientRequest, components: Components): Promise<boolean> =>
+  mayMatch([request], () => mayWrite(request) || mayWriteDespiteClassification(request), components);
+
+type Predicate = (request: ClientRequest) => boolean;
+
+/** Assumes the worst if the catalog cannot be read within `holdTimeoutMs`. */
+async function mayMatch(
+  requests: readonly ClientRequest[],
+  predicate: Predicate,
+  components: Components,
+): Promise<boolean> {
+  const matchesNow: Predicate = request => {
+    request.progress.recordCatalogState(components.catalog);
+    return predicate(request);
+  };
+  const deadlineAtMs = performance.now() + components.context.options.holdTimeoutMs;
+  return (await filterWithCurrentCatalog(requests, matchesNow, components, deadlineAtMs))?.length !== 0;
+}
+
+/**
+ * Returns the requests that satisfy `predicate` once their names have been looked up on a primary, because an unknown
+ * name counts as having every effect. Returns null at the deadline (monotonic clock).
+ */
+async function filterWithCurrentCatalog(
+  requests: readonly ClientRequest[],
+  predicate: Predicate,
+  { classifier, catalog }: Components,
+  deadlineAtMs: number,
+): Promise<readonly ClientRequest[] | null> {
   for (;;) {
     for (const request of requests) reclassifyRequest(request, classifier);
-    if (requests.every(isReplayable) && !(usedStaleCatalog && catalog.isStale)) return null;
-    const unknownNames = requests.flatMap(getUnresolvedCatalogNames);
-    if (catalog.areKnownMissing(unknownNames) && !catalog.isStale) return describeObstacle(requests, unknownNames);
-    if (performance.now() > deadlineAtMs) return 'the catalog could not be read in time';
+    const matches = requests.filter(predicate);
+    const unknownNames = matches.flatMap(getUnresolvedCatalogNames);
+    if (matches.length === 0 || (catalog.areKnownMissing(unknownNames) && !catalog.isStale)) return matches;
+    if (performance.now() > deadlineAtMs) return null;
     catalog.recordUse(unknownNames);
     await catalog.waitForLoad(CATALOG_POLL_MS);
   }
 }
 
-function describeObstacle(requests: readonly ClientRequest[], [unknownName]: readonly string[]): string {
+function describeObstacle(requests: readonly ClientRequest[]): string {
+  const [unknownName] = requests.flatMap(getUnresolvedCatalogNames);
   if (requests.some(({ isTruncated }) => isTruncated)) return 'it has sent more data than the router keeps';
-  if (requests.some(request => request.runsUnknownSql && !isReplayable(request)))
-    return 'it has run SQL whose text the router lacks';
+  if (requests.some(request => request.runsUnknownSql)) return 'it has run SQL whose text the router lacks';
   return unknownName === undefined
     ? 'it may have had effects outside the database'
     : `it uses ${unknownName.replace(/^\./, '')}, which is not in the catalog`;

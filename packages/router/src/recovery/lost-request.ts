@@ -10,9 +10,13 @@ import { commandTagResult } from '../requests/local-response.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 import type { RequestInDoubt } from '../requests/request-state.ts';
 import { resolveCommitStatus } from './commit-status.ts';
-import { findExternalEffect, getRecoveryDeadlineMs } from './external-effects.ts';
+import {
+  findExternalEffect,
+  getRecoveryDeadlineMs,
+  lostRequestMayHaveWritten,
+  mayHaveChangedSessionState,
+} from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
-import { lostRequestMayHaveWritten, mayHaveChangedSessionState } from './reclassify-lost-requests.ts';
 
 type Components = SessionComponents<
   'context' | 'classifier' | 'catalog' | 'client' | 'state' | 'queue' | 'backends' | 'responder'
@@ -58,11 +62,7 @@ function describe(
 ): RequestRecoveryFacts {
   return {
     stage: 'request',
-    session: {
-      continuity: state.routerSettings.continuity,
-      lostState: state.lostState,
-      replayDisabledReason: state.transaction?.replayDisabledReason ?? null,
-    },
+    session: state.recoveryFacts,
     doubt: doubt.kind,
     mayHaveCrashedBackend: silentClose !== null,
     isOutOfAttempts,

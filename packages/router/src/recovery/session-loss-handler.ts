@@ -13,14 +13,12 @@ import {
   predictTransactionStatus,
 } from '../requests/client-request.ts';
 import type { SessionLoss } from '../state/session-loss.ts';
+import { CATALOG_POLL_MS, mayHaveChangedSessionState } from './external-effects.ts';
 import { ListenerHandover } from './listener-handover.ts';
-import { mayHaveChangedSessionState } from './reclassify-lost-requests.ts';
 
 type Components = SessionComponents<
   'context' | 'classifier' | 'catalog' | 'client' | 'state' | 'queue' | 'inFlight' | 'backends'
 >;
-
-const CATALOG_POLL_MS = 200;
 
 /** Acts on the {@link SessionLoss} of one session. */
 export class SessionLossHandler {

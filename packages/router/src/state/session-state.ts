@@ -6,7 +6,7 @@
 // - its open transaction;
 // - any loss of a transaction or of session state that has not been reported to the client yet.
 
-import type { LostSessionState } from '@understudy/core/recovery';
+import type { ConnectionLossFacts, LostSessionState } from '@understudy/core/recovery';
 import {
   type ConsistencyLevel,
   createSessionConsistencyState,
@@ -468,6 +468,16 @@ class State {
   abandonTransaction(failure: RouterFailure): void {
     if (this.#lostTransaction !== 'unreported') this.#lostTransactionFailure = failure;
     this.#lostTransaction = 'unreported';
+  }
+
+  /** What every stage of `decideRecovery` knows about the session. */
+  get recoveryFacts(): ConnectionLossFacts['session'] {
+    const { routerSettings, lostState, transaction } = this;
+    return {
+      continuity: routerSettings.continuity,
+      lostState,
+      replayDisabledReason: transaction?.replayDisabledReason ?? null,
+    };
   }
 
   get #loss(): SessionLoss {
