@@ -57,7 +57,7 @@ export default defineConfig({
       }),
       project('sim', ['packages/core/test/sim/**/*.test.ts'], { timeoutMs: 600_000, isolate: false }),
       project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000, isolate: false }),
-      project('e2e', ['test/{e2e,aged,apps,browser,clients,twin}/**/*.test.ts'], {
+      project('e2e', ['test/{e2e,aged,apps,browser,clients,suites,twin}/**/*.test.ts'], {
         exclude: [...SERIAL, APPS],
         timeoutMs: 240_000,
       }),

@@ -36,6 +36,7 @@ const PROGRAMS = {
     regress: ['test/regress/main.ts', "PostgreSQL's regression suite through the router"],
     sim: ['packages/core/test/sim/cli.ts', 'the failover simulator'],
     soak: ['test/soak/main.ts', 'many clients on few backend connections'],
+    suites: ['test/suites/main.ts', 'the test suites of drivers, ORMs and extensions, directly and through the router'],
     twin: ['test/twin/main.ts', 'random sessions through the router and on a plain server, compared'],
   },
   docs: {

@@ -12,7 +12,7 @@ import { has, reportMissing, systemPath } from '../support/requirements.ts';
 export const IS_ROOT = process.getuid?.() === 0;
 
 /** PostgreSQL's account cannot enter root's home directory. */
-const CACHE = IS_ROOT
+export const CACHE: string = IS_ROOT
   ? '/var/cache/understudy-apps'
   : join(process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache'), 'understudy-apps');
 
@@ -20,6 +20,7 @@ const CONDA_ENVIRONMENTS = {
   postgresql: 'postgresql=18.6 pgvector=0.8.1',
   python: 'python=3.12 django=6.0.3 sqlalchemy=2.1.4 alembic=1.18.4 psycopg=3.3.3 psycopg2=2.9.11 gunicorn=25.3.0',
   asyncpg: 'python=3.13 asyncpg=0.31.0 aiohttp=3.14.3',
+  suites: 'python=3.11 asyncpg=0.31.0 psycopg=3.3.3 pytest=8.4.2 asgiref=3.11.1 sqlparse=0.5.5 greenlet=3.5.5',
   gitea: 'gitea=1.25.5',
   seaweedfs: 'seaweedfs=4.18',
   nodejs: 'nodejs=22.22.3',

@@ -311,6 +311,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
       hasUnlistened && step === '' && router.length > plain.length && isSubsequence(plain, router),
   },
   {
+    what: 'An error early in a large batch',
+    how: 'The client may have sent more of the batch by the time it sees the error. That part is skipped, as on a server.',
+    why: 'The router and its sockets buffer more input than a server alone.',
+    allows: null,
+  },
+  {
     what: 'Error context',
     how: 'A function name may or may not be schema-qualified, regardless of the search path.',
     why: 'The server records the name when the function first runs on the connection, possibly for another client.',
