@@ -1,8 +1,6 @@
 // The test projects and their two tiers. `npm test` runs everything except `*.slow.test.ts`, and `npm run test:full`
 // runs everything.
 
-import { defineConfig } from 'vitest/config';
-
 const APPS = 'test/apps/apps.slow.test.ts';
 
 /** Files that take long or download other software. Every guarantee must keep a test outside them. */
@@ -57,7 +55,7 @@ export default defineConfig({
       }),
       project('sim', ['packages/core/test/sim/**/*.test.ts'], { timeoutMs: 600_000, isolate: false }),
       project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000, isolate: false }),
-      project('e2e', ['test/{e2e,aged,apps,browser,clients,migrations,twin}/**/*.test.ts'], {
+      project('e2e', ['test/{e2e,aged,apps,browser,clients,migrations,suites,twin}/**/*.test.ts'], {
         exclude: [...SERIAL, APPS],
         timeoutMs: 240_000,
       }),

@@ -6,7 +6,7 @@
 // - its open transaction;
 // - any loss of a transaction or of session state that has not been reported to the client yet.
 
-import type { LostSessionState } from '@understudy/core/recovery';
+import type { ConnectionLossFacts, LostSessionState } from '@understudy/core/recovery';
 import {
   type ConsistencyLevel,
   createSessionConsistencyState,
@@ -400,7 +400,7 @@ class State {
       status === 'T' &&
       inFlight.statusAfter === 'I' &&
       request.kind === 'extended' &&
-      request.messages.at(-1)?.type === FrontendMessageType.query
+      request.messages.some(({ type }) => type === FrontendMessageType.query)
     )
       this.pins.add('settings that cannot be known');
     if (sideEffects === 'unknown') {
@@ -481,6 +481,16 @@ class State {
   abandonTransaction(failure: RouterFailure): void {
     if (this.#lostTransaction !== 'unreported') this.#lostTransactionFailure = failure;
     this.#lostTransaction = 'unreported';
+  }
+
+  /** What every stage of `decideRecovery` knows about the session. */
+  get recoveryFacts(): ConnectionLossFacts['session'] {
+    const { routerSettings, lostState, transaction } = this;
+    return {
+      continuity: routerSettings.continuity,
+      lostState,
+      replayDisabledReason: transaction?.replayDisabledReason ?? null,
+    };
   }
 
   get #loss(): SessionLoss {
