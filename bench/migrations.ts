@@ -2,8 +2,8 @@
 //
 //     npm run bench -- migrations [--rounds 3] [--data DIR]
 //
-// It needs pgbench, and either the server's version of pg_dump on the PATH or micromamba. `--data` keeps the cluster for
-// the next run. Statements are counted in the primary's log, where a query string counts once, and so does each
+// It needs pgbench, and either the server's version of pg_dump on the PATH or micromamba. `--data` keeps the cluster
+// for the next run. Statements are counted in the primary's log, where a query string counts once, and so does each
 // function call of the router's probes.
 
 import { readFileSync, statSync } from 'node:fs';

@@ -217,8 +217,8 @@ function drawWeighted(
 }
 
 /**
- * Returns whichever of the two candidates has been silent long enough to be due for a trial read, and records the time of
- * that trial. Returns null if neither is due, or if there is only one candidate.
+ * Returns whichever of the two candidates has been silent long enough to be due for a trial read, and records the time
+ * of that trial. Returns null if neither is due, or if there is only one candidate.
  */
 function pickAndRecordTrialRead(
   { nowMs }: PickContext,

@@ -628,9 +628,9 @@ export class BackendConnection implements FrameHandler {
   }
 
   /**
-   * Like {@link end}, but also cancels the statements that were sent, because a backend notices a closed connection only
-   * when it next writes. One cancel request stops one statement, and none if it comes too early, so it is repeated until
-   * the backend has exited.
+   * Like {@link end}, but also cancels the statements that were sent, because a backend notices a closed connection
+   * only when it next writes. One cancel request stops one statement, and none if it comes too early, so it is repeated
+   * until the backend has exited.
    */
   abort(): void {
     const isRunning = !this.isLost && this.#pendingResponses.size > 0;

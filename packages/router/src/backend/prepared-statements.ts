@@ -28,7 +28,7 @@ export interface ClientPreparedStatement {
    * The statement as prepared on backends. Its parameter types and result columns match those that the client was
    * given. Null until a backend has parsed the text.
    */
-  backendStatement: BackendPreparedStatement | null;
+  readonly backendStatement: BackendPreparedStatement | null;
   readonly classification: StatementCacheEntry;
   /**
    * The earlier statement that already had this name, if any. PostgreSQL rejects a Parse with a duplicate name with
@@ -41,16 +41,47 @@ export interface ClientPreparedStatement {
    */
   readonly deallocates: ClientPreparedStatement | null;
   /** The outcome of the client's Parse. `refused` means that the Parse failed or was skipped. */
-  state: 'pending' | 'accepted' | 'refused';
+  readonly state: 'pending' | 'accepted' | 'refused';
   /** True if the Parse was not sent, because a backend had parsed the same text very recently. */
-  parsedFromCache: boolean;
+  readonly parsedFromCache: boolean;
   /** The client_encoding of the text. */
-  encoding?: string | undefined;
+  readonly encoding?: string | undefined;
   /** The answer to the client's own Parse. That of `backendStatement` may name the tables of another client. */
-  description?: StatementDescription;
+  readonly description?: StatementDescription;
   /** The number of Binds that were sent for the statement, to any backend. */
-  runCount?: number;
+  readonly runCount?: number;
 }
+
+type WritableStatement = { -readonly [Field in keyof ClientPreparedStatement]: ClientPreparedStatement[Field] };
+const edit = (statement: ClientPreparedStatement): WritableStatement => statement;
+
+/** Records that the client's Parse is being answered, by a backend or from the cache. */
+export function beginParse(
+  statement: ClientPreparedStatement,
+  encoding: string | undefined,
+  source: 'backend' | 'cache',
+): void {
+  edit(statement).encoding ??= encoding;
+  edit(statement).parsedFromCache = source === 'cache';
+  edit(statement).state = source === 'cache' ? 'accepted' : 'pending';
+}
+
+/** `description` is the backend's answer to this client's own Parse. */
+export function acceptParse(statement: ClientPreparedStatement, description?: StatementDescription): void {
+  edit(statement).state = 'accepted';
+  if (description !== undefined) edit(statement).description = description;
+}
+
+/** Records that the client's Parse has failed or was skipped. */
+export function refuseParse(statement: ClientPreparedStatement): void {
+  edit(statement).state = 'refused';
+}
+
+/** Makes `target` the form in which backends prepare the statement, and returns it. */
+export const linkStatement = <Target extends BackendPreparedStatement | null>(
+  statement: ClientPreparedStatement,
+  target: Target,
+): Target => (edit(statement).backendStatement = target);
 
 /**
  * Escapes a statement name that the client refers to but never prepared, so that the name cannot match one of the
@@ -214,7 +245,7 @@ export class BackendStatementCache {
 
   /** Records a Bind of the client's statement, which has this name on the backend. */
   recordRun(statement: ClientPreparedStatement, name: string): void {
-    statement.runCount = (statement.runCount ?? 0) + 1;
+    edit(statement).runCount = (statement.runCount ?? 0) + 1;
     const entry = name === '' ? undefined : this.#entries.get(statement.backendStatement!.id);
     if (entry !== undefined) entry.runCount += 1;
   }

@@ -6,6 +6,7 @@
 // - requests that the router fails with an error of its own
 
 import { type TransactionStatus } from '@understudy/wire';
+import { acceptParse } from '../backend/prepared-statements.ts';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
 import { RouterFailure } from '../errors.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
@@ -110,7 +111,7 @@ export class LocalResponder {
       this.#client.sendResetParameters(new Set(resetNames));
     }
     this.sendReadyForQuery(request, status);
-    for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
+    for (const { statement } of request.messages) if (statement !== null) acceptParse(statement);
     // If the request has no Sync yet, its remaining messages may be meant for a backend. Reset the request, so that
     // those messages are routed as a new request.
     if (!request.complete) clearRequest(request);

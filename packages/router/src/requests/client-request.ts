@@ -24,7 +24,7 @@ import {
   statementsMayWrite,
 } from '@understudy/core/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
-import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
+import { type ClientPreparedStatement, refuseParse } from '../backend/prepared-statements.ts';
 import { isLargeObjectCall } from './large-objects.ts';
 import { createRequestProgress, type RequestProgress } from './request-progress.ts';
 import { type RequestState } from './request-state.ts';
@@ -137,7 +137,7 @@ export function onlyPreparesStatements({ messages }: ClientRequest): boolean {
 /** Marks the unsent messages of a failed request as skipped, and reverts their changes to statement names. */
 export function skipUnsentMessages({ messages, progress: { sentMessageCount } }: ClientRequest): void {
   for (const { type, statement, nameChange } of messages.slice(sentMessageCount)) {
-    if (type === FrontendMessageType.parse && statement?.state === 'pending') statement.state = 'refused';
+    if (type === FrontendMessageType.parse && statement?.state === 'pending') refuseParse(statement);
     nameChange?.reportOutcome(false, 0);
   }
 }

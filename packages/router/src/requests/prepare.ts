@@ -7,8 +7,8 @@
 // single server would give.
 //
 // Sharing a statement must not give a client a generic plan sooner than its own statement would get one. An unnamed
-// statement therefore stays unnamed, unless plan_cache_mode is forced. In that case the router may even answer the Parse
-// from a recent result.
+// statement therefore stays unnamed, unless plan_cache_mode is forced. In that case the router may even answer the
+// Parse from a recent result.
 
 import { isAscii } from 'node:buffer';
 import { performance } from 'node:perf_hooks';
@@ -18,9 +18,13 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { toQueryError } from '../backend/errors.ts';
 import { FOR_CLIENT, INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import {
+  acceptParse,
+  beginParse,
   type ClientPreparedStatement,
   EMPTY_STATEMENT_NAME,
+  linkStatement,
   type PrepareOutcome,
+  refuseParse,
 } from '../backend/prepared-statements.ts';
 import {
   type BackendPreparedStatement,
@@ -88,7 +92,7 @@ export function sendParse(
   const { statementCache } = connection;
   const { nameChange } = message;
   nameChange?.reportOutcome(true, 0);
-  statement.encoding ??= connection.parameters.get('client_encoding');
+  const encoding = connection.parameters.get('client_encoding');
   // After an error, the backend skips the remaining messages of a request, so any message but the first may be skipped.
   const mayBeSkipped = nameChange !== null && request.messages[0] !== message;
   const handler = mayBeSkipped ? { onSkipped: () => nameChange.reportOutcome(false, 0) } : FOR_CLIENT;
@@ -103,24 +107,21 @@ export function sendParse(
       (canRetryTransparently(request) || recentParse.description?.resultColumnsKey === '') &&
       statementCache.has(recentParse)
     ) {
-      statement.backendStatement = recentParse;
-      statement.state = 'accepted';
-      statement.parsedFromCache = true;
+      linkStatement(statement, recentParse);
+      beginParse(statement, encoding, 'cache');
       textCache.counts.reused += 1;
       return connection.answerParse(handler);
     }
   }
   textCache.counts.sent += 1;
-  statement.parsedFromCache = false;
-  statement.state = 'pending';
+  beginParse(statement, encoding, 'backend');
   const parserSettingsKey = connection.appliedSettings.parserSettingsKey;
   const parseContext = canUseSharedCache
     ? { nameResolutionKey: connection.nameResolutionKey, catalogVersion: textCache.catalogVersion, atMs }
     : null;
   const recordDescription = (description: StatementDescription): BackendPreparedStatement => {
-    statement.state = 'accepted';
-    statement.description = description;
-    return (statement.backendStatement = textCache.recordParse(text, description, parserSettingsKey, parseContext));
+    acceptParse(statement, description);
+    return linkStatement(statement, textCache.recordParse(text, description, parserSettingsKey, parseContext));
   };
   const usesSharedStatement =
     canUseSharedCache && (statement.clientName !== '' || (mayShareUnnamed && isWorthPreparing(text)));
@@ -129,7 +130,7 @@ export function sendParse(
     : null;
   if (predicted !== null && !statementCache.has(predicted)) {
     const recordOutcome = statementCache.add(predicted);
-    statement.backendStatement = predicted;
+    linkStatement(statement, predicted);
     connection.exchange(predicted.closeMessage, INTERNAL);
     parseAndDescribe(
       text.classification,
@@ -147,7 +148,7 @@ export function sendParse(
     return;
   }
   const recordOutcome = statementCache.setUnnamed(statement);
-  statement.backendStatement = null;
+  linkStatement(statement, null);
   const parse = statement.clientName === '' ? message : frontend.encodeParseWithName('', text.textAndParameterTypes);
   parseAndDescribe(text.classification, parse, handler, DESCRIBE_UNNAMED, connection, description => {
     if (description === null) markRejected(statement);
@@ -172,7 +173,7 @@ export const usedCachedParse = ({ progress, messages }: ClientRequest): boolean 
 const DESCRIBE_UNNAMED: Buffer = frontend.encodeDescribe({ kind: 'statement', name: '' });
 
 function markRejected(statement: ClientPreparedStatement): void {
-  if (statement.state === 'pending') statement.state = 'refused';
+  if (statement.state === 'pending') refuseParse(statement);
 }
 
 /**
@@ -240,7 +241,9 @@ export function findRefusal(
     : null;
 }
 
-/** Returns true if the shared statement must be prepared again, so that the client's next run gets a plan of its own. */
+/**
+ * Returns true if the shared statement must be prepared again, so that the client's next run gets a plan of its own.
+ */
 function needsNewPlan(
   statement: ClientPreparedStatement,
   request: ClientRequest,
@@ -310,12 +313,10 @@ function resolveBackendStatement(
     connection.statementCache.hasUnknownSettings ||
     backendStatement.parserSettingsKey !== parserSettingsKey
   ) {
-    statement.backendStatement = textCache.createUnsharedStatement(
-      statement.text,
-      parserSettingsKey,
-      backendStatement?.description ?? null,
+    return linkStatement(
+      statement,
+      textCache.createUnsharedStatement(statement.text, parserSettingsKey, backendStatement?.description ?? null),
     );
-    return statement.backendStatement;
   }
   return backendStatement;
 }
@@ -358,13 +359,14 @@ export function sendParseForDeallocate(
   statement: ClientPreparedStatement,
   { connection, textCache }: RequestOnConnection,
 ): void {
-  statement.backendStatement = textCache.createUnsharedStatement(
+  const unshared = textCache.createUnsharedStatement(
     withDeallocateSql(statement.text),
     connection.appliedSettings.parserSettingsKey,
     EMPTY_DESCRIPTION,
   );
-  prepareOnBackend(statement.backendStatement, FOR_CLIENT, connection, outcome => {
-    statement.state = outcome === 'prepared' ? 'accepted' : 'refused';
+  prepareOnBackend(linkStatement(statement, unshared), FOR_CLIENT, connection, outcome => {
+    if (outcome === 'prepared') acceptParse(statement);
+    else refuseParse(statement);
   });
 }
 

@@ -16,7 +16,9 @@ import { FOR_CLIENT, INTERNAL, type ResponseHandler } from '../backend/pending-r
 import {
   type ClientPreparedStatement,
   escapeReservedStatementName,
+  linkStatement,
   NOOP_CLOSE_MESSAGE,
+  refuseParse,
 } from '../backend/prepared-statements.ts';
 import type { QueryTextCache } from '../backend/query-text-cache.ts';
 import { affectsNameResolution } from '../backend/settings-set.ts';
@@ -199,18 +201,18 @@ function sendParseMessage(message: ClientMessage, target: RequestOnConnection): 
   // The client is preparing a statement under a name that is already in use. To get the duplicate-name error at the
   // right position in the pipeline, make the backend raise the error: first prepare an empty text under a new backend
   // name, then send the client's text under that same name. An empty text is accepted even in a failed transaction.
-  statement.backendStatement = target.textCache.createUnsharedStatement(
+  const unshared = target.textCache.createUnsharedStatement(
     statement.text,
     connection.appliedSettings.parserSettingsKey,
   );
-  const recordOutcome = connection.statementCache.add(statement.backendStatement);
-  connection.exchange(frontend.encodeParse(statement.backendStatement.backendStatementName, ''), {
+  const recordOutcome = connection.statementCache.add(linkStatement(statement, unshared));
+  connection.exchange(frontend.encodeParse(unshared.backendStatementName, ''), {
     isInternal: true,
     onDone: ok => recordOutcome(ok ? 'mismatched' : 'absent'),
   });
   connection.exchange(
-    frontend.encodeParseWithName(statement.backendStatement.backendStatementName, statement.text.textAndParameterTypes),
-    { onDone: () => (statement.state = 'refused') },
+    frontend.encodeParseWithName(unshared.backendStatementName, statement.text.textAndParameterTypes),
+    { onDone: () => refuseParse(statement) },
   );
 }
 

@@ -146,10 +146,23 @@ describe('a healthy cluster', () => {
 
   test('is degraded while a router cannot read a catalog', () => {
     const { router } = statusOf({});
-    const traffic = { unreadableCatalogs: 1 } as NonNullable<typeof router.traffic>;
+    const traffic = { unreadableCatalogs: 1, readRoutes: { total: {}, recent: {} } } as NonNullable<
+      typeof router.traffic
+    >;
     expect(statusOf({ router: { ...router, traffic } })).toMatchObject({
       verdict: 'degraded',
       summary: expect.stringContaining('cannot read the system catalogs'),
+    });
+  });
+
+  test('is degraded while reads hang on a replica', () => {
+    const { router } = statusOf({});
+    const traffic = { stallingReplicas: ['n2'], readRoutes: { total: {}, recent: {} } } as unknown as NonNullable<
+      typeof router.traffic
+    >;
+    expect(statusOf({ router: { ...router, traffic } })).toMatchObject({
+      verdict: 'degraded',
+      summary: expect.stringContaining('Reads hang on n2'),
     });
   });
 

@@ -18,7 +18,9 @@ export interface StatementRunStats {
    * the primary since.
    */
   exceedsRowLimit: boolean;
-  /** How long the last snapshot or cursor transaction that began with the statement has lasted. Null before the first. */
+  /**
+   * How long the last snapshot or cursor transaction that began with the statement has lasted. Null before the first.
+   */
   transactionMs: number | null;
   /** Moving average of the duration of past runs, or 0 before the first run. */
   meanDurationMs: number;
