@@ -85,7 +85,7 @@ export interface RouterOptions {
   readonly maxServerConnections: number;
   /** How long a client may wait for a backend connection. */
   readonly queueTimeoutMs: number;
-  /** Maximum numbers of connections to one server, by name. The name `*` stands for each role or database not listed. */
+  /** Maximum numbers of connections to one server, by name. `*` stands for each role or database not listed. */
   readonly roleConnections: Readonly<Record<string, number>>;
   readonly databaseConnections: Readonly<Record<string, number>>;
   /** Replace `queueTimeoutMs`, by name as above. If both apply to a client, the shorter one counts. */

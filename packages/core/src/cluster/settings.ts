@@ -118,7 +118,7 @@ export interface ProxySettings {
   /** Maximum number of connections to one server, across all users and databases. */
   readonly maxServerConnections: number;
   readonly queueTimeoutMs: number;
-  /** Maximum numbers of connections to one server, by name. The name `*` stands for each role or database not listed. */
+  /** Maximum numbers of connections to one server, by name. `*` stands for each role or database not listed. */
   readonly roleConnections: Readonly<Record<string, number>>;
   readonly databaseConnections: Readonly<Record<string, number>>;
   /** Replace `queueTimeoutMs`, by name as above. If both apply to a client, the shorter one counts. */

@@ -15,7 +15,7 @@ const CLAIM_LIFETIME = '5 s';
 
 type Query = (sql: string) => Promise<readonly (readonly (string | null)[])[]>;
 
-/** Keeps the share of `budget` up to date until `signal` aborts. After a failed query, the last share stays in force. */
+/** Keeps the share of `budget` up to date until `signal` aborts. After a failed query, the last share remains. */
 export async function exchangeClaims(
   budget: ServerBudget,
   options: Pick<RouterOptions, 'maxServerConnections'>,

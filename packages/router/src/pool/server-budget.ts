@@ -165,7 +165,7 @@ export class ServerBudget {
     return found !== undefined;
   }
 
-  /** Returns true if another pool has gone unserved for `minMs`, and a connection of `holder` would make room for it. */
+  /** Returns true if another pool has gone unserved for `minMs`, and a connection of `holder` would make room. */
   isWantedByOthers(holder: AllocationPool, minMs: number = OVERDUE_AFTER_MS): boolean {
     for (const other of this.#waiting) {
       if (other === holder) continue;

@@ -97,7 +97,7 @@ export class SessionCheckout {
     });
   }
 
-  /** Rolls back the setup of a transaction that has begun on the connection. The next dispatch repeats it on another. */
+  /** Rolls back the setup of a transaction that has begun on the connection. The next dispatch repeats it. */
   async #giveBack(connection: BackendConnection): Promise<void> {
     const { state, backends } = this.#components;
     if (state.transaction?.connection === connection) {
