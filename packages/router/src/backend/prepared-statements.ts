@@ -78,10 +78,13 @@ export function refuseParse(statement: ClientPreparedStatement): void {
 }
 
 /** Makes `target` the form in which backends prepare the statement, and returns it. */
-export const linkStatement = <Target extends BackendPreparedStatement | null>(
+export function linkStatement<Target extends BackendPreparedStatement | null>(
   statement: ClientPreparedStatement,
   target: Target,
-): Target => (edit(statement).backendStatement = target);
+): Target {
+  edit(statement).backendStatement = target;
+  return target;
+}
 
 /**
  * Escapes a statement name that the client refers to but never prepared, so that the name cannot match one of the
