@@ -14,6 +14,7 @@ import { ensureCondaBinaries } from '../packages/server/src/postgres/install/con
 import { expectSuccess, run } from '../test/support/program.ts';
 import { until } from '../test/support/wait.ts';
 import { BenchCluster } from './lib/cluster.ts';
+import { cpuMicroseconds, readProcessTable } from './lib/process-times.ts';
 import { median, ratioOfRounds, rotate } from './lib/stats.ts';
 import type { Endpoint } from './peers/peer.ts';
 
@@ -96,18 +97,21 @@ async function createDump(database: string): Promise<void> {
   await runTool('pg_dump', cluster.primary, '--format=custom', '--file', dumpFile, database);
 }
 
-/** Returns the milliseconds, and the statements that the client and the router have run on the primary. */
+const readCpuMs = (): number =>
+  cpuMicroseconds(readProcessTable(), [cluster.routerPid, ...cluster.postmasterPids]) / 1000;
+
+/** Returns the milliseconds, the statements of the client and the router on the primary, and the CPU time. */
 async function restore(server: Endpoint, database: string): Promise<readonly number[]> {
   const [shown] = await cluster.query(cluster.primary, 'SHOW data_directory');
   const logFile = join(dirname(String(shown?.['data_directory'])), 'postgres.log');
-  const [logStart, beganAtMs] = [statSync(logFile).size, performance.now()];
+  const [logStart, cpuBeforeMs, beganAtMs] = [statSync(logFile).size, readCpuMs(), performance.now()];
   await runTool('pg_restore', server, '--exit-on-error', '--dbname', database, dumpFile);
   const ms = performance.now() - beganAtMs;
   const log = readFileSync(logFile).toString('utf8', logStart);
   const roles = server.port === cluster.router.port ? 'postgres|understudy_router' : 'postgres';
   const statements = log.match(new RegExp(` (${roles})@\\w+ LOG: +(statement|execute|fastpath)`, 'g'))?.length ?? 0;
   if (statements < TABLES) throw new Error(`${logFile} lacks the statements of the restore`);
-  return [ms, statements];
+  return [ms, statements, readCpuMs() - cpuBeforeMs];
 }
 
 /** Prints one row for each of the values that `measure` returns. */
@@ -131,7 +135,11 @@ try {
   toolDirectory = await findToolDirectory();
   await withDatabase(createDump);
   process.stdout.write('| | Direct | Router | Ratio (range) |\n| --- | ---: | ---: | ---: |\n');
-  const restoreTitles = [`\`pg_restore\` of ${TABLES} tables, ms`, 'its statements on the primary'];
+  const restoreTitles = [
+    `\`pg_restore\` of ${TABLES} tables, ms`,
+    'its statements on the primary',
+    'CPU time of servers and router, ms',
+  ];
   await compare(restoreTitles, rounds, server => withDatabase(database => restore(server, database)));
   const migrationTitle = `${ALTERATIONS} \`ALTER TABLE\` with ${READERS} waiting readers, ms`;
   await compare([migrationTitle], rounds * MIGRATIONS_PER_ROUND, migrate);
