@@ -31,9 +31,9 @@ export function narrowView(
     !isStalling(replica, nowMs) &&
     isReplicaUsable(replica, STRONG_CONSISTENCY, nowMs, policy.balance, 'include-ejected');
 
-  const reservedIds = [...roleReplicas.values()];
+  const reservedIds = new Set(roleReplicas.values());
   const own = view.candidates.filter(replica => replica.server.id === roleReplicas.get(role) && isWorking(replica));
-  let candidates = own.length > 0 ? own : view.candidates.filter(({ server }) => !reservedIds.includes(server.id));
+  let candidates = own.length > 0 ? own : view.candidates.filter(({ server }) => !reservedIds.has(server.id));
   const others = candidates.filter(({ server }) => server.id !== avoidedReplicaId);
   if (own.length === 0 && (others.length > 0 || mayUsePrimary)) candidates = others;
   const isReport = isLong || roleReplicas.has(role);
