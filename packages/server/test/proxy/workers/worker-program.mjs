@@ -33,6 +33,8 @@ const server = createServer(socket => {
     reads: { n2: 1 },
     laneReads: 0,
     lanes: 0,
+    sharedReads: 0,
+    readRoutes: { total: {}, recent: {} },
     retries: {},
     refusedLogins: 0,
     cancels: 0,
