@@ -457,7 +457,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'A `REPEATABLE READ` or `SERIALIZABLE` transaction that must change servers',
-    how: "It fails with 40001 if its server is lost after its first query. So does a read-only one that turns out to need the primary, unless no write has ended since that query. The session's later transactions then start on the primary.",
+    how: "It fails with 40001 if its server is lost after its first query. So does a read-only one that turns out to need the primary, unless no write has ended since that query. The session's later transactions then start on the primary, and for an hour so do other sessions' that have the same first statement.",
     why: 'A snapshot cannot be taken to another server.',
     allows: null,
   },

@@ -108,6 +108,10 @@ const ROUTE_REASONS = {
     description: 'the transaction is REPEATABLE READ or SERIALIZABLE and may write',
     advice: 'Use READ COMMITTED, or REPEATABLE READ with READ ONLY.',
   },
+  'transaction-needed-primary': {
+    description: 'a REPEATABLE READ transaction with the same first statement has needed the primary in the last hour',
+    advice: 'Put the hint understudy:primary on the BEGIN of the transactions that need the primary.',
+  },
   'transaction-reads-off': {
     description: 'reads in transactions are turned off',
     advice: 'Set routing.readsInTransactions to replicas, or begin the transaction with BEGIN READ ONLY.',

@@ -58,6 +58,7 @@ function decide({ connection, left, session, request, catalog }: Facts): Checkou
       readsSettings: false,
       keepsConnection: false,
       mayChangeSearchPath: false,
+      setsSearchPath: false,
       usesAmbiguousDeclarations: false,
       createsFirstTemporaryObject: false,
       definedSettingNames: [],
@@ -167,6 +168,11 @@ table(
     [
       'may arise in one request',
       { left: { searchPathKey: 'public' }, request: { mayChangeSearchPath: true } },
+      ROW_TYPES,
+    ],
+    [
+      'may arise from a SET before the catalog is known',
+      { left: { searchPathKey: 'public' }, request: { setsSearchPath: true }, catalog: null },
       ROW_TYPES,
     ],
     [

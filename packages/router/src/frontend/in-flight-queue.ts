@@ -75,8 +75,8 @@ export interface InFlightObserver {
   onResponseComplete(entry: InFlightRequest, status: TransactionStatus): void;
   /** The ReadyForQuery has been queued for the client, so more requests may be sent. */
   onReadyForQueryForwarded(entry: InFlightRequest, status: TransactionStatus): void;
-  /** A replica rejected a request that the primary may accept. */
-  onReplicaRefusal(entry: InFlightRequest, cause: ErrorFields): AttemptOutcome;
+  /** A replica rejected a request that the primary may accept. Returns null if the client should get the error. */
+  onReplicaRefusal(entry: InFlightRequest, cause: ErrorFields): AttemptOutcome | null;
   /** A replica's response to a paged read is discarded for a retry; see `InFlightRequest.leadingPortal`. */
   onRowLimitExceeded(entry: InFlightRequest): AttemptOutcome;
   /** A request failed because of state that earlier clients left on the connection. The request will be retried. */
@@ -289,8 +289,10 @@ export class InFlightQueue implements BackendConnectionOwner {
       entry.statusBefore === 'I' && (entry.connection.role === 'replica' || this.#entries.size === 1);
     if (mayRetry && isOutsideTransaction && !mayHaveStartedExecuting(entry) && usedCachedParse(entry.request))
       return this.#markForRetry({ kind: 'failed' });
-    if (entry.connection.role === 'replica' && mayRetry && isReplicaSpecificError(fields))
-      return this.#markForRetry(this.#observer.onReplicaRefusal(entry, fields));
+    if (entry.connection.role === 'replica' && mayRetry && isReplicaSpecificError(fields)) {
+      const outcome = this.#observer.onReplicaRefusal(entry, fields);
+      if (outcome !== null) return this.#markForRetry(outcome);
+    }
     if (
       fields.code === RESERVED_NAME_SQLSTATE &&
       !entry.connection.isNew &&

@@ -89,7 +89,7 @@ export class SnapshotProtection {
       : null;
     previous?.leave();
     request.progress.restartRead();
-    const hasSnapshot = state.isTransactionOnReplica && state.hasRepeatableReadSnapshot;
+    const hasSnapshot = state.hasSnapshotOnReplica;
     return this.#holder?.state === 'open' && !hasSnapshot ? null : this.#awaitHolder(request, hasSnapshot, previous);
   }
 
@@ -131,6 +131,11 @@ export class SnapshotProtection {
         runStats.meanDurationMs >= LONG_READ_MS ||
         (outlivesStatement && (runStats.transactionMs ?? LONG_READ_MS) >= LONG_READ_MS),
     );
+  }
+
+  /** Makes transactions that begin like the open one start on the primary, because a retry may use a new session. */
+  recordNeedForPrimary(): void {
+    for (const { runStats } of this.#first?.texts ?? []) runStats.neededPrimaryAtMs = performance.now();
   }
 
   /** Leaves the holder, unless the session still has a snapshot on a replica. */

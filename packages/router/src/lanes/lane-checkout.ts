@@ -27,6 +27,7 @@ const ANY_LANE_READ: CheckoutRequest = {
   readsSettings: true,
   keepsConnection: false,
   mayChangeSearchPath: false,
+  setsSearchPath: false,
   usesAmbiguousDeclarations: false,
   createsFirstTemporaryObject: false,
   definedSettingNames: [],

@@ -52,6 +52,9 @@ type Components = SessionComponents<
   | 'recordRoute'
 >;
 
+/** How long a read waits for the catalog if going to the primary instead would probably fail its transaction. */
+const SNAPSHOT_CATALOG_WAIT_MS = 2_000;
+
 /** Dispatches the request at the head of a session's queue. */
 export class RequestDispatcher {
   readonly #components: Components;
@@ -180,7 +183,8 @@ export class RequestDispatcher {
   }
 
   #getRouteContext(request: ClientRequest): RouteContext {
-    const { context, inFlight, backends } = this.#components;
+    const { context, catalog, inFlight, backends } = this.#components;
+    const unresolvedNames = getUnresolvedCatalogNames(request);
     const { topology } = context.topologyTracker;
     const dependsOnTime = request.texts.some(text => text.parsed.dependsOnTime);
     return {
@@ -189,6 +193,7 @@ export class RequestDispatcher {
       transactionServerRole: this.#transactionConnection?.role ?? null,
       hasDedicatedBackend: backends.user.connectionSharing === 'dedicated' || context.options.poolMode === 'session',
       avoidsTemporaryObjects: this.#avoidsTemporaryObjects(request),
+      namesMissingObjects: unresolvedNames.length > 0 && !catalog.isStale && catalog.areKnownMissing(unresolvedNames),
       clusterMode: getStandbyClusterSource(topology) === null ? 'read-write' : 'standby',
       fullPrimary: topology.isFull && topology.primary.kind === 'open' ? topology.primary.server.id : null,
       clockWaitMs: dependsOnTime ? request.arrivedAtMs + context.positions.maxReplicaClockLagMs - performance.now() : 0,
@@ -203,7 +208,7 @@ export class RequestDispatcher {
    * ready by then, the request goes to the primary. Returns null if there is nothing to wait for.
    */
   #loadCatalogNamesAndWaitIfRead(request: ClientRequest): Promise<void> | null {
-    const { context, catalog, inFlight } = this.#components;
+    const { context, catalog, state, inFlight } = this.#components;
     if (isOnlySetOrShow(request) || isOnlyStatelessDdlOrControl(request)) {
       catalog.keepPolling();
       request.progress.recordCatalogState({ isStale: catalog.mayLackStatefulCode && !isOnlySetOrShow(request) });
@@ -212,15 +217,16 @@ export class RequestDispatcher {
     const names = getUnresolvedCatalogNames(request);
     const isLoading = catalog.recordUse(names);
     request.progress.recordCatalogState({ isStale: catalog.isStale });
+    const mayLoseSnapshot = names.length > 0 && state.hasSnapshotOnReplica;
     if (
       !isLoading ||
       inFlight.size > 0 ||
-      this.#transactionConnection !== null ||
+      (this.#transactionConnection !== null && !mayLoseSnapshot) ||
       !(isSyntacticallyRead(request) || request.effects.some(({ kind }) => kind === 'declare-cursor')) ||
       !request.progress.claimCatalogWait()
     )
       return null;
-    const waitMs = catalog.getReadWaitMs(context.options.freshWaitMs);
+    const waitMs = mayLoseSnapshot ? SNAPSHOT_CATALOG_WAIT_MS : catalog.getReadWaitMs(context.options.freshWaitMs);
     return waitMs > 0 ? catalog.waitForLoad(waitMs) : null;
   }
 

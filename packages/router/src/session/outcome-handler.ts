@@ -4,7 +4,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { routeReason } from '@understudy/core/routing';
-import type { SessionEffect, SideEffectLevel } from '@understudy/core/sql';
+import { isEndOfTransaction, type SessionEffect, type SideEffectLevel } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
@@ -35,7 +35,7 @@ import {
   type StartupSettingResets,
 } from '../state/resets.ts';
 import { SessionAuditor } from './auditor.ts';
-import { learnFromReplicaRefusal } from './replica-refusal.ts';
+import { isErrorOfReadOnlyTransaction, learnFromReplicaRefusal } from './replica-refusal.ts';
 import { SchemaChangeTracker } from './schema-changes.ts';
 
 type Components = SessionComponents<
@@ -50,6 +50,7 @@ type Components = SessionComponents<
   | 'backends'
   | 'responder'
   | 'readCounter'
+  | 'snapshots'
 >;
 
 /**
@@ -159,7 +160,13 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#loop.processQueue();
   }
 
-  onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): AttemptOutcome {
+  onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): AttemptOutcome | null {
+    const { state, snapshots } = this.#components;
+    if (state.hasSnapshotOnReplica && !request.statements.some(isEndOfTransaction)) {
+      if (isErrorOfReadOnlyTransaction(cause) && state.cursors.findUsedBy(request).length === 0) return null;
+      // Hot standby lacks a feature, so a retry on a replica would fail too.
+      if (['0A000', '25006', '55000'].includes(cause.code)) snapshots.recordNeedForPrimary();
+    }
     return learnFromReplicaRefusal(this.#components, request, connection, cause);
   }
 

@@ -16,6 +16,13 @@ const SERIALIZABLE_REFUSAL_ROUTINES: ReadonlySet<string> = new Set([
 ]);
 
 /**
+ * Returns true if the primary would give a read-only transaction the same error: for a missing portal, or for a write.
+ * PreventCommandDuringRecovery (utility.c) has the same SQLSTATE, but rejects commands that the primary allows.
+ */
+export const isErrorOfReadOnlyTransaction = ({ code, others }: ErrorFields): boolean =>
+  code === '34000' || others?.get(ROUTINE_FIELD) === 'PreventCommandIfReadOnly';
+
+/**
  * Returns the outcome of the attempt, and remembers what the error reveals: that the statement writes, or that
  * replicas reject the session's settings.
  */

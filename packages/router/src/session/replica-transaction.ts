@@ -5,6 +5,7 @@
 import {
   describeRouteReason,
   getStandbyClusterSource,
+  isClassificationCode,
   type RouteReason,
   routeReason,
   STRONG_CONSISTENCY,
@@ -123,8 +124,10 @@ export class ReplicaTransactionDispatcher {
    * primary.
    */
   moveToPrimary(request: ClientRequest, from: BackendConnection, reason: RouteReason): DispatchResult {
-    const { context, state, responder } = this.#components;
+    const { context, state, responder, snapshots } = this.#components;
     const { transaction } = state;
+    // The other reasons concern the state of the cluster, so a retry may not meet them.
+    if (state.hasRepeatableReadSnapshot && isClassificationCode(reason.code)) snapshots.recordNeedForPrimary();
     if (transaction === null || transaction.replayDisabledReason !== null) {
       state.recordStuckTransaction();
       responder.fail(

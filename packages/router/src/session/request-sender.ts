@@ -4,7 +4,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { getStandbyClusterSource, type RouteReason } from '@understudy/core/routing';
-import { type TransactionStatus } from '@understudy/wire';
+import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
@@ -21,6 +21,7 @@ import {
   mayWriteDespiteClassification,
   mustRunBeforeFirstSnapshot,
 } from '../requests/client-request.ts';
+import { sendInternalExtendedCommand } from '../requests/internal-commands.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
 import { describeOpenPortals } from '../requests/portals.ts';
 import {
@@ -29,6 +30,7 @@ import {
   prepareAndFindInvalidStatement,
 } from '../requests/prepare.ts';
 import { sendRequest } from '../requests/send-request.ts';
+import { describeRequestForCheckout } from '../state/checkout-facts.ts';
 import { createInFlightRequest } from '../state/in-flight-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
@@ -210,7 +212,25 @@ export class RequestSender {
     if (entry.responseStarted && entry.connection.role === 'primary')
       this.#components.readCounter.count(entry, freeSentMessagesOfOversizedBatch(request));
     this.#components.inFlight.extendLast();
+    if (this.#mayReadOtherSequenceValues(request, entry.connection)) {
+      // In a failed transaction the DISCARD fails too, and the backend then skips to a Sync, which a Query lacks.
+      if (!entry.hasCompletedStatement && request.messages.at(-1)?.type === FrontendMessageType.query) {
+        entry.connection.destroy(new Error("the connection holds another client's sequence values"));
+        return 'blocked';
+      }
+      sendInternalExtendedCommand('DISCARD SEQUENCES', entry.connection);
+    }
     return this.#write(request, entry.connection, null);
+  }
+
+  /** The checkout discards the values before an incomplete request, except where no command can precede it. */
+  #mayReadOtherSequenceValues(request: ClientRequest, { role, leftovers }: BackendConnection): boolean {
+    const { state, backends, catalog } = this.#components;
+    if (role !== 'primary' || (leftovers.sequenceOwner ?? backends) === backends) return false;
+    const { runsQueries, readsSequenceState, runsUnknownSql } = describeRequestForCheckout(request, state, false);
+    return (
+      runsQueries && (readsSequenceState || runsUnknownSql || catalog.lookup.snapshot?.readsSequenceState === true)
+    );
   }
 }
 

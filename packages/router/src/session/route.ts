@@ -79,6 +79,8 @@ export interface RouteContext {
   readonly hasDedicatedBackend: boolean;
   /** True if the session has temporary objects, but the request cannot observe them or any other pin. */
   readonly avoidsTemporaryObjects: boolean;
+  /** True if the request names functions or relations that the current catalog is known to lack. */
+  readonly namesMissingObjects: boolean;
   /** Whether the cluster accepts writes, or is a standby of another cluster. */
   readonly clusterMode: 'read-write' | 'standby';
   /** The primary, if it accepts requests but its disk is full. */
@@ -101,6 +103,7 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
   transactionServerRole: null,
   hasDedicatedBackend: false,
   avoidsTemporaryObjects: false,
+  namesMissingObjects: false,
   clusterMode: 'read-write',
   fullPrimary: null,
   clockWaitMs: 0,
@@ -290,9 +293,9 @@ function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState,
   const chainsWritableTransaction =
     status === 'E' && state.settings.needsReadBack && isReplayable && request.statements.some(isChained);
   const needsPrimary = request.progress.primaryReason !== null || mayGetStuckOnReplica;
+  const suitsReplica = canRunInReplicaTransaction(request) || shouldFailOnReplica(request, state, context);
   const canRunOnReplica =
-    clusterMode === 'standby' ||
-    (!chainsWritableTransaction && (willBeRejected || (!needsPrimary && canRunInReplicaTransaction(request))));
+    clusterMode === 'standby' || (!chainsWritableTransaction && (willBeRejected || (!needsPrimary && suitsReplica)));
   const reasonOfRequest = (): RouteReason =>
     request.progress.primaryReason ??
     (request.complete ? getDestinationReason(request) : routeReason('incomplete-request'));
@@ -303,8 +306,35 @@ function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState,
     transaction.recordedRequests.every(({ request: recordedRequest }) => canRunInReplicaTransaction(recordedRequest)) &&
     state.isReadOnlyForReplica(clusterMode);
   if (!mayBeginOnReplica) return { kind: 'primary', reason: routeReason('in-transaction') };
+  if (state.usesOneSnapshot && clusterMode !== 'standby' && hasRecentlyNeededPrimary(request))
+    return { kind: 'primary', reason: routeReason('transaction-needed-primary') };
   const reason = findReasonToUsePrimary(request, state, context);
   return reason === null ? routeRead(request, state, context) : { kind: 'primary', reason };
+}
+
+/** The memory ends, because transactions that need no primary may begin with the same statement. */
+const NEED_FOR_PRIMARY_TTL_MS = 3_600_000;
+
+const hasRecentlyNeededPrimary = ({ texts, arrivedAtMs }: ClientRequest): boolean =>
+  texts.some(({ runStats }) => arrivedAtMs - (runStats.neededPrimaryAtMs ?? -Infinity) < NEED_FOR_PRIMARY_TTL_MS);
+
+const WRITE_REASONS: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'merge', 'ddl']);
+
+/**
+ * Returns true if any server would reject the request in the read-only transaction, and a move to the primary would
+ * replace that error by the loss of the snapshot.
+ */
+function shouldFailOnReplica(request: ClientRequest, state: SessionState, context: RouteContext): boolean {
+  const { complete, texts, statements } = request;
+  if (!state.hasSnapshotOnReplica || context.hasInFlight || !complete || statements.length > 1) return false;
+  if (request.runsUnknownSql) return texts.length === 0 && onlyFetchesFromPortals(request);
+  return texts.every(({ parsed: { reason, mayBeRewritten, sideEffects } }) => {
+    // The cached catalog omits some system objects that do exist.
+    if (reason.code === 'relation-unknown' || reason.code === 'function-unknown')
+      return context.namesMissingObjects && !reason.detail.startsWith('pg_');
+    if (reason.code === 'unparsable') return sideEffects === 'state';
+    return WRITE_REASONS.has(reason.code) && !mayBeRewritten;
+  });
 }
 
 /** Returns true if a replica may run the request inside a read-only transaction. */

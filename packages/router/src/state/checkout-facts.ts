@@ -59,6 +59,7 @@ export function describeRequestForCheckout(
       statements.some(isTransactionControl) ||
       cursors.findUsedBy(request).length > 0,
     mayChangeSearchPath: effects.some(changesNameResolution) || texts.some(hasSideEffects),
+    setsSearchPath: effects.some(changesNameResolution),
     usesAmbiguousDeclarations: texts.some(({ parsed }) => parsed.usesAmbiguousDeclarations),
     createsFirstTemporaryObject:
       effects.some(({ kind }) => kind === 'temporary-object') && !pins.has('temporary objects'),

@@ -342,6 +342,11 @@ class State {
     return transaction?.modes != null && transaction.hasRunQuery && this.isolation === 'repeatable read';
   }
 
+  /** True if the open transaction would lose its snapshot if it left its replica. */
+  get hasSnapshotOnReplica(): boolean {
+    return this.isTransactionOnReplica && this.hasRepeatableReadSnapshot;
+  }
+
   /** True if all statements of the transaction use the snapshot of its first query. */
   get usesOneSnapshot(): boolean {
     return this.isolation === 'repeatable read' || this.isolation === 'serializable';

@@ -1,6 +1,7 @@
+import { frontend } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -9,6 +10,7 @@ import {
   startProxyFixture,
   testProxyOptions,
 } from '../../../../test/support/proxy-fixture.ts';
+import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 import { type ProxyOptions } from '../../../server/src/proxy/options.ts';
 
 /** One connection per server, so that all clients must share it. */
@@ -216,6 +218,30 @@ describe('backends shared by sessions', () => {
       await b.query(`INSERT INTO ${user} SELECT WHERE false`);
       await expect(b.query('SELECT lastval()')).rejects.toMatchObject({ code: '55000' });
       await Promise.all([a.end(), b.end()]);
+    });
+
+    test('sequences: a request that rolls back and flushes inherits no lastval()', async () => {
+      await sql(
+        fixture.primary,
+        "CREATE ROLE flusher SUPERUSER LOGIN PASSWORD 'pw'; CREATE TABLE flushed (id int GENERATED ALWAYS AS IDENTITY (CACHE 9))",
+      );
+      const a = await connectClient(fixture, { user: 'flusher', password: 'pw' });
+      const b = await WireClient.login(fixture.port, 'flusher', 'pw');
+      await eventually(async () => {
+        await a.query('TABLE flushed');
+        return (await lastRoute(a)).startsWith('n2');
+      }, 'the catalog has the table');
+      await a.query('INSERT INTO flushed DEFAULT VALUES');
+      const run = (text: string): Buffer =>
+        Buffer.concat([frontend.encodeParse('', text), frontend.encodeBind(text, ''), frontend.encodeExecute(text)]);
+      b.send(run('BEGIN'), frontend.SYNC, run('DELETE FROM flushed WHERE 1 / 0 = 1'), frontend.SYNC);
+      await b.untilReady(2);
+      b.send(run('ROLLBACK'), frontend.FLUSH);
+      await b.until('C');
+      b.send(run('SELECT lastval()'), frontend.SYNC);
+      const answers = (await b.untilReady()).map(formatWireMessage);
+      await Promise.all([a.end(), b.end()]);
+      expect(answers).toContainEqual(expect.stringContaining('55000'));
     });
 
     test('a prepared statement is not read in another client_encoding than its own', async () => {

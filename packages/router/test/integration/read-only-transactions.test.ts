@@ -1,12 +1,14 @@
+import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
   type ProxyFixture,
   startProxyFixture,
 } from '../../../../test/support/proxy-fixture.ts';
+import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 
 let fixture: ProxyFixture;
 
@@ -74,20 +76,56 @@ describe('a read-only transaction', () => {
     await reader.query('COMMIT');
   });
 
+  const REPEATABLE = 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY';
+
   test('at repeatable read moves to the primary only with the same snapshot, and its retry starts there', async () => {
     const [writer, reader] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
-    const begin = 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY';
-    const report = async (write: string): Promise<void> => {
-      for (const statement of [begin, 'SELECT 1']) await reader.query(statement);
+    const report = async (c: pg.Client, name: string, write: string): Promise<void> => {
+      for (const statement of [REPEATABLE, `SELECT 1 AS ${name}`]) await c.query(statement);
       await writer.query(write);
-      await reader.query('SELECT pg_backend_pid(), count(*) FROM t').finally(() => reader.query('ROLLBACK'));
+      await c.query('SELECT pg_backend_pid(), count(*) FROM t').finally(() => c.query('ROLLBACK'));
     };
-    await eventually(async () => (await servingMember(reader, begin, 'SELECT 1')) === 'n2', 'a replica answers');
-    await report('');
-    await expect(report('INSERT INTO t VALUES (5)')).rejects.toMatchObject({ code: '40001' });
-    await report('INSERT INTO t VALUES (6)');
+    await eventually(async () => (await servingMember(reader, REPEATABLE, 'SELECT 1')) === 'n2', 'a replica answers');
+    await report(reader, 'a', '');
+    await expect(report(reader, 'b', 'INSERT INTO t VALUES (5)')).rejects.toMatchObject({ code: '40001' });
+    await report(reader, 'c', 'INSERT INTO t VALUES (6)');
+    const reconnected = await connectClient(fixture);
+    await report(reconnected, 'b', 'INSERT INTO t VALUES (7)');
+    expect(await servingMember(reconnected, REPEATABLE, 'SELECT 1')).toBe('n2');
     const dump = await connectClient(fixture, { application_name: 'pg_dump' });
-    expect(await servingMember(dump, begin, 'SELECT 1')).toBe('n1');
+    expect(await servingMember(dump, REPEATABLE, 'SELECT 1')).toBe('n1');
+  });
+
+  test.each([
+    ['TABLE missing', '42P01'],
+    ['SELECT missing()', '42883'],
+    ['SELECT FROM FROM', '42601'],
+    ['FETCH missing', '34000'],
+    ['INSERT INTO t VALUES (1)', '25006'],
+    ['DROP TABLE t', '25006'],
+  ])('at repeatable read keeps its snapshot when %s fails with %s', async (text, code) => {
+    const [writer, reader] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
+    await eventually(async () => (await servingMember(reader, REPEATABLE, 'TABLE t')) === 'n2', 'a replica answers');
+    await reader.query(REPEATABLE);
+    const before = await count(reader);
+    await writer.query('INSERT INTO t VALUES (3)');
+    await reader.query('SAVEPOINT s');
+    for (const query of [{ text }, { text, name: 'prepared' }]) {
+      await expect(reader.query(query)).rejects.toMatchObject({ code });
+      await reader.query('ROLLBACK TO s');
+    }
+    expect(await count(reader)).toBe(before);
+    expect(await servingMember(reader)).toBe('n2');
+  });
+
+  test('at repeatable read reports an Execute of a missing portal', async () => {
+    const reader = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
+    reader.send(frontend.encodeQuery(REPEATABLE), frontend.encodeQuery('TABLE t'));
+    await reader.untilReady(2);
+    await sql(fixture.primary, 'INSERT INTO t VALUES (3)');
+    reader.send(frontend.encodeExecute('missing'), frontend.SYNC);
+    expect((await reader.untilReady()).map(formatWireMessage)).toEqual([expect.stringContaining('34000'), 'Z E']);
+    await reader.end();
   });
 
   test('that must move to the primary fails instead of getting a different now() from a view', async () => {

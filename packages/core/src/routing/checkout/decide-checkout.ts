@@ -57,6 +57,8 @@ export interface CheckoutRequest {
   readonly keepsConnection: boolean;
   /** True if the request, or code that it calls, may change the search path or the role. */
   readonly mayChangeSearchPath: boolean;
+  /** True if the request's own text changes the search path or the role. */
+  readonly setsSearchPath: boolean;
   /** See `ParsedQuery.usesAmbiguousDeclarations`. */
   readonly usesAmbiguousDeclarations: boolean;
   /** True if the request creates a temporary object, and the session has none yet. */
@@ -118,8 +120,9 @@ export function decideCheckout(
   const { role, isNew, leftovers } = connection;
   const { searchPathKey } = session.settings;
   const isShared = (leftovers.onlySession ?? session.identity) !== session.identity;
-  const mayMixPaths =
-    isShared && (leftovers.searchPathKey !== searchPathKey || (catalog !== null && request.mayChangeSearchPath));
+  // Without a catalog, nearly every request may call code that changes the path.
+  const changesPath = catalog === null ? request.setsSearchPath : request.mayChangeSearchPath;
+  const mayMixPaths = isShared && (leftovers.searchPathKey !== searchPathKey || changesPath);
   const mustStay = isNew || (session.isPinned && role === 'primary');
   if (mustStay || session.hasBackendTransaction) {
     // This happens only if the declarations were not known to be ambiguous when the session got the connection.

@@ -268,6 +268,7 @@ function createCacheEntry(
       failedAsReadOnly: false,
       exceedsRowLimit: false,
       transactionMs: null,
+      neededPrimaryAtMs: null,
       meanDurationMs: 0,
       meanResponseBytes: 0,
       runCount: 0,

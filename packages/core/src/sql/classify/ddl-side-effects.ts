@@ -27,7 +27,7 @@ export function getDdlSideEffects(type: string, fields: ParseNode, facts: Catalo
 const SELF_CONTAINED_COMMANDS: ReadonlySet<string> = new Set(
   `AlterDefaultPrivilegesStmt AlterEnumStmt AlterOwnerStmt AlterSeqStmt AlterTableStmt CommentStmt CreateEnumStmt
    CreateFunctionStmt CreatePolicyStmt CreateSchemaStmt CreateSeqStmt CreateStatsStmt CreateStmt CreateTrigStmt DropStmt
-   GrantStmt IndexStmt RenameStmt ViewStmt`.split(/\s+/),
+   CreateDomainStmt GrantStmt IndexStmt RenameStmt ViewStmt`.split(/\s+/),
 );
 
 /**

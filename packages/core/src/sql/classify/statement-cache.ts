@@ -22,6 +22,8 @@ export interface StatementRunStats {
    * How long the last snapshot or cursor transaction that began with the statement has lasted. Null before the first.
    */
   transactionMs: number | null;
+  /** When a snapshot transaction that began with the statement last turned out to need the primary (monotonic clock). */
+  neededPrimaryAtMs: number | null;
   /** Moving average of the duration of past runs, or 0 before the first run. */
   meanDurationMs: number;
   /** Moving average of the response size of past runs, or 0 before the first run. */

@@ -201,6 +201,7 @@ describe('StatementCache', () => {
       failedAsReadOnly: false,
       exceedsRowLimit: false,
       transactionMs: null,
+      neededPrimaryAtMs: null,
       meanDurationMs: 0,
       meanResponseBytes: 0,
       runCount: 0,

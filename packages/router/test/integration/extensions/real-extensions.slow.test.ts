@@ -206,6 +206,10 @@ describe.runIf(has('postgresql-15', 'hll', 'orafce', 'pgrouting', 'pgq', 'plpyth
       "SELECT * FROM pgr_dijkstra('SELECT 1 AS id, 1 AS source, 2 AS target, 1.0 AS cost', 1, 2)",
       "SELECT pgq.insert_event('mail', 'a', 'b')",
       'SELECT rate()',
+      'CREATE TABLE drawn (r float DEFAULT random())',
+      'CREATE DOMAIN chance AS float DEFAULT random()',
+      'CREATE TABLE sampled AS SELECT random()',
+      'BEGIN; CREATE TABLE altered (); ALTER TABLE altered ADD r float DEFAULT random(); COMMIT',
     ])('%s does not pin its session', async text => {
       const c = await connectClient(fixture);
       await c.query(text);
