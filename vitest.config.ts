@@ -1,6 +1,8 @@
 // The test projects and their two tiers. `npm test` runs everything except `*.slow.test.ts`, and `npm run test:full`
 // runs everything.
 
+import { defineConfig } from 'vitest/config';
+
 const APPS = 'test/apps/apps.slow.test.ts';
 
 /** Files that take long or download other software. Every guarantee must keep a test outside them. */
