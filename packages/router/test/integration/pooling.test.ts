@@ -1,7 +1,7 @@
 import { frontend } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,

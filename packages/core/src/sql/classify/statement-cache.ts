@@ -22,7 +22,7 @@ export interface StatementRunStats {
    * How long the last snapshot or cursor transaction that began with the statement has lasted. Null before the first.
    */
   transactionMs: number | null;
-  /** When a snapshot transaction that began with the statement last turned out to need the primary (monotonic clock). */
+  /** When a snapshot transaction that began with the statement last needed the primary (monotonic clock). */
   neededPrimaryAtMs: number | null;
   /** Moving average of the duration of past runs, or 0 before the first run. */
   meanDurationMs: number;
