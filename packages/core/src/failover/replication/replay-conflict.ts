@@ -22,16 +22,16 @@ export interface ReplayConflict {
 }
 
 /**
- * Returns why replay on this member must not wait for readers, as a clause, or null if it may. This also applies in a
- * paused cluster, as PostgreSQL's own limit does. `freeBytes` is the free space on the disk of the WAL.
+ * Returns why replay on this member must not wait for readers, as a clause, or null if it may. In a paused cluster,
+ * only PostgreSQL's own time limit applies. `freeBytes` is the free space on the disk of the WAL.
  */
 export function findReasonToCancelReaders(
   view: AgentView,
   server: ReplicaServerReport,
   freeBytes: number,
 ): string | null {
-  const { rule, intent } = view.state;
-  if (rule === null) return null;
+  const { rule, intent, paused } = view.state;
+  if (rule === null || paused !== null) return null;
   if (isElectionInProgress(view.state) || intent?.kind === 'switchover') return 'the primary is changing';
   // PostgreSQL starts a walreceiver, or promotes, only after it has replayed all the WAL that it has.
   if (!server.receiver?.streaming) return 'the replica must finish replay before it can stream again or be promoted';

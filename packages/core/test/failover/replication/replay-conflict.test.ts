@@ -28,6 +28,11 @@ it.each([
   expect(String(findReasonToCancelReaders(view, server, freeMb * MB))).toMatch(expected);
 });
 
+it('G8: cancels no reader in a paused cluster', () => {
+  const view = buildView({ self: 'n2', reports: [], state: buildState({ paused: { atMs: 1 } }) });
+  expect(findReasonToCancelReaders(view, replica(), 100_000 * MB)).toBeNull();
+});
+
 it('cancels all holders of a lock at once, and other readers in growing groups', () => {
   const pids = [1, 2, 3];
   expect(selectReadersToCancel({ isCertain: true, pids }, 0)).toEqual(pids);
