@@ -21,8 +21,11 @@ describe('several workers act as one proxy', () => {
   let a: pg.Client;
   let b: pg.Client;
 
-  const configure = (proxy: Readonly<Record<string, number>>, tls: Readonly<Record<string, string>> = {}): void =>
-    writeFileSync(join(cluster.parent, 'understudy.yaml'), JSON.stringify({ proxy: { workers: 2, ...proxy }, tls }));
+  const configure = (proxy: Readonly<Record<string, number>>, others: object = {}): void =>
+    writeFileSync(
+      join(cluster.parent, 'understudy.yaml'),
+      JSON.stringify({ proxy: { workers: 2, ...proxy }, ...others }),
+    );
 
   interface Row {
     readonly application_name: string;
@@ -188,7 +191,7 @@ describe('several workers act as one proxy', () => {
     // Retry, because the event is emitted while the settings are still on their way to the workers.
     expect(await until('a refusal', tryThirdConnection)).toMatchObject({ code: '53300' });
 
-    configure({}, { cert: 'missing.crt', key: 'missing.key' });
+    configure({}, { tls: { cert: 'missing.crt', key: 'missing.key' } });
     await waitForEvent('The router keeps its previous settings');
     const { supervisorPid } = await cluster.status();
     configure({ maxClients: 2, idleInTransactionTimeoutMs: 500 });
@@ -202,5 +205,8 @@ describe('several workers act as one proxy', () => {
       return rows.every(row => row.worker === '2') ? true : null;
     });
     expect((await b.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
+
+    configure({}, { routing: { roleReplicas: { app: 'n9' } } });
+    await waitForEvent('names n9, which is not a member');
   });
 });

@@ -140,6 +140,19 @@ export class ProxyProcess {
       router: this.#proxyOptions.router,
     };
     this.#controlChannel?.send({ kind: 'reload', options: this.#proxyOptions } satisfies MessageToProxy);
+    void this.#warnOfUnknownRoleReplicas();
+  }
+
+  /** An unknown name is not an error, because the member may join later. */
+  async #warnOfUnknownRoleReplicas(): Promise<void> {
+    const { store, onEvent } = this.#options;
+    const entries = Object.entries(this.#proxyOptions.roleReplicas);
+    const current = entries.length === 0 ? null : await store.read().catch(() => null);
+    for (const [role, member] of entries) {
+      if (current === null || Object.hasOwn(current.state.members, member)) continue;
+      const message = `routing.roleReplicas names ${member}, which is not a member. The reads of ${role} use the other replicas.`;
+      onEvent(createUnsavedEvent('router-warning', null, message));
+    }
   }
 
   /**
@@ -224,6 +237,7 @@ export class ProxyProcess {
         this.#isListening = true;
         this.#watchdog?.onResponse(message.task);
         this.#listeningResolvers?.resolve();
+        void this.#warnOfUnknownRoleReplicas();
         return;
       case 'pong':
         this.#watchdog?.onResponse(message.task);
