@@ -61,7 +61,7 @@ const ROUTE_REASONS = {
   'snapshot-unprotected': {
     description: 'its snapshot could not be protected from schema changes on a replica',
     advice:
-      'Raise proxy.poolSize, so that a connection to the primary is free. Qualify the names of partitioned tables that exist in many schemas.',
+      'Raise proxy.poolSize, so that a connection to the primary is free. Qualify the names of partitioned tables that exist in many schemas. Run reports in sessions that are not pinned.',
   },
   'replica-unreachable': {
     description: 'a replica could not be connected to',

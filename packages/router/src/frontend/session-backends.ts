@@ -155,6 +155,10 @@ export class SessionBackends {
     }
   }
 
+  get isQueued(): boolean {
+    return this.#pendingCheckout !== null;
+  }
+
   /** Cancels the wait for a connection. */
   cancelCheckout(): void {
     this.#pendingCheckout?.cancel();

@@ -59,6 +59,10 @@ export class SnapshotProtection {
     return this.#holder !== null;
   }
 
+  get awaitsHolder(): boolean {
+    return this.#holder?.state === 'opening';
+  }
+
   /**
    * Call this before a request is sent to a replica. Returns null if it can be sent. Otherwise the caller dispatches
    * the request again after the promise or after the responses in flight, and the request may then need the primary.
@@ -83,7 +87,8 @@ export class SnapshotProtection {
     const previous = this.#holder;
     if (canLockPartitions && previous?.state === 'open' && previous.term === term) return null;
     if (inFlight.size > 0) return 'blocked';
-    const mayHold = canLockPartitions && user.connectionSharing === 'shared';
+    // Pinned sessions may have all the connections for which their holder would wait.
+    const mayHold = canLockPartitions && user.connectionSharing === 'shared' && !state.pins.isPinned;
     this.#holder = mayHold
       ? context.snapshotHolders.join(context.pools.getPool(primary.server, 'primary', term, user))
       : null;

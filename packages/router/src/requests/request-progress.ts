@@ -60,6 +60,7 @@ class Progress {
   #queuedBytes = 0;
   #heldSinceMs: number | null = null;
   #hasWaitedForCatalog = false;
+  #isCanceled = false;
 
   // ---- The latest attempt
 
@@ -163,6 +164,15 @@ class Progress {
   setSkipped(skips: boolean): void {
     if (skips) this.state = { kind: 'skipped' };
     else if (this.isSkipped) this.state = READY;
+  }
+
+  recordCancel(): void {
+    this.#isCanceled = true;
+  }
+
+  /** True if the request has left a replica that did not act on its cancel request. It must not run elsewhere. */
+  get hasUnansweredCancel(): boolean {
+    return this.#isCanceled && this.lastDelay?.kind === 'moved' && this.sentMessageCount === 0 && !this.isSkipped;
   }
 
   /** Records a cancel request while an earlier part is running. */

@@ -110,7 +110,7 @@ export class RequestDispatcher {
 
     // 1. A later part of a client's request runs only if the earlier part has succeeded.
     if (progress.state.kind === 'after-part' && previous !== undefined) return 'blocked';
-    if (progress.leavePreviousPart() === 'canceled')
+    if (progress.leavePreviousPart() === 'canceled' || progress.hasUnansweredCancel)
       return this.#waiter.blockOn(this.#waiter.abortStatement(request, queryCanceledError()));
 
     // 2. The catalog and the session's defaults may have changed since the request arrived.

@@ -406,8 +406,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * that the session no longer uses, starts a rollback on that connection instead.
    */
   #releaseIdleConnections(): void {
-    const { inFlight, backends, state } = this.#components;
-    const isBusy = (): boolean => inFlight.size > 0 || this.#waiter.isWaiting || this.#ended;
+    const { inFlight, backends, state, snapshots } = this.#components;
+    // Sessions that kept one connection while they wait for another could deadlock.
+    const isBusy = (): boolean =>
+      inFlight.size > 0 || this.#ended || (this.#waiter.isWaiting && !backends.isQueued && !snapshots.awaitsHolder);
     if (isBusy() || (backends.primary === null && backends.replica === null)) return;
     this.flushClient();
     // The reader may have resumed, and dispatched another request.
@@ -416,7 +418,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const connectionToRollBack = [replica, primary].find(
       connection => connection !== null && connection.status !== 'I' && state.transaction?.connection !== connection,
     );
-    if (connectionToRollBack) return this.#outcomeHandler.auditor.rollBackAbandonedTransaction(connectionToRollBack);
+    if (connectionToRollBack && !this.#waiter.isWaiting)
+      return this.#outcomeHandler.auditor.rollBackAbandonedTransaction(connectionToRollBack);
     if (replica !== null && replica.isIdle) backends.release(replica);
     else if (state.isTransactionOnReplica && state.isTransactionMovable)
       (this.#idleTimer ??= setTimeout(() => this.#leaveReplica(), REPLICA_IDLE_TIMEOUT_MS).unref()).refresh();
@@ -619,6 +622,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { context, responder, inFlight, queue, state } = this.#components;
     context.stats.cancels += 1;
     queue.cancelQueryParts();
+    (inFlight.head?.request ?? queue.head)?.progress.recordCancel();
     if (this.#sharedReader.cancel()) return this.resume();
     const multiplexedRequest = this.#multiplexedReader.abandon();
     if (multiplexedRequest !== null) {

@@ -57,6 +57,13 @@ const value = async (client: pg.Client, text: string, values?: unknown[]): Promi
 const serverOf = async (client: pg.Client): Promise<string> => (await lastRoute(client)).slice(0, 2);
 const portOf = (index: number): number => cluster.replicas[index]!.spec.settings.port;
 
+function cancel(client: pg.Client): void {
+  const { processID, secretKey } = client as unknown as { processID: number; secretKey: number };
+  const request = Buffer.alloc(16);
+  for (const [i, word] of [16, 80877102, processID, secretKey].entries()) request.writeInt32BE(word, 4 * i);
+  createConnection(fixture.port).end(request).resume();
+}
+
 async function findOnServers(condition: string, columns: string = 'pid'): Promise<unknown[]> {
   const text = `SELECT ${columns} FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND backend_type IN ('client backend', 'startup') AND ${condition}`;
   return (await Promise.all([cluster.primary, ...cluster.replicas].map(member => sql(member, text)))).flat();
@@ -257,12 +264,7 @@ describe('a slow read stops on its server', () => {
     const outcome = client.query(PAIRS, [1_000_000]).catch((error: pg.DatabaseError) => error.code);
     await untilServerHas(RUNNING);
     if (ending === 'disconnect') client.connection.stream.destroy();
-    else {
-      const { processID, secretKey } = client as unknown as { processID: number; secretKey: number };
-      const request = Buffer.alloc(16);
-      for (const [i, word] of [16, 80877102, processID, secretKey].entries()) request.writeInt32BE(word, 4 * i);
-      createConnection(fixture.port).end(request).resume();
-    }
+    else cancel(client);
     expect(await outcome).toBe(ending === 'cancel' ? '57014' : undefined);
     await eventually(async () => (await findOnServers(RUNNING)).length === 0, 'the read has stopped');
   });
@@ -300,4 +302,38 @@ test('a read whose settings a frozen backend does not take runs on another serve
   } finally {
     signalAll(pids, 'SIGCONT');
   }
+});
+
+test('a read that was cancelled on a frozen backend does not run on another server', async () => {
+  const client = await setUp('', { lanes: 'off', roleReplicas: { nobody: 'n3' } });
+  const nap = 'SELECT pg_sleep($1 * pg_is_in_recovery()::int) FROM other';
+  await client.query(nap, [0]);
+  const outcome = client.query(nap, [600]).catch((error: pg.DatabaseError) => error.code);
+  const { pid } = await eventually(
+    async () => (await sql(cluster.replicas[0]!, "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))[0],
+    'the read runs',
+  );
+  signalAll([Number(pid)], 'SIGSTOP');
+  try {
+    cancel(client);
+    expect(await outcome).toBe('57014');
+  } finally {
+    signalAll([Number(pid)], 'SIGCONT');
+  }
+});
+
+test('a pinned session does not wait for a second connection to the primary', async () => {
+  const client = await setUp('', { roleConnections: { '*': 1 }, queueTimeoutMs: 600_000 });
+  await client.query('SELECT pg_advisory_lock(1)');
+  await client.query(BEGIN_REPORT);
+  expect(await value(client, 'TABLE other')).toBe(1);
+});
+
+test('a report that follows a write at once does not wait for the connection of that write', async () => {
+  await setUp('', { roleConnections: { '*': 1 }, queueTimeoutMs: 600_000 });
+  const client = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
+  const texts = ["DO $$ BEGIN EXECUTE 'SELECT'; END $$", BEGIN_REPORT, 'TABLE other', 'COMMIT'];
+  client.send(...texts.map(text => frontend.encodeQuery(text)));
+  expect((await client.untilReady(4)).map(({ type }) => type).join('')).toBe('CZCZTDCZCZ');
+  await client.end();
 });
