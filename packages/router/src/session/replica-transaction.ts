@@ -28,6 +28,9 @@ import { isPrimary } from './unlisted-replica.ts';
 
 type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'responder' | 'snapshots'>;
 
+/** A move fails if the rows of an open cursor have changed, so ordinary lag must not cause one. */
+const OPEN_CURSOR_WAIT_MS = 500;
+
 /** Dispatches requests whose transaction, or whose earlier messages, are already on a backend. */
 export class ReplicaTransactionDispatcher {
   readonly #components: Components;
@@ -71,7 +74,8 @@ export class ReplicaTransactionDispatcher {
     if (this.#canReadBesideTransaction(request))
       return this.#waitForWalReplay(request, connection, freshWaitMs) ?? this.#primary.dispatch(request, reason);
     if (state.status === 'T' && state.isTransactionReadCommitted) state.transaction?.forgetFinishedReads();
-    const timeoutMs = state.transaction?.replayDisabledReason === null ? freshWaitMs : holdTimeoutMs;
+    const moveAfterMs = state.transaction?.hasOpenReads ? Math.max(freshWaitMs, OPEN_CURSOR_WAIT_MS) : freshWaitMs;
+    const timeoutMs = state.transaction?.replayDisabledReason === null ? moveAfterMs : holdTimeoutMs;
     return this.#waitForWalReplay(request, connection, timeoutMs) ?? this.moveToPrimary(request, connection, reason);
   }
 

@@ -256,6 +256,11 @@ class Transaction {
       isSetupRequest(request);
   }
 
+  /** True if a cursor or portal is known to have rows left. */
+  get hasOpenReads(): boolean {
+    return (this.#openReads?.size ?? 0) > 0;
+  }
+
   /** Call this after {@link record}. */
   trackOpenReads(request: ClientRequest, outcome: 'done' | 'suspended' | 'failed'): void {
     const recorded = this.#recordedRequests.at(-1);

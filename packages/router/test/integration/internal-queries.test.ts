@@ -102,7 +102,7 @@ test('an internal connection fails if it cannot override those defaults', async 
   await expect(inFailedTransaction.query('BEGIN; SELECT 1 / 0')).rejects.toThrow(StatementRefused);
   vi.spyOn(BackendConnection, 'open').mockResolvedValueOnce(inFailedTransaction);
   const connection = await connect();
-  await expect(connection.query('ROLLBACK')).rejects.toThrow(/could not override.*transaction is aborted/);
+  await expect(connection.query('ROLLBACK')).rejects.toThrow(/has failed.*transaction is aborted/);
 });
 
 test('a query that is pending when its monitor ends is rejected', async () => {

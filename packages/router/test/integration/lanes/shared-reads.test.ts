@@ -225,7 +225,7 @@ test('the checker detects a read that joins an execution that has started', asyn
 
 test('the checker detects a group that ignores the role', async () => {
   injectFault((read, enter) => {
-    Object.assign(read, { settings: read.settings.replace(/\["role",".*?"\]/, '') });
+    Object.assign(read, { settings: read.settings.replace(/\["role( oid)?",".*?"\]/g, '') });
     return enter();
   });
   await runCrowd('roleless', ({ anomalies }) => anomalies.counts.strong.foreign > 0);
