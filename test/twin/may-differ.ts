@@ -400,14 +400,14 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Schema changes that bypass the router, or are made by a function or procedure',
-    how: 'They are detected within about a second. If checking the catalogue takes more than 50 ms, they are detected within 20 times the duration of the check. Until then, a read that now causes a write may go to a replica. The replica rejects it, and it runs on the primary. Such a read may also take a lock or change a setting on the replica. If the primary is lost in that time, such a read may run twice if it was in flight together with its commit. Statements that use new relations or functions run on the primary until the router knows them.',
+    how: 'They are detected within about a second. If checking the catalogue takes more than 50 ms, they are detected within 20 times the duration of the check. In a [little-used database](pooling.md#many-tenants) whose reads all run on the primary, it can take five minutes. Until then, a read that now causes a write may go to a replica. The replica rejects it, and it runs on the primary. Such a read may also take a lock or change a setting on the replica. If the primary is lost in that time, such a read may run twice if it was in flight together with its commit. Statements that use new relations or functions run on the primary until the router knows them.',
     why: 'The router checks the catalogue periodically, not for every statement.',
     isSilent: true,
     allows: null,
   },
   {
     what: 'Parameters after a schema change that bypasses the router',
-    how: 'For a tenth of a second, an unnamed statement may be interpreted as before the change. Its parameters keep the old types, and a name refers to the old table.',
+    how: 'Only if `plan_cache_mode` is forced: for a tenth of a second, an unnamed statement may be interpreted as before the change. Its parameters keep the old types, and a name refers to the old table.',
     why: 'This saves parsing the same query thousands of times a second. If it causes an error outside a transaction, the query is parsed again and the client sees no error.',
     isSilent: true,
     allows: null,

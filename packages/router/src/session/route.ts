@@ -293,7 +293,7 @@ function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState,
   const chainsWritableTransaction =
     status === 'E' && state.settings.needsReadBack && isReplayable && request.statements.some(isChained);
   const needsPrimary = request.progress.primaryReason !== null || mayGetStuckOnReplica;
-  const suitsReplica = canRunInReplicaTransaction(request) || shouldFailOnReplica(request, state, context);
+  const suitsReplica = canRunInReplicaTransaction(request) || shouldStayWithSnapshot(request, state, context);
   const canRunOnReplica =
     clusterMode === 'standby' || (!chainsWritableTransaction && (willBeRejected || (!needsPrimary && suitsReplica)));
   const reasonOfRequest = (): RouteReason =>
@@ -318,13 +318,21 @@ const NEED_FOR_PRIMARY_TTL_MS = 3_600_000;
 const hasRecentlyNeededPrimary = ({ texts, arrivedAtMs }: ClientRequest): boolean =>
   texts.some(({ runStats }) => arrivedAtMs - (runStats.neededPrimaryAtMs ?? -Infinity) < NEED_FOR_PRIMARY_TTL_MS);
 
-const WRITE_REASONS: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'merge', 'ddl']);
+const WRITE_REASONS: ReadonlySet<string> = new Set([
+  'insert',
+  'update',
+  'delete',
+  'merge',
+  'writing-cte',
+  'row-lock',
+  'ddl',
+]);
 
 /**
- * Returns true if any server would reject the request in the read-only transaction, and a move to the primary would
- * replace that error by the loss of the snapshot.
+ * Returns true if the request has no real need of the primary, and a move there would lose the snapshot: any server
+ * would reject it in a read-only transaction, or it takes only the locks that a read takes.
  */
-function shouldFailOnReplica(request: ClientRequest, state: SessionState, context: RouteContext): boolean {
+function shouldStayWithSnapshot(request: ClientRequest, state: SessionState, context: RouteContext): boolean {
   const { complete, texts, statements } = request;
   if (!state.hasSnapshotOnReplica || context.hasInFlight || !complete || statements.length > 1) return false;
   if (request.runsUnknownSql) return texts.length === 0 && onlyFetchesFromPortals(request);
@@ -332,6 +340,7 @@ function shouldFailOnReplica(request: ClientRequest, state: SessionState, contex
     // The cached catalog omits some system objects that do exist.
     if (reason.code === 'relation-unknown' || reason.code === 'function-unknown')
       return context.namesMissingObjects && !reason.detail.startsWith('pg_');
+    if (reason.code === 'lock-table') return reason.detail === 'access share';
     if (reason.code === 'unparsable') return sideEffects === 'state';
     return WRITE_REASONS.has(reason.code) && !mayBeRewritten;
   });

@@ -103,12 +103,14 @@ describe('a read-only transaction', () => {
     ['FETCH missing', '34000'],
     ['INSERT INTO t VALUES (1)', '25006'],
     ['DROP TABLE t', '25006'],
+    ['SELECT FROM t FOR UPDATE', '25006'],
   ])('at repeatable read keeps its snapshot when %s fails with %s', async (text, code) => {
     const [writer, reader] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
     await eventually(async () => (await servingMember(reader, REPEATABLE, 'TABLE t')) === 'n2', 'a replica answers');
     await reader.query(REPEATABLE);
     const before = await count(reader);
     await writer.query('INSERT INTO t VALUES (3)');
+    await reader.query('LOCK t IN ACCESS SHARE MODE');
     await reader.query('SAVEPOINT s');
     for (const query of [{ text }, { text, name: 'prepared' }]) {
       await expect(reader.query(query)).rejects.toMatchObject({ code });

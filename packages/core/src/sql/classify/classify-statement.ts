@@ -577,7 +577,8 @@ function classifyUtilityByNodeType(type: string, fields: ParseNode): Statement {
     case 'NotifyStmt':
       return { kind: 'write', reason: reason('notify', getTextField(fields, 'conditionname')) };
     case 'LockStmt':
-      return { kind: 'utility', reason: reason('lock-table') };
+      // Mode 1 is AccessShareLock in lockdefs.h.
+      return { kind: 'utility', reason: reason('lock-table', fields['mode'] === 1 ? 'access share' : '') };
     case 'ConstraintsSetStmt':
       return { kind: 'utility', reason: reason('session-state', 'constraints') };
     case 'CreatedbStmt':
