@@ -243,6 +243,7 @@ class Transaction {
   ): void {
     this.mayHaveChangedSettings ||=
       getSideEffectsOfCalledCode(request) !== 'nothing' ||
+      request.texts.some(({ parsed }) => parsed.sideEffects === 'transaction') ||
       request.effects.some(({ kind }) => !kind.endsWith('-cursor'));
     if (this.replayDisabledReason !== null) return;
     if (digest === null) return this.disableReplay('one of its answers was too long');
