@@ -32,4 +32,9 @@ export const REGRESSIONS: readonly string[] = [
   `${run('insert into own§ values (1), (1)')} | Q select 1; reset all`,
   // A Parse whose result is cached follows an error that has not arrived yet.
   `Q begin | Q delete from own§ | ${`${run('delete from own§')} | S | wait | `.repeat(6)}Q selec | P '' delete from own§ | S`,
+  // A Query removes the unnamed statement whose Close was skipped.
+  `P '' begin | B b '' ["2"] | C S '' | S | Q select 1 | D S ''`,
+  // A named portal outlives its last row.
+  `Q begin read only | P b select 1 | B a b [] | E a 0 | S | B '' b [] | H | P '' delete from own§ | B a '' []`,
+  `Q begin read only | P '' select 1 | B a '' [] | E a 0 | S | P b table own§ | E a 2 | H | P '' delete from own§`,
 ];

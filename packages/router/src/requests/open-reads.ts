@@ -5,7 +5,7 @@ import { isPlainRead, type StatementCacheEntry } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { ClientRequest } from './client-request.ts';
 import { mayUseTransactionTime } from './leading-requests.ts';
-import { getPortalName } from './portals.ts';
+import { getPortalName, getRowLimit } from './portals.ts';
 
 const MAX_OPEN_READS = 100;
 
@@ -37,7 +37,10 @@ export function updateOpenReads(
     const { type } = message;
     const name = getPortalName(message) ?? (type === FrontendMessageType.query ? '' : null);
     if (name === null || type === FrontendMessageType.describe) continue;
-    if (type === FrontendMessageType.bind || (type === FrontendMessageType.execute && wasSuspended)) open.add(name);
+    // A named portal counts as finished only if it was read in parts, because drivers close those late or never.
+    const staysOpen =
+      type === FrontendMessageType.execute && (wasSuspended || (name !== '' && getRowLimit(message) <= 0));
+    if (type === FrontendMessageType.bind || staysOpen) open.add(name);
     else open.delete(name);
   }
   return open.size > MAX_OPEN_READS ? null : open;

@@ -363,7 +363,9 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   }
 
   #removeUnnamedStatement(request: ClientRequest): void {
-    if (this.#statementNames.get('') !== null) this.#statementNames.remove([''], request);
+    const names = this.#statementNames;
+    // A pending Close may yet be skipped because of an error.
+    if (names.get('') !== null || names.isPending('', request)) names.remove([''], request);
   }
 
   /** A statement whose Parse has failed does not exist. */
