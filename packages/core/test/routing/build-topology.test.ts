@@ -23,7 +23,11 @@ interface ClusterOverrides {
 /** Builds the topology of a healthy three-member cluster with the given overrides. */
 function topology({ state = {}, reports = {}, drain = null }: ClusterOverrides = {}): Topology {
   const allReports = { n1: OPEN, n2: report('n2', streaming('n2')), n3: report('n3', streaming('n3')), ...reports };
-  return buildTopology(buildState(state), new Map(Object.entries(allReports)), drain);
+  return buildTopology(
+    buildState(state),
+    new Map(Object.entries(allReports).filter(([, each]) => each !== undefined)),
+    drain,
+  );
 }
 
 const server = (id: MemberId, timeline = 4) => ({

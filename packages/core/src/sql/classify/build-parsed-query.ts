@@ -70,7 +70,12 @@ function findReferencedNames(nodes: readonly unknown[]): ReferencedNames {
   return {
     relations: all.flatMap(({ relations }) => relations.map(({ schema, name }) => ({ schema, name }))),
     functions: all.flatMap(({ calls }) => calls.map(({ name }) => name)),
-    operators: all.flatMap(({ operators }) => [...operators.keys()]),
+    // A prefix plus is left out, because `+1` has the same fingerprint as `1`.
+    operators: all.flatMap(({ operators }) =>
+      [...operators].flatMap(([name, shapes]) =>
+        name === '+' && shapes.every(({ maxCount }) => maxCount === 1) ? [] : [name],
+      ),
+    ),
   };
 }
 

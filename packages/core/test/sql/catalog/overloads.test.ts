@@ -140,7 +140,7 @@ it.each([
   ['update item set a = 1 where b = $1', 'nothing'],
   ['update moods set a = 1 where m = $1', 'state'],
   ['select guess_twice()', 'permanent'],
-  ['create index on item (a)', 'state'],
+  ['create index on item (a)', 'nothing'],
   ['create extension cube', 'state'],
   ['vacuum', 'state'],
   ['truncate item', 'state'],
@@ -149,7 +149,7 @@ it.each([
   ['alter table item add b int default guess()', 'permanent'],
   ['create trigger t after insert on item execute function guess_twice()', 'permanent'],
   ["create function f() returns int language sql as 'select guess()'", 'permanent'],
-  ["create function f() returns int language sql as 'select abs(1)'", 'state'],
+  ["create function f() returns int language sql as 'select abs(1)'", 'nothing'],
 ])('%s has the side effect %s', (sql, sideEffects) => {
   expect(classify(sql).sideEffects).toBe(sideEffects);
 });
