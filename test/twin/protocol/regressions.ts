@@ -37,4 +37,6 @@ export const REGRESSIONS: readonly string[] = [
   // A named portal outlives its last row.
   `Q begin read only | P b select 1 | B a b [] | E a 0 | S | B '' b [] | H | P '' delete from own§ | B a '' []`,
   `Q begin read only | P '' select 1 | B a '' [] | E a 0 | S | P b table own§ | E a 2 | H | P '' delete from own§`,
+  // A Describe whose result is recorded follows an error that has not arrived yet.
+  "Q begin isolation level serializable | P b select 'now'::date | Q select 1 / (random() * 0) | D S b",
 ];

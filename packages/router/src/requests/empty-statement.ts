@@ -47,7 +47,9 @@ export function sendParameterCheck(
 
 /** Answers the client's Describe with the response that it got when it was parsed. */
 export function sendRecordedDescription(description: StatementDescription, connection: BackendConnection): void {
-  prepareEmptyStatement(description, connection);
+  // A server refuses to describe rows in a failed transaction, and the error that fails it may not have arrived yet.
+  // The Parse of a utility command is refused in the same way, and takes no snapshot.
+  prepareEmptyStatement(description, connection, INTERNAL, description.resultColumnsKey === '' ? '' : DEALLOCATE_SQL);
   connection.exchange(frontend.encodeDescribe({ kind: 'statement', name: EMPTY_STATEMENT_NAME }), {
     rewrite: frame => (frame[0] === BackendMessageType.noData ? description.response! : frame),
   });
@@ -92,10 +94,11 @@ function prepareEmptyStatement(
   { parameterTypes }: Pick<StatementDescription, 'parameterTypes'>,
   connection: BackendConnection,
   handler: ResponseHandler = INTERNAL,
+  sql = '',
 ): void {
   connection.exchange(CLOSE, handler);
   connection.exchange(
-    frontend.encodeParseWithName(EMPTY_STATEMENT_NAME, Buffer.concat([Buffer.alloc(1), parameterTypes])),
+    frontend.encodeParseWithName(EMPTY_STATEMENT_NAME, Buffer.concat([Buffer.from(`${sql}\0`), parameterTypes])),
     handler,
   );
 }
