@@ -140,7 +140,8 @@ test('a schema counts for a role as soon as the role may use it', async () => {
   const [app, admin] = [await connectAs('app'), await connectClient(fixture)];
   await admin.query('GRANT guest TO app');
   await waitForCatalog();
-  await app.query('SELECT count(1)');
+  await app.query('SET search_path = private');
+  await app.query("SELECT count('a.b', 'c')");
   expect(await lastRoute(app)).toContain('private.count()');
   await admin.query('REVOKE guest FROM app');
   await Promise.all([app.end(), admin.end()]);

@@ -192,21 +192,26 @@ test('a request that the router handles itself, or one with a SET and a COPY, ma
   expect(messageTypes(await c.untilReady())).toBe('12C12GCZ');
 });
 
-test('a write is not executed when an earlier read in its request is lost with a replica', async () => {
-  await waitForCatalog(await connectClient(fixture));
-  const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, {
-    'understudy.consistency': 'eventual',
-  });
-  c.send(extendedQuery('/* understudy:replica */ select pg_sleep(100)'), frontend.FLUSH);
-  await waitForSleepingQueries([n2, n3]);
-  c.send(extendedQuery('insert into t values (7)'), frontend.SYNC);
-  await connectClient(fixture);
-  for (const replica of [n2, n3]) await replica.server.fence();
-  expect([messageTypes(await c.untilReady()).replaceAll('N', ''), await sql(fixture.primary, 'TABLE t')]).toEqual([
-    'EZ',
-    [],
-  ]);
-});
+test.each([
+  ['succeeds', '0', '12DC12CZ', 1],
+  ['fails', '1 / (random() * 0)', '12EZ', 0],
+])(
+  'a read that is lost with a replica and %s when retried decides on the write in its request',
+  async (_, retried, types, rows) => {
+    await waitForCatalog(await connectClient(fixture));
+    const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, {
+      'understudy.consistency': 'eventual',
+    });
+    const seconds = `case when pg_is_in_recovery() then 100 else ${retried} end`;
+    c.send(extendedQuery(`/* understudy:replica */ select pg_sleep(${seconds})`), frontend.FLUSH);
+    await waitForSleepingQueries([n2, n3]);
+    c.send(extendedQuery('insert into t values (7)'), frontend.SYNC);
+    await connectClient(fixture);
+    for (const replica of [n2, n3]) await replica.server.fence();
+    expect(messageTypes(await c.untilReady()).replaceAll('N', '')).toBe(types);
+    expect(await sql(fixture.primary, 'TABLE t')).toHaveLength(rows);
+  },
+);
 
 describe('an open transaction whose primary is lost', () => {
   test('continues although the router still waits for a catalog query on the old primary', async () => {

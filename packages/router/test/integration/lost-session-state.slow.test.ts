@@ -50,9 +50,11 @@ async function createSchema(): Promise<void> {
 
 /** Resolves to the first error of an idle client, with the list of the lost state in place of the message. */
 async function whenClosed(c: pg.Client): Promise<string> {
-  const [{ severity, code, message }] = (await once(c, 'error')) as [pg.DatabaseError];
-  return `${severity} ${code} ${message.split(': ')[1]}`;
+  return formatError((await once(c, 'error'))[0]);
 }
+
+const formatError = ({ severity, code, message }: pg.DatabaseError): string =>
+  `${severity} ${code} ${message.split(': ')[1]}`;
 
 /** Returns `open` if the client can still run a statement. Otherwise returns the result of {@link whenClosed}. */
 const probe = (c: pg.Client, closed: Promise<string>): Promise<string> =>
@@ -60,7 +62,8 @@ const probe = (c: pg.Client, closed: Promise<string>): Promise<string> =>
     closed,
     c.query('select 1').then(
       () => 'open',
-      () => closed,
+      // node-postgres passes the FATAL error to a query that is already running.
+      (error: pg.DatabaseError) => (error.severity === 'FATAL' ? formatError(error) : closed),
     ),
   ]);
 
