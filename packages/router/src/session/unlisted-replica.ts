@@ -5,7 +5,7 @@ import type { Topology } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 
-type Components = SessionComponents<'context' | 'inFlight' | 'backends'>;
+type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'backends'>;
 
 /** A replica that stays out of the topology for this long may never finish its response. */
 const UNLISTED_TIMEOUT_MS = 5_000;
@@ -25,11 +25,15 @@ export class UnlistedReplicaHandler {
   }
 
   onTopology(): void {
-    const { context, backends, inFlight } = this.#components;
+    const { context, state, backends, inFlight } = this.#components;
     const { topology } = context.topologyTracker;
     const connection = backends.replica;
     if (connection === null || topology.replicas.some(({ id }) => id === connection.member)) return this.#reset();
-    if (inFlight.head?.connection !== connection || !inFlight.head.responseStarted) return this.#close(connection);
+    const isMidResponse = inFlight.head?.connection === connection && inFlight.head.responseStarted;
+    // A snapshot cannot move either, and the replica may be back in a moment, as when a reload reaches it first.
+    const keepsSnapshot =
+      state.hasSnapshotOnReplica && topology.primary.kind === 'open' && !isPrimary(topology, connection.member);
+    if (!isMidResponse && !keepsSnapshot) return this.#close(connection);
     if (connection !== this.#finishing || isPrimary(topology, connection.member)) this.#reset();
     this.#finishing = connection;
     // A promotion does not interrupt a statement.

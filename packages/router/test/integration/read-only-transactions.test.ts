@@ -249,3 +249,25 @@ describe('router settings in a transaction', () => {
     });
   });
 });
+
+test('a report keeps its snapshot while its replica is out of the topology, as during a reload', async () => {
+  const c = await connectClient(fixture);
+  const begin = 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY';
+  await eventually(async () => {
+    await c.query('ROLLBACK');
+    await c.query(begin);
+    await c.query('SELECT max(i) AS unlisted FROM t');
+    return (await lastRoute(c)).startsWith('n2');
+  }, 'a snapshot on the replica');
+  const before = await count(c);
+  await sql(fixture.primary, 'INSERT INTO t VALUES (1)');
+  const fullTopology = fixture.topology.current();
+  fixture.topology.set({ ...fullTopology, replicas: [] });
+  try {
+    expect(await count(c)).toBe(before);
+    await c.query('COMMIT');
+    expect([await count(c), (await lastRoute(c)).slice(0, 2)]).toEqual([before + 1, 'n1']);
+  } finally {
+    fixture.topology.set(fullTopology);
+  }
+});
