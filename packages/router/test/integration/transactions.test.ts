@@ -152,7 +152,7 @@ test('BEGIN needs no server, because it is sent with the first statement', async
 describe('a read-only transaction whose replica is lost', () => {
   const dropReplicaBriefly = async (): Promise<void> => {
     const fullTopology = fixture.topology.current();
-    fixture.topology.set({ ...fullTopology, replicas: [] });
+    fixture.topology.set({ ...fullTopology, primary: { kind: 'absent', reason: 'an election' }, replicas: [] });
     fixture.topology.set(fullTopology);
   };
 
