@@ -259,7 +259,9 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   /** True if the pool is small enough to reserve each connection for the session that last wrote on it. */
   get #growsForAffinity(): boolean {
     if (this.size >= Math.floor(this.#maxSize / 2)) return false;
-    return this.#hasSequenceAffinity || (this.size < DEFAULT_AFFINITY_MAX_POOL_SIZE && !this.#budget.isCrowded);
+    return (
+      this.#hasSequenceAffinity || (this.size < DEFAULT_AFFINITY_MAX_POOL_SIZE && !this.#budget.isCrowdedByClients)
+    );
   }
 
   recordCurrvalUse(): void {

@@ -1,5 +1,5 @@
 import type pg from 'pg';
-import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -11,6 +11,7 @@ import {
 } from '../../../../../test/support/proxy-fixture.ts';
 import { renderWaitingTenants } from '../../../../server/src/cli/output/tenants-view.ts';
 import type { ProxyOptions } from '../../../../server/src/proxy/options.ts';
+import { BackendConnection } from '../../../src/backend/connection.ts';
 
 /** The part of `maxServerConnections` that is set aside for the router's own queries. */
 const INTERNAL = 4;
@@ -56,6 +57,23 @@ describe('the budget of a server', () => {
     );
     await web[0]!.query('COMMIT');
     await written;
+  });
+
+  test('lets a few writers keep their backends, although clients that have left filled it', async () => {
+    const room = 8;
+    const proxy = await startExtraProxy(fixture, { maxServerConnections: INTERNAL + room });
+    const gone = await times(room, () => login(proxy, 'jobs'));
+    await Promise.all(gone.map(hold));
+    await Promise.all(gone.map(client => client.query('COMMIT').then(() => client.end())));
+    await eventually(async () => proxy.proxy.stats().clients === 0, 'the clients have left');
+    // Concurrent logins would each open a connection.
+    const writers = [await login(proxy, 'web'), await login(proxy, 'web')];
+    const pids: number[] = [];
+    for (const client of [...writers, ...writers]) {
+      pids.push((await client.query('INSERT INTO orders VALUES (pg_backend_pid()) RETURNING i')).rows[0].i);
+      await eventually(async () => proxy.proxy.stats().tenants.length === 0, 'the connection is back in its pool');
+    }
+    expect(pids.map(pid => pids.indexOf(pid))).toEqual([0, 1, 0, 1]);
   });
 
   test('covers logins and catalogs, and an idle database has no connection', async () => {
@@ -158,7 +176,7 @@ describe.each([
     ['BEGIN', 'SET app.NAME = VALUE'],
     ['BEGIN ISOLATION LEVEL REPEATABLE READ', 'SET LOCAL app.NAME = VALUE'],
   ])('share connections, but no name or value, with %s; %s', async (begin, set) => {
-    // A lane would take one of the two connections for the set_config calls. lanes.test.ts covers that path.
+    // A lane would take one of the two connections for the set_config calls. The next test covers that path.
     const proxy = await startExtraProxy(fixture, { ...options, lanes: 'off' });
     const isQuiet = async (): Promise<boolean> => proxy.proxy.stats().tenants.length === 0;
     await (await login(proxy, 'web')).query('SELECT FROM orders');
@@ -175,5 +193,25 @@ describe.each([
       await eventually(isQuiet, 'the connection is back in its pool');
     }
     expect(ports.size).toBe(2);
+  });
+
+  test('start no backend for each request when lanes take their set_config calls', async () => {
+    const proxy = await startExtraProxy(fixture, options);
+    const opened = vi.spyOn(BackendConnection.prototype, 'joinPool');
+    onTestFinished(() => opened.mockRestore());
+    await (await login(proxy, 'web')).query('SELECT FROM orders');
+    opened.mockClear();
+    for (let value = 0; value < 20; value++) {
+      const names = value % 2 === 0 ? 'ab' : 'a';
+      const client = await login(proxy, 'web');
+      await client.query('BEGIN');
+      for (const name of names) await client.query(`SELECT set_config('app.${name}', $1, true)`, [value]);
+      expect((await client.query(READ)).rows).toMatchObject([{ a: `${value}`, b: names === 'ab' ? `${value}` : null }]);
+      await client.query('COMMIT');
+      await client.end();
+      await eventually(async () => proxy.proxy.stats().clients === 1, 'only the first client is connected');
+    }
+    // Each of the two sets of names needs at most a lane and a connection for the transaction.
+    expect(opened.mock.calls.length).toBeLessThanOrEqual(4);
   });
 });
