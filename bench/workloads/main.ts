@@ -82,7 +82,7 @@ async function describeSetup(cluster: BenchCluster, peers: readonly Peer[]): Pro
   return (
     `Measured on ${cores} cores (${cpu}), data ${storage}: PostgreSQL ${String(server?.['server_version'])}, ` +
     `Node.js ${node.slice(1)}, PgBouncer ${pgbouncer ?? 'missing'}${mode}. ` +
-    `Medians of ${rounds} alternating ${seconds}-second rounds after a warm-up, with ranges.`
+    `Medians of ${rounds} alternating ${seconds}-second rounds, with ranges. Only Understudy gets a warm-up for each row.`
   );
 }
 

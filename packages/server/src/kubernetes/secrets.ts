@@ -48,7 +48,7 @@ export async function ensureSecrets(request: SecretsRequest, log: (message: stri
     const authority = { cert: ca['tls.crt']!, key: ca['tls.key']! };
     await updateSecret(name, log, current => renewIfDue(current, authority, hosts, Date.now()));
   }
-  // This comes after the renewal, so that a failure that nobody notices does not let the certificates expire.
+  // The logins are checked after the renewal, so that an unnoticed conflict does not let the certificates expire.
   refuse(findLoginConflict(request, existing));
   await updateSecret(`${release}-passwords`, log, async current => {
     const keys = ['superuser', 'replication', 'router', 'token'];

@@ -174,17 +174,32 @@ test('SET TRANSACTION still works after settings that follow a commit', async ()
   expect((await reader.query('COMMIT')).command).toBe('COMMIT');
 });
 
-test('most reads wait for their probe while speculation keeps missing', async () => {
-  await settle();
-  vi.spyOn(PrimaryProber.prototype, 'expectsCommits', 'get').mockReturnValue(true);
+/** Makes every speculative read miss, and returns the spy that counts them. */
+function missAlways(expectsCommits: boolean) {
+  vi.spyOn(PrimaryProber.prototype, 'expectsCommits', 'get').mockReturnValue(expectsCommits);
   const { validate } = SpeculativeReads.prototype;
   const reads = new SpeculativeReads(positions);
   vi.spyOn(SpeculativeReads.prototype, 'plan').mockImplementation((options, wait, session, _, onlyId) =>
     plan.call(reads, options, wait, session, 0, onlyId),
   );
-  const missing = vi.spyOn(SpeculativeReads.prototype, 'validate').mockImplementation(read => {
+  return vi.spyOn(SpeculativeReads.prototype, 'validate').mockImplementation(read => {
     return validate.call(reads, { ...read, floor: { timeline: 1, lsn: 2n ** 60n } });
   });
+}
+
+test('concurrent reads stop speculating after many misses, even if no commit is expected', async () => {
+  const readers = await Promise.all(Array.from({ length: 8 }, () => connectClient(fixture)));
+  await settle();
+  vi.spyOn(PrimaryProber.prototype, 'isLocal', 'get').mockReturnValue(true);
+  const missing = missAlways(false);
+  for (let i = 0; i < 50; i++) await Promise.all(readers.map((each, n) => each.query('SELECT n + $1 FROM t', [n])));
+  expect(missing.mock.calls.length).toBeGreaterThan(4);
+  expect(missing.mock.calls.length).toBeLessThan(100);
+});
+
+test('most reads wait for their probe while speculation keeps missing', async () => {
+  await settle();
+  const missing = missAlways(true);
   for (let i = 0; i < 80; i++) await writers['the router'].query('SELECT n FROM t');
   expect(missing.mock.calls.length).toBeGreaterThan(4);
   expect(missing.mock.calls.length).toBeLessThan(30);
