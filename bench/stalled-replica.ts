@@ -91,5 +91,5 @@ for (const [name, sql] of Object.entries(LOADS)) {
   console.log(
     `  median after ${RECOVERY_SECONDS} s: ${recovered.toFixed(2)}; no read failed; the status was ${verdict}`,
   );
-  if (recovered < TARGET_SHARE) process.exitCode = 1;
+  if (recovered < TARGET_SHARE || verdict === 'healthy') process.exitCode = 1;
 }

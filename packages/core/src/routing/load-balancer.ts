@@ -77,17 +77,25 @@ export function pickReplica(
 const LEAVE_FACTOR = 4;
 const LEAVE_MARGIN_MS = 5;
 
-/** Returns true if a session gains more by leaving this replica than the probe of the primary that leaving costs. */
+/**
+ * Returns true if leaving this replica is worth the probe of the primary that it costs a session: because another is
+ * much faster, or because one that has stalled is due for a trial read. Sessions that read without a pause make no
+ * other draws, so the router would never learn whether that replica is sick or has recovered.
+ */
 export function isWorthLeaving(view: RouterView, replica: ReplicaState, nowMs: number): boolean {
+  const { candidates, localCandidateCount, policy } = view;
   const limitMs = (expectedLatencyMs(replica, nowMs) - LEAVE_MARGIN_MS) / LEAVE_FACTOR;
-  return (
-    limitMs > 0 &&
-    view.candidates.some(
-      other =>
-        expectedLatencyMs(other, nowMs) < limitMs &&
-        isReplicaUsable(other, STRONG_CONSISTENCY, nowMs, view.policy.balance),
-    )
-  );
+  return candidates.some((other, index) => {
+    const isFaster = limitMs > 0 && expectedLatencyMs(other, nowMs) < limitMs;
+    // The draw must be able to choose it, or every read would leave in vain.
+    const needsTrial =
+      nowMs < other.stallsExpireAtMs &&
+      other !== replica &&
+      Math.max(index, candidates.indexOf(replica)) < localCandidateCount &&
+      other.position.lsn >= replica.position.lsn &&
+      isTrialDue(other, nowMs);
+    return (isFaster || needsTrial) && isReplicaUsable(other, STRONG_CONSISTENCY, nowMs, policy.balance);
+  });
 }
 
 function pickById(context: PickContext, id: MemberId | null): ReplicaState | null {
@@ -167,7 +175,7 @@ function pickByRandomDraw(context: PickContext): ReplicaState | null {
   const { candidates, localCandidateCount } = context.view;
   const first = drawWeighted(context, 0, localCandidateCount, null);
   const second = first && localCandidateCount > 1 ? drawWeighted(context, 0, localCandidateCount, first) : null;
-  const best = pickAndRecordTrialRead(context, first, second) ?? pickShorterWait(context, first, second);
+  const best = pickForTrialRead(context, first, second) ?? pickShorterWait(context, first, second);
   return localCandidateCount === candidates.length
     ? best
     : pickShorterWait(context, best, drawWeighted(context, localCandidateCount, candidates.length, null));
@@ -217,20 +225,16 @@ function drawWeighted(
 }
 
 /**
- * Returns whichever of the two candidates has been silent long enough to be due for a trial read, and records the time
- * of that trial. Returns null if neither is due, or if there is only one candidate.
+ * Returns whichever of the two candidates has been silent long enough to be due for a trial read. Returns null if
+ * neither is due, or if there is only one candidate.
  */
-function pickAndRecordTrialRead(
+function pickForTrialRead(
   { nowMs }: PickContext,
   first: ReplicaState | null,
   second: ReplicaState | null,
 ): ReplicaState | null {
   if (first === null || second === null) return null;
-  const dueReplica = isTrialDue(first, nowMs) ? first : isTrialDue(second, nowMs) ? second : null;
-  // Record the trial read now rather than when it completes. The response may take long, and the replica should get no
-  // second trial read in the meantime.
-  if (dueReplica) dueReplica.lastTrialAtMs = nowMs;
-  return dueReplica;
+  return isTrialDue(first, nowMs) ? first : isTrialDue(second, nowMs) ? second : null;
 }
 
 function isTrialDue(replica: ReplicaState, nowMs: number): boolean {
@@ -241,7 +245,7 @@ function isTrialDue(replica: ReplicaState, nowMs: number): boolean {
     ),
     TRIAL_IDLE_LIMITS_MS.max,
   );
-  return nowMs - Math.max(replica.lastResponseAtMs, replica.busySinceMs, replica.lastTrialAtMs) >= trialAfterMs;
+  return nowMs - Math.max(replica.lastResponseAtMs, replica.busySinceMs, replica.lastChosenAtMs) >= trialAfterMs;
 }
 
 function pickShorterWait(

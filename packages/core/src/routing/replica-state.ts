@@ -80,11 +80,8 @@ export interface ReplicaState {
   /** See {@link recordStall}. */
   stallCount: number;
   stallsExpireAtMs: number;
-  /**
-   * When the replica was last chosen for a trial read: a read that is sent to an idle replica to measure its latency
-   * again.
-   */
-  lastTrialAtMs: number;
+  /** When the replica was last chosen for a read. One that has had none for a while gets a trial read. */
+  lastChosenAtMs: number;
   consecutiveFailures: number;
   /** The replica takes no reads before this time. */
   ejectedUntilMs: number;
@@ -127,7 +124,7 @@ export function createReplicaState(server: RoutableServer, nowMs: number, startM
     busySinceMs: nowMs,
     stallCount: 0,
     stallsExpireAtMs: Number.NEGATIVE_INFINITY,
-    lastTrialAtMs: Number.NEGATIVE_INFINITY,
+    lastChosenAtMs: Number.NEGATIVE_INFINITY,
     consecutiveFailures: 0,
     ejectedUntilMs: Number.NEGATIVE_INFINITY,
     consecutiveEjections: 0,
@@ -161,6 +158,11 @@ function isLagging(replica: ReplicaState, policy: LoadBalancingPolicy): boolean 
   const exceedsTimeLimit = policy.maxLagMs !== null && replica.lagMs > policy.maxLagMs * limitFactor;
   const exceedsByteLimit = policy.maxLagBytes !== null && replica.lagBytes > policy.maxLagBytes * limitFactor;
   return exceedsTimeLimit || exceedsByteLimit;
+}
+
+/** Records that a read goes to the replica, so that no trial read follows while this one waits for a connection. */
+export function recordChoice(replica: ReplicaState, nowMs: number): void {
+  replica.lastChosenAtMs = nowMs;
 }
 
 /** Records that a statement was sent to the replica. */

@@ -13,7 +13,8 @@ import {
   recordRequestFinish,
   recordRequestStart,
 } from '../../src/routing/index.ts';
-import { recordStall } from '../../src/routing/replica-state.ts';
+import { isWorthLeaving } from '../../src/routing/load-balancer.ts';
+import { recordChoice, recordStall } from '../../src/routing/replica-state.ts';
 import { buildTestView, replicaAt, report, seededRandom, server } from './fixtures.ts';
 
 const { balance: BALANCE } = DEFAULT_READ_POLICY;
@@ -301,5 +302,24 @@ describe('lag', () => {
     report(replica, 1n, 10, policy, { paused: true });
     report(replica, 1n, 20, policy);
     expect(replica.admittedAtMs).toBe(20);
+  });
+});
+
+describe('a session that reads without a pause leaves its replica for a trial read', () => {
+  const NOW_MS = 2_000;
+  const stall = (replica: ReplicaState): void => recordStall(replica, NOW_MS - 1, BALANCE);
+  const choose = (replica: ReplicaState): void => recordChoice(replica, NOW_MS);
+
+  it.each([
+    ['on one that has stalled once', 5n, [stall], true],
+    ['not on one that is only idle', 5n, [], false],
+    ['not on one that is ejected', 5n, [stall, stall], false],
+    ['not on one that has just been chosen', 5n, [stall, choose], false],
+    ['not on one that is behind', 4n, [stall], false],
+  ])('%s', (_, lsn, events, expected) => {
+    const [own, other] = [replicaAt('n2', 5n, NOW_MS), replicaAt('n3', lsn, 0)];
+    report(other, lsn, NOW_MS);
+    for (const event of events) event(other);
+    expect(isWorthLeaving(buildTestView([own, other]), own, NOW_MS)).toBe(expected);
   });
 });

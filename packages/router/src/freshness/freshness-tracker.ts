@@ -31,6 +31,7 @@ import {
   type RouteRequest,
   type RouterView,
   recordBlockedReplay,
+  recordChoice,
   recordCommit,
   recordCommitByOtherWorker,
   recordDuration,
@@ -94,6 +95,11 @@ export class FreshnessTracker {
     if (state === undefined || id === this.#positions.primaryProber?.server.id)
       recordCommit(this.#positions.consistencyState, session);
     else recordReplicaRead(state, session);
+  }
+
+  onServerChosen(id: MemberId): void {
+    const state = this.#positions.getServerState(id);
+    if (state !== undefined) recordChoice(state, performance.now());
   }
 
   onReadStarted(id: MemberId): void {

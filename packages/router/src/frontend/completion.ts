@@ -50,9 +50,9 @@ export function completeRequest(
   readCounter.count(completion);
   freshness.onReadFinished(member, runMs);
   stats.recordResponseTime(member, runMs);
-  const delay = request.progress.lastDelay;
-  if (delay?.kind === 'moved' && delay.member !== member && !completion.failed && provesStall(delay.waitedMs, runMs))
-    freshness.onStallProven(delay.member);
+  const move = request.progress.lastMove;
+  if (move !== null && move.member !== member && !completion.failed && provesStall(move.waitedMs, runMs))
+    freshness.onStallProven(move.member);
   if (isWrite) stats.writes += 1;
   else if (text !== undefined && request.statements.length === 1)
     recordStatementRunStats(text, execution.serviceMs, execution.bytes);

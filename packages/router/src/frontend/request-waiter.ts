@@ -92,7 +92,7 @@ export class RequestWaiter {
     abort: () => void,
   ): 'blocked' {
     const { topologyTracker, options, freshness, stats } = this.#components.context;
-    if (request.progress.lastDelay?.kind === 'moved') return this.blockOn(work);
+    if (request.progress.lastMove !== null) return this.blockOn(work);
     const timeoutMs = topologyTracker.topology.replicas.length > 1 ? MIN_OVERDUE_MS : options.connectTimeoutMs;
     const timer = setTimeout(() => {
       stats.countRetry('overdue');

@@ -30,6 +30,8 @@ export type AttemptOutcome =
   | { readonly kind: 'skipped' }
   /** The read was speculative, and its replica was not proven fresh enough. */
   | { readonly kind: 'stale' }
+  /** The read has waited for this server's new lane. It stays there, or a replica without lanes would get no trial. */
+  | { readonly kind: 'lane-opened'; readonly member: string }
   /** No lane could take the read, or keep it. */
   | { readonly kind: 'no-lane' }
   /** The read has left a lane because it is slow. It stays on its replica, so that a stall there can be proven. */
@@ -91,7 +93,9 @@ class Progress {
   /** True if the request's statements may use whatever plans their backend has for the same texts. */
   mayReusePlans = false;
   /** The last attempt that has waited too long for its server. */
-  lastDelay: Extract<AttemptOutcome, { kind: 'slow' | 'moved' }> | null = null;
+  lastMove: Extract<AttemptOutcome, { kind: 'moved' }> | null = null;
+  /** The server that gets the next attempt, if it can serve the read. */
+  preferredReplicaId: string | null = null;
   /** True if the last outcome was `stale`. */
   wasStale = false;
   #failures = 0;
@@ -133,6 +137,7 @@ class Progress {
     const transport = this.#transport;
     this.#transport = null;
     this.needsDedicatedConnection ||= outcome.kind === 'no-lane' || (transport === 'lane' && outcome.kind !== 'stale');
+    this.preferredReplicaId = null;
     this.wasStale = outcome.kind === 'stale';
     this.wasSkipped ||= outcome.kind === 'skipped';
     this.#mayHaveMissedCancel ||= outcome.kind === 'moved' || outcome.kind === 'skipped' || this.wasStale;
@@ -151,10 +156,11 @@ class Progress {
         break;
       }
       case 'slow':
-        this.lastDelay ??= outcome;
+      case 'lane-opened':
+        this.preferredReplicaId = outcome.member;
         return;
       case 'moved':
-        this.lastDelay = outcome;
+        this.lastMove = outcome;
         break;
       case 'no-connection':
         this.#connectFailures += 1;

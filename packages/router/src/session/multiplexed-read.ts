@@ -113,7 +113,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
       cancel = () => resolve('cancelled');
     });
     const work = this.#waiter.awaitOrFailOnCancel(request, Promise.race([opening, cancelled]), cancel).then(outcome => {
-      if (outcome === 'open') return;
+      if (outcome === 'open') return request.progress.recordAttempt({ kind: 'lane-opened', member: server.id });
       request.progress.recordAttempt({ kind: 'no-lane' });
       if (outcome !== 'failed') return;
       this.#components.context.freshness.onReadFailed(server.id, 'not-started');

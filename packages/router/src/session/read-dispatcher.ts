@@ -117,9 +117,9 @@ export class ReadDispatcher {
       backends.release(replica);
     }
     const { lane } = transport;
-    const delay = request.progress.lastDelay;
+    const { lastMove, preferredReplicaId } = request.progress;
     const batchReplicaId =
-      (delay?.kind === 'slow' ? delay.member : null) ??
+      preferredReplicaId ??
       this.#sharedReader.followersReplicaId ??
       (lane && context.lanes.getBatchServer(backends.user, lane));
     const routeQuery = {
@@ -129,7 +129,7 @@ export class ReadDispatcher {
       batchReplicaId,
       role: backends.user.identity.user,
       isLong: lane === null && snapshots.isLong(request),
-      avoidedReplicaId: delay?.kind === 'moved' ? delay.member : null,
+      avoidedReplicaId: lastMove?.member ?? null,
     };
     const speculativeRead = speculation.plan(request, routeQuery);
     if (speculativeRead !== null) {
@@ -144,6 +144,7 @@ export class ReadDispatcher {
     const reason = routeReason(decision.reason);
     switch (decision.kind) {
       case 'primary': {
+        freshness.onServerChosen(decision.server.id);
         // Otherwise the read would join a holder again after each wait for the primary.
         if (snapshots.isHolding) request.progress.recordAttempt({ kind: 'needs-primary', reason });
         // A read in a transaction opens that transaction, because the primary would commit any write that the
@@ -201,12 +202,13 @@ export class ReadDispatcher {
     lane: LaneProfile | null,
     speculativeRead: SpeculativeRead | null,
   ): DispatchResult | null {
+    const { context, state, backends } = this.#components;
+    context.freshness.onServerChosen(server.id);
     if (lane !== null) {
       const result = this.#multiplexedReader.send(request, lane, server, 'replica', reason, speculativeRead);
       if (result === null) request.progress.recordAttempt({ kind: 'no-lane' });
       return result;
     }
-    const { context, state, backends } = this.#components;
     const { term } = context.topologyTracker.topology;
 
     const connection = backends.tryAcquire(

@@ -108,7 +108,7 @@ export class ReplicaReadMonitor {
         : isKnown
           ? Math.max(...texts.map(({ runStats }) => runStats.meanDurationMs))
           : null,
-      wasMoved: progress.lastDelay?.kind === 'moved',
+      wasMoved: progress.lastMove !== null,
       waitsForLock: this.#lockWaits.get(connection.member)?.pids.has(connection.cancelKey?.processId ?? 0) === true,
     };
   }

@@ -1,9 +1,10 @@
 // Reports, exports and slow reads on replicas, beside schema changes, cancels and a replica that stalls.
 
 import { createConnection } from 'node:net';
+import { recordOverdueRead } from '@understudy/core/routing';
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
-import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { signalAll } from '../../../../../test/support/freeze.ts';
 import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
 import {
@@ -15,6 +16,7 @@ import {
   startTestCluster,
 } from '../../../../../test/support/proxy-fixture.ts';
 import { WireClient } from '../../../../../test/support/wire-client.ts';
+import { PositionTracker } from '../../../src/freshness/position-tracker.ts';
 
 let fixture: ProxyFixture;
 let cluster: ProxyFixture;
@@ -313,6 +315,29 @@ test('G14: reads that hang on one replica finish on another, and that replica is
     return fixture.proxy.stats().stallingReplicas;
   }, 'the replica is reported');
   expect(reported).toEqual(['n2']);
+});
+
+test('a replica that was slow gets a trial read, also if a lane must first be opened for that read', async () => {
+  const start = vi.spyOn(PositionTracker.prototype, 'start');
+  onTestFinished(() => start.mockRestore());
+  const client = await setUp('', { consistency: 'eventual' });
+  const { candidates } = (start.mock.contexts[0] as PositionTracker).view;
+  const slow = candidates.find(({ server }) => server.id === 'n2')!;
+
+  await eventually(async () => {
+    const before = fixture.proxy.stats().laneReads;
+    await client.query('TABLE other');
+    return fixture.proxy.stats().laneReads > before;
+  }, 'the read uses lanes');
+  // No lane has this setting yet. Only the slow replica is due for a trial.
+  const tenant = await connect({ options: '-c work_mem=7MB' });
+  for (const replica of candidates) {
+    replica.admittedAtMs = Number.NEGATIVE_INFINITY;
+    replica.busySinceMs = replica.lastChosenAtMs = replica === slow ? 0 : Number.POSITIVE_INFINITY;
+  }
+  recordOverdueRead(slow, 1e9, performance.now() - 1_000);
+  await tenant.query('TABLE other');
+  expect(await serverOf(tenant)).toBe('n2');
 });
 
 test('a read whose settings a frozen backend does not take runs on another server', async () => {
