@@ -1,4 +1,4 @@
-// Packs `pg-understudy` into a tarball, as it would be published. `npm install -g DIR/*.tgz` then installs Understudy.
+// Packs `pg-understudy` into a tarball, as it would be published. `npm install -g ./DIR/*.tgz` then installs it.
 // Usage: node scripts/pack.mjs DIR
 import { spawnSync } from 'node:child_process';
 import { mkdirSync } from 'node:fs';

@@ -1,6 +1,6 @@
 // Runs the commands of the operating guides on simulated Debian machines, as a reader of the guides would.
 
-import { appendFileSync, chmodSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { appendFileSync, chmodSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import pg from 'pg';
@@ -182,13 +182,18 @@ export function createDocRunner() {
   const install = async (): Promise<void> => {
     const pack = inSection('1. Install').find(({ place }) => place === 'checkout');
     expectSuccess(
-      await run('bash', ['-e', '-c', pack!.commands.replace('understudy-packages', join(trusted, 'packages'))], {
-        cwd: ROOT,
-      }),
+      await run(
+        'bash',
+        ['-e', '-c', pack!.commands.replace('understudy-packages', join(trusted, 'understudy-packages'))],
+        {
+          cwd: ROOT,
+        },
+      ),
     );
-    const packages = readdirSync(join(trusted, 'packages')).map(name => join(trusted, 'packages', name));
-    const quietly = ['--prefer-offline', '--no-audit', '--no-fund', '--loglevel=error'];
-    expectSuccess(await run('npm', ['install', '-g', '--prefix', layer, ...quietly, ...packages]));
+    const commands = inSection('1. Install').flatMap(block => block.commands.split('\n'));
+    const command = commands.find(line => line.startsWith('npm install -g '))!;
+    const options = `--prefix '${layer}' --prefer-offline --no-audit --no-fund --loglevel=error`;
+    expectSuccess(await run('bash', ['-c', `${command} ${options}`], { cwd: trusted }));
   };
 
   const begin = async (numbers: readonly number[]): Promise<void> => {

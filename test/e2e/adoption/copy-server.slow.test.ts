@@ -103,6 +103,10 @@ describe('up --from postgresql://…', () => {
       const up = withPassword(() => cluster.up('--replicas', '1', '--provider', 'system', '--from', from, '--follow'));
       await until('the copy follows', () => (existsSync(join(cluster.data, 'run', 'following')) ? true : null), 60_000);
       expectSuccess(await cluster.command('cluster', 'finish-import', '--dry-run'));
+      expect(await cluster.command('status')).toMatchObject({
+        code: 4,
+        stderr: expect.stringContaining('still-following') as string,
+      });
       await writer.waitForWrites(200);
       await writer.stop();
       expectSuccess(await cluster.command('cluster', 'finish-import'));

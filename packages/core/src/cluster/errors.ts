@@ -210,6 +210,11 @@ export const ERROR_CATALOG = {
     action: 'Correct the file and run the same command again. All files then run from the start.',
     exit: 'error',
   },
+  'still-following': {
+    message: 'The cluster in {path} has not started yet, because it is a copy that follows another server.',
+    action: 'When no application writes to that server any more, run `understudy cluster finish-import`.',
+    exit: 'noPrimary',
+  },
   'cutover-refused': {
     message: '{server} {why}.',
     action: 'The copy keeps following. Run `understudy cluster finish-import` once more after that.',

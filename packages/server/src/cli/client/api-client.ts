@@ -70,12 +70,10 @@ export class ApiClient {
 
   /**
    * Fetches GET /load. Returns null if no response arrives in time or the response is an error, for example if a
-   * PostgreSQL server hangs or the cluster runs an older Understudy version without this endpoint.
+   * PostgreSQL server hangs.
    */
-  async resourceUsage(): Promise<ResourceUsageResponse | null> {
-    const response = await this.#request('/load', { signal: AbortSignal.timeout(RESOURCE_USAGE_TIMEOUT_MS) }).catch(
-      () => null,
-    );
+  async resourceUsage(timeoutMs: number = RESOURCE_USAGE_TIMEOUT_MS): Promise<ResourceUsageResponse | null> {
+    const response = await this.#request('/load', { signal: AbortSignal.timeout(timeoutMs) }).catch(() => null);
     return response === null ? null : ((await response.json()) as ResourceUsageResponse);
   }
 

@@ -110,8 +110,8 @@ export async function resolvePostgresTlsOptions(
 }
 
 /**
- * Returns a client for the API of the target cluster. Throws `no-cluster` or `not-running` if a local cluster has no
- * API to connect to.
+ * Returns a client for the API of the target cluster. Throws the errors of {@link createLocalClient} if a local
+ * cluster has no API to connect to.
  */
 export async function connectToApi(
   context: CommandContext,
@@ -128,13 +128,15 @@ export async function connectToApi(
   return createLocalClient(cluster);
 }
 
-/** Returns a client for a local cluster's API. Throws `no-cluster` or `not-running`. */
+/** Returns a client for a local cluster's API. Throws `no-cluster`, `not-running` or `still-following`. */
 export function createLocalClient(cluster: LocalCluster): ApiClient {
   const { paths, runtime } = cluster;
   if (runtime) {
     const { ca } = runtime.http;
     return new ApiClient(apiUrl(runtime), runtime.token, ca === undefined ? null : readCaCertificate(ca, 'status'));
   }
+  if (cluster.supervisorPid !== null && existsSync(paths.importCutoverFile))
+    throw new UnderstudyError('still-following', { path: paths.root });
   throw new UnderstudyError(existsSync(paths.marker) ? 'not-running' : 'no-cluster', { path: paths.root });
 }
 

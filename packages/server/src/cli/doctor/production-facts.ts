@@ -21,7 +21,7 @@ export async function gatherProductionFacts(
   const directory = isRemote ? null : await inspectClusterDirectory(clusterPaths(status.dataDirectory));
   return {
     status,
-    usage: await client.resourceUsage(),
+    usage: await client.resourceUsage(GET_TIMEOUT_MS),
     settings: await client.settings(),
     hasAccessRules: (await client.accessRules()) !== null,
     routerOffersTls: await offersTls(new URL(status.endpoints.router)).catch(() => null),

@@ -31,8 +31,15 @@ const checkHealth: Check = ({ status, usage }) => {
 
 const checkMachines: Check = ({ status, usage }) => {
   const machines = new Set(status.members.map(({ host }) => (isLoopback(host) ? 'localhost' : host))).size;
-  const etcdNodes = usage?.etcd.filter(({ role }) => role !== 'none').length ?? 0;
-  const message = `${pluralize(status.members.length, 'member')} on ${pluralize(machines, 'machine')}, ${pluralize(etcdNodes, 'working etcd node')}`;
+  const placement = `${pluralize(status.members.length, 'member')} on ${pluralize(machines, 'machine')}`;
+  if (usage === null)
+    return failedResult(
+      'machines',
+      `${placement}, but the state of etcd is unknown`,
+      'Run this again, or see `understudy machine status`.',
+    );
+  const etcdNodes = usage.etcd.filter(({ role }) => role !== 'none').length;
+  const message = `${placement}, ${pluralize(etcdNodes, 'working etcd node')}`;
   if (machines >= 3 && etcdNodes >= 3) return passedResult('machines', message);
   const action = 'Use three machines, each with a member and an etcd node: see `understudy init --help`.';
   return (machines === 1 || etcdNodes < 3 ? failedResult : warningResult)('machines', message, action);
@@ -92,11 +99,13 @@ const checkDashboard: Check = ({ status, isReadableWithoutToken }) =>
     ? warningResult('dashboard', 'anybody who reaches the API can read status and events', 'Set `httpReads: auto`.')
     : passedResult('dashboard', 'reading needs the token, or a login on this machine');
 
-const checkSettings: Check = ({ settings }) => {
+const checkSettings: Check = ({ status, settings }) => {
   const all = settings.members.flatMap(member => member.settings ?? []);
   const matters = (name: string): boolean =>
     all.some(each => each.name === name && (each.isPendingRestart || each.affectsResults));
-  const names = listDifferingSettings(settings).filter(matters);
+  // PostgreSQL itself does not flag a limit that the agent has raised on the command line.
+  const pending = status.members.flatMap(({ pendingRestart = [] }) => pendingRestart);
+  const names = [...new Set([...listDifferingSettings(settings).filter(matters), ...pending])];
   return names.length > 0
     ? warningResult('settings', `these differ or await a restart: ${names.join(', ')}`, 'See `understudy config diff`.')
     : passedResult('settings', 'the members agree, and none awaits a restart');

@@ -41,6 +41,10 @@ it.each<[Partial<ProductionFacts>, readonly string[]]>([
   [status({ durability: { mode: 'async' } }), ['fail durability']],
   [status({ archive: undefined }), ['fail backups']],
   [status({ archive: { lastBackupAtMs: 1, provenAtMs: null } }), ['warn backups']],
+  [
+    status({ members: STATUS.members.map(each => ({ ...each, pendingRestart: ['max_connections'] })) }),
+    ['warn settings'],
+  ],
   [{ provider: 'embedded' }, ['fail provider']],
   [{ routerOffersTls: false }, ['fail tls']],
   [{ hasAccessRules: false, isReadableWithoutToken: true }, ['warn access', 'warn dashboard']],
@@ -48,6 +52,11 @@ it.each<[Partial<ProductionFacts>, readonly string[]]>([
 ])('%j', (change, expected) => {
   const problems = checkProductionReadiness({ ...READY, ...change }).filter(({ result }) => result !== 'ok');
   expect(problems.map(({ result, name }) => `${result} ${name}`)).toEqual(expected);
+});
+
+it('a request that has timed out is not reported as an outage of etcd', () => {
+  const machines = checkProductionReadiness({ ...READY, usage: null }).find(({ name }) => name === 'machines');
+  expect(machines?.message).toBe('3 members on 3 machines, but the state of etcd is unknown');
 });
 
 it('the checklist has a row for each check', () => {
