@@ -175,7 +175,9 @@ function pickByRandomDraw(context: PickContext): ReplicaState | null {
   const { candidates, localCandidateCount } = context.view;
   const first = drawWeighted(context, 0, localCandidateCount, null);
   const second = first && localCandidateCount > 1 ? drawWeighted(context, 0, localCandidateCount, first) : null;
-  const best = pickForTrialRead(context, first, second) ?? pickShorterWait(context, first, second);
+  const trial = pickForTrialRead(context, first, second);
+  if (trial !== null) return trial;
+  const best = pickShorterWait(context, first, second);
   return localCandidateCount === candidates.length
     ? best
     : pickShorterWait(context, best, drawWeighted(context, localCandidateCount, candidates.length, null));

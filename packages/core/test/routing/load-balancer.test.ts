@@ -13,8 +13,8 @@ import {
   recordRequestFinish,
   recordRequestStart,
 } from '../../src/routing/index.ts';
-import { isWorthLeaving } from '../../src/routing/load-balancer.ts';
-import { recordChoice, recordStall } from '../../src/routing/replica-state.ts';
+import { isWorthLeaving, pickReplica } from '../../src/routing/load-balancer.ts';
+import { recordChoice, recordOverdueRead, recordStall } from '../../src/routing/replica-state.ts';
 import { buildTestView, replicaAt, report, seededRandom, server } from './fixtures.ts';
 
 const { balance: BALANCE } = DEFAULT_READ_POLICY;
@@ -303,6 +303,18 @@ describe('lag', () => {
     report(replica, 1n, 20, policy);
     expect(replica.admittedAtMs).toBe(20);
   });
+});
+
+it('a trial read goes to the slow local replica, although one in another zone is faster', () => {
+  const slow = replicaAt('slow', 1n, 0, { zone: 'a' });
+  recordOverdueRead(slow, 1_000, 0);
+  report(slow, 1n, 2_000);
+  const others = ['a', 'b'].map(zone => replicaAt(zone, 1n, 2_000, { zone }));
+  const view = buildTestView([slow, ...others], { policy: { zone: 'a' } });
+  const pick = () => pickReplica(view, EVENTUAL_CONSISTENCY, slow.position, null, 2_000, seededRandom(1))?.server.id;
+  expect(pick()).toBe('slow');
+  recordChoice(slow, 2_000);
+  expect(pick()).toBe('a');
 });
 
 describe('a session that reads without a pause leaves its replica for a trial read', () => {
