@@ -29,11 +29,8 @@ class Server {
   idle: Connection[] = [];
   opened = 0;
   #nowMs = 0;
-  /** True if every other waiter prefers a new connection. */
-  readonly #hasPreferences: boolean;
 
-  constructor(max: Limits, hasPreferences = false) {
-    this.#hasPreferences = hasPreferences;
+  constructor(max: Limits) {
     const server = createLimit(max.server);
     const databases = [max.database, max.database].map(createLimit);
     this.queues = [max.role, max.role, max.role]
@@ -71,13 +68,13 @@ class Server {
         unservedMs: this.#nowMs - queue.sinceMs,
         isFallbackRead: queue.isRead,
         mayOpen: true,
-        prefersNew: queue.served % 2 === 1 && this.#hasPreferences,
+        prefersNew: false,
         reservedSlots: 0,
         accepts: () => !queue.waiters[0],
       }));
     const step = allocateConnection(
       demands,
-      this.idle.map(connection => ({ pool: connection.pool, connection, isAbandoned: !connection.isRead })),
+      this.idle.map(connection => ({ pool: connection.pool, connection })),
     );
     if (step === null) return;
     const { queue, pool } = step.demand;
@@ -110,8 +107,8 @@ describe('allocateConnection', () => {
       { minLength: 60 },
     );
     fc.assert(
-      fc.property(limits, events, fc.boolean(), (max, steps, hasPreferences) => {
-        const server = new Server(max, hasPreferences);
+      fc.property(limits, events, (max, steps) => {
+        const server = new Server(max);
         return steps.every(([kind, index, ms]) => {
           if (kind === 'release') server.release(index, ms);
           else server.ask(index, 1, kind === 'ask-new');

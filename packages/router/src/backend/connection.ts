@@ -129,6 +129,8 @@ export interface BackendConnectionPool {
    * then on, the pool tries harder to give each session the same connection as last time.
    */
   recordCurrvalUse(): void;
+  /** Called when a client uses pg_backend_pid(). A few writers then keep their backends even on a crowded server. */
+  recordBackendPidUse(): void;
   /** See `CheckoutConnection.pool`. */
   readonly keepsSequenceCaches: boolean;
 }

@@ -129,6 +129,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   #laneCount = 0;
   /** True once a client of this pool has run a request that may call currval() or lastval(). */
   #hasSequenceAffinity = false;
+  /** True once a client of this pool has called pg_backend_pid(). */
+  #hasPidAffinity = false;
   readonly #reservedSlots = new ReservedConnectionSlots(() => this.#budget.allocate());
 
   /** @param onServerFailure Called when a connection has closed in a way that suggests that the server is dying. */
@@ -259,13 +261,16 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   /** True if the pool is small enough to reserve each connection for the session that last wrote on it. */
   get #growsForAffinity(): boolean {
     if (this.size >= Math.floor(this.#maxSize / 2)) return false;
-    return (
-      this.#hasSequenceAffinity || (this.size < DEFAULT_AFFINITY_MAX_POOL_SIZE && !this.#budget.isCrowdedByClients)
-    );
+    if (this.#hasSequenceAffinity) return true;
+    return this.size < DEFAULT_AFFINITY_MAX_POOL_SIZE && (this.#hasPidAffinity || !this.#budget.isCrowded);
   }
 
   recordCurrvalUse(): void {
     this.#hasSequenceAffinity = true;
+  }
+
+  recordBackendPidUse(): void {
+    this.#hasPidAffinity = true;
   }
 
   get keepsSequenceCaches(): boolean {

@@ -57,20 +57,6 @@ export class CountedLimit implements ConnectionLimit {
   }
 }
 
-class IdleEntry implements IdleConnection<BackendConnection> {
-  readonly pool: AllocationPool;
-  readonly connection: BackendConnection;
-
-  constructor(pool: AllocationPool, connection: BackendConnection) {
-    this.pool = pool;
-    this.connection = connection;
-  }
-
-  get isAbandoned(): boolean {
-    return this.connection.leftovers.lastSession?.hasEnded === true;
-  }
-}
-
 /** A waiter, with the ways to serve it. Each takes the waiter out of its queue at once. */
 export interface Demand extends ConnectionDemand<BackendConnection> {
   readonly reuse?: (connection: BackendConnection) => void;
@@ -120,14 +106,6 @@ export class ServerBudget {
     return this.limit.used * 2 >= this.limit.max;
   }
 
-  /** Like {@link isCrowded}, without the idle connections that their last clients have left behind. */
-  get isCrowdedByClients(): boolean {
-    if (!this.isCrowded) return false;
-    let { used } = this.limit;
-    for (const { isAbandoned } of this.#idle.values()) used -= Number(isAbandoned);
-    return used * 2 >= this.limit.max;
-  }
-
   /** What the router tells the other routers. */
   get claim(): RouterClaim {
     const held = this.limit.used + INTERNAL_CONNECTIONS;
@@ -165,7 +143,7 @@ export class ServerBudget {
   }
 
   addIdle(pool: AllocationPool, connection: BackendConnection): void {
-    this.#idle.set(connection, new IdleEntry(pool, connection));
+    this.#idle.set(connection, { pool, connection });
     this.allocate();
   }
 

@@ -27,7 +27,7 @@ import {
 } from '../requests/client-request.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
 import { getAttemptedSessionEffects, getCommittedDiscardEffects } from '../state/applied-effects.ts';
-import { customSettingNamesDefinedBy, readsSequenceState } from '../state/checkout-facts.ts';
+import { customSettingNamesDefinedBy, readsBackendPid, readsSequenceState } from '../state/checkout-facts.ts';
 import { type InFlightRequest } from '../state/in-flight-request.ts';
 import {
   findSettingResetsStillInEffect,
@@ -137,6 +137,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
     this.#schemaChanges.onCompleted(entry, status);
     this.#trackSequenceValues(entry);
+    if (request.executedTexts.some(readsBackendPid)) entry.connection.pool?.recordBackendPidUse();
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary');
     if (sideEffects !== 'nothing' || request.statements.some(runsUserCode)) {
       state.recordPossibleDdl(performance.now());

@@ -95,6 +95,9 @@ const isQuery = ({ kind }: Statement): boolean => kind !== 'session' && kind !==
 /** Returns true for the effect of currval() and lastval(). */
 export const readsSequenceState = ({ kind }: SessionEffect): boolean => kind === 'read-sequence-state';
 
+export const readsBackendPid = ({ parsed }: StatementCacheEntry): boolean =>
+  parsed.functions.some(({ name }) => name === 'pg_backend_pid');
+
 /** Returns true if the text itself reads a setting that may be a custom one. */
 function readsSettings({ parsed }: StatementCacheEntry): boolean {
   for (const { name } of parsed.functions) if (name === 'current_setting') return true;

@@ -19,8 +19,6 @@ export interface AllocationPool {
 export interface IdleConnection<Connection> {
   readonly pool: AllocationPool;
   readonly connection: Connection;
-  /** True if the client that last used the connection has disconnected. */
-  readonly isAbandoned: boolean;
 }
 
 /** The first waiter of one queue. A pool has one queue for fallback reads, and one for everything else. */
@@ -31,7 +29,7 @@ export interface ConnectionDemand<Connection> {
   readonly isFallbackRead: boolean;
   /** False while the pool must not open a connection, for example because the server has just refused one. */
   readonly mayOpen: boolean;
-  /** True if a new connection is better than an idle one, provided that only abandoned ones are closed for it. */
+  /** True if a new connection is better than an idle one, provided that none has to be closed for it. */
   readonly prefersNew: boolean;
   readonly reservedSlots: number;
   /** Returns true if the waiter can use this idle connection of its pool. */
@@ -78,16 +76,9 @@ export function allocateConnection<Connection, Demand extends ConnectionDemand<C
   const unwanted = idle.filter(each => !wanted.has(each));
   for (const [index, demand] of inTurn.entries()) {
     const own = reusable[index];
-    if (own !== undefined) {
-      const isSpare = (each: IdleConnection<Connection>): boolean => each.pool !== demand.pool && each.isAbandoned;
-      const replaced =
-        demand.prefersNew && demand.mayOpen
-          ? findConnectionsToReplace({ ...demand, reservedSlots: 0 }, unwanted.filter(isSpare))
-          : null;
-      return replaced === null
-        ? { kind: 'reuse', demand, connection: own.connection }
-        : { kind: 'open', demand, replaced };
-    }
+    const hasRoom = demand.mayOpen && demand.pool.limits.every(({ used, max }) => used < max);
+    if (own !== undefined && !(demand.prefersNew && hasRoom))
+      return { kind: 'reuse', demand, connection: own.connection };
     if (!demand.mayOpen) continue;
     const contested = [...wanted].filter(
       ({ pool }) => demand.unservedMs >= OVERDUE_AFTER_MS || getSize(pool) > getSize(demand.pool) + 1,

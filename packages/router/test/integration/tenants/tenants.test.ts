@@ -59,13 +59,12 @@ describe('the budget of a server', () => {
     await written;
   });
 
-  test('lets a few writers keep their backends, although clients that have left filled it', async () => {
-    const room = 8;
+  test('lets a few writers that use their process IDs keep their backends, although it is half full', async () => {
+    const room = 12;
     const proxy = await startExtraProxy(fixture, { maxServerConnections: INTERNAL + room });
-    const gone = await times(room, () => login(proxy, 'jobs'));
-    await Promise.all(gone.map(hold));
-    await Promise.all(gone.map(client => client.query('COMMIT').then(() => client.end())));
-    await eventually(async () => proxy.proxy.stats().clients === 0, 'the clients have left');
+    const others = await times(room / 2, () => login(proxy, 'jobs'));
+    await Promise.all(others.map(hold));
+    await Promise.all(others.map(client => client.query('COMMIT')));
     // Concurrent logins would each open a connection.
     const writers = [await login(proxy, 'web'), await login(proxy, 'web')];
     const pids: number[] = [];
@@ -74,6 +73,26 @@ describe('the budget of a server', () => {
       await eventually(async () => proxy.proxy.stats().tenants.length === 0, 'the connection is back in its pool');
     }
     expect(pids.map(pid => pids.indexOf(pid))).toEqual([0, 1, 0, 1]);
+  });
+
+  test('does not keep replacing the backends of tenants that connect for each request', async () => {
+    const roles = ['t1', 't2', 't3', 't4', 't5', 't6'];
+    await sql(fixture.primary, roles.map(role => `CREATE ROLE ${role} LOGIN PASSWORD 'pw';`).join(''));
+    const proxy = await startExtraProxy(fixture, { maxServerConnections: INTERNAL + 8 });
+    const opened = vi.spyOn(BackendConnection.prototype, 'joinPool');
+    onTestFinished(() => opened.mockRestore());
+    for (let round = 0; round < 3; round++) {
+      opened.mockClear();
+      for (const role of roles) {
+        const writers = [await login(proxy, role), await login(proxy, role)];
+        for (const client of writers) {
+          await write(client);
+          await eventually(async () => proxy.proxy.stats().tenants.length === 0, 'the connection is back in its pool');
+        }
+        await Promise.all(writers.map(client => client.end()));
+      }
+    }
+    expect(opened.mock.calls.length).toBeLessThan(roles.length);
   });
 
   test('covers logins and catalogs, and an idle database has no connection', async () => {
