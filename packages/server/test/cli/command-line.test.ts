@@ -1,8 +1,9 @@
 import { chmodSync, mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest';
 import { type ApiServer, createApi, serveApi } from '../../src/api/index.ts';
+import { ApiClient } from '../../src/cli/client/api-client.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
 import { HELP_GROUPS } from '../../src/cli/program/help-groups.ts';
 import { FakeClusterFacade } from '../api/facade.ts';
@@ -297,6 +298,17 @@ describe('with a remote cluster', () => {
     expect((await withToken('events', '--limit', '1')).out).toMatch(
       /the cause of the failover\n\(\d+ earlier events? \w+ not shown.*\n.*server-started\n$/,
     );
+  });
+
+  it('says so if the use of resources is unknown, and still shows the other warnings', async () => {
+    cluster.document = status({ unconfirmedUpgrade: { to: 18, directory: '/data/upgrade' } });
+    const usage = vi.spyOn(ApiClient.prototype, 'resourceUsage').mockResolvedValue(null);
+    const terminal = new RecordedTerminal();
+    const context = { terminal, env: {}, cwd: directory, confirm: null, prompt: null };
+    await runCommandLine(['status', '--url', url], { ...context, trapInterrupts: () => new AbortController().signal });
+    usage.mockRestore();
+    cluster.document = status();
+    expect(terminal.outText).toMatch(/is not confirmed.*could not be checked/s);
   });
 
   it('shows warnings in `status --watch`, such as an unconfirmed upgrade', async () => {

@@ -2,6 +2,7 @@
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { ResourceWarning, StatusDocument } from '../../api/types.ts';
+import { findResourceWarnings } from '../../api/warnings.ts';
 import { sleep } from '../../waiting.ts';
 import type { ApiClient } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
@@ -23,11 +24,17 @@ export async function run(context: CommandContext, options: StatusOptions): Prom
   return exitCodeForHealth(status.verdict);
 }
 
-type StatusWithWarnings = StatusDocument & { readonly warnings: readonly ResourceWarning[] };
+interface StatusWithWarnings extends StatusDocument {
+  readonly warnings: readonly ResourceWarning[];
+  /** Present if the warnings about disks, connections, certificates and etcd are missing. */
+  readonly isUsageUnknown?: true;
+}
 
 async function fetchStatus(client: ApiClient): Promise<StatusWithWarnings> {
   const [status, resourceUsage] = await Promise.all([client.status(), client.resourceUsage()]);
-  return { ...status, warnings: resourceUsage?.warnings ?? [] };
+  if (resourceUsage !== null) return { ...status, warnings: resourceUsage.warnings };
+  const noUsage = { members: new Map(), disk: null, certificates: [], etcd: [] };
+  return { ...status, warnings: findResourceWarnings(noUsage, status, Date.now()), isUsageUnknown: true };
 }
 
 function render(status: StatusWithWarnings, { terminal, invocation }: CommandContext): string {
@@ -37,7 +44,8 @@ function render(status: StatusWithWarnings, { terminal, invocation }: CommandCon
     colors: terminal.outColors,
     zoneOffsetMinutes: new Date().getTimezoneOffset(),
   });
-  return rewriteCommandHints(invocation, text);
+  const note = status.isUsageUnknown ? 'The use of disks and connections could not be checked.\n' : '';
+  return rewriteCommandHints(invocation, text) + note;
 }
 
 /**
