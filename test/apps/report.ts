@@ -16,8 +16,10 @@ export function replicaShare({ primary, replicas }: Measurement): number {
 
 /** Returns the differences of the primary's and the replicas' counters from the logs, as a share of all reads. */
 export function counterError({ primary, replicas }: Measurement): number {
-  const difference = (server: typeof primary): number => Math.abs(server.counted - allReads(server));
-  return (difference(primary) + difference(replicas)) / (allReads(primary) + allReads(replicas));
+  // A call counts on the replica that answered it, and not again on the primary that repeated it.
+  const moved = replicas.movedSessionCalls.length;
+  const [onPrimary, onReplicas] = [allReads(primary) - moved, allReads(replicas) + moved];
+  return (Math.abs(primary.counted - onPrimary) + Math.abs(replicas.counted - onReplicas)) / (onPrimary + onReplicas);
 }
 
 const allReads = ({ reads, readsInWriteTransactions, sessionCalls }: Measurement['primary']): number =>

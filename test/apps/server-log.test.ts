@@ -16,6 +16,11 @@ const LINES = [
   ['app 3/3 750', 'statement: SELECT pg_catalog.pg_current_xact_id_if_assigned()', 'routerQueries'],
   ['app 3/4 0', 'statement: SELECT 1 FROM t FOR UPDATE', 'readsInWriteTransactions'],
   ['app 3/5 0', 'statement: WITH d AS (DELETE FROM t RETURNING 1) SELECT 1', 'others'],
+  ['app 3/6 0', "statement: SELECT set_config('role', 'moved', true)", 'movedSessionCalls'],
+  ['app 3/6 0', 'statement: ROLLBACK', 'routerQueries'],
+  ['app 3/7 0', "statement: SELECT set_config('role', 'discarded', true)", 'sessionCalls'],
+  ['app 3/7 0', 'statement: SELECT discarded', 'reads'],
+  ['app 3/7 0', 'statement: ROLLBACK', 'routerQueries'],
   ['understudy_router 4/1 0', 'statement: SELECT 2', null],
 ] as const;
 
@@ -24,8 +29,10 @@ it('sorts the statements of one role by sender, kind and transaction', () => {
   const log = LINES.map(
     ([prefix, message]) => `2026-01-01 10:00:00.000 UTC [7] ${prefix} LOG:  ${message.replaceAll('\n', '\n\t')}\n`,
   ).join('');
-  const sent = new Set(LINES.map(([, message]) => textOf(message)).filter(text => !/pg_catalog|BEGIN/.test(text)));
-  const kinds = ['reads', 'readsInWriteTransactions', 'sessionCalls', 'others', 'routerQueries'];
+  const sent = new Set(
+    LINES.map(([, message]) => textOf(message)).filter(text => !/pg_catalog|BEGIN|ROLLBACK/.test(text)),
+  );
+  const kinds = ['reads', 'readsInWriteTransactions', 'sessionCalls', 'movedSessionCalls', 'others', 'routerQueries'];
   expect(readServerLog(log, 'app', sent)).toEqual(
     Object.fromEntries(kinds.map(kind => [kind, LINES.filter(line => line[2] === kind).map(line => textOf(line[1]))])),
   );

@@ -20,6 +20,11 @@ export interface LoggedStatements {
   readonly readsInWriteTransactions: string[];
   /** SELECTs that are commands to the session. They are not part of the share, but the router's counters have them. */
   readonly sessionCalls: string[];
+  /**
+   * Session calls in a transaction that the router rolled back before any read, to continue it on the primary. That
+   * server's log has them too, and the router counts them once.
+   */
+  readonly movedSessionCalls: string[];
   /** The application's writes, settings and transaction control. */
   readonly others: string[];
   /** Statements that ran under the application's role, but that the application did not send. */
@@ -39,10 +44,14 @@ export function readServerLog(log: string, role: string, sent: ReadonlySet<strin
   const writers = new Set(
     statements.filter(s => s.hasXid || WRITE.test(s.code) || ROW_LOCK.test(s.code)).map(s => s.transaction),
   );
+  const moved = new Set(statements.filter(s => s.text === 'ROLLBACK' && !sent.has(s.text)).map(s => s.transaction));
+  for (const { transaction, text, code } of statements)
+    if (sent.has(text) && QUERY.test(code) && !SESSION_FUNCTION.test(code)) moved.delete(transaction);
   const sorted: LoggedStatements = {
     reads: [],
     readsInWriteTransactions: [],
     sessionCalls: [],
+    movedSessionCalls: [],
     others: [],
     routerQueries: [],
   };
@@ -50,7 +59,8 @@ export function readServerLog(log: string, role: string, sent: ReadonlySet<strin
     // The router sends the application's BEGIN in its own words.
     if (!sent.has(text) && !/^BEGIN[^;]*$/.test(text)) sorted.routerQueries.push(text);
     else if (!QUERY.test(code) || WRITE.test(code)) sorted.others.push(text);
-    else if (SESSION_FUNCTION.test(code)) sorted.sessionCalls.push(text);
+    else if (SESSION_FUNCTION.test(code))
+      sorted[moved.has(transaction) ? 'movedSessionCalls' : 'sessionCalls'].push(text);
     else if (writers.has(transaction)) sorted.readsInWriteTransactions.push(text);
     else sorted.reads.push(text);
   }
