@@ -113,7 +113,7 @@ export class Archive {
   readonly owner: ArchivedClusterIdentity;
 
   private constructor(storage: ArchiveStorage, owner: ArchivedClusterIdentity) {
-    this.storage = storage;
+    this.storage = requireOwnerRecord(storage);
     this.owner = owner;
   }
 
@@ -190,13 +190,8 @@ export class Archive {
     return content === null ? null : positionFromJson(readJson<PositionJson>(POSITION_FILE, content));
   }
 
-  /**
-   * Records how far the archive is complete, after checking that the archive still exists. If the archive's disk was
-   * unmounted, the preceding writes may have gone into the empty mount point. In that case this method throws
-   * `archive-unreachable`, so that the same WAL is archived again when the disk is back.
-   */
+  /** Records how far the archive is complete. */
   async writePosition(position: ArchivedPosition): Promise<void> {
-    if ((await this.storage.read(OWNER_FILE)) === null) throw archiveMissingError(this.storage);
     await this.storage.replace(POSITION_FILE, toJson(positionToJson(position)));
   }
 
@@ -429,10 +424,30 @@ export class Archive {
   }
 }
 
+/**
+ * Returns a storage whose calls throw `archive-unreachable` while the owner record is missing. The mount point of an
+ * unmounted disk looks like an empty directory: objects must not be written to it, and their absence is not damage.
+ */
+function requireOwnerRecord(storage: ArchiveStorage): ArchiveStorage {
+  const assertPresent = async (): Promise<null> => {
+    if ((await storage.read(OWNER_FILE)) === null) throw archiveMissingError(storage);
+    return null;
+  };
+  return {
+    displayName: storage.displayName,
+    flushIntervalMs: storage.flushIntervalMs,
+    list: prefix => storage.list(prefix).then(names => assertPresent().then(() => names)),
+    read: async name => (await storage.read(name)) ?? (await assertPresent()),
+    create: (name, content) => assertPresent().then(() => storage.create(name, content)),
+    replace: (name, content) => assertPresent().then(() => storage.replace(name, content)),
+    remove: name => storage.remove(name),
+  };
+}
+
 function archiveMissingError({ displayName }: ArchiveStorage): ArchiveError {
   return new ArchiveError(
     'archive-unreachable',
-    `${displayName} no longer has an archive. Is its disk mounted? If the archive was deleted, start a new one: run \`understudy up --backups-to none\`, then again with this location`,
+    `${displayName} no longer has an archive. Is its disk mounted? If the archive was deleted, start a new one: run \`understudy down\` and \`understudy up --backups-to none\`, then both again with this location`,
   );
 }
 

@@ -339,11 +339,9 @@ export class Archiver {
     const alarm = isRefused ? 'archive-refused' : now - sinceMs >= alarmAfterMs ? 'archive-failing' : previousAlarm;
     this.#failure = { error, sinceMs, alarm };
     if (alarm && alarm !== previousAlarm) {
-      this.#emit(
-        alarm,
-        null,
-        formatAlarm(alarm, { why: isRefused ? message : `${this.#storage.displayName}: ${message}` }),
-      );
+      const { displayName } = this.#storage;
+      const why = isRefused || message.includes(displayName) ? message : `${displayName}: ${message}`;
+      this.#emit(alarm, null, formatAlarm(alarm, { why }));
     }
     this.#sendStatus();
   }

@@ -1,13 +1,14 @@
 import { randomBytes } from 'node:crypto';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { existsSync, mkdtempSync, renameSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import { Archive } from '../../src/archive/archive.ts';
 import { openArchiveStorage } from '../../src/archive/storage/open.ts';
 import { WalArchiveWriter } from '../../src/archive/wal-writer.ts';
 
 const SEGMENT = 1024 * 1024;
+const OWNER = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: SEGMENT } as const;
 
 describe('an archive that is written to while it is read', () => {
   let directory: string;
@@ -15,8 +16,7 @@ describe('an archive that is written to while it is read', () => {
 
   beforeAll(async () => {
     directory = mkdtempSync(join(tmpdir(), 'understudy-archive-'));
-    const owner = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: SEGMENT } as const;
-    archive = await Archive.openOrCreate(await openArchiveStorage(directory), owner, true);
+    archive = await Archive.openOrCreate(await openArchiveStorage(directory), OWNER, true);
   });
   afterAll(() => rmSync(directory, { recursive: true, force: true }));
 
@@ -53,4 +53,21 @@ describe('an archive that is written to while it is read', () => {
       code: 'archive-missing',
     });
   });
+});
+
+it.each<[string, (archive: Archive) => Promise<unknown>]>([
+  ['a write of WAL', archive => archive.putWal({ timeline: 1, startLsn: 0n, endLsn: 1n }, Buffer.alloc(1))],
+  ['a write of a record', archive => archive.recordTestRestore({ atMs: 1 })],
+  ['a listing', archive => archive.listBackups()],
+  ['a read of a record', archive => archive.readTestRestoreRecord()],
+])('%s fails while the whole archive is away, and leaves nothing in its place', async (_, use) => {
+  const parent = mkdtempSync(join(tmpdir(), 'understudy-archive-'));
+  onTestFinished(() => rmSync(parent, { recursive: true, force: true }));
+  const [path, elsewhere] = [join(parent, 'archive'), join(parent, 'elsewhere')];
+  const archive = await Archive.openOrCreate(await openArchiveStorage(path), OWNER, true);
+  renameSync(path, elsewhere);
+  await expect(use(archive)).rejects.toMatchObject({ code: 'archive-unreachable' });
+  expect(existsSync(path)).toBe(false);
+  renameSync(elsewhere, path);
+  await use(archive);
 });
