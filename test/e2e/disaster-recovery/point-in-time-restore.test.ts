@@ -24,6 +24,13 @@ it('G12: a restore has every commit up to the target time, and no later one', as
   await until('the target time has passed', () => new Date().toISOString() > targetTime || null);
   await query('delete from orders');
 
+  // A target that is too early is refused before any confirmation, with a time that can be restored.
+  const { stderr } = await cluster.command('restore', '--to', '2020-01-01T00:00:00Z');
+  const [, earliest] = /the earliest possible moment is (.*? UTC)/.exec(stderr) ?? expect.unreachable(stderr);
+  await cluster.waitForStatus('WAL up to that time', ({ archive }) => archive!.newestAtMs! >= Date.parse(earliest!));
+  expect((await cluster.command('status')).stdout.replace(/\s+/g, ' ')).toContain(`from ${earliest}`);
+  expectSuccess(await cluster.command('restore', '--to', earliest!, '--dry-run'));
+
   expectSuccess(await cluster.command('restore', '--to', targetTime, '--yes'));
   expect(await query('select id from orders order by id')).toEqual([{ id: 1 }, { id: 2 }, { id: 3 }]);
 });

@@ -13,3 +13,6 @@ export function wasClockSetBack(firstMs: number, secondMs: number): boolean {
 export function isPeriodicWorkDue(lastMs: number, intervalMs: number, nowMs: number): boolean {
   return nowMs - lastMs >= intervalMs || wasClockSetBack(lastMs, nowMs);
 }
+
+/** Rounds the earliest restorable time for display. Rounded down, it would name a time that cannot be restored. */
+export const roundUpToSecond = (ms: number): number => Math.ceil(ms / 1000) * 1000;

@@ -10,7 +10,7 @@ export {
   isBackupUsable,
   mayBeRunningElsewhere,
 } from './backup-schedule.ts';
-export { isPeriodicWorkDue, wasClockSetBack } from './clock.ts';
+export { isPeriodicWorkDue, roundUpToSecond, wasClockSetBack } from './clock.ts';
 export { type ArchivedHistory, findHistoryConflict, findLastCommonWalRange, findWriterConflict } from './continuity.ts';
 export { findArchiveGaps } from './gaps.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';

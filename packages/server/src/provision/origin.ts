@@ -9,6 +9,7 @@ import {
   type RecoveryPlanResult,
   type RecoverySource,
   type RecoveryTarget,
+  roundUpToSecond,
 } from '@understudy/core/archive';
 import { formatLsn, UnderstudyError } from '@understudy/core/cluster';
 import type { TransactionRecord } from '@understudy/core/wal';
@@ -252,7 +253,7 @@ function describePlanError(error: RecoveryPlanError): string {
     case 'backup-unsuitable':
       return `the archive has no base backup ${error.id} that leads there; the choices are: ${error.suitableIds.join(', ') || 'none'}`;
     case 'before-first':
-      return `the earliest possible moment is ${formatUtcTime(error.firstMs)} (${formatLsn(error.firstLsn)})`;
+      return `the earliest possible moment is ${formatUtcTime(roundUpToSecond(error.firstMs))} (${formatLsn(error.firstLsn)})`;
     case 'after-last':
       return `the archive ends at ${formatUtcTime(error.lastMs)} (${formatLsn(error.lastLsn)})`;
     default:

@@ -64,16 +64,14 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
   if (member) await requireMemberCanRestore(member);
   for (const warning of await describeDirectoriesOnOtherDisks(paths)) context.terminal.err(`${warning}\n`);
-  if (to !== undefined && options.dryRun) {
+  const needsYes = !options.yes && !options.dryRun && !options.json && context.confirm === null;
+  // A request for --yes would suggest that the restore is possible, so the target is checked first.
+  if (to !== undefined && (options.dryRun || needsYes)) {
     const plan = await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore'), options.backup);
-    return printPlan(context, options, {
-      allowed: true,
-      member: null,
-      steps: describeRestoreSteps(plan),
-      refusal: null,
-    });
+    const steps = describeRestoreSteps(plan);
+    if (options.dryRun) return printPlan(context, options, { allowed: true, member: null, steps, refusal: null });
   }
-  if (!options.yes && !options.dryRun && !options.json && context.confirm === null)
+  if (needsYes)
     throw new UnderstudyError('needs-yes', {
       what: '`understudy restore`',
       effect: 'undoes what was committed later',

@@ -1,6 +1,6 @@
 // Renders the status document as text for `understudy status`.
 
-import type { ArchiveStatus } from '@understudy/core/archive';
+import { type ArchiveStatus, roundUpToSecond } from '@understudy/core/archive';
 import {
   describePrimaryTenure,
   EXIT_CODES,
@@ -349,11 +349,12 @@ function endpointAndStorageRows({
 
 function archiveText({ to, state, why, oldestAtMs, newestAtMs, alarm, backups }: ArchiveStatus): string {
   const time = (ms: number): string => formatZonedTime(ms, 0);
+  const fromMs = oldestAtMs === null ? null : roundUpToSecond(oldestAtMs);
   const range =
-    oldestAtMs === null || newestAtMs === null || newestAtMs < oldestAtMs
+    fromMs === null || newestAtMs === null || newestAtMs < fromMs
       ? alarm === 'archive-unrestorable' && backups > 0
         ? 'the newest data cannot be restored'
         : 'no point in time can be restored yet'
-      : `restorable to any point in time from ${time(oldestAtMs)} to ${time(newestAtMs)}`;
+      : `restorable to any point in time from ${time(fromMs)} to ${time(newestAtMs)}`;
   return `${to}: ${range}${state === 'failing' ? `; FAILING: ${why}` : ''}`;
 }
