@@ -93,13 +93,13 @@ function filePermissionSteps({ directory, etcdNode }: MachineConfig): readonly M
     ...(exposedFiles.length > 0
       ? [
           {
-            description: `Close ${exposedFiles.join(', ')} to others.`,
+            description: `Make ${exposedFiles.join(', ')} readable only by the owner.`,
             run: () => exposedFiles.forEach(path => chmodSync(path, 0o600)),
           },
         ]
       : []),
     ...(dataParentDirectory !== null && !existsSync(dataParentDirectory)
-      ? [{ description: `Make ${dataParentDirectory}.`, run: () => makeTraversableDirectory(dataParentDirectory) }]
+      ? [{ description: `Create ${dataParentDirectory}.`, run: () => makeTraversableDirectory(dataParentDirectory) }]
       : []),
   ];
 }

@@ -176,7 +176,7 @@ async function prepareBinaries(
   if (await isAccessible(condaEnvironmentPath(major, account)))
     return await inspectSystemInstallation(await ensureCondaBinaries(major, account), account);
   const description = `PostgreSQL ${major} from conda-forge`;
-  report('begin', `installing ${description}`);
+  report('begin', `installing ${description} into ${condaEnvironmentPath(major, account)}`);
   const timer = setInterval(() => report('progress', `still installing ${description}`), PROGRESS_INTERVAL_MS);
   const binDirectory = await ensureCondaBinaries(major, account).finally(() => clearInterval(timer));
   const installed = await inspectSystemInstallation(binDirectory, account);

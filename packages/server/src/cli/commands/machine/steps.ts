@@ -42,8 +42,8 @@ export async function runMachineSetupSteps(
   steps: readonly MachineSetupStep[],
   remarks: readonly string[] = [],
 ): Promise<ExitCode> {
-  for (const step of steps) {
-    if (!json) terminal.out(`${step.description}\n`);
+  for (const [i, step] of steps.entries()) {
+    if (!json) terminal.out(`[${i + 1}/${steps.length}] ${step.description}\n`);
     if (!dryRun) await step.run();
   }
   if (json)
