@@ -196,7 +196,7 @@ export const ERROR_CATALOG = {
   'server-uncopyable': {
     message: '{server} cannot be copied: {why}.',
     action:
-      'The data on that server is unchanged. Pass the password in the URL or in PGPASSWORD. docs/operating/existing-servers.md lists the rights that the role needs.',
+      'The data on that server is unchanged. If the connection was refused, check that the server runs and listens on that address. If the login failed, pass the password in the URL or in PGPASSWORD. docs/operating/existing-servers.md lists the rights that the role needs.',
     exit: 'error',
   },
   'copy-unfinished': {

@@ -222,7 +222,10 @@ export class Archiver {
    */
   async #assertPositionUnchanged(archive: Archive): Promise<void> {
     if (!isDeepStrictEqual(await archive.readPosition(), this.#expectedPosition))
-      throw new ArchiveError('archive-contended', 'the position in the archive was changed by someone else');
+      throw new ArchiveError(
+        'archive-contended',
+        'another archiver has written to the archive, as that of a former primary does until it notices the failover',
+      );
   }
 
   async #savePosition(archive: Archive, position: ArchivedPosition): Promise<void> {

@@ -303,7 +303,7 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
         ? isUnknown
           ? 'unknown without etcd'
           : 'not responding'
-        : describeMemberActivity(latest.report, spec),
+        : describeMemberActivity(latest.report, spec, inputs.state.rule?.primary),
     ...(isUnreachable || latest.report.failure === undefined ? {} : { failure: latest.report.failure }),
     agentPid: inputs.agentPids.get(spec.id) ?? null,
   };
@@ -426,7 +426,7 @@ function memberState(report: MemberReport): MemberStatus['state'] {
   }
 }
 
-function describeMemberActivity(report: MemberReport, spec: MemberSpec): string | null {
+function describeMemberActivity(report: MemberReport, spec: MemberSpec, elected: MemberId | undefined): string | null {
   const { operation, server } = report;
   if (operation?.kind === 'cloning') {
     const done = formatMegabytes(operation.bytesDone);
@@ -455,8 +455,11 @@ function describeMemberActivity(report: MemberReport, spec: MemberSpec): string 
       return server.replaying === undefined ? server.kind : `starting, replaying WAL file ${server.replaying}`;
     case 'absent':
       return 'without a data directory';
+    case 'primary':
+      // A failover can be over before the last report of a lost machine is old enough to count as unreachable.
+      return elected === undefined || elected === spec.id ? null : 'no longer the primary, and has not rejoined yet';
     default:
-      return server.kind === 'primary' ? null : server.kind;
+      return server.kind;
   }
 }
 

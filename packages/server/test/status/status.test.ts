@@ -232,6 +232,12 @@ describe('a healthy cluster', () => {
 });
 
 describe('a degraded cluster', () => {
+  test('names a former primary whose last report is from before the failover', () => {
+    const { verdict, summary } = statusOf({ servers: { n3: primary() } });
+    expect(verdict).toBe('degraded');
+    expect(summary).toMatch(/^n3 is no longer the primary, and has not rejoined yet\. n1 is the primary/);
+  });
+
   const cases: readonly [string, Scenario, string][] = [
     [
       'a replica copies',
