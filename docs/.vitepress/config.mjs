@@ -57,7 +57,18 @@ export default {
     ],
     sidebar: readSidebar(),
     outline: [2, 3],
-    search: { provider: 'local' },
+    search: {
+      provider: 'local',
+      options: {
+        miniSearch: {
+          // By default, a word such as "a" matches every word that it begins, and long pages win every search.
+          options: {
+            processTerm: term => (/^(a|an|the|to|of|in|on|how|do|i|my)$/i.test(term) ? null : term.toLowerCase()),
+          },
+          searchOptions: { combineWith: 'AND' },
+        },
+      },
+    },
   },
   // The pages are outside this folder, so they cannot find the packages that are installed here.
   vite: { ssr: { noExternal: true }, resolve: { alias: { vue: join(root, 'docs/.vitepress/node_modules/vue') } } },
