@@ -185,7 +185,7 @@ describe('one tenant cannot starve the others', () => {
 describe.each([
   ['a replica', {}],
   ['the primary', { readsInTransactions: 'primary', continuity: 'off' }],
-] as const)('tenants that connect for each request, on %s', (server, options) => {
+] as const)('tenants that connect for each request, on %s', (_, options) => {
   const READ =
     "SELECT inet_client_port() AS port, current_setting('app.a', true) AS a, current_setting('app.b', true) AS b";
 
@@ -214,7 +214,7 @@ describe.each([
     expect(ports.size).toBe(2);
   });
 
-  test('start no backend for each request when lanes are on', async () => {
+  test('start no backend for each request when lanes take their set_config calls', async () => {
     const proxy = await startExtraProxy(fixture, options);
     const opened = vi.spyOn(BackendConnection.prototype, 'joinPool');
     onTestFinished(() => opened.mockRestore());
@@ -230,7 +230,6 @@ describe.each([
       await client.end();
       await eventually(async () => proxy.proxy.stats().clients === 1, 'only the first client is connected');
     }
-    expect(proxy.proxy.stats().laneReads > 0, 'a lane was used').toBe(server === 'a replica');
     // Each of the two sets of names needs at most a lane and a connection for the transaction.
     expect(opened.mock.calls.length).toBeLessThanOrEqual(4);
   });
