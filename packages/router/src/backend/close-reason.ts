@@ -131,9 +131,8 @@ const POSTMASTER_DEATH_ROUTINE_PATTERN = /Rsecure_(?:read|write)\0/;
 export function classifyFatalError(fatalError: Buffer): 'session' | 'server' | 'session-or-server' {
   const { code } = readErrorFields(fatalError);
   if (SESSION_TIMEOUT_CODES.has(code)) return 'session';
-  // For `session-or-server`, the caller pings the server to find out whether it is still up. If the postmaster has
-  // died, a ping would mislead, because a restarted server may already accept connections at the same address. The
-  // postmaster's death is therefore recognized from the error itself.
+  // For `session-or-server`, the caller asks the server whether it is still running. The postmaster's death shows in
+  // the error itself.
   return code === ADMIN_SHUTDOWN && !POSTMASTER_DEATH_ROUTINE_PATTERN.test(fatalError.toString('latin1'))
     ? 'session-or-server'
     : 'server';

@@ -45,12 +45,12 @@ import {
   type ResponseProgress,
   type Rows,
 } from './pending-responses.ts';
-import { serverAcceptsConnections } from './ping.ts';
+import { isServerStillRunning, START_TIME_SQL } from './ping.ts';
 import { BackendStatementCache } from './prepared-statements.ts';
 import { NO_REPORTED_PARAMETERS, updateReportedParameters } from './reported-parameters.ts';
 import { SettingValueMap } from './settings-set.ts';
 import { dialServer, type ServerAddress } from './socket.ts';
-import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
+import { startBackendTls } from './tls.ts';
 import { WriteBuffer } from './write-buffer.ts';
 
 /**
@@ -200,8 +200,7 @@ export class BackendConnection implements FrameHandler {
   #beforeFlush: (() => void) | null = null;
   readonly #scanner: FrameScanner;
   #login: { exchange: BackendLogin; done: (error: Error | null) => void } | null = null;
-  readonly #tls: BackendTlsCredentials | null;
-  readonly #timeoutMs: number;
+  readonly #options: BackendConnectOptions;
   /**
    * The serialized startup parameters. They are part of {@link nameResolutionKey}, because they determine the default
    * settings and the user name (`$user` in a search path).
@@ -229,8 +228,7 @@ export class BackendConnection implements FrameHandler {
     this.role = options.role;
     this.term = options.term;
     this.address = options.address;
-    this.#tls = options.tls;
-    this.#timeoutMs = options.timeoutMs;
+    this.#options = options;
     this.#startupParametersKey = JSON.stringify([...options.parameters]);
     this.#loginSettingNames = new Set(options.parameters.keys());
     this.socket = socket;
@@ -720,7 +718,7 @@ export class BackendConnection implements FrameHandler {
     this.socket.unref().setTimeout(0);
     const cancelUntilClosed = async (): Promise<void> => {
       for (let i = 0; i < MAX_CANCELS && !this.socket.destroyed; i++) {
-        await this.cancel(this.#timeoutMs);
+        await this.cancel(this.#options.timeoutMs);
         await sleep(CANCEL_BACKOFF_MS * (i + 1), undefined, { ref: false });
       }
       this.socket.destroy();
@@ -735,7 +733,7 @@ export class BackendConnection implements FrameHandler {
     // After a timeout the server may still act on the request, so the connection must not be given to another client.
     const onCancelTimeout = (): void => this.destroy(new Error('the server did not take a cancel request in time'));
     const request: Promise<void> = sendCancelRequest(
-      { address: this.address, tls: this.#tls, key },
+      { address: this.address, tls: this.#options.tls, key },
       timeoutMs,
       onCancelTimeout,
     ).then(() => void this.#pendingCancels.delete(request));
@@ -888,9 +886,19 @@ export class BackendConnection implements FrameHandler {
     if (terminationScope === 'session') return this.#markLost(new SessionEnded(fatalError));
     if (terminationScope === 'server') return this.#markLost(error, true);
     this.#isPingingAfterClose = true;
-    void serverAcceptsConnections(this.address, this.#tls, this.#timeoutMs).then(isUp =>
-      isUp ? this.#markLost(new SessionEnded(fatalError)) : this.#markLost(error, true),
+    void isServerStillRunning(this.#options, this.#serverRunId?.startedAtMs ?? null, () => this.#readStartTime()).then(
+      isRunning => (isRunning ? this.#markLost(new SessionEnded(fatalError)) : this.#markLost(error, true)),
     );
+  }
+
+  /** Reads the postmaster's start time on a new connection to this connection's address. */
+  async #readStartTime(): Promise<number> {
+    // The pool's signal is left out, because a switchover aborts it.
+    const { signal: _, ...options } = this.#options;
+    const probe = await BackendConnection.open(options);
+    probe.socket.setTimeout(options.timeoutMs, () => probe.destroy(new Error('the server did not answer in time')));
+    const rows = await probe.query(`SELECT ${START_TIME_SQL}`).finally(() => probe.end());
+    return Number(rows[0]?.[0]);
   }
 
   #markLost(reason: Error, isUnexpected = false): void {

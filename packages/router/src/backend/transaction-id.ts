@@ -10,6 +10,7 @@ import type { BackendNetworkPath } from './close-reason.ts';
 import type { BackendConnection } from './connection.ts';
 import { InternalStatement } from './internal-statement.ts';
 import { type ResponseHandler, type Rows } from './pending-responses.ts';
+import { START_TIME_SQL } from './ping.ts';
 
 /** Returns the transaction's ID, or null if it has none. */
 const XID_QUERY = new InternalStatement('transaction_id', 'SELECT pg_catalog.pg_current_xact_id_if_assigned()');
@@ -18,8 +19,8 @@ const XID_QUERY = new InternalStatement('transaction_id', 'SELECT pg_catalog.pg_
  * recovers from a crash. One of them is the postmaster's start time. The agent computes that time with the same
  * expression, so the agent's value can be compared with the router's. Parsed by {@link recordAddressAndServerRunId}.
  */
-export const ADDRESS_AND_SERVER_RUN_ID_COLUMNS = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
-     (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8,
+export const ADDRESS_AND_SERVER_RUN_ID_COLUMNS: string = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
+     ${START_TIME_SQL},
      (extract(epoch FROM pg_catalog.pg_stat_get_bgwriter_stat_reset_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8`;
 const ADDRESS_AND_SERVER_RUN_ID_QUERY = new InternalStatement('peer', `SELECT ${ADDRESS_AND_SERVER_RUN_ID_COLUMNS}`);
 

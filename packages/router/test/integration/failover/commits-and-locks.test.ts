@@ -1,7 +1,11 @@
-// The basic cases of ../lost-commits.slow.test.ts and ../lost-locks.slow.test.ts.
+// The basic cases of ../lost-commits.slow.test.ts, ../lost-locks.slow.test.ts and ../continuity.slow.test.ts.
 
+import { subscribe, unsubscribe } from 'node:diagnostics_channel';
+import { once } from 'node:events';
+import type { Socket } from 'node:net';
 import { frontend } from '@understudy/wire';
-import { describe, expect, test } from 'vitest';
+import { describe, expect, onTestFinished, test } from 'vitest';
+import { sql } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient } from '../../../../../test/support/proxy-fixture.ts';
 import { COPY_DONE, copyData } from '../support/exchanges.ts';
 import {
@@ -14,6 +18,7 @@ import {
   rowsOnNewPrimary,
   setUp,
   useFailoverFixture,
+  waitForCatalog,
 } from '../support/failover-fixture.ts';
 import { runStatements } from '../support/statement-results.ts';
 
@@ -77,4 +82,29 @@ test('G6: a transaction continues after errors in parse analysis, and after a CO
   await killPrimaryAndFailOver();
   expect([await commit(failed), await commit(copier)]).toEqual([COMMITTED, COMMITTED]);
   expect(await rowsOnNewPrimary()).toEqual([1, 2, 3, 100, 101, 102, 103, 104]);
+});
+
+test('G6: a transaction continues if a busy router learns of a shutdown only after the server has restarted', async () => {
+  const sockets: Socket[] = [];
+  const collect = (message: unknown) => void sockets.push((message as { socket: Socket }).socket);
+  subscribe('net.client.socket', collect);
+  onTestFinished(() => void unsubscribe('net.client.socket', collect));
+  // The transaction must not get a connection that was opened before the subscription.
+  await sql(fixture.primary, "CREATE ROLE late SUPERUSER LOGIN PASSWORD 'secret'");
+  const c = await connectClient(fixture, { user: 'late', password: 'secret' });
+  await waitForCatalog(c);
+  await runStatements(c, ["set understudy.route = 'primary'", 'begin', 'table t']);
+  const findPort = "SELECT client_port FROM pg_stat_activity WHERE state = 'idle in transaction'";
+  const [backend] = await sql(fixture.primary, findPort);
+  const toBackend = sockets.find(({ localPort }) => localPort === Number(backend!['client_port']))!.pause();
+
+  const { server } = fixture.primary;
+  await server.stop(60_000);
+  await server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+  await server.waitUntilReady(60_000);
+  await once(toBackend.resume(), 'close');
+
+  await c.query('insert into t values (1)');
+  expect(await commit(c)).toBe(COMMITTED);
+  expect(await sql(fixture.primary, 'TABLE t')).toHaveLength(1);
 });
