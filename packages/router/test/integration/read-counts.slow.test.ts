@@ -15,6 +15,8 @@ import { WireClient } from '../../../../test/support/wire-client.ts';
 
 const { encodeQuery: query, encodeParse, encodeBind, encodeExecute, SYNC, FLUSH } = frontend;
 const READ = 'SELECT i FROM items';
+/** The read of the requests that run several reads on a replica. Its text differs, so that the logs show them. */
+const GROUPED_READ = `${READ} AS grouped`;
 const WRITE = 'UPDATE items SET i = i WHERE i = 1';
 const run = (sql: string): Buffer[] => [encodeParse('', sql), encodeBind('', ''), encodeExecute()];
 const repeat = (times: number, value: string[] = []): Buffer[] =>
@@ -72,8 +74,8 @@ async function playInNewSession(steps: Steps): Promise<void> {
 const CASES: readonly (readonly [string, Steps, number, number])[] = [
   ['a simple query', [READ], 1, 0],
   ['an extended query', [[...run(READ), SYNC]], 1, 0],
-  ['several statements in a query', [`${READ}; ${READ}; ${READ}`], 3, 0],
-  ['a batch that repeats a statement', [[encodeParse('', READ), ...repeat(100), SYNC]], 100, 0],
+  ['several statements in a query', [`${GROUPED_READ}; ${GROUPED_READ}; ${GROUPED_READ}`], 3, 0],
+  ['a batch that repeats a statement', [[encodeParse('', GROUPED_READ), ...repeat(100), SYNC]], 100, 0],
   ['a statement that is only prepared', [[encodeParse('', READ), SYNC]], 0, 0],
   [
     'rows fetched in parts',
@@ -134,28 +136,40 @@ test('a read on a lane counts once', async () => {
 });
 
 test("the counts of a mixed workload agree with the servers' logs", async () => {
-  const sharedBefore = fixture.proxy.stats().sharedReads!;
-  const [clients, rounds, pointReads] = [4, 5, 100];
-  const logged = (member: TestMember): number =>
+  const [clients, rounds, pointReads, groupedReads] = [4, 5, 100, 103];
+  const logged = (member: TestMember, pattern: RegExp): number =>
     readFileSync(member.spec.paths.logFile, 'utf8')
       .split('\n')
       .filter(line => /LOG: {2}(statement|execute (?!fetch from))/.test(line))
-      .reduce((count, line) => count + (line.match(/SELECT (i|visit\(\)) FROM items/g)?.length ?? 0), 0);
-  const logs = () => Object.fromEntries([fixture.primary, ...fixture.replicas].map(m => [m.id, logged(m)]));
+      .reduce((count, line) => count + (line.match(pattern)?.length ?? 0), 0);
+  const logs = (pattern: RegExp) =>
+    Object.fromEntries([fixture.primary, ...fixture.replicas].map(m => [m.id, logged(m, pattern)]));
+  const measure = () => {
+    const { sharedReads, retries } = fixture.proxy.stats();
+    return { shared: sharedReads!, retries: sum(retries), grouped: sum(logs(/AS grouped/g)) };
+  };
   const steps = [...CASES.flatMap(([, each]) => each), ...Array<string>(pointReads).fill(READ)];
   const workload = () =>
     Promise.all(
       Array.from({ length: clients }, () => playInNewSession(Array.from({ length: rounds }, () => steps).flat())),
     );
+  const before = measure();
   let counted: Record<string, number> = {};
-  const inLogs = await growthOf(logs, async () => {
-    counted = await growthOf(() => fixture.proxy.stats().reads, workload);
-  });
-  expect(sum(counted) + fixture.proxy.stats().sharedReads! - sharedBefore).toBe(
+  const inLogs = await growthOf(
+    () => logs(/SELECT (i|visit\(\)) FROM items/g),
+    async () => {
+      counted = await growthOf(() => fixture.proxy.stats().reads, workload);
+    },
+  );
+  const after = measure();
+  expect(sum(counted) + after.shared - before.shared).toBe(
     clients * rounds * (pointReads + CASES.reduce((total, [, , reads]) => total + reads, 0)),
   );
   for (const [member, count] of Object.entries(counted)) expect(inLogs[member]).toBeGreaterThanOrEqual(count);
-  expect(sum(inLogs) - sum(counted)).toBeLessThanOrEqual(0.02 * sum(inLogs));
+  // The logs also have the reads whose responses the router discarded, mostly because a replica was stale. A retry
+  // explains one such read, unless the request was a group.
+  const discardedInGroups = after.grouped - before.grouped - clients * rounds * groupedReads;
+  expect(sum(inLogs) - sum(counted) - discardedInGroups).toBeLessThanOrEqual(after.retries - before.retries);
 });
 
 describe('the reason of a read on the primary', () => {
