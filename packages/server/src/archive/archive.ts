@@ -425,8 +425,9 @@ export class Archive {
 }
 
 /**
- * Returns a storage whose calls throw `archive-unreachable` while the owner record is missing. The mount point of an
- * unmounted disk looks like an empty directory: objects must not be written to it, and their absence is not damage.
+ * Returns a storage whose writes, listings and reads of absent objects throw `archive-unreachable` while the owner
+ * record is missing. The mount point of an unmounted disk looks like an empty directory: objects must not be written to
+ * it, and their absence is not damage.
  */
 function requireOwnerRecord(storage: ArchiveStorage): ArchiveStorage {
   const assertPresent = async (): Promise<null> => {

@@ -224,7 +224,7 @@ export class Archiver {
     if (!isDeepStrictEqual(await archive.readPosition(), this.#expectedPosition))
       throw new ArchiveError(
         'archive-contended',
-        'another archiver has written to the archive, as that of a former primary does until it notices the failover',
+        'another archiver has written to the archive: that of a former primary that has not noticed the failover, or that of a clone of this machine',
       );
   }
 

@@ -49,7 +49,7 @@ export async function runMachineSetupSteps(
   if (json)
     terminal.out(`${JSON.stringify({ done: !dryRun, steps: steps.map(({ description }) => description), remarks })}\n`);
   else {
-    if (steps.length === 0) terminal.out('Nothing had to be done.\n');
+    if (steps.length === 0 && remarks.length === 0) terminal.out('Nothing had to be done.\n');
     for (const remark of remarks) terminal.out(`${remark}\n`);
     if (dryRun) terminal.err('nothing was done (--dry-run)\n');
   }
