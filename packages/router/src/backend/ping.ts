@@ -16,28 +16,33 @@ export const START_TIME_SQL =
 const pendingChecks = new Map<string, Promise<boolean>>();
 
 /**
- * Resolves to true if the server accepts new sessions and has not restarted. Concurrent calls for one run of a server
- * share a single attempt.
+ * Resolves to true if the server accepts new sessions and has not restarted. Concurrent calls for one database and one
+ * run of a server share a single attempt.
  *
  * A server that is shutting down rejects new sessions before it terminates existing ones. So if a session was
  * terminated and the same server still accepts new ones, the cause was not a shutdown. A busy router may learn of the
- * termination so late that the server is up again, so the start times are compared as well.
+ * termination so late that the server is up again, so the start times are compared as well. That takes a login, which
+ * waits while the database is locked, as the client's own next login would.
  *
  * @param startedAtMs The postmaster's start time as the terminated session saw it, or null if that is unknown.
- * @param readStartTime Logs in and reads that time again. If it rejects, for example because the session's database has
- *   been dropped, the server counts as not restarted.
+ * @param readStartTime Logs in and reads that time again.
  */
 export function isServerStillRunning(
   options: BackendConnectOptions,
   startedAtMs: number | null,
   readStartTime: () => Promise<number>,
 ): Promise<boolean> {
-  const key = `${options.address.host} ${options.address.port} ${startedAtMs}`;
+  const { address, parameters } = options;
+  const key = JSON.stringify([address.host, address.port, startedAtMs, parameters.get('database')]);
+  const accepts = (): Promise<boolean> => ping(options).catch(() => false);
+  // The login fails if the database was dropped, but also if a shutdown has begun since the ping.
   const check = async (): Promise<boolean> =>
-    (await ping(options).catch(() => false)) &&
-    (startedAtMs === null || (await readStartTime().catch(() => startedAtMs)) === startedAtMs);
+    (await accepts()) && (startedAtMs === null || readStartTime().then(atMs => atMs === startedAtMs, accepts));
   let result = pendingChecks.get(key);
-  if (result === undefined) pendingChecks.set(key, (result = check().finally(() => pendingChecks.delete(key))));
+  if (result === undefined) {
+    result = check().finally(() => pendingChecks.delete(key));
+    pendingChecks.set(key, result);
+  }
   return result;
 }
 

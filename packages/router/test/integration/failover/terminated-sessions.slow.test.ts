@@ -1,0 +1,72 @@
+// After a FATAL 57P01, the router logs in to find out whether the server has restarted. These tests block that login.
+
+import { once } from 'node:events';
+import { existsSync } from 'node:fs';
+import pg from 'pg';
+import { beforeEach, expect, onTestFinished, test } from 'vitest';
+import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
+import { connectClient, testProxyOptions } from '../../../../../test/support/proxy-fixture.ts';
+import { FAILOVER_OPTIONS, fixture, openTransaction, useFailoverFixture } from '../support/failover-fixture.ts';
+
+useFailoverFixture();
+beforeEach(() => fixture.proxy.reload(testProxyOptions({ ...FAILOVER_OPTIONS, connectTimeoutMs: 600_000 })));
+
+async function connectToPrimary(): Promise<pg.Client> {
+  const { port } = fixture.primary.spec.settings;
+  const client = new pg.Client({ host: '127.0.0.1', port, user: 'postgres', password: CREDENTIALS.superuser });
+  client.on('error', () => undefined);
+  await client.connect();
+  onTestFinished(() => client.end());
+  return client;
+}
+
+const terminate = (marker: string): string =>
+  `SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE query = 'select ''${marker}'' from t'`;
+
+/** Returns the PID of the backend that waits for a lock. */
+const waitForBlockedLogin = (admin: pg.Client): Promise<number> =>
+  eventually(
+    async () => (await admin.query('SELECT pid FROM pg_locks WHERE NOT granted')).rows[0]?.pid,
+    'a login waits',
+  );
+
+test('a locked database does not delay the termination of a session in another database', async () => {
+  await sql(fixture.primary, 'CREATE DATABASE locked');
+  const first = await connectClient(fixture, { database: 'locked' });
+  for (const text of ['begin', 'create table t ()']) await first.query(text);
+  const second = await openTransaction("select 'second' from t");
+  const [firstEnded, secondEnded] = [once(first, 'error'), once(second, 'error')];
+  const admin = await connectToPrimary();
+  // The command takes its lock, and then waits for the database's sessions to end.
+  const renamed = admin.query('BEGIN; ALTER DATABASE locked RENAME TO renamed');
+  const findLock = "SELECT FROM pg_locks WHERE locktype = 'object' AND mode = 'AccessExclusiveLock' AND database = 0";
+  await eventually(async () => (await sql(fixture.primary, findLock)).length > 0, 'the database is locked');
+  await sql(fixture.primary, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'locked'");
+  await renamed;
+  await waitForBlockedLogin(admin);
+
+  await admin.query(terminate('second'));
+  expect(await secondEnded).toMatchObject([{ code: '57P01' }]);
+  await admin.query('COMMIT');
+  expect(await firstEnded).toMatchObject([{ code: '57P01' }]);
+});
+
+test('a restart right after the termination of one session closes no other session', async () => {
+  await openTransaction("select 'terminated' from t");
+  const other = await openTransaction('table t');
+  const admin = await connectToPrimary();
+  const otherPid = (await admin.query("SELECT pid FROM pg_stat_activity WHERE query = 'table t'")).rows[0].pid;
+  await admin.query(`BEGIN; LOCK pg_db_role_setting; ${terminate('terminated')}`);
+  const loginPid = await waitForBlockedLogin(admin);
+
+  // The login must outlast the other session, so that both share its result.
+  process.kill(loginPid, 'SIGSTOP');
+  const { server } = fixture.primary;
+  const stopped = server.stop(60_000);
+  await eventually(async () => !existsSync(`/proc/${otherPid}`), 'the other backend has exited');
+  process.kill(loginPid, 'SIGCONT');
+  await stopped;
+  await server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+  await other.query('insert into t values (1)');
+  expect((await other.query('commit')).command).toBe('COMMIT');
+});
