@@ -167,9 +167,10 @@ test("the counts of a mixed workload agree with the servers' logs", async () => 
   );
   for (const [member, count] of Object.entries(counted)) expect(inLogs[member]).toBeGreaterThanOrEqual(count);
   // The logs also have the reads whose responses the router discarded, mostly because a replica was stale. A retry
-  // explains one such read, unless the request was a group.
+  // explains one such read, or one group of at most 100.
   const discardedInGroups = after.grouped - before.grouped - clients * rounds * groupedReads;
-  expect(sum(inLogs) - sum(counted) - discardedInGroups).toBeLessThanOrEqual(after.retries - before.retries);
+  const discardedAlone = sum(inLogs) - sum(counted) - discardedInGroups;
+  expect(discardedAlone + Math.ceil(discardedInGroups / 100)).toBeLessThanOrEqual(after.retries - before.retries);
 });
 
 describe('the reason of a read on the primary', () => {
