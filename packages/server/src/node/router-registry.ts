@@ -25,11 +25,8 @@ export interface RouterReport {
   readonly drained: string | null;
   readonly status: RouterStatus;
   readonly software?: Software;
-  /**
-   * The number of the newest generation of secrets in the router's secrets file. Absent in reports from earlier
-   * versions of Understudy.
-   */
-  readonly secretsGeneration?: number;
+  /** The number of the newest generation of secrets in the router's secrets file. */
+  readonly secretsGeneration: number;
 }
 
 /** The latest report of each live router. */
@@ -55,15 +52,16 @@ export class RouterRegistry {
   }
 
   get secretsGenerations(): ReadonlyMap<string, number> {
-    return new Map([...this.#reports].map(([name, report]) => [name, report.secretsGeneration ?? 0]));
+    return new Map([...this.#reports].map(([name, report]) => [name, report.secretsGeneration]));
   }
 
   /**
-   * The address to use in connection strings: that of the router whose name sorts first. Null if there is no router.
+   * Returns the address to use in connection strings, or null if there is no router. A router on `ownHost` comes first,
+   * because the report of a lost machine's router outlives that machine by some seconds. Otherwise the names decide.
    */
-  get address(): { readonly host: string; readonly port: number } | null {
-    const first = [...this.#reports.keys()].toSorted()[0];
-    return first === undefined ? null : this.#reports.get(first)!;
+  chooseAddress(ownHost: string): { readonly host: string; readonly port: number } | null {
+    const reports = [...this.#reports.keys()].toSorted().map(name => this.#reports.get(name)!);
+    return reports.find(({ host }) => host === ownHost) ?? reports[0] ?? null;
   }
 
   /** The statistics of all routers, summed. */

@@ -174,7 +174,7 @@ export class Supervisor {
         return options.provider.version.major;
       },
       directory: paths.root,
-      routerAddress: () => remoteRouters?.address ?? { host: settings.host, port: ports.router },
+      routerAddress: () => remoteRouters?.chooseAddress(settings.host) ?? { host: settings.host, port: ports.router },
       memberPlacement:
         options.localMember === null
           ? { where: 'here', claimPort: used => claimMemberPort(settings, paths, [ports.router, ports.http, ...used]) }

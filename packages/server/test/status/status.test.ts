@@ -182,6 +182,12 @@ describe('a healthy cluster', () => {
     expect(statusOf({ router: routers.status }).verdict).toBe('healthy');
   });
 
+  test('names the router of the answering machine, which cannot be a lost one', () => {
+    const routers = new RouterRegistry();
+    for (const host of ['b', 'a']) routers.onTopicMessage({ topic: 'routers', from: host, content: { host } });
+    expect(['b', 'without-router'].map(ownHost => routers.chooseAddress(ownHost)?.host)).toEqual(['b', 'a']);
+  });
+
   test('shows its members', () => {
     expect(statusOf().members[0]).toEqual({
       id: 'n1',
