@@ -1,5 +1,6 @@
 // Entry point of the `understudy` command: parses the command line, runs the command and maps errors to exit codes.
 
+import { realpathSync } from 'node:fs';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { type Command, CommanderError } from 'commander';
 import { flushLogs } from '../log/background-writer.ts';
@@ -84,7 +85,8 @@ export async function main(): Promise<never> {
   const exitCode = await runCommandLine(
     process.argv.slice(2),
     context,
-    detectProgramName(process.argv[1] ?? '', process.cwd()),
+    // In a checkout, npx runs the program through a link in its cache.
+    detectProgramName(realpathSync(process.argv[1]!), process.cwd()),
   );
   await Promise.all([process.stdout, process.stderr].map(stream => new Promise(resolve => stream.write('', resolve))));
   await flushLogs();

@@ -27,6 +27,7 @@ describe('formatTable', () => {
 describe('wrapText', () => {
   it('breaks at spaces only', () => {
     expect(wrapText('one two three', 7)).toEqual(['one two', 'three']);
+    expect(wrapText('run `a b` or `c d`.', 6)).toEqual(['run', '`a b`', 'or', '`c d`.']);
     expect(wrapText('unbreakable', 3)).toEqual(['unbreakable']);
   });
 });

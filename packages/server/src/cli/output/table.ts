@@ -48,11 +48,16 @@ function lineWidth(visibleColumns: readonly { readonly width: number }[]): numbe
   return visibleColumns.reduce((sum, { width }) => sum + width, 0) + GAP.length * (visibleColumns.length - 1);
 }
 
-/** Wraps text at spaces into lines of at most `width` characters. A longer word gets a line of its own. */
+const SPACE_OUTSIDE_BACKTICKS = / (?=(?:[^`]*`[^`]*`)*[^`]*$)/;
+
+/**
+ * Wraps text at spaces into lines of at most `width` characters. A longer word gets a line of its own. A command in
+ * backticks counts as one word, so that it can be copied.
+ */
 export function wrapText(text: string, width: number): readonly string[] {
   const lines: string[] = [];
   let line = '';
-  for (const word of text.split(' ')) {
+  for (const word of text.split(SPACE_OUTSIDE_BACKTICKS)) {
     if (line !== '' && line.length + 1 + word.length > width) {
       lines.push(line);
       line = word;
