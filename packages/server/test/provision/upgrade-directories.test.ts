@@ -1,6 +1,8 @@
 // The swap and the rollback of a major upgrade reach the same result from every point at which they can be interrupted.
 
+import { execFileSync } from 'node:child_process';
 import { existsSync, mkdirSync, mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { open } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, expect, it, vi } from 'vitest';
@@ -78,6 +80,19 @@ it('undoes a conversion that has filled the disk', async () => {
   );
   await recoverUpgrade(paths, store, await writeUpgradeRecord(paths, { ...SWAP, step: 'convert' }));
   expect(await describeCluster()).toEqual([['old'], 17, '/17', '17', undefined, undefined]);
+});
+
+it('does nothing if another supervisor has recovered the upgrade while this one took the lock', async () => {
+  await createConvertedCluster();
+  await writeUpgradeRecord(paths, { ...SWAP, step: 'convert' });
+  // With a FIFO as the lock file, the recovery waits there until the test has closed it.
+  execFileSync('mkfifo', [paths.lock]);
+  const recovered = recoverInterruptedUpgrade(paths);
+  const lock = await open(paths.lock, 'w');
+  for (const path of [paths.upgradeRecord, paths.lock]) rmSync(path);
+  await lock.close();
+  await recovered;
+  expect(await describeCluster()).toEqual([['old'], 17, '/17', '17', 18, undefined]);
 });
 
 it('an unreadable record counts as an unconfirmed upgrade to an unknown version', async () => {

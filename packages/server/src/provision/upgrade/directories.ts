@@ -33,8 +33,11 @@ export async function recoverInterruptedUpgrade(paths: ClusterPaths): Promise<vo
   if (!(await isAccessible(paths.upgradeRecord))) return;
   const lock = await lockDirectory(paths.lock);
   try {
+    // A killed supervisor is restarted automatically, and may have finished the recovery before the lock was taken.
+    const record = await readUpgradeRecord(paths);
+    if (record === null) return;
     const store = await EmbeddedStore.open(paths.state);
-    await recoverUpgrade(paths, store, (await readUpgradeRecord(paths))!).finally(() => store.close());
+    await recoverUpgrade(paths, store, record).finally(() => store.close());
   } finally {
     await lock.release();
   }
