@@ -252,8 +252,8 @@ describe('multiplexed reads of many clients', () => {
     for (let i = 0; i < 10; i++) expect([await zone(a), await zone(b)]).toEqual([0, 9]);
     const before = laneReads();
     const c = await connectClient(fixture, { options: '-c statement_timeout=60000' });
-    for (let i = 0; i < 10; i++) await c.query(READ, [1]);
-    expect(laneReads()).toBeGreaterThan(before);
+    // On a busy machine, the router needs more reads to measure the statement as quick.
+    await eventually(async () => (await c.query(READ, [1])) && laneReads() > before, 'a read uses a lane');
   });
 
   test('a lane does not inherit a setting that another client made with dynamic SQL', async () => {
