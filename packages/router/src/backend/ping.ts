@@ -16,8 +16,8 @@ export const START_TIME_SQL =
 const pendingChecks = new Map<string, Promise<boolean>>();
 
 /**
- * Resolves to true if the server accepts new sessions and has not restarted. Concurrent calls for one database and one
- * run of a server share a single attempt.
+ * Resolves to true if the server accepts new sessions and has not restarted. Concurrent calls for one run of a server
+ * share one ping, and one login for each database.
  *
  * A server that is shutting down rejects new sessions before it terminates existing ones. So if a session was
  * terminated and the same server still accepts new ones, the cause was not a shutdown. A busy router may learn of the
@@ -27,17 +27,23 @@ const pendingChecks = new Map<string, Promise<boolean>>();
  * @param startedAtMs The postmaster's start time as the terminated session saw it, or null if that is unknown.
  * @param readStartTime Logs in and reads that time again.
  */
-export function isServerStillRunning(
+export async function isServerStillRunning(
   options: BackendConnectOptions,
   startedAtMs: number | null,
   readStartTime: () => Promise<number>,
 ): Promise<boolean> {
   const { address, parameters } = options;
-  const key = JSON.stringify([address.host, address.port, startedAtMs, parameters.get('database')]);
+  const server = [address.host, address.port, startedAtMs];
   const accepts = (): Promise<boolean> => ping(options).catch(() => false);
   // The login fails if the database was dropped, but also if a shutdown has begun since the ping.
-  const check = async (): Promise<boolean> =>
-    (await accepts()) && (startedAtMs === null || readStartTime().then(atMs => atMs === startedAtMs, accepts));
+  const isSameRun = (): Promise<boolean> => readStartTime().then(atMs => atMs === startedAtMs, accepts);
+  if (!(await shareCheck(server, accepts))) return false;
+  return startedAtMs === null || (await shareCheck([...server, parameters.get('database')], isSameRun));
+}
+
+/** Runs `check`, unless a check of the same subject is running, whose result is then returned. */
+function shareCheck(subject: readonly unknown[], check: () => Promise<boolean>): Promise<boolean> {
+  const key = JSON.stringify(subject);
   let result = pendingChecks.get(key);
   if (result === undefined) {
     result = check().finally(() => pendingChecks.delete(key));
