@@ -24,6 +24,7 @@ it('G12: a restore has every commit up to the target time, and no later one', as
   await until('the target time has passed', () => new Date().toISOString() > targetTime || null);
   await query('delete from orders');
 
+  expect((await cluster.command('restore', '--before', 'delete from orders')).stderr).toContain('only works with');
   // A target that is too early is refused before any confirmation, with a time that can be restored.
   const { stderr } = await cluster.command('restore', '--to', '2020-01-01T00:00:00Z');
   const [, earliest] = /the earliest possible moment is (.*? UTC)/.exec(stderr) ?? expect.unreachable(stderr);

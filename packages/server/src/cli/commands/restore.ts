@@ -62,6 +62,7 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   await requireNoManagedAdoptedServer(paths, 'restore');
   const { to, before } = options;
   if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
+  if (before !== undefined) requireDropTable(before);
   if (member) await requireMemberCanRestore(member);
   for (const warning of await describeDirectoriesOnOtherDisks(paths)) context.terminal.err(`${warning}\n`);
   const needsYes = !options.yes && !options.dryRun && !options.json && context.confirm === null;
@@ -180,6 +181,15 @@ async function stopClusterAndSwapData(
 const badOption = (option: string, why: string): UnderstudyError =>
   new UnderstudyError('bad-option', { option, why, command: 'restore' });
 
+function requireDropTable(statement: string): NonNullable<ReturnType<typeof parseDropTable>> {
+  const table = parseDropTable(statement);
+  if (table !== null) return table;
+  throw badOption(
+    '--before',
+    'only works with `drop table NAME`; use `understudy fork --at TIME` to look at any other moment',
+  );
+}
+
 interface PreparedRestore {
   readonly plan: RestorePlan;
   readonly staged: StagedRestore;
@@ -205,12 +215,7 @@ async function prepareRestoreBeforeDrop(
   backupId: string | undefined,
   stageOptions: StageRestoreOptions,
 ): Promise<PreparedRestore> {
-  const table = parseDropTable(statement);
-  if (table === null)
-    throw badOption(
-      '--before',
-      'only works with `drop table NAME`; use `understudy fork --at TIME` to look at any other moment',
-    );
+  const table = requireDropTable(statement);
   const latestPlan = await planRestoreToLatest(paths, backupId);
   const { plan, staged, relationDrop } = await stageRestoreBeforeDrop(latestPlan, table, stageOptions);
   const droppedAt = new Date(relationDrop.atMs).toISOString().replace('T', ' ').replace('Z', ' UTC');
