@@ -115,6 +115,12 @@ describe('failure detection', () => {
     });
   });
 
+  it('raises no alarm at once if the reports of the other replica are late too', () => {
+    const reports = healthyReports({ n2: replica({ followsAs: 'n2_t7' }), n3: replica({ followsAs: 'n3_t7' }) });
+    const after = (ms: number): readonly string[] => kinds({ self: 'n2', reports, silentMs: { n1: ms, n3: ms } });
+    expect([after(2000), after(5000)]).toEqual([[], ['alarm primary-away']]);
+  });
+
   it('is vetoed by a replica that still streams', () => {
     const reports = healthyReports({ n2: replica({ followsAs: 'n2_t7' }) });
     expect(kinds({ self: 'n2', reports, silentMs: { n1: 2000 } })).toEqual([]);

@@ -86,7 +86,10 @@ export function decideElectionIfPrimaryFailed(
   }
   if (failure.trigger !== 'primary-lost') return [];
   const inputs = { primary: rule.primary, silentMs: Math.round(failure.noticedMs) };
-  return [createAlarmDecision(isMemberLost(view, rule.primary) ? 'needs-accept-data-loss' : 'primary-away', inputs)];
+  if (isMemberLost(view, rule.primary)) return [createAlarmDecision('needs-accept-data-loss', inputs)];
+  // If the store's leader was on the primary's machine, the reports of all replicas are late while the store elects
+  // another. The failover then merely starts later.
+  return failure.noticedMs < view.config.replicaTimeoutMs ? [] : [createAlarmDecision('primary-away', inputs)];
 }
 
 function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number): PrimaryFailure | null {
