@@ -72,6 +72,11 @@ export class BackupScheduler {
     this.#options = options;
   }
 
+  /** True once the first attempt to list the archive has ended. Before that, `summarize` knows of no backup. */
+  get hasStarted(): boolean {
+    return this.#inventory !== EMPTY_INVENTORY || this.#backupError !== null;
+  }
+
   /** Returns the part of the status that concerns the backups. */
   summarize(
     position: ArchivedPosition | null,
@@ -88,7 +93,9 @@ export class BackupScheduler {
 
   /** Returns a clause that says why `position` may not be restorable, or null if no reason is known. */
   findRestoreProblem(recorded: ArchivedPosition): string | null {
-    const failures = { backup: this.#backupError, testRestore: this.#testRestoreError };
+    const isRetrying = this.#running !== null && performance.now() >= this.#nextTestRestoreAtMs;
+    const testRestore = this.#testRestoreError && `${this.#testRestoreError}${isRetrying ? ' (retrying now)' : ''}`;
+    const failures = { backup: this.#backupError, testRestore };
     const { intact, position, loss } = assessInventory(this.#inventory, recorded);
     if (loss === null) return findRestoreProblem(intact, position, failures);
     return failures.backup === null ? loss : `${loss}, and a new base backup failed: ${failures.backup}`;
@@ -97,6 +104,12 @@ export class BackupScheduler {
   /** Makes the next `runIfDue` check the schedule, however recently it did so. */
   markDue(): void {
     this.#checkedAtMs = Number.NEGATIVE_INFINITY;
+  }
+
+  /** Makes the next `runIfDue` retry whatever has failed. Called after an outage, which may have been the cause. */
+  retryNow(): void {
+    this.#nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
+    this.markDue();
   }
 
   /** Starts any due tasks. They run in the background, one at a time. Must be called periodically. */
@@ -200,14 +213,14 @@ export class BackupScheduler {
       this.#testRestoreError = failure;
       if (isDamageError(error)) this.#isArchiveChecked = false;
       const isOutage = error instanceof ArchiveError && error.code === 'archive-unreachable';
+      // A test restore copies all data, so a failure that is likely to recur is not retried every minute.
+      this.#nextTestRestoreAtMs = performance.now() + (isOutage ? CHECK_INTERVAL_MS : TEST_RESTORE_RETRY_MS);
       await archive.recordTestRestore({ atMs: this.#verifiedAtMs, failure }).catch(() => undefined);
       emit(
         'backup-unproven',
         null,
         `A test restore of the archive failed, so a real restore may fail too: ${failure}. It is retried in ${isOutage ? 'a minute' : 'an hour'}.`,
       );
-      // A test restore copies all data, so a failure that is likely to recur is not retried every minute.
-      this.#nextTestRestoreAtMs = performance.now() + (isOutage ? CHECK_INTERVAL_MS : TEST_RESTORE_RETRY_MS);
     }
   }
 

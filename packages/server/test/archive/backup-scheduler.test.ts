@@ -9,7 +9,9 @@ import { openArchiveStorage } from '../../src/archive/storage/open.ts';
 const POSITION = { timeline: 1, lsn: 0x3000000n, history: [], atMs: 0, sinceLsn: 0n };
 const DAY_MS = 86_400_000;
 
-test('a failed test restore is remembered by the next archiver, until a test restore succeeds', async () => {
+const NO_SERVERS = { primary: null, replicas: [] };
+
+async function createArchiveWithBackup(): Promise<Archive> {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-scheduler-'));
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }));
   const owner = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: 1024 * 1024 } as const;
@@ -22,20 +24,23 @@ test('a failed test restore is remembered by the next archiver, until a test res
   });
   // The backup has no objects, which must not count as damage here.
   vi.spyOn(archive, 'recordDamage').mockResolvedValue();
+  return archive;
+}
 
-  const createScheduler = (verify: () => Promise<void>, emit: () => void): BackupScheduler =>
-    new BackupScheduler({
-      backupIntervalMs: DAY_MS,
-      retentionMs: DAY_MS,
-      verifyIntervalMs: DAY_MS,
-      verify,
-      endpointOf: () => expect.unreachable('no backup is due'),
-      emit,
-    });
+const createScheduler = (verify: () => Promise<void>, emit: () => void): BackupScheduler =>
+  new BackupScheduler({
+    backupIntervalMs: DAY_MS,
+    retentionMs: DAY_MS,
+    verifyIntervalMs: DAY_MS,
+    verify,
+    endpointOf: () => expect.unreachable('no backup is due'),
+    emit,
+  });
+
+test('a failed test restore is remembered by the next archiver, until a test restore succeeds', async () => {
+  const archive = await createArchiveWithBackup();
   const runTestRestore = (verify: () => Promise<void>): Promise<void> =>
-    new Promise(resolve =>
-      createScheduler(verify, resolve).runIfDue(archive, POSITION, { primary: null, replicas: [] }),
-    );
+    new Promise(resolve => createScheduler(verify, resolve).runIfDue(archive, POSITION, NO_SERVERS));
   const findProblemAfterRestart = async (): Promise<string | null> => {
     const scheduler = createScheduler(expect.unreachable, expect.unreachable);
     await scheduler.refresh(archive);
@@ -46,4 +51,28 @@ test('a failed test restore is remembered by the next archiver, until a test res
   expect(await findProblemAfterRestart()).toBe('the last test restore failed: a file is missing');
   await runTestRestore(() => Promise.resolve());
   expect(await findProblemAfterRestart()).toBeNull();
+});
+
+test('a failed test restore is repeated as soon as an outage of the archive has ended', async () => {
+  const archive = await createArchiveWithBackup();
+  const verify = vi.fn<() => Promise<void>>().mockRejectedValueOnce(new Error('a file is missing')).mockResolvedValue();
+  const scheduler = createScheduler(verify, () => undefined);
+  const runUntilProblemIs = (problem: string | null): Promise<void> =>
+    expect
+      .poll(
+        () => {
+          scheduler.runIfDue(archive, POSITION, NO_SERVERS);
+          return scheduler.findRestoreProblem(POSITION);
+        },
+        { timeout: 20_000 },
+      )
+      .toBe(problem);
+
+  expect(scheduler.hasStarted).toBe(false);
+  await runUntilProblemIs('the last test restore failed: a file is missing');
+  expect(scheduler.hasStarted).toBe(true);
+  scheduler.retryNow();
+  await runUntilProblemIs('the last test restore failed: a file is missing (retrying now)');
+  await runUntilProblemIs(null);
+  await scheduler.stop();
 });
