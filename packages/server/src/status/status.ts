@@ -255,6 +255,11 @@ function isStateUnknown(inputs: StatusInputs, id: MemberId): boolean {
   return hasLostStoreContact(inputs) && id !== inputs.storeContact?.member;
 }
 
+/** A failover can be over before the last report of a lost primary is old enough to count as unreachable. */
+function isSilentSinceReplaced({ state: { rule } }: StatusInputs, { id, server, promisedTerm }: MemberReport): boolean {
+  return rule !== null && server.kind === 'primary' && id !== rule.primary && promisedTerm < rule.term;
+}
+
 function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberId | null): MemberStatus {
   const latest = inputs.reports.get(spec.id);
   const server = latest?.report.server;
@@ -263,6 +268,7 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
     isUnknown ||
     !latest ||
     latest.hasAgentExited ||
+    isSilentSinceReplaced(inputs, latest.report) ||
     latest.ageMs > inputs.unreachableAfterMs + (latest.report.restMs ?? 0);
   const lag = isUnknown ? null : computeLag(inputs, spec.id, server);
   const simulatedLagMs = getSimulatedLagMs(inputs.state, spec.id);
@@ -456,7 +462,6 @@ function describeMemberActivity(report: MemberReport, spec: MemberSpec, elected:
     case 'absent':
       return 'without a data directory';
     case 'primary':
-      // A failover can be over before the last report of a lost machine is old enough to count as unreachable.
       return elected === undefined || elected === spec.id ? null : 'no longer the primary, and has not rejoined yet';
     default:
       return server.kind;

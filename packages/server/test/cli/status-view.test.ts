@@ -140,3 +140,33 @@ describe('cascading replicas', () => {
     expect(tree(cascading('n2', 'n3', 'n3'), cascading('n3', 'n2', 'n2'))).toHaveLength(6);
   });
 });
+
+describe('the archive', () => {
+  const archive = {
+    to: '/archive',
+    state: 'archiving',
+    why: null,
+    oldestAtMs: 60_000,
+    newestAtMs: 120_000,
+    newestLsn: '0/1',
+    behindBytes: 0,
+    backups: 1,
+    lastBackupAtMs: 60_000,
+    provenAtMs: null,
+  } as const;
+
+  it.each([
+    [{}, 'restorable to any point in time from 1970-01-01 00:01:00 UTC to 1970-01-01 00:02:00 UTC'],
+    [{ newestAtMs: 59_000 }, 'restorable from 1970-01-01 00:01:00 UTC on'],
+    [{ state: 'starting', oldestAtMs: null, backups: 0 }, 'its contents have not been read yet'],
+    [{ oldestAtMs: null, backups: 0 }, 'nothing can be restored until a base backup and its WAL are archived'],
+    [{ state: 'failing', why: 'full', newestAtMs: null }, 'its contents have not been read yet; FAILING: full'],
+    [
+      { state: 'failing', why: 'full', alarm: 'archive-failing', newestAtMs: 59_000 },
+      'nothing can be restored until a base backup and its WAL are archived; FAILING (see the alarm)',
+    ],
+  ] as const)('with %j is described as "%s"', (change, text) => {
+    const output = renderStatus(status({ archive: { ...archive, ...change } }), { columns: 120, colors: plain });
+    expect(output).toContain(`/archive: ${text}\n`);
+  });
+});

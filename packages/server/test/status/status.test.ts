@@ -238,7 +238,12 @@ describe('a healthy cluster', () => {
 });
 
 describe('a degraded cluster', () => {
-  test('names a former primary whose last report is from before the failover', () => {
+  test('shows a former primary as unreachable if its last report is from before the failover', () => {
+    const { members } = statusOf({ servers: { n3: primary() }, reports: { n3: { promisedTerm: 0 } } });
+    expect(members[2]).toMatchObject({ id: 'n3', state: 'unreachable', detail: 'not responding' });
+  });
+
+  test('names a former primary that knows of the failover and still runs', () => {
     const { verdict, summary } = statusOf({ servers: { n3: primary() } });
     expect(verdict).toBe('degraded');
     expect(summary).toMatch(/^n3 is no longer the primary, and has not rejoined yet\. n1 is the primary/);

@@ -117,7 +117,8 @@ export function withFirstPrimary(
     timeline,
     trigger: 'bootstrap',
     reason: 'The first member of the cluster.',
-    cause: `the cluster was created${state.creation === undefined ? ' from a backup or from another server' : ''}`,
+    cause:
+      state.creation === undefined ? 'the cluster started with restored or imported data' : 'the cluster was created',
     detectMs: null,
     raisedAtMs: proposal.atMs,
     electedAtMs: wallMs,

@@ -44,7 +44,9 @@ function render(status: StatusWithWarnings, { terminal, invocation }: CommandCon
     colors: terminal.outColors,
     zoneOffsetMinutes: new Date().getTimezoneOffset(),
   });
-  const note = status.isUsageUnknown ? 'The use of disks and connections could not be checked.\n' : '';
+  const note = status.isUsageUnknown
+    ? 'Disk and connection warnings are left out, because a server or an etcd node did not answer in time.\n'
+    : '';
   return rewriteCommandHints(invocation, text) + note;
 }
 

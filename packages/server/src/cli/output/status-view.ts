@@ -347,14 +347,20 @@ function endpointAndStorageRows({
   ];
 }
 
-function archiveText({ to, state, why, oldestAtMs, newestAtMs, alarm, backups }: ArchiveStatus): string {
+function archiveText(archive: ArchiveStatus): string {
+  const { to, state, why, alarm } = archive;
+  const failure = alarm ? '; FAILING (see the alarm)' : `; FAILING: ${why}`;
+  return `${to}: ${describeRestorableRange(archive)}${state === 'failing' ? failure : ''}`;
+}
+
+function describeRestorableRange({ state, oldestAtMs, newestAtMs, alarm, backups }: ArchiveStatus): string {
   const time = (ms: number): string => formatZonedTime(ms, 0);
+  if (state === 'starting' || newestAtMs === null) return 'its contents have not been read yet';
   const fromMs = oldestAtMs === null ? null : roundUpToSecond(oldestAtMs);
-  const range =
-    fromMs === null || newestAtMs === null || newestAtMs < fromMs
-      ? alarm === 'archive-unrestorable' && backups > 0
-        ? 'the newest data cannot be restored'
-        : 'no point in time can be restored yet'
-      : `restorable to any point in time from ${time(fromMs)} to ${time(newestAtMs)}`;
-  return `${to}: ${range}${state === 'failing' ? `; FAILING: ${why}` : ''}`;
+  if (fromMs !== null && newestAtMs >= fromMs)
+    return `restorable to any point in time from ${time(fromMs)} to ${time(newestAtMs)}`;
+  if (alarm === 'archive-unrestorable' && backups > 0) return 'the newest data cannot be restored';
+  // A restore waits for WAL that is on its way to the archive.
+  if (fromMs !== null && state === 'archiving') return `restorable from ${time(fromMs)} on`;
+  return 'nothing can be restored until a base backup and its WAL are archived';
 }
