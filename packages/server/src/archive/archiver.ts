@@ -354,7 +354,7 @@ export class Archiver {
       // An earlier archiver, or one on another machine, reports its own gaps. This one cannot say that there are none.
       const outcome = this.#hasLostWal ? ' Some WAL is missing.' : '';
       this.#emit('archive-recovered', null, `WAL is archived to ${this.#storage.displayName} again.${outcome}`);
-      this.#backupScheduler.retryNow();
+      this.#backupScheduler.markDue();
     }
     this.#failure = null;
     this.#hasLostWal = false;
@@ -383,7 +383,7 @@ export class Archiver {
     const alarm = restoreProblem === null ? this.#failure?.alarm : 'archive-unrestorable';
     const status: ArchiveStatus = {
       to: this.#storage.displayName,
-      state: this.#failure ? 'failing' : this.#position && this.#backupScheduler.hasStarted ? 'archiving' : 'starting',
+      state: this.#failure ? 'failing' : this.#position ? 'archiving' : 'starting',
       why: this.#failure?.error.message ?? restoreProblem,
       ...(alarm && { alarm }),
       newestAtMs: this.#position?.atMs ?? null,

@@ -31,7 +31,7 @@ const CLEANUP_INTERVAL_MS = 3_600_000;
 const CLEANUP_INTERVAL_WHEN_FULL_MS = 10_000;
 /** Minimum interval between two `backup-failed` events with the same message. */
 const REPEAT_FAILURE_EVENT_MS = 3_600_000;
-/** Delay before a failed test restore is retried. */
+/** Delay before a test restore that has failed repeatedly is retried. */
 const TEST_RESTORE_RETRY_MS = 3_600_000;
 
 export interface BackupSchedulerOptions {
@@ -64,17 +64,13 @@ export class BackupScheduler {
   #nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
   /** Whether all objects were read for the test restore that is due, so that its retries need not read them again. */
   #isArchiveChecked = false;
+  #isTesting = false;
   #backupError: string | null = null;
   #testRestoreError: string | null = null;
   #lastFailure = { message: '', atMs: 0 };
 
   constructor(options: BackupSchedulerOptions) {
     this.#options = options;
-  }
-
-  /** True once the first attempt to list the archive has ended. Before that, `summarize` knows of no backup. */
-  get hasStarted(): boolean {
-    return this.#inventory !== EMPTY_INVENTORY || this.#backupError !== null;
   }
 
   /** Returns the part of the status that concerns the backups. */
@@ -93,8 +89,8 @@ export class BackupScheduler {
 
   /** Returns a clause that says why `position` may not be restorable, or null if no reason is known. */
   findRestoreProblem(recorded: ArchivedPosition): string | null {
-    const isRetrying = this.#running !== null && performance.now() >= this.#nextTestRestoreAtMs;
-    const testRestore = this.#testRestoreError && `${this.#testRestoreError}${isRetrying ? ' (retrying now)' : ''}`;
+    const testRestore =
+      this.#testRestoreError && `${this.#testRestoreError}${this.#isTesting ? ' (retrying now)' : ''}`;
     const failures = { backup: this.#backupError, testRestore };
     const { intact, position, loss } = assessInventory(this.#inventory, recorded);
     if (loss === null) return findRestoreProblem(intact, position, failures);
@@ -104,12 +100,6 @@ export class BackupScheduler {
   /** Makes the next `runIfDue` check the schedule, however recently it did so. */
   markDue(): void {
     this.#checkedAtMs = Number.NEGATIVE_INFINITY;
-  }
-
-  /** Makes the next `runIfDue` retry whatever has failed. Called after an outage, which may have been the cause. */
-  retryNow(): void {
-    this.#nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
-    this.markDue();
   }
 
   /** Starts any due tasks. They run in the background, one at a time. Must be called periodically. */
@@ -188,6 +178,7 @@ export class BackupScheduler {
 
   async #runTestRestore(archive: Archive, position: ArchivedPosition): Promise<void> {
     const { emit, verify } = this.#options;
+    this.#isTesting = true;
     try {
       // A test restore reads only the newest backup and its WAL, so everything is checked first.
       if (!this.#isArchiveChecked) {
@@ -210,17 +201,22 @@ export class BackupScheduler {
     } catch (error) {
       if (this.#stopController.signal.aborted) return;
       const failure = formatErrorWithDetail(error as Error);
-      this.#testRestoreError = failure;
-      if (isDamageError(error)) this.#isArchiveChecked = false;
+      // A test restore copies all data, so a failure that is likely to recur is not retried at every check. An outage
+      // can also look like missing files, so every failure gets one early retry.
       const isOutage = error instanceof ArchiveError && error.code === 'archive-unreachable';
-      // A test restore copies all data, so a failure that is likely to recur is not retried every minute.
-      this.#nextTestRestoreAtMs = performance.now() + (isOutage ? CHECK_INTERVAL_MS : TEST_RESTORE_RETRY_MS);
+      const mayBeTransient = isOutage || this.#testRestoreError === null;
+      this.#nextTestRestoreAtMs = performance.now() + (mayBeTransient ? 0 : TEST_RESTORE_RETRY_MS);
+      this.#testRestoreError = failure;
+      this.#isTesting = false;
+      if (isDamageError(error)) this.#isArchiveChecked = false;
       await archive.recordTestRestore({ atMs: this.#verifiedAtMs, failure }).catch(() => undefined);
       emit(
         'backup-unproven',
         null,
-        `A test restore of the archive failed, so a real restore may fail too: ${failure}. It is retried in ${isOutage ? 'a minute' : 'an hour'}.`,
+        `A test restore of the archive failed, so a real restore may fail too: ${failure}. It is retried ${mayBeTransient ? 'within a minute' : 'in an hour'}.`,
       );
+    } finally {
+      this.#isTesting = false;
     }
   }
 

@@ -256,8 +256,10 @@ function isStateUnknown(inputs: StatusInputs, id: MemberId): boolean {
 }
 
 /** A failover can be over before the last report of a lost primary is old enough to count as unreachable. */
-function isSilentSinceReplaced({ state: { rule } }: StatusInputs, { id, server, promisedTerm }: MemberReport): boolean {
-  return rule !== null && server.kind === 'primary' && id !== rule.primary && promisedTerm < rule.term;
+function isSilentSinceReplaced({ state: { rule } }: StatusInputs, report: MemberReport): boolean {
+  // An agent promises a new term as soon as it learns of it, except during a pause.
+  const hasMissedTerm = rule !== null && report.promisedTerm < rule.term && !report.isPaused;
+  return hasMissedTerm && report.server.kind === 'primary' && report.id !== rule.primary;
 }
 
 function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberId | null): MemberStatus {

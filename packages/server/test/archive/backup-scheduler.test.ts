@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { Archive, type BackupRecord } from '../../src/archive/archive.ts';
-import { BackupScheduler } from '../../src/archive/backup-scheduler.ts';
+import { BackupScheduler, type BackupSchedulerOptions } from '../../src/archive/backup-scheduler.ts';
 import { openArchiveStorage } from '../../src/archive/storage/open.ts';
 
 const POSITION = { timeline: 1, lsn: 0x3000000n, history: [], atMs: 0, sinceLsn: 0n };
@@ -27,7 +27,7 @@ async function createArchiveWithBackup(): Promise<Archive> {
   return archive;
 }
 
-const createScheduler = (verify: () => Promise<void>, emit: () => void): BackupScheduler =>
+const createScheduler = (verify: () => Promise<void>, emit: BackupSchedulerOptions['emit']): BackupScheduler =>
   new BackupScheduler({
     backupIntervalMs: DAY_MS,
     retentionMs: DAY_MS,
@@ -40,9 +40,9 @@ const createScheduler = (verify: () => Promise<void>, emit: () => void): BackupS
 test('a failed test restore is remembered by the next archiver, until a test restore succeeds', async () => {
   const archive = await createArchiveWithBackup();
   const runTestRestore = (verify: () => Promise<void>): Promise<void> =>
-    new Promise(resolve => createScheduler(verify, resolve).runIfDue(archive, POSITION, NO_SERVERS));
+    new Promise(resolve => createScheduler(verify, () => resolve()).runIfDue(archive, POSITION, NO_SERVERS));
   const findProblemAfterRestart = async (): Promise<string | null> => {
-    const scheduler = createScheduler(expect.unreachable, expect.unreachable);
+    const scheduler = createScheduler(expect.unreachable, () => expect.unreachable());
     await scheduler.refresh(archive);
     return scheduler.findRestoreProblem(POSITION);
   };
@@ -53,26 +53,25 @@ test('a failed test restore is remembered by the next archiver, until a test res
   expect(await findProblemAfterRestart()).toBeNull();
 });
 
-test('a failed test restore is repeated as soon as an outage of the archive has ended', async () => {
+test('a failed test restore is retried at the next check, and after a second failure only in an hour', async () => {
   const archive = await createArchiveWithBackup();
-  const verify = vi.fn<() => Promise<void>>().mockRejectedValueOnce(new Error('a file is missing')).mockResolvedValue();
-  const scheduler = createScheduler(verify, () => undefined);
-  const runUntilProblemIs = (problem: string | null): Promise<void> =>
-    expect
-      .poll(
-        () => {
-          scheduler.runIfDue(archive, POSITION, NO_SERVERS);
-          return scheduler.findRestoreProblem(POSITION);
-        },
-        { timeout: 20_000 },
-      )
-      .toBe(problem);
+  const problemsDuringRestores: (string | null)[] = [];
+  const messages: string[] = [];
+  const scheduler = createScheduler(
+    () => {
+      problemsDuringRestores.push(scheduler.findRestoreProblem(POSITION));
+      return Promise.reject(new Error('a file is missing'));
+    },
+    (_kind, _member, message) => messages.push(message),
+  );
+  const check = (): number => {
+    scheduler.markDue();
+    scheduler.runIfDue(archive, POSITION, NO_SERVERS);
+    return messages.length;
+  };
 
-  expect(scheduler.hasStarted).toBe(false);
-  await runUntilProblemIs('the last test restore failed: a file is missing');
-  expect(scheduler.hasStarted).toBe(true);
-  scheduler.retryNow();
-  await runUntilProblemIs('the last test restore failed: a file is missing (retrying now)');
-  await runUntilProblemIs(null);
+  await expect.poll(check, { timeout: 20_000 }).toBe(2);
   await scheduler.stop();
+  expect(messages).toEqual([expect.stringContaining('within a minute'), expect.stringContaining('in an hour')]);
+  expect(problemsDuringRestores).toEqual([null, 'the last test restore failed: a file is missing (retrying now)']);
 });

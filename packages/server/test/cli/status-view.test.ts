@@ -157,13 +157,13 @@ describe('the archive', () => {
 
   it.each([
     [{}, 'restorable to any point in time from 1970-01-01 00:01:00 UTC to 1970-01-01 00:02:00 UTC'],
-    [{ newestAtMs: 59_000 }, 'restorable from 1970-01-01 00:01:00 UTC on'],
-    [{ state: 'starting', oldestAtMs: null, backups: 0 }, 'its contents have not been read yet'],
-    [{ oldestAtMs: null, backups: 0 }, 'nothing can be restored until a base backup and its WAL are archived'],
-    [{ state: 'failing', why: 'full', newestAtMs: null }, 'its contents have not been read yet; FAILING: full'],
+    [{ newestAtMs: 59_000 }, 'restorable from 1970-01-01 00:01:00 UTC on (a restore waits for the latest WAL)'],
+    [{ oldestAtMs: null, backups: 0 }, 'looking for a base backup, or taking the first'],
+    [{ oldestAtMs: null }, 'the newest data cannot be restored until the next base backup'],
+    [{ state: 'failing', why: 'full', newestAtMs: null }, 'the restorable period is not known yet; FAILING: full'],
     [
       { state: 'failing', why: 'full', alarm: 'archive-failing', newestAtMs: 59_000 },
-      'nothing can be restored until a base backup and its WAL are archived; FAILING (see the alarm)',
+      'the WAL that the base backup needs is missing; FAILING (see the alarm)',
     ],
   ] as const)('with %j is described as "%s"', (change, text) => {
     const output = renderStatus(status({ archive: { ...archive, ...change } }), { columns: 120, colors: plain });

@@ -243,8 +243,8 @@ describe('a degraded cluster', () => {
     expect(members[2]).toMatchObject({ id: 'n3', state: 'unreachable', detail: 'not responding' });
   });
 
-  test('names a former primary that knows of the failover and still runs', () => {
-    const { verdict, summary } = statusOf({ servers: { n3: primary() } });
+  test.each([{}, { promisedTerm: 0, isPaused: true } as const])('names a former primary that still runs: %j', n3 => {
+    const { verdict, summary } = statusOf({ servers: { n3: primary() }, reports: { n3 } });
     expect(verdict).toBe('degraded');
     expect(summary).toMatch(/^n3 is no longer the primary, and has not rejoined yet\. n1 is the primary/);
   });

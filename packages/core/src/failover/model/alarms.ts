@@ -398,7 +398,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     problem: 'A restore from the archive may fail, although WAL is being archived.',
     effect: `${NOT_AFFECTED} Do not rely on the backups until this alarm ends.`,
     remedy:
-      'If the alarm stays, remove the cause. A missing or failed base backup is retried every minute. A failed test restore is retried every hour, and at once when an outage of the archive ends.',
+      'If the alarm stays, remove the cause. A missing or failed base backup is retried every minute. A failed test restore is retried within a minute, and then every hour; every minute if it could not reach the archive.',
     cleared: 'The archive can be restored again.',
   },
   'archive-refused': {

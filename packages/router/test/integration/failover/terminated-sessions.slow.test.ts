@@ -63,8 +63,9 @@ test('a restart right after the termination of one session closes no other sessi
   process.kill(loginPid, 'SIGSTOP');
   const { server } = fixture.primary;
   const stopped = server.stop(60_000);
-  await eventually(async () => !existsSync(`/proc/${otherPid}`), 'the other backend has exited');
-  process.kill(loginPid, 'SIGCONT');
+  await eventually(async () => !existsSync(`/proc/${otherPid}`), 'the other backend has exited').finally(() =>
+    process.kill(loginPid, 'SIGCONT'),
+  );
   await stopped;
   await server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
   await other.query('insert into t values (1)');

@@ -45,7 +45,7 @@ function render(status: StatusWithWarnings, { terminal, invocation }: CommandCon
     zoneOffsetMinutes: new Date().getTimezoneOffset(),
   });
   const note = status.isUsageUnknown
-    ? 'Disk and connection warnings are left out, because a server or an etcd node did not answer in time.\n'
+    ? 'Some warnings may be missing: the check of disks, connections and etcd did not finish, as when a server is down.\n'
     : '';
   return rewriteCommandHints(invocation, text) + note;
 }

@@ -353,14 +353,15 @@ function archiveText(archive: ArchiveStatus): string {
   return `${to}: ${describeRestorableRange(archive)}${state === 'failing' ? failure : ''}`;
 }
 
-function describeRestorableRange({ state, oldestAtMs, newestAtMs, alarm, backups }: ArchiveStatus): string {
+function describeRestorableRange({ state, oldestAtMs, newestAtMs, backups }: ArchiveStatus): string {
   const time = (ms: number): string => formatZonedTime(ms, 0);
-  if (state === 'starting' || newestAtMs === null) return 'its contents have not been read yet';
-  const fromMs = oldestAtMs === null ? null : roundUpToSecond(oldestAtMs);
-  if (fromMs !== null && newestAtMs >= fromMs)
-    return `restorable to any point in time from ${time(fromMs)} to ${time(newestAtMs)}`;
-  if (alarm === 'archive-unrestorable' && backups > 0) return 'the newest data cannot be restored';
-  // A restore waits for WAL that is on its way to the archive.
-  if (fromMs !== null && state === 'archiving') return `restorable from ${time(fromMs)} on`;
-  return 'nothing can be restored until a base backup and its WAL are archived';
+  if (newestAtMs === null) return 'the restorable period is not known yet';
+  // The archiver lists the backups only after it has begun to archive.
+  if (backups === 0) return 'looking for a base backup, or taking the first';
+  if (oldestAtMs === null) return 'the newest data cannot be restored until the next base backup';
+  const fromMs = roundUpToSecond(oldestAtMs);
+  if (newestAtMs >= fromMs) return `restorable to any point in time from ${time(fromMs)} to ${time(newestAtMs)}`;
+  return state === 'failing'
+    ? 'the WAL that the base backup needs is missing'
+    : `restorable from ${time(fromMs)} on (a restore waits for the latest WAL)`;
 }
