@@ -78,7 +78,7 @@ describeOnMachines('the three-machine guide', [], () => {
 
   it('creates a healthy cluster from scratch, whichever machine starts first', async () => {
     await follow('1. Install', [...machines.values()]);
-    expectSuccess(await type(`${write!.commands.trim()} --provider system`));
+    expectSuccess(await type(write!.commands));
     // The machine that joins later is not configured with this limit.
     for (const n of [1, 2, 3]) reader.edit(n, `${EXTRA_SETTINGS}\n${CONNECTION_LIMIT}`);
     expectSuccess(await type(copy!.commands));

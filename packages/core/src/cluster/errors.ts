@@ -312,7 +312,8 @@ export const ERROR_CATALOG = {
   },
   'api-unreachable': {
     message: 'No answer from {url}: {why}.',
-    action: 'Is the cluster running? `understudy up` starts it.',
+    action:
+      'If the cluster has several machines, ask another member with --url. A stopped cluster on one machine starts with `understudy up`.',
     exit: 'noPrimary',
   },
   'api-untrusted': {

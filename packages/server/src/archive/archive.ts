@@ -448,7 +448,7 @@ function requireOwnerRecord(storage: ArchiveStorage): ArchiveStorage {
 function archiveMissingError({ displayName }: ArchiveStorage): ArchiveError {
   return new ArchiveError(
     'archive-unreachable',
-    `${displayName} no longer has an archive. Is its disk mounted? If the archive was deleted, start a new one: run \`understudy down\` and \`understudy up --backups-to none\`, then both again with this location`,
+    `${displayName} no longer has an archive. Is its disk mounted? If the archive was deleted, start a new one: restart the cluster with \`--backups-to none\`, and then once more with this location`,
   );
 }
 
