@@ -2,7 +2,7 @@
 
 import { pluralize } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
-import type { ResourceUsageResponse, SettingsResponse, StatusDocument } from '../../api/types.ts';
+import type { MemberSetting, ResourceUsageResponse, SettingsResponse, StatusDocument } from '../../api/types.ts';
 import { listDifferingSettings } from '../output/settings-view.ts';
 import { type DoctorResult, failedResult, passedResult, warningResult } from './check.ts';
 
@@ -41,6 +41,8 @@ const checkMachines: Check = ({ status, usage }) => {
   const etcdNodes = usage.etcd.filter(({ role }) => role !== 'none').length;
   const message = `${placement}, ${pluralize(etcdNodes, 'working etcd node')}`;
   if (machines >= 3 && etcdNodes >= 3) return passedResult('machines', message);
+  if (machines >= 3 && usage.etcd.length >= 3)
+    return failedResult('machines', message, 'Bring back the etcd nodes that do not answer.');
   const action = 'Use three machines, each with a member and an etcd node: see `understudy init --help`.';
   return (machines === 1 || etcdNodes < 3 ? failedResult : warningResult)('machines', message, action);
 };
@@ -58,9 +60,13 @@ const checkBackups: Check = ({ status: { archive } }) => {
   if (archive === undefined)
     return failedResult('backups', 'there is no archive', 'Set `backups.to` to a bucket or another machine.');
   if (archive.lastBackupAtMs === null)
-    return failedResult('backups', 'the archive has no base backup yet', 'See `understudy status`.');
+    return failedResult('backups', 'no base backup has been found in the archive yet', 'See `understudy status`.');
   return archive.provenAtMs === null
-    ? warningResult('backups', 'no test restore has succeeded yet', 'Wait for the first one, or try `understudy fork`.')
+    ? warningResult(
+        'backups',
+        'no test restore has succeeded yet',
+        'Wait for the first one, which follows the first backup.',
+      )
     : passedResult('backups', `a test restore succeeded at ${new Date(archive.provenAtMs).toISOString()}`);
 };
 
@@ -108,21 +114,27 @@ const checkSettings: Check = ({ status, settings }) => {
   const names = [...new Set([...listDifferingSettings(settings).filter(matters), ...pending])];
   return names.length > 0
     ? warningResult('settings', `these differ or await a restart: ${names.join(', ')}`, 'See `understudy config diff`.')
-    : passedResult('settings', 'the members agree, and none awaits a restart');
+    : passIfAllMembersAnswered('settings', settings.members, 'the members agree, and none awaits a restart');
 };
 
-const checkStatistics: Check = ({ settings }) => {
-  const preloads = settings.members.map(member =>
-    member.settings?.find(({ name }) => name === 'shared_preload_libraries'),
-  );
-  return preloads.every(setting => setting?.value.includes('pg_stat_statements'))
-    ? passedResult('statistics', 'pg_stat_statements is loaded on every member')
-    : warningResult(
+const checkStatistics: Check = ({ settings: { members } }) => {
+  const isLoaded = ({ name, value }: MemberSetting): boolean =>
+    name === 'shared_preload_libraries' && value.includes('pg_stat_statements');
+  return members.some(({ settings }) => settings !== null && !settings.some(isLoaded))
+    ? warningResult(
         'statistics',
         'slow statements cannot be found afterwards',
         'Run `understudy extension add pg_stat_statements`.',
-      );
+      )
+    : passIfAllMembersAnswered('statistics', members, 'pg_stat_statements is loaded on every member');
 };
+
+function passIfAllMembersAnswered(name: string, members: SettingsResponse['members'], message: string): DoctorResult {
+  const silent = members.filter(({ settings }) => settings === null).map(({ id }) => id);
+  return silent.length === 0
+    ? passedResult(name, message)
+    : warningResult(name, `not checked on ${silent.join(', ')}, which did not answer`, 'See `understudy status`.');
+}
 
 const CHECKS: readonly Check[] = [
   checkHealth,

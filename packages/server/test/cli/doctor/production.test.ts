@@ -59,6 +59,20 @@ it('a request that has timed out is not reported as an outage of etcd', () => {
   expect(machines?.message).toBe('3 members on 3 machines, but the state of etcd is unknown');
 });
 
+it('an outage of one machine is not blamed on the setup', () => {
+  const etcd = [{ role: 'leader' }, { role: 'follower' }, { role: 'none' }];
+  const results = checkProductionReadiness({
+    ...READY,
+    usage: { warnings: [], etcd } as unknown as ResourceUsageResponse,
+    settings: { cluster: {}, members: [member('pg_stat_statements'), { id: 'n2', settings: null }] },
+  });
+  expect(results.filter(({ result }) => result !== 'ok')).toMatchObject([
+    { name: 'machines', action: 'Bring back the etcd nodes that do not answer.' },
+    { name: 'settings', message: 'not checked on n2, which did not answer' },
+    { name: 'statistics', message: 'not checked on n2, which did not answer' },
+  ]);
+});
+
 it('the checklist has a row for each check', () => {
   const page = readFileSync(new URL('../../../../../docs/operating/production.md', import.meta.url), 'utf8');
   expect(page.match(/(?<=^\| `)\w+/gm)).toEqual(checkProductionReadiness(READY).map(({ name }) => name));
