@@ -31,6 +31,9 @@ it('a new cluster knows letters beyond ASCII, follows `memory`, and writes JSON 
   expect(await query(TEXT_SQL)).toEqual({ finds: true, folds: true, byCodePoint: true });
   expect(await query('SHOW shared_buffers')).toEqual({ shared_buffers: '200MB' });
   expect((await cluster.command('doctor')).stdout).toMatch(/memory .*divided by 3.*shared_buffers 200MB/);
+  expect((await cluster.command('doctor', '--production')).stdout).toMatch(
+    /understudy config access set --data \S+ FILE/,
+  );
 
   const readiness = await cluster.command('doctor', '--production', '--json');
   const failed = JSON.parse(readiness.stdout).checks.filter(({ result }: DoctorResult) => result === 'fail');

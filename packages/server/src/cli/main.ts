@@ -5,7 +5,7 @@ import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/clu
 import { type Command, CommanderError } from 'commander';
 import { flushLogs } from '../log/background-writer.ts';
 import type { CommandContext } from './context/command-context.ts';
-import { detectProgramName, findDataFlagValue } from './context/command-hints.ts';
+import { detectProgramName, findFlagValue } from './context/command-hints.ts';
 import { withRewrittenCommandHints } from './context/hint-terminal.ts';
 import { createProcessTerminal } from './context/terminal.ts';
 import { reportFailure } from './output/failure.ts';
@@ -18,7 +18,12 @@ export async function runCommandLine(
   baseContext: Omit<CommandContext, 'invocation'>,
   programName: string = 'understudy',
 ): Promise<ExitCode> {
-  const invocation = { program: programName, dataDirectory: findDataFlagValue(argv) };
+  const invocation = {
+    program: programName,
+    dataDirectory: findFlagValue(argv, '--data'),
+    url: findFlagValue(argv, '--url'),
+    ca: findFlagValue(argv, '--ca'),
+  };
   const terminal = wantsJson(argv) ? baseContext.terminal : withRewrittenCommandHints(baseContext.terminal, invocation);
   const context: CommandContext = { ...baseContext, invocation, terminal };
   let exitCode: ExitCode = EXIT_CODES.ok;

@@ -308,7 +308,7 @@ describe('with a remote cluster', () => {
     await runCommandLine(['status', '--url', url], { ...context, trapInterrupts: () => new AbortController().signal });
     usage.mockRestore();
     cluster.document = status();
-    expect(terminal.outText).toMatch(/is not confirmed.*could not be checked/s);
+    expect(terminal.outText).toMatch(/is not confirmed.*Some warnings may be missing/s);
   });
 
   it('shows warnings in `status --watch`, such as an unconfirmed upgrade', async () => {

@@ -4,6 +4,7 @@ import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
 import { loadSettings } from '../../settings/load.ts';
 import { findLocalCluster } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { rewriteCommandHints } from '../context/command-hints.ts';
 import type { Terminal } from '../context/terminal.ts';
 import { checkArchiveIsWritable } from '../doctor/archive.ts';
 import type { DoctorCheck, DoctorResult } from '../doctor/check.ts';
@@ -61,7 +62,8 @@ export async function run(
     : checkMachine(context, options);
   for await (const result of checks) {
     results.push(result);
-    if (!options.json) context.terminal.out(formatResult(result, context.terminal));
+    if (!options.json)
+      context.terminal.out(rewriteCommandHints(context.invocation, formatResult(result, context.terminal)));
   }
   if (options.json) context.terminal.out(`${JSON.stringify({ checks: results }, null, 2)}\n`);
   return results.some(({ result }) => result === 'fail') ? EXIT_CODES.error : EXIT_CODES.ok;

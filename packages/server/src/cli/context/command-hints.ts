@@ -1,5 +1,5 @@
 // Messages often suggest a command to run next, such as `understudy status` (a command hint). This file rewrites each
-// hint to use the program name and the --data flag that the user typed, so that the user can copy and run it.
+// hint to use the program name and the --data or --url flag that the user typed, so that the user can copy and run it.
 
 import { sep } from 'node:path';
 
@@ -9,6 +9,9 @@ export interface CliInvocation {
   readonly program: string;
   /** The value of --data, or null if it was not given. */
   readonly dataDirectory: string | null;
+  /** The values of --url and --ca, if they were given. */
+  readonly url?: string | null;
+  readonly ca?: string | null;
 }
 
 /**
@@ -25,13 +28,13 @@ export function detectProgramName(scriptPath: string, cwd: string): string {
   return isProjectLocal ? 'npx understudy' : 'understudy';
 }
 
-/** Returns the value of --data in a command line, or null. */
-export function findDataFlagValue(argv: readonly string[]): string | null {
+/** Returns the value of a flag such as `--data` in a command line, or null. */
+export function findFlagValue(argv: readonly string[], flag: string): string | null {
   const end = argv.indexOf('--');
   const understudyArgs = end === -1 ? argv : argv.slice(0, end);
-  const flagIndex = understudyArgs.indexOf('--data');
+  const flagIndex = understudyArgs.indexOf(flag);
   return (
-    understudyArgs.find(arg => arg.startsWith('--data='))?.slice('--data='.length) ??
+    understudyArgs.find(arg => arg.startsWith(`${flag}=`))?.slice(flag.length + 1) ??
     (flagIndex === -1 ? null : (understudyArgs[flagIndex + 1] ?? null))
   );
 }
@@ -39,16 +42,23 @@ export function findDataFlagValue(argv: readonly string[]): string | null {
 /** Commands that do not operate on a cluster directory. */
 const COMMANDS_WITHOUT_DATA_FLAG =
   /^(init|cluster list|member|proxy|machine|config (example|completion)|backup (list|verify))\b/;
+/** The other commands that do not take --url, because they need the cluster's files. */
+const LOCAL_COMMANDS = /^(up|down|destroy|logs|restore|fork|cluster (adopt|finish-import))\b/;
 
 /**
  * Formats a command as the user would type it: `status --watch` becomes `npx understudy status --data ./west --watch`.
  */
-export function formatCommand({ program, dataDirectory }: CliInvocation, command: string): string {
-  if (dataDirectory === null || COMMANDS_WITHOUT_DATA_FLAG.test(command) || /--(data|url|help)\b/.test(command))
+export function formatCommand({ program, dataDirectory, url, ca }: CliInvocation, command: string): string {
+  const values = url && !LOCAL_COMMANDS.test(command) ? { url, ca } : { data: dataDirectory };
+  const flags = Object.entries(values).flatMap(([flag, value]) => (value ? [`--${flag} ${quote(value)}`] : []));
+  if (flags.length === 0 || COMMANDS_WITHOUT_DATA_FLAG.test(command) || /--(data|url|help)\b/.test(command))
     return `${program} ${command}`;
   const [, name = '', rest = ''] = /^((?:[a-z][a-z-]*(?: |$))+)(.*)$/s.exec(command) ?? [];
-  const quoted = /^[\w./~:@%+-]+$/.test(dataDirectory) ? dataDirectory : `'${dataDirectory.replaceAll("'", `'\\''`)}'`;
-  return `${program} ${[name.trim(), `--data ${quoted}`, rest].filter(part => part !== '').join(' ')}`;
+  return `${program} ${[name.trim(), ...flags, rest].filter(part => part !== '').join(' ')}`;
+}
+
+function quote(value: string): string {
+  return /^[\w./~:@%+-]+$/.test(value) ? value : `'${value.replaceAll("'", `'\\''`)}'`;
 }
 
 /** Applies `formatCommand` to every `understudy …` command that appears in backticks in the text. */

@@ -27,6 +27,6 @@ export function withRewrittenCommandHints(terminal: Terminal, invocation: CliInv
  * such as `understudy destroy` would address the original cluster instead of the copy.
  */
 export function withCommandHintsForCluster(context: CommandContext, directory: string): CommandContext {
-  const invocation = { ...context.invocation, dataDirectory: directory };
+  const invocation = { program: context.invocation.program, dataDirectory: directory };
   return { ...context, invocation, terminal: withRewrittenCommandHints(context.terminal, invocation) };
 }

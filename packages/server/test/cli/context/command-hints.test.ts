@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest';
 import {
   detectProgramName,
-  findDataFlagValue,
+  findFlagValue,
   formatCommand,
   rewriteCommandHints,
 } from '../../../src/cli/context/command-hints.ts';
@@ -20,7 +20,7 @@ describe('commands in hints', () => {
     [['status', '--data=./west'], './west'],
     [['psql', '--', '--data', 'x'], null],
     [['status'], null],
-  ])('%j names the directory %s', (argv, data) => expect(findDataFlagValue(argv)).toBe(data));
+  ])('%j names the directory %s', (argv, data) => expect(findFlagValue(argv, '--data')).toBe(data));
 
   it.each([
     ['status --watch', 'npx understudy status --data ./west --watch'],
@@ -34,6 +34,15 @@ describe('commands in hints', () => {
   ])('%s is formatted as %s', (command, expected) =>
     expect(formatCommand({ program: 'npx understudy', dataDirectory: './west' }, command)).toBe(expected),
   );
+
+  it.each([
+    ['status --watch', 'understudy status --url https://10.0.0.1:8008 --ca ca.crt --watch'],
+    ['up', 'understudy up'],
+    ['machine status', 'understudy machine status'],
+  ])('after --url, %s is formatted as %s', (command, expected) => {
+    const caller = { program: 'understudy', dataDirectory: null, url: 'https://10.0.0.1:8008', ca: 'ca.crt' };
+    expect(formatCommand(caller, command)).toBe(expected);
+  });
 
   it('rewrites only commands in backticks', () => {
     const caller = { program: 'npx pg-understudy', dataDirectory: "my data's" };

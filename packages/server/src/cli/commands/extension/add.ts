@@ -18,7 +18,7 @@ export async function run(context: CommandContext, options: AddExtensionOptions)
   const client = await connectToApi(context, options, 'extension add');
   const database = options.database ?? parseConnectionUrl(await client.connectionUrl('router')).database;
   if (!json && !dryRun)
-    context.terminal.err(`Adding ${name}. If it must be preloaded, the servers restart one after the other…\n`);
+    context.terminal.err(`Adding ${name}. If it must be preloaded, the servers restart in turn, with a switchover…\n`);
   const result = await client.performOperation('POST', '/extensions', { name, database, dryRun }, TIMEOUT_MS);
   context.terminal.out(`${json ? JSON.stringify(result) : result.message}\n`);
   return EXIT_CODES.ok;
