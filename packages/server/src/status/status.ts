@@ -189,7 +189,7 @@ function routerAlarms({ router, state }: StatusInputs): readonly Alarm[] {
 
 function describeArchiveAlarm({ archive }: StatusInputs): readonly string[] {
   if (!archive?.alarm) return [];
-  return [archive.state === 'failing' ? 'WAL IS NOT ARCHIVED.' : 'A RESTORE MAY FAIL.'];
+  return [`${archive.state === 'failing' ? 'WAL IS NOT ARCHIVED' : 'A RESTORE MAY FAIL'}: ${archive.why}.`];
 }
 
 function computeClusterHealth(
