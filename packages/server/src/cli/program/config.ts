@@ -3,7 +3,7 @@
 import { didYouMean, UnderstudyError } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
 import { addAccessCommands } from './access.ts';
-import { type DefineCommand, DRY_RUN_OPTION } from './define.ts';
+import { type DefineCommand, DRY_RUN_OPTION, hideClusterSelectionOptions } from './define.ts';
 
 const NAME_ARGUMENT = ['<name>', 'a PostgreSQL setting, such as work_mem'] as const;
 
@@ -31,7 +31,7 @@ export function addConfigCommands(program: Command, define: DefineCommand): void
     'Show the settings that differ between the members or await a restart.',
     () => import('../commands/config/diff.ts'),
   );
-  define(
+  const example = define(
     config,
     'example',
     'Print a commented configuration file.',
@@ -39,6 +39,7 @@ export function addConfigCommands(program: Command, define: DefineCommand): void
   ).addOption(
     new Option('--kind <kind>', 'the command that uses the file').choices(['up', 'member', 'proxy']).default('up'),
   );
+  hideClusterSelectionOptions(example);
   addAccessCommands(config, define);
   config
     .command('completion')

@@ -1,10 +1,21 @@
+import type { Command } from 'commander';
 import { describe, expect, it } from 'vitest';
+import type { CommandContext } from '../../../src/cli/context/command-context.ts';
 import {
   detectProgramName,
   findFlagValue,
   formatCommand,
   rewriteCommandHints,
 } from '../../../src/cli/context/command-hints.ts';
+import { createProgram } from '../../../src/cli/program/program.ts';
+
+/** Returns the commands that have no subcommands, with their full names. */
+function listLeafCommands(parent: Command, prefix = ''): (readonly [string, Command])[] {
+  return parent.commands.flatMap(command => {
+    const name = prefix + command.name();
+    return command.commands.length > 0 ? listLeafCommands(command, `${name} `) : [[name, command] as const];
+  });
+}
 
 describe('commands in hints', () => {
   it.each([
@@ -42,6 +53,20 @@ describe('commands in hints', () => {
   ])('after --url, %s is formatted as %s', (command, expected) => {
     const caller = { program: 'understudy', dataDirectory: null, url: 'https://10.0.0.1:8008', ca: 'ca.crt' };
     expect(formatCommand(caller, command)).toBe(expected);
+  });
+
+  it.each([
+    ['--data', { dataDirectory: './west' }],
+    ['--url', { dataDirectory: null, url: 'https://10.0.0.1:8008' }],
+  ])('%s is added to exactly the commands whose help shows it', (flag, flags) => {
+    const commands = listLeafCommands(createProgram({} as CommandContext, () => undefined, '0'));
+    const withFlagInHint = commands.filter(([name]) =>
+      formatCommand({ program: 'understudy', ...flags }, name).includes(flag),
+    );
+    const withFlagInHelp = commands.filter(([, { options }]) =>
+      options.some(({ long, hidden }) => long === flag && !hidden),
+    );
+    expect(withFlagInHint.map(([name]) => name)).toEqual(withFlagInHelp.map(([name]) => name));
   });
 
   it('rewrites only commands in backticks', () => {
