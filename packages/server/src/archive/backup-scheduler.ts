@@ -202,7 +202,7 @@ export class BackupScheduler {
       if (this.#stopController.signal.aborted) return;
       const failure = formatErrorWithDetail(error as Error);
       // A test restore copies all data, so a failure that is likely to recur is not retried at every check. An outage
-      // can also look like missing files, so every failure gets one early retry.
+      // can also look like missing files, so the first failure of a series gets an early retry.
       const isOutage = error instanceof ArchiveError && error.code === 'archive-unreachable';
       const mayBeTransient = isOutage || this.#testRestoreError === null;
       this.#nextTestRestoreAtMs = performance.now() + (mayBeTransient ? 0 : TEST_RESTORE_RETRY_MS);

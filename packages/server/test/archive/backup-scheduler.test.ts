@@ -71,6 +71,9 @@ test('a failed test restore is retried at the next check, and after a second fai
   };
 
   await expect.poll(check, { timeout: 20_000 }).toBe(2);
+  // Checks run one at a time, and each begins by reading this record. So the second read proves that a check has ended.
+  const reads = vi.spyOn(archive, 'readTestRestoreRecord').mock.calls;
+  await expect.poll(() => check() && reads.length, { timeout: 20_000 }).toBeGreaterThanOrEqual(2);
   await scheduler.stop();
   expect(messages).toEqual([expect.stringContaining('within a minute'), expect.stringContaining('in an hour')]);
   expect(problemsDuringRestores).toEqual([null, 'the last test restore failed: a file is missing (retrying now)']);

@@ -1,11 +1,15 @@
-// After a FATAL 57P01, the router logs in to find out whether the server has restarted. These tests block that login.
+// After a FATAL 57P01, the router logs in to find out whether the server has restarted. Most tests block that login.
 
 import { once } from 'node:events';
 import { existsSync } from 'node:fs';
+import { type AddressInfo, connect, createServer } from 'node:net';
+import { pipeline } from 'node:stream';
 import pg from 'pg';
 import { beforeEach, expect, onTestFinished, test } from 'vitest';
 import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, testProxyOptions } from '../../../../../test/support/proxy-fixture.ts';
+import type { BackendConnectOptions } from '../../../src/backend/connect-options.ts';
+import { isServerStillRunning } from '../../../src/backend/ping.ts';
 import { FAILOVER_OPTIONS, fixture, openTransaction, useFailoverFixture } from '../support/failover-fixture.ts';
 
 useFailoverFixture();
@@ -70,4 +74,27 @@ test('a restart right after the termination of one session closes no other sessi
   await server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
   await other.query('insert into t values (1)');
   expect((await other.query('commit')).command).toBe('COMMIT');
+});
+
+test('sessions that are terminated together cause one ping of their server, and one login for each database', async () => {
+  let pings = 0;
+  const relay = createServer(socket => {
+    pings++;
+    pipeline(socket, connect(fixture.primary.spec.settings.port, '127.0.0.1'), socket, () => undefined);
+  }).listen(0, '127.0.0.1');
+  onTestFinished(() => void relay.close());
+  await once(relay, 'listening');
+  const address = { host: '127.0.0.1', port: (relay.address() as AddressInfo).port };
+  const logins: string[] = [];
+  const check = (database: string): Promise<boolean> => {
+    const parameters: ReadonlyMap<string, string> = new Map([['database', database]]);
+    const options = { address, parameters, tls: null, timeoutMs: 60_000 } as BackendConnectOptions;
+    return isServerStillRunning(options, 1, async () => {
+      logins.push(database);
+      return 1;
+    });
+  };
+
+  expect(await Promise.all(['a', 'b', 'a'].map(check))).toEqual([true, true, true]);
+  expect({ pings, logins }).toEqual({ pings: 1, logins: ['a', 'b'] });
 });
