@@ -41,6 +41,7 @@ describe('commands in hints', () => {
     ['cluster finish-import', 'npx understudy cluster finish-import --data ./west'],
     ['config access get', 'npx understudy config access get --data ./west'],
     ['up --help', 'npx understudy up --help'],
+    ['machine', 'npx understudy machine'],
     ['init --machines 10.0.0.1', 'npx understudy init --machines 10.0.0.1'],
   ])('%s is formatted as %s', (command, expected) =>
     expect(formatCommand({ program: 'npx understudy', dataDirectory: './west' }, command)).toBe(expected),
