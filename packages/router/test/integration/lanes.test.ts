@@ -12,7 +12,7 @@ import {
   startProxyFixture,
   topologyWithPrimary,
 } from '../../../../test/support/proxy-fixture.ts';
-import { WireClient } from '../../../../test/support/wire-client.ts';
+import { type ReceivedMessage, WireClient } from '../../../../test/support/wire-client.ts';
 
 const ROWS = 400;
 /**
@@ -35,6 +35,17 @@ function randomFrom(seed: number): () => number {
     t = (t + Math.imul(t ^ (t >>> 7), 61 | t)) ^ t;
     return ((t ^ (t >>> 14)) >>> 0) / 4294967296;
   };
+}
+
+/** Returns the messages up to ReadyForQuery or a FATAL error. Rejects if the connection closes without either. */
+async function readResponse(c: WireClient): Promise<ReceivedMessage[]> {
+  const received: ReceivedMessage[] = [];
+  for (;;) {
+    const message = await c.next();
+    received.push(message);
+    const isFatal = message.type === 'E' && readErrorFields(message.frame).severity === 'FATAL';
+    if (isFatal || message.type === 'Z') return received;
+  }
 }
 
 describe('multiplexed reads of many clients', () => {
@@ -176,6 +187,8 @@ describe('multiplexed reads of many clients', () => {
         await new Promise(resolve => setTimeout(resolve, 20));
       }
     })();
+    const login = (): Promise<WireClient> =>
+      WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, { application_name: 'rider' });
     const run = (id: number): Buffer =>
       Buffer.concat([
         frontend.encodeParse('', READ),
@@ -186,7 +199,7 @@ describe('multiplexed reads of many clients', () => {
       ]);
     await Promise.all(
       Array.from({ length: 16 }, async (_, n) => {
-        let c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, { application_name: 'rider' });
+        let c = await login();
         for (let i = 0; i < 40; i++) {
           const id = Math.floor(random() * ROWS);
           const bytes = run(id);
@@ -205,15 +218,17 @@ describe('multiplexed reads of many clients', () => {
           if (random() < 0.05) {
             // Disconnect without waiting for the response, and continue with a new client.
             await c.end();
-            c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, { application_name: 'rider' });
+            c = await login();
             continue;
           }
-          const received = await c.untilReady();
+          const received = await readResponse(c);
           const error = received.find(m => m.type === 'E');
           if (error !== undefined) {
             // The read was cancelled by this client (now or just before), or its backend was killed while rows were
-            // being sent.
-            expect(['57014', '57P01']).toContain(readErrorFields(error.frame).code);
+            // being sent. The kill of a read that a busy machine has made slow ends the session, as on a plain server.
+            const { severity, code } = readErrorFields(error.frame);
+            expect(['ERROR 57014', 'ERROR 57P01', 'FATAL 57P01']).toContain(`${severity} ${code}`);
+            if (severity === 'FATAL') c = await login();
             continue;
           }
           expect(received.map(m => m.type).join('')).toBe('12TDCZ');
@@ -222,9 +237,10 @@ describe('multiplexed reads of many clients', () => {
         }
         await c.end();
       }),
-    );
-    finished = true;
-    await killing;
+    ).finally(() => {
+      finished = true;
+      return killing;
+    });
     // On a busy machine no read may have been fast enough for a lane so far. Check that lanes are used again now.
     const c = await connectClient(fixture);
     while (laneReads() === before) expect((await c.query(READ, [1])).rows[0]?.text).toBe(textOf(1));

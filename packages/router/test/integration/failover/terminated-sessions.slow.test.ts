@@ -1,16 +1,22 @@
-// After a FATAL 57P01, the router logs in to find out whether the server has restarted. Most tests block that login.
+// After a FATAL 57P01, the router logs in to find out whether the server has restarted. Some tests block that login.
 
 import { once } from 'node:events';
 import { existsSync } from 'node:fs';
 import { type AddressInfo, connect, createServer } from 'node:net';
 import { pipeline } from 'node:stream';
 import pg from 'pg';
-import { beforeEach, expect, onTestFinished, test } from 'vitest';
+import { beforeEach, expect, onTestFinished, test, vi } from 'vitest';
 import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, testProxyOptions } from '../../../../../test/support/proxy-fixture.ts';
 import type { BackendConnectOptions } from '../../../src/backend/connect-options.ts';
 import { isServerStillRunning } from '../../../src/backend/ping.ts';
-import { FAILOVER_OPTIONS, fixture, openTransaction, useFailoverFixture } from '../support/failover-fixture.ts';
+import {
+  FAILOVER_OPTIONS,
+  fixture,
+  openTransaction,
+  useFailoverFixture,
+  waitForCatalog,
+} from '../support/failover-fixture.ts';
 
 useFailoverFixture();
 beforeEach(() => fixture.proxy.reload(testProxyOptions({ ...FAILOVER_OPTIONS, connectTimeoutMs: 600_000 })));
@@ -97,4 +103,26 @@ test('sessions that are terminated together cause one ping of their server, and 
 
   expect(await Promise.all(['a', 'b', 'a'].map(check))).toEqual([true, true, true]);
   expect({ pings, logins }).toEqual({ pings: 1, logins: ['a', 'b'] });
+});
+
+test.each([
+  [999, 'is retried, because the termination was probably meant for an earlier client', { rows: [] }],
+  [1_000, 'ends its session', { severity: 'FATAL', code: '57P01' }],
+])('a read that is terminated after %i ms %s', async (elapsedMs, _, outcome) => {
+  const c = await connectClient(fixture);
+  await waitForCatalog(c);
+  await c.query("set understudy.route = 'primary'");
+  const admin = await connectToPrimary();
+  await admin.query('BEGIN; LOCK t');
+  const sentAtMs = Math.ceil(performance.now());
+  const clock = vi.spyOn(performance, 'now').mockReturnValue(sentAtMs);
+  onTestFinished(() => clock.mockRestore());
+  const reading = c.query("select 'slow' from t").catch((error: Error) => error);
+  const findReader = "SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%''slow'' from t%'";
+  await eventually(async () => (await sql(fixture.primary, findReader)).length > 0, 'the read waits');
+
+  clock.mockReturnValue(sentAtMs + elapsedMs);
+  await sql(fixture.primary, findReader.replace('SELECT', 'SELECT pg_terminate_backend(pid, 60000)'));
+  await admin.query('COMMIT');
+  expect(await reading).toMatchObject(outcome);
 });
