@@ -883,11 +883,12 @@ export class BackendConnection implements FrameHandler {
     if (this.#isPingingAfterClose) return;
     if (this.isLost || fatalError === null || this.#owner.isSession !== true) return this.#markLost(error, true);
     const terminationScope = classifyFatalError(fatalError);
-    if (terminationScope === 'session') return this.#markLost(new SessionEnded(fatalError));
+    const ended = new SessionEnded(fatalError, performance.now());
+    if (terminationScope === 'session') return this.#markLost(ended);
     if (terminationScope === 'server') return this.#markLost(error, true);
     this.#isPingingAfterClose = true;
     void isServerStillRunning(this.#options, this.#serverRunId?.startedAtMs ?? null, () => this.#readStartTime()).then(
-      isRunning => (isRunning ? this.#markLost(new SessionEnded(fatalError)) : this.#markLost(error, true)),
+      isRunning => (isRunning ? this.#markLost(ended) : this.#markLost(error, true)),
     );
   }
 

@@ -2,7 +2,6 @@
 // response is withheld while a transparent retry is still possible. Completions, retries and lost connections are
 // reported to an `InFlightObserver`.
 
-import { performance } from 'node:perf_hooks';
 import {
   BackendMessageType,
   backend,
@@ -521,15 +520,11 @@ export class InFlightQueue implements BackendConnectionOwner {
    * has only just started is unlikely to be the target. If no request is in flight, this session counts as the target
    * only if it has state on the connection.
    */
-  #isTerminationMeantForOtherClient(from: BackendConnection): boolean {
+  #isTerminationMeantForOtherClient(from: BackendConnection, { closedAtMs }: SessionEnded): boolean {
     const entry = this.#entries.peek();
     const hasState = this.#observer.hasStateOn(from);
     if (entry === undefined) return !hasState;
-    if (
-      entry.responseStarted ||
-      entry.hasCompletedStatement ||
-      performance.now() - entry.sentAtMs >= LONG_READ_THRESHOLD_MS
-    )
+    if (entry.responseStarted || entry.hasCompletedStatement || closedAtMs - entry.sentAtMs >= LONG_READ_THRESHOLD_MS)
       return false;
     return from.isAwaitingFirstResponse || !hasState || (from.role === 'replica' && entry.statusBefore === 'I');
   }
@@ -538,7 +533,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     if (
       cause instanceof SessionEnded &&
       !this.#observer.wasCancelledForReplay(from) &&
-      !this.#isTerminationMeantForOtherClient(from)
+      !this.#isTerminationMeantForOtherClient(from, cause)
     ) {
       // If the client has received only part of a row, it would read the error as the rest of that row.
       if (!from.isMidRow) this.#client.add(cause.fatalError);

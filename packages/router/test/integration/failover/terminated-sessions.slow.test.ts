@@ -108,7 +108,7 @@ test('sessions that are terminated together cause one ping of their server, and 
 test.each([
   [999, 'is retried, because the termination was probably meant for an earlier client', { rows: [] }],
   [1_000, 'ends its session', { severity: 'FATAL', code: '57P01' }],
-])('a read that is terminated after %i ms %s', async (elapsedMs, _, outcome) => {
+])('a read that is terminated after %i ms %s, however long the check takes', async (elapsedMs, _, outcome) => {
   const c = await connectClient(fixture);
   await waitForCatalog(c);
   await c.query("set understudy.route = 'primary'");
@@ -122,7 +122,11 @@ test.each([
   await eventually(async () => (await sql(fixture.primary, findReader)).length > 0, 'the read waits');
 
   clock.mockReturnValue(sentAtMs + elapsedMs);
-  await sql(fixture.primary, findReader.replace('SELECT', 'SELECT pg_terminate_backend(pid, 60000)'));
+  await admin.query(
+    `LOCK pg_db_role_setting; ${findReader.replace('SELECT', 'SELECT pg_terminate_backend(pid, 60000)')}`,
+  );
+  await waitForBlockedLogin(admin);
+  clock.mockReturnValue(sentAtMs + elapsedMs + 500);
   await admin.query('COMMIT');
   expect(await reading).toMatchObject(outcome);
 });
