@@ -5,8 +5,8 @@ import { existsSync } from 'node:fs';
 import { type AddressInfo, connect, createServer } from 'node:net';
 import { pipeline } from 'node:stream';
 import pg from 'pg';
-import { beforeEach, expect, onTestFinished, test, vi } from 'vitest';
-import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
+import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
+import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, testProxyOptions } from '../../../../../test/support/proxy-fixture.ts';
 import type { BackendConnectOptions } from '../../../src/backend/connect-options.ts';
 import { isServerStillRunning } from '../../../src/backend/ping.ts';
@@ -21,8 +21,8 @@ import {
 useFailoverFixture();
 beforeEach(() => fixture.proxy.reload(testProxyOptions({ ...FAILOVER_OPTIONS, connectTimeoutMs: 600_000 })));
 
-async function connectToPrimary(): Promise<pg.Client> {
-  const { port } = fixture.primary.spec.settings;
+async function connectTo(member: TestMember): Promise<pg.Client> {
+  const { port } = member.spec.settings;
   const client = new pg.Client({ host: '127.0.0.1', port, user: 'postgres', password: CREDENTIALS.superuser });
   client.on('error', () => undefined);
   await client.connect();
@@ -46,7 +46,7 @@ test('a locked database does not delay the termination of a session in another d
   for (const text of ['begin', 'create table t ()']) await first.query(text);
   const second = await openTransaction("select 'second' from t");
   const [firstEnded, secondEnded] = [once(first, 'error'), once(second, 'error')];
-  const admin = await connectToPrimary();
+  const admin = await connectTo(fixture.primary);
   // The command takes its lock, and then waits for the database's sessions to end.
   const renamed = admin.query('BEGIN; ALTER DATABASE locked RENAME TO renamed');
   const findLock = "SELECT FROM pg_locks WHERE locktype = 'object' AND mode = 'AccessExclusiveLock' AND database = 0";
@@ -64,7 +64,7 @@ test('a locked database does not delay the termination of a session in another d
 test('a restart right after the termination of one session closes no other session', async () => {
   await openTransaction("select 'terminated' from t");
   const other = await openTransaction('table t');
-  const admin = await connectToPrimary();
+  const admin = await connectTo(fixture.primary);
   const otherPid = (await admin.query("SELECT pid FROM pg_stat_activity WHERE query = 'table t'")).rows[0].pid;
   await admin.query(`BEGIN; LOCK pg_db_role_setting; ${terminate('terminated')}`);
   const loginPid = await waitForBlockedLogin(admin);
@@ -105,28 +105,44 @@ test('sessions that are terminated together cause one ping of their server, and 
   expect({ pings, logins }).toEqual({ pings: 1, logins: ['a', 'b'] });
 });
 
-test.each([
-  [999, 'is retried, because the termination was probably meant for an earlier client', { rows: [] }],
-  [1_000, 'ends its session', { severity: 'FATAL', code: '57P01' }],
-])('a read that is terminated after %i ms %s, however long the check takes', async (elapsedMs, _, outcome) => {
-  const c = await connectClient(fixture);
-  await waitForCatalog(c);
-  await c.query("set understudy.route = 'primary'");
-  const admin = await connectToPrimary();
-  await admin.query('BEGIN; LOCK t');
-  const sentAtMs = Math.ceil(performance.now());
-  const clock = vi.spyOn(performance, 'now').mockReturnValue(sentAtMs);
-  onTestFinished(() => clock.mockRestore());
-  const reading = c.query("select 'slow' from t").catch((error: Error) => error);
-  const findReader = "SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%''slow'' from t%'";
-  await eventually(async () => (await sql(fixture.primary, findReader)).length > 0, 'the read waits');
+describe.each(['primary', 'replica'])('on a %s', role => {
+  test.each([
+    [999, 'is retried, because the termination was probably meant for an earlier client', { rows: [] }],
+    [1_000, 'ends its session', { severity: 'FATAL', code: '57P01' }],
+  ])('a read that is terminated after %i ms %s, however long the check takes', async (elapsedMs, _, outcome) => {
+    const c = await connectClient(fixture);
+    await waitForCatalog(c);
+    await c.query(`set understudy.route = '${role}'`);
+    const members = role === 'primary' ? [fixture.primary] : fixture.replicas;
+    const observers = await Promise.all(members.map(connectTo));
+    const admin = await connectTo(fixture.primary);
+    /** Takes a lock that the replicas also hold, once they have replayed its WAL record. */
+    const lock = async (table: string): Promise<void> => {
+      await admin.query(`LOCK ${table}; SELECT pg_switch_wal()`);
+      const findLock = `SELECT FROM pg_locks WHERE relation = '${table}'::regclass AND mode = 'AccessExclusiveLock'`;
+      for (const observer of observers)
+        await eventually(async () => (await observer.query(findLock)).rowCount === 1, `${table} is locked`);
+    };
+    await admin.query('BEGIN');
+    await lock('t');
+    const sentAtMs = Math.ceil(performance.now());
+    const clock = vi.spyOn(performance, 'now').mockReturnValue(sentAtMs);
+    onTestFinished(() => clock.mockRestore());
+    const reading = c.query("select 'slow' from t").catch((error: Error) => error);
+    const reader = "FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%''slow'' from t%'";
+    const observer = await eventually(async () => {
+      for (const candidate of observers)
+        if ((await candidate.query(`SELECT ${reader}`)).rowCount === 1) return candidate;
+      return undefined;
+    }, 'the read waits');
 
-  clock.mockReturnValue(sentAtMs + elapsedMs);
-  await admin.query(
-    `LOCK pg_db_role_setting; ${findReader.replace('SELECT', 'SELECT pg_terminate_backend(pid, 60000)')}`,
-  );
-  await waitForBlockedLogin(admin);
-  clock.mockReturnValue(sentAtMs + elapsedMs + 500);
-  await admin.query('COMMIT');
-  expect(await reading).toMatchObject(outcome);
+    // The replicas replay this lock before the clock advances, because the router moves old reads if replay lags.
+    await lock('pg_db_role_setting');
+    clock.mockReturnValue(sentAtMs + elapsedMs);
+    await observer.query(`SELECT pg_terminate_backend(pid, 60000) ${reader}`);
+    await waitForBlockedLogin(observer);
+    clock.mockReturnValue(sentAtMs + elapsedMs + 500);
+    await admin.query('COMMIT');
+    expect(await reading).toMatchObject(outcome);
+  });
 });
