@@ -139,6 +139,7 @@ export class InFlightQueue implements BackendConnectionOwner {
   readonly #entries = new Deque<Entry>();
   /** Requests whose responses were discarded. They are retried together once no request is in flight. */
   #retrying: ClientRequest[] = [];
+  #lastAttemptEndedAtMs = Number.NEGATIVE_INFINITY;
   /** Returns true if the open transaction has written anything, not counting the requests now in flight. */
   readonly #transactionHasWritten: () => boolean;
 
@@ -165,6 +166,14 @@ export class InFlightQueue implements BackendConnectionOwner {
 
   [Symbol.iterator](): Iterator<InFlightRequest> {
     return this.#entries[Symbol.iterator]();
+  }
+
+  /**
+   * Returns the time (monotonic clock) until which an unsent request may wait for a primary, or for its recovery. The
+   * time for which a server ran this request, or an earlier one of the session, does not count as a wait.
+   */
+  getHoldDeadlineMs(request: ClientRequest, { holdTimeoutMs }: { readonly holdTimeoutMs: number }): number {
+    return Math.max(request.arrivedAtMs, this.#lastAttemptEndedAtMs) + holdTimeoutMs;
   }
 
   push(entry: InFlightRequest): void {
@@ -362,6 +371,7 @@ export class InFlightQueue implements BackendConnectionOwner {
 
   #onReady(entry: Entry, chunk: Buffer, start: number): void {
     const { connection } = entry;
+    this.#lastAttemptEndedAtMs = performance.now();
     if (entry.willRetry) {
       this.#entries.shift();
       this.#retrying.push(entry.request);
@@ -405,6 +415,7 @@ export class InFlightQueue implements BackendConnectionOwner {
   /** Retries all requests without waiting for their responses. The caller has given up their connection. */
   retryAll(outcome: AttemptOutcome, from: BackendConnection): void {
     this.markForRetry(outcome);
+    this.#lastAttemptEndedAtMs = performance.now();
     this.#observer.onRetry(
       [...this.#takeRetrying(), ...[...this.#entries.clear()].map(({ request }) => request)],
       from,
@@ -545,6 +556,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       if (entry.connection === from) lost.push(entry);
       else this.#entries.push(entry);
     }
+    if (lost.length > 0) this.#lastAttemptEndedAtMs = performance.now();
     this.#observer.onConnectionLost(from, lost, lost.length > 0 ? this.#takeRetrying() : [], cause);
   }
 }

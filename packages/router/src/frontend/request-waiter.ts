@@ -128,12 +128,11 @@ export class RequestWaiter {
 
   /**
    * Waits for a topology change, for at most `maxWaitMs`. Fails the request if too many requests are waiting, or if the
-   * request has used up `holdTimeoutMs`. That option limits how long a request may wait for a primary, counted from its
-   * arrival.
+   * request has used up `holdTimeoutMs`.
    */
   async waitForTopology(request: ClientRequest, maxWaitMs: number = Number.POSITIVE_INFINITY): Promise<void> {
     const { topologyTracker, options, stats } = this.#components.context;
-    const remainingMs = request.arrivedAtMs + options.holdTimeoutMs - performance.now();
+    const remainingMs = this.#components.inFlight.getHoldDeadlineMs(request, options) - performance.now();
     if (remainingMs <= 0) {
       stats.holdFailures['timed-out'] += 1;
       return this.fail(request, noPrimaryError(topologyTracker.noPrimaryReason));

@@ -111,5 +111,7 @@ export async function awaitCatalog({ catalog }: SessionComponents<'catalog'>, de
 }
 
 /** Returns the time (monotonic clock) until which recovery may wait for the request: as long as for a primary. */
-export const getRecoveryDeadlineMs = ({ context }: SessionComponents<'context'>, request: ClientRequest): number =>
-  request.arrivedAtMs + context.options.holdTimeoutMs;
+export const getRecoveryDeadlineMs = (
+  { context, inFlight }: SessionComponents<'context' | 'inFlight'>,
+  request: ClientRequest,
+): number => inFlight.getHoldDeadlineMs(request, context.options);

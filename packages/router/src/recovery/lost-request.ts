@@ -19,7 +19,7 @@ import {
 import { toRouterFailure } from './failures.ts';
 
 type Components = SessionComponents<
-  'context' | 'classifier' | 'catalog' | 'client' | 'state' | 'queue' | 'backends' | 'responder'
+  'context' | 'classifier' | 'catalog' | 'client' | 'state' | 'queue' | 'inFlight' | 'backends' | 'responder'
 >;
 
 type Findings = RequestRecoveryFacts['findings'];

@@ -99,7 +99,7 @@ interface RequestContent {
   destination: QueryDestination;
   /** The request executes a portal whose SQL text the router does not know, or is a fast-path function call. */
   runsUnknownSql: boolean;
-  /** Arrival time on the monotonic clock. The limit on waiting for a primary (`holdTimeoutMs`) counts from here. */
+  /** Arrival time on the monotonic clock. */
   readonly arrivedAtMs: number;
   /** The request cannot be replayed, because COPY data or part of a long batch was discarded after it was sent. */
   isTruncated: boolean;

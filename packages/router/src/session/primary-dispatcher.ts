@@ -96,8 +96,9 @@ export class PrimaryDispatcher {
   /** Waits until the primary shows everything that the transaction has read on replicas, or records that it may not. */
   async #confirmReplicaReads(request: ClientRequest, transaction: OpenTransaction): Promise<void> {
     const { commitVisibility, options } = this.#components.context;
+    const deadlineAtMs = this.#components.inFlight.getHoldDeadlineMs(request, options);
     for (const { replica } of transaction.replicaReads) {
-      const outcome = await commitVisibility.confirm(replica, request.arrivedAtMs + options.holdTimeoutMs);
+      const outcome = await commitVisibility.confirm(replica, deadlineAtMs);
       if (outcome.kind === 'no-primary') return;
       transaction.recordConfirmation(replica, outcome.kind === 'failed' ? outcome.reason : null);
     }

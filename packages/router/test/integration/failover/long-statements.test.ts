@@ -1,0 +1,85 @@
+import { frontend } from '@understudy/wire';
+import pg from 'pg';
+import { expect, onTestFinished, test, vi } from 'vitest';
+import { failOverTo } from '../../../../../test/support/manual-failover.ts';
+import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
+import { toRoutableServer } from '../../../../../test/support/proxy-fixture.ts';
+import { WireClient } from '../../../../../test/support/wire-client.ts';
+import {
+  blockCommit,
+  COMMITTED,
+  commit,
+  FAILOVER_OPTIONS,
+  fixture,
+  messageTypes,
+  n2,
+  n3,
+  openTransaction,
+  rowsOnNewPrimary,
+  useFailoverFixture,
+} from '../support/failover-fixture.ts';
+
+useFailoverFixture();
+
+function advanceClockByHoldTimeout(): void {
+  const now = performance.now.bind(performance);
+  const clock = vi.spyOn(performance, 'now').mockImplementation(() => now() + FAILOVER_OPTIONS.holdTimeoutMs);
+  onTestFinished(() => clock.mockRestore());
+}
+
+async function failOverAfterHoldTimeout(): Promise<void> {
+  advanceClockByHoldTimeout();
+  await fixture.primary.server.fence();
+  await failOverTo(fixture, n2, n3);
+}
+
+async function waitForBlockedStatement(): Promise<void> {
+  const findWaiter = 'SELECT FROM pg_locks WHERE NOT granted';
+  await eventually(async () => (await sql(fixture.primary, findWaiter)).length > 0, 'the statement waits');
+}
+
+test('a statement that has run for longer than the hold timeout waits for the next primary', async () => {
+  const c = await openTransaction('insert into t values (1)');
+  const { port } = fixture.primary.spec.settings;
+  const rival = new pg.Client({ host: '127.0.0.1', port, user: 'postgres', password: CREDENTIALS.superuser });
+  rival.on('error', () => undefined);
+  await rival.connect();
+  onTestFinished(() => rival.end());
+  await rival.query('BEGIN; INSERT INTO t VALUES (2)');
+  const inserting = c.query('insert into t values (2)').catch((error: Error) => error);
+  await waitForBlockedStatement();
+
+  await failOverAfterHoldTimeout();
+  expect(await inserting).toMatchObject({ rowCount: 1 });
+  await c.query('commit');
+  expect(await rowsOnNewPrimary()).toEqual([1, 2]);
+});
+
+test('a commit that has run for longer than the hold timeout gets its outcome from the next primary', async () => {
+  const c = await openTransaction('insert into t values (1)');
+  const { outcome } = await blockCommit('replicated', () => commit(c));
+
+  await failOverAfterHoldTimeout();
+  expect(await outcome).toBe(COMMITTED);
+  expect(await rowsOnNewPrimary()).toEqual([1]);
+});
+
+test('a write that is pipelined behind such a statement waits until a drain has ended', async () => {
+  const rival = await openTransaction('insert into t values (2)');
+  const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
+  onTestFinished(() => c.end());
+  c.send(frontend.encodeQuery('insert into t values (2)'));
+  await waitForBlockedStatement();
+  const open = fixture.topology.current();
+  const server = toRoutableServer(fixture.primary);
+  fixture.topology.set({ ...open, primary: { kind: 'draining', server, drainUntilMs: Number.POSITIVE_INFINITY } });
+  c.send(frontend.encodeQuery('insert into t values (3)'));
+  // The router has read the second write by the time it has served this later request.
+  await rival.query('table t');
+
+  advanceClockByHoldTimeout();
+  await rival.query('ROLLBACK');
+  expect(messageTypes(await c.untilReady())).toBe('CZ');
+  fixture.topology.set(open);
+  expect(messageTypes(await c.untilReady())).toBe('CZ');
+});
