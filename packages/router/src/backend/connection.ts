@@ -399,7 +399,7 @@ export class BackendConnection implements FrameHandler {
     };
   }
 
-  /** Ends the checkout. The former owner gets no more events. */
+  /** Ends the checkout. The former owner gets no more events, except the end of the current chunk. */
   checkIn(): void {
     this.#owner = NO_OWNER;
     this.#idleSinceMs = performance.now();
@@ -867,12 +867,15 @@ export class BackendConnection implements FrameHandler {
       if ((held.bytes += chunk.length) > MAX_HELD_BYTES) this.socket.pause();
       return;
     }
+    const owner = this.#owner;
     try {
       this.#scanner.push(chunk);
     } catch (error) {
       this.destroy(error as Error);
       return;
     }
+    // An owner that has released the connection in the middle of the chunk must still flush what it has received.
+    if (owner !== this.#owner) owner.onChunkEnd?.(this);
     this.#owner.onChunkEnd?.(this);
   }
 

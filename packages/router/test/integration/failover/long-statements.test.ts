@@ -64,7 +64,7 @@ test('a commit that has run for longer than the hold timeout gets its outcome fr
   expect(await rowsOnNewPrimary()).toEqual([1]);
 });
 
-test('a write that is pipelined behind such a statement waits until a drain has ended', async () => {
+test('in a drain, such a statement gets its response at once, and a write that is pipelined behind it waits', async () => {
   const rival = await openTransaction('insert into t values (2)');
   const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
   onTestFinished(() => c.end());
