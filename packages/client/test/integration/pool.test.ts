@@ -1,5 +1,5 @@
 import pg from 'pg';
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import { waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
 import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import { ROUTES } from '../../../router/test/session/routes.ts';
@@ -14,6 +14,11 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     cluster = await openClientBench(2);
     pool = cluster.pool();
     await pool.query('create table posts(id int primary key, title text)');
+    // If the first attempt to read the catalog fails, reads go to the primary until the next attempt.
+    await eventually(async () => {
+      await pool.query('table posts');
+      return pool.last?.role === 'replica';
+    }, 'the catalog is loaded');
   });
   afterAll(() => cluster.close());
 
@@ -50,10 +55,10 @@ describe('a pool over an unmanaged primary and two replicas', () => {
 
   it.each(ROUTES)('$what goes to the $to', async ({ before, statement, to }) => {
     const client = await pool.connect();
+    onTestFinished(() => client.release(true));
     await client.query('create table if not exists routed (i int)');
     for (const text of [...before, statement]) await client.query(text);
     expect(pool.last?.role, pool.last?.because).toBe(to);
-    client.release(true);
   });
 
   it('routes each statement of a client individually, and keeps a transaction on the primary after a write', async () => {
