@@ -3,7 +3,7 @@ import pg from 'pg';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { failOverTo } from '../../../../../test/support/manual-failover.ts';
 import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
-import { toRoutableServer } from '../../../../../test/support/proxy-fixture.ts';
+import { connectClient, testProxyOptions, toRoutableServer } from '../../../../../test/support/proxy-fixture.ts';
 import { WireClient } from '../../../../../test/support/wire-client.ts';
 import {
   blockCommit,
@@ -17,21 +17,25 @@ import {
   openTransaction,
   rowsOnNewPrimary,
   useFailoverFixture,
+  waitForCatalog,
 } from '../support/failover-fixture.ts';
 
 useFailoverFixture();
 
-function advanceClockByHoldTimeout(): void {
+function advanceClock(byMs: number): void {
   const now = performance.now.bind(performance);
-  const clock = vi.spyOn(performance, 'now').mockImplementation(() => now() + FAILOVER_OPTIONS.holdTimeoutMs);
+  const clock = vi.spyOn(performance, 'now').mockImplementation(() => now() + byMs);
   onTestFinished(() => clock.mockRestore());
 }
 
 async function failOverAfterHoldTimeout(): Promise<void> {
-  advanceClockByHoldTimeout();
+  advanceClock(FAILOVER_OPTIONS.holdTimeoutMs);
   await fixture.primary.server.fence();
   await failOverTo(fixture, n2, n3);
 }
+
+const drainingPrimary = () =>
+  ({ kind: 'draining', server: toRoutableServer(fixture.primary), drainUntilMs: Number.POSITIVE_INFINITY }) as const;
 
 async function waitForBlockedStatement(): Promise<void> {
   const findWaiter = 'SELECT FROM pg_locks WHERE NOT granted';
@@ -65,21 +69,47 @@ test('a commit that has run for longer than the hold timeout gets its outcome fr
 });
 
 test('in a drain, such a statement gets its response at once, and a write that is pipelined behind it waits', async () => {
+  // The end of a hold flushes the response too, so the hold must outlast the client's wait for that response.
+  const holdTimeoutMs = 60_000;
+  await fixture.proxy.reload(testProxyOptions({ holdTimeoutMs }));
   const rival = await openTransaction('insert into t values (2)');
   const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
   onTestFinished(() => c.end());
   c.send(frontend.encodeQuery('insert into t values (2)'));
   await waitForBlockedStatement();
   const open = fixture.topology.current();
-  const server = toRoutableServer(fixture.primary);
-  fixture.topology.set({ ...open, primary: { kind: 'draining', server, drainUntilMs: Number.POSITIVE_INFINITY } });
+  fixture.topology.set({ ...open, primary: drainingPrimary() });
   c.send(frontend.encodeQuery('insert into t values (3)'));
   // The router has read the second write by the time it has served this later request.
   await rival.query('table t');
 
-  advanceClockByHoldTimeout();
+  advanceClock(holdTimeoutMs);
   await rival.query('ROLLBACK');
   expect(messageTypes(await c.untilReady())).toBe('CZ');
   fixture.topology.set(open);
   expect(messageTypes(await c.untilReady())).toBe('CZ');
+});
+
+test('a read that is taken off a stalled replica after the hold timeout waits for the primary', async () => {
+  const open = fixture.topology.current();
+  fixture.topology.set({ ...open, replicas: open.replicas.filter(({ id }) => id === n2.id) });
+  const c = await connectClient(fixture);
+  await waitForCatalog(c);
+  const sleepOnReplica = 'SELECT pg_sleep($1 * pg_is_in_recovery()::int)';
+  await c.query(sleepOnReplica, [0]);
+  let hasEnded = false;
+  const reading = c
+    .query(sleepOnReplica, [600])
+    .catch((error: Error) => error)
+    .finally(() => (hasEnded = true));
+  const findSleeper = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+  await eventually(async () => hasEnded || (await sql(n2, findSleeper)).length > 0, 'the read runs on the replica');
+
+  // With weight 0, the replica keeps its connections but cannot get the second attempt.
+  const replicas = open.replicas.map(replica => ({ ...replica, weight: 0 }));
+  fixture.topology.set({ ...open, primary: drainingPrimary(), replicas });
+  advanceClock(FAILOVER_OPTIONS.holdTimeoutMs);
+  await eventually(async () => hasEnded || fixture.proxy.stats().held === 1, 'the read is held');
+  fixture.topology.set({ ...open, replicas });
+  expect(await reading).toMatchObject({ rowCount: 1 });
 });
