@@ -66,7 +66,10 @@ export interface RouterOptions {
     readonly deny: readonly string[];
     readonly extensions?: ExtensionFunctions;
   };
-  /** How long a request is held (kept waiting for a primary) before it fails with 57P03. */
+  /**
+   * How long a request is held (kept waiting for a primary) before it fails with 57P03. The timeout starts again
+   * whenever a request of the session leaves a server.
+   */
   readonly holdTimeoutMs: number;
   /** Maximum number of statements waiting for a primary. */
   readonly maxHeld: number;

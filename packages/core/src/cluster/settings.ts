@@ -109,8 +109,9 @@ export interface ProxySettings {
   /** Number of worker threads. Null means one. */
   readonly workers: number | null;
   readonly maxClients: number;
-  /** Maximum number of statements that may wait for a primary, each for at most `holdTimeoutMs`. */
+  /** Maximum number of statements that may wait for a primary. */
   readonly maxHeld: number;
+  /** Limit on one wait for a primary. It starts again whenever a statement of the session leaves a server. */
   readonly holdTimeoutMs: number;
   readonly poolMode: 'auto' | 'transaction' | 'session';
   /** Maximum number of connections to one server for one user and database. */

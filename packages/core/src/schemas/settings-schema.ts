@@ -244,7 +244,9 @@ const proxy = z.strictObject({
   maxHeld: integerBetween(1, 100_000).default(10_000).describe('Maximum number of statements that wait for a primary.'),
   holdTimeoutMs: milliseconds
     .default(30_000)
-    .describe('How long a statement waits for a primary before the client gets an error.'),
+    .describe(
+      'How long a statement waits for a primary before the client gets an error. The timeout starts again when a server finishes or loses a statement of the same session, so a statement that meets two failovers can wait twice.',
+    ),
   poolMode: oneOf(['auto', 'transaction', 'session'])
     .default('auto')
     .describe(

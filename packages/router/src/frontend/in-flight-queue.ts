@@ -170,7 +170,8 @@ export class InFlightQueue implements BackendConnectionOwner {
 
   /**
    * Returns the time (monotonic clock) until which an unsent request may wait for a primary, or for its recovery. The
-   * time for which a server ran this request, or an earlier one of the session, does not count as a wait.
+   * timeout starts when the request arrives, and again whenever it or an earlier request of the session leaves a
+   * server. Otherwise a long statement would have no time left to wait.
    */
   getHoldDeadlineMs(request: ClientRequest, { holdTimeoutMs }: { readonly holdTimeoutMs: number }): number {
     return Math.max(request.arrivedAtMs, this.#lastAttemptEndedAtMs) + holdTimeoutMs;
