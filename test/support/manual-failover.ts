@@ -60,8 +60,7 @@ export async function promoteExternally(replica: TestMember): Promise<void> {
 
 /**
  * Promotes `next` to primary of term 2 and makes `other` follow it. `beforeOpen` runs before any router may use the new
- * primary. `beforePublish` runs after that, but before the fixture's router gets the new topology. If the old
- * primary is draining, the new term counts as a switchover.
+ * primary. `beforePublish` runs after that, but before the fixture's router gets the new topology.
  */
 export async function failOverTo(
   fixture: ProxyFixture,
@@ -70,7 +69,6 @@ export async function failOverTo(
   beforeOpen: () => Promise<unknown> = () => Promise.resolve(),
   beforePublish: () => Promise<unknown> = () => Promise.resolve(),
 ): Promise<Topology> {
-  const isSwitchover = fixture.topology.current().primary.kind === 'draining';
   await next.server.stopReceivingWal(5_000);
   await other.server.stopReceivingWal(5_000);
   await next.server.setSynchronousNames({ kind: 'none' }, 60_000);
@@ -78,7 +76,7 @@ export async function failOverTo(
   // status of an in-doubt commit stays unknown.
   await eventually(async () => (await sql(next, HAS_REPLAYED_ALL)).length, 'the end of replay');
   const promoted = next.server.promote(null, AbortSignal.timeout(60_000));
-  const advance = await next.server.advanceSequences(promoted, 60_000);
+  await next.server.advanceSequences(promoted, 60_000);
   const { timeline, switchLsn, xidBoundary } = await promoted;
   const slot = `slot_${other.id}`;
   await next.server.ensureSlot(slot, 60_000);
@@ -93,7 +91,6 @@ export async function failOverTo(
     ...topologyWithPrimary(2, next, [other], timeline, [{ timeline: 1, endLsn: switchLsn }]),
     ...(xidBoundary === null ? {} : { xidBoundary }),
     firstOpenXid: String(open?.['xid']),
-    ...(isSwitchover && advance !== null ? { switchoverXidCount: advance.xidCount } : {}),
   };
   fixture.topology.set(topology);
   return topology;

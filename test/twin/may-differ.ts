@@ -211,8 +211,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Parser notices, such as `identifier … will be truncated`',
-    how: 'They are sent when a server parses a query. If `plan_cache_mode` is forced, a repeated query is not parsed again, so it produces none.',
-    why: 'Repeated queries are prepared once for all clients.',
+    how: 'They are sent when a server parses a query. A repeated lookup by a unique key is not always parsed again, and then produces none.',
+    why: 'Such lookups are prepared once for all clients.',
     allows: null,
   },
   {
@@ -368,12 +368,6 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     },
   },
   {
-    what: 'A `NO SCROLL` cursor `WITH HOLD` that is used for more than fetching forward',
-    how: 'It may be closed with a warning, and then fails with 34000. A function cannot fetch from it. See [cursors that the router holds](pooling.md#cursors-that-the-router-holds).',
-    why: 'Its rows come from a replica, and no server has the cursor.',
-    allows: null,
-  },
-  {
     what: 'Describe of a prepared `FETCH`',
     how: 'It may answer that there are no columns where a server gives an error.',
     why: 'The statement may have to be prepared again on another connection.',
@@ -402,13 +396,6 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'Schema changes that bypass the router, or are made by a function or procedure',
     how: 'They are detected within about a second. If checking the catalogue takes more than 50 ms, they are detected within 20 times the duration of the check. In a [little-used database](pooling.md#many-tenants) whose reads all run on the primary, it can take five minutes. Until then, a read that now causes a write may go to a replica. The replica rejects it, and it runs on the primary. Such a read may also take a lock or change a setting on the replica. If the primary is lost in that time, such a read may run twice if it was in flight together with its commit. Statements that use new relations or functions run on the primary until the router knows them.',
     why: 'The router checks the catalogue periodically, not for every statement.',
-    isSilent: true,
-    allows: null,
-  },
-  {
-    what: 'Parameters after a schema change that bypasses the router',
-    how: 'Only if `plan_cache_mode` is forced: for a tenth of a second, an unnamed statement may be interpreted as before the change. Its parameters keep the old types, and a name refers to the old table.',
-    why: 'This saves parsing the same query thousands of times a second. If it causes an error outside a transaction, the query is parsed again and the client sees no error.',
     isSilent: true,
     allows: null,
   },

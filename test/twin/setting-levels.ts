@@ -11,7 +11,6 @@ const VALUES: Readonly<Record<RoutingSettingName, readonly string[]>> = {
   transaction_timeout: ['1min'],
   lock_timeout: ['1min'],
   client_min_messages: ['log'],
-  plan_cache_mode: ['force_custom_plan'],
   search_path: ['public'],
 };
 

@@ -1,7 +1,7 @@
 // The errors that the router itself reports to clients. Each uses the SQLSTATE that PostgreSQL uses for the same
 // situation, so that drivers react as if they were connected directly to PostgreSQL.
 
-import { type ErrorFields, encodeErrorResponse, encodeNoticeResponse } from '@understudy/wire';
+import { type ErrorFields, encodeErrorResponse } from '@understudy/wire';
 
 /** An error that the router sends to a client as an ErrorResponse. */
 export class RouterFailure extends Error {
@@ -231,13 +231,3 @@ export const routerCommandNotAloneError = (): RouterFailure =>
     '0A000',
     'a statement about understudy.* must be sent on its own, not in one query string or pipeline group with other statements',
   );
-
-/** Returns the NoticeResponse for a buffered cursor that a statement needs on a server, and that cannot move there. */
-export const cursorClosedWarning = (name: string, reason: string): Buffer =>
-  encodeNoticeResponse({
-    severity: 'WARNING',
-    code: '34000',
-    message: `cursor "${name}" was closed, because the router held its rows and could not declare it on the primary`,
-    detail: reason,
-    hint: 'Declare the cursor again, without NO SCROLL or with the comment /* understudy:primary */.',
-  });

@@ -27,7 +27,6 @@ import { Session, type SessionOptions } from './session/session.ts';
 import type { RouterCounters } from './stats/counters.ts';
 import { InterruptedWorkReporter } from './stats/interrupted-work.ts';
 import type { StatementSampler } from './stats/statement-sampler.ts';
-import { NotificationDrain } from './topology/notification-drain.ts';
 import { PrimaryStopDetector } from './topology/primary-stops.ts';
 import { ReplayGate } from './topology/replay-gate.ts';
 import type { RouterEvent, TopologySource } from './topology/source.ts';
@@ -63,7 +62,6 @@ export class Router {
   readonly context: SessionContext;
   /** Groups clients with equivalent logins, so that they share connection pools. */
   readonly poolUsers: PoolUserRegistry;
-  readonly notificationDrain: NotificationDrain;
   readonly #replicaReadMonitor: ReplicaReadMonitor;
   readonly #clientTimeouts: ClientTimeoutEnforcer;
   readonly #interruptedWorkReporter: InterruptedWorkReporter;
@@ -99,9 +97,8 @@ export class Router {
       },
     );
     const replayGate = new ReplayGate(topologyTracker, options, onEvent);
-    this.notificationDrain = new NotificationDrain(topologyTracker, replayGate, this.#sessions);
-    // A flush takes a transaction ID, which the checks after a replay or a LISTEN would take for a client's write.
-    positions.mayFlushWal = () => replayGate.opened === null && !this.notificationDrain.isAwaitingShutdown;
+    // A flush takes a transaction ID, which the check after a replay would take for a client's write.
+    positions.mayFlushWal = () => replayGate.opened === null;
     const pools = new PoolManager(
       options,
       (member, barrier) => freshness.waitUntilReplayed(member, barrier),
@@ -191,7 +188,6 @@ export class Router {
     this.#interruptedWorkReporter.stop();
     this.#replicaReadMonitor.stop();
     this.#primaryStops.stop();
-    this.notificationDrain.stop();
     topologyTracker.stop();
     this.context.replayGate.stop();
     positions.stop();
@@ -209,7 +205,6 @@ export class Router {
     lanes.onTopology(topologyTracker.topology);
     for (const session of this.#sessions) session.onTopology();
     this.#primaryStops.onTopology(topologyTracker.topology);
-    this.notificationDrain.onTopology();
     this.#onTopology();
   }
 }

@@ -301,8 +301,6 @@ export interface MemberReport {
    * read before routers could use the server. Null or absent if unknown.
    */
   readonly firstOpenXid?: string | null;
-  /** How many of the IDs from `xidBoundary` up to `firstOpenXid` were the agent's own. Null or absent if unknown. */
-  readonly promotionXidCount?: number | null;
   /**
    * Set if this server exited while it was the primary, and was then restarted as the primary. Null or absent
    * otherwise, or if unknown.

@@ -11,4 +11,3 @@ export {
   type LostSessionFacts,
   type LostSessionState,
 } from './lost-session-state.ts';
-export { mayHaveMissedNotifications } from './missed-notifications.ts';

@@ -35,11 +35,8 @@ export type CatalogFinding = 'no' | 'yes' | 'unverified';
 export interface LostSessionFacts {
   /** The state that the lost backend is known to have held. */
   readonly pins: readonly BackendPinReason[];
-  /**
-   * Whether a committed LISTEN may have missed a notification. In a switchover this is `unverified` until the session
-   * listens on the next primary; see `mayHaveMissedNotifications`.
-   */
-  readonly missedNotifications: 'no' | 'yes' | 'unverified';
+  /** True if a committed LISTEN was in effect on the lost backend. */
+  readonly wasListening: boolean;
   /** Whether the session has read or written unlogged relations on a primary that has stopped since. */
   readonly usedUnloggedData: CatalogFinding;
   /** Whether the session called code that may have left state on the backend, after the last audit of that backend. */
@@ -68,7 +65,7 @@ export type LostSessionDecision =
 /** Returns what the session is known to have lost. */
 function listLostSessionState(facts: LostSessionFacts): readonly LostSessionState[] {
   const lost: LostSessionState[] = [...facts.pins];
-  if (facts.missedNotifications === 'yes') lost.push('notifications');
+  if (facts.wasListening) lost.push('notifications');
   if (facts.usedUnloggedData === 'yes') lost.push('rows of unlogged tables');
   if (facts.unreadSettings === 'unrepeatable') lost.push('settings of the last transaction');
   if (facts.ranStatefulCode === 'yes') lost.push('state that functions may have left');
@@ -79,8 +76,7 @@ function listLostSessionState(facts: LostSessionFacts): readonly LostSessionStat
 export function decideOnLostSessionState(facts: LostSessionFacts): LostSessionDecision {
   const lost = listLostSessionState(facts);
   if (lost.length === 0) {
-    if ([facts.missedNotifications, facts.usedUnloggedData, facts.ranStatefulCode].includes('unverified'))
-      return { kind: 'verify' };
+    if ([facts.usedUnloggedData, facts.ranStatefulCode].includes('unverified')) return { kind: 'verify' };
     return { kind: facts.unreadSettings === 'repeatable' ? 'repeat-settings' : 'continue' };
   }
   if (!facts.hasCommitInDoubt) return { kind: 'close', lost, sqlstate: '57P01' };

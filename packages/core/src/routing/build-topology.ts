@@ -58,9 +58,6 @@ export function buildTopology(
     ...(state.history.at(-1)?.trigger === 'primary-lost' ? { isFormerLost: true } : {}),
     ...(report?.xidBoundary ? { xidBoundary: report.xidBoundary } : {}),
     ...(report?.firstOpenXid ? { firstOpenXid: report.firstOpenXid } : {}),
-    ...(state.history.at(-1)?.trigger === 'switchover' && typeof report?.promotionXidCount === 'number'
-      ? { switchoverXidCount: report.promotionXidCount }
-      : {}),
     ...(state.crashRestart ? { crashRestart: state.crashRestart } : {}),
     ...(report?.restart ? { restart: report.restart } : {}),
     ...(primaryServer?.kind === 'primary' && typeof report?.startedAtMs === 'number'

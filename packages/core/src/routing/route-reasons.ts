@@ -177,8 +177,7 @@ const CLASSIFICATION_ADVICE: Readonly<Partial<Record<RouteReasonCode, string>>> 
   'operator-leads': REVIEW_DEFINITION,
   'type-leads': REVIEW_DEFINITION,
   'cast-leads': REVIEW_DEFINITION,
-  cursor:
-    'Declare the cursor in a read-only REPEATABLE READ transaction without WITH HOLD, or outside a transaction with NO SCROLL and a small result.',
+  cursor: 'Declare the cursor in a read-only REPEATABLE READ transaction without WITH HOLD.',
   'parser-failed': 'This ends with the next use of the statement. See `understudy events`.',
   'hint-primary': 'Remove the comment where it is not needed: strong reads are as fresh on a replica.',
 };

@@ -91,11 +91,6 @@ export interface Topology {
    * if unknown.
    */
   readonly firstOpenXid?: string;
-  /**
-   * Set if the term began with a switchover: how many of the IDs from `xidBoundary` up to `firstOpenXid` the agent used
-   * for the promotion. Absent if unknown.
-   */
-  readonly switchoverXidCount?: number;
   /** The last time that a crashed primary was restarted in place, in this or an earlier term. */
   readonly crashRestart?: CrashRestart;
   /**

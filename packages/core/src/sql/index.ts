@@ -24,7 +24,6 @@ export * from './fingerprint/fingerprinter.ts';
 export * from './rewrite/insert-values.ts';
 export { removeStringConstants } from './rewrite/remove-strings.ts';
 export { findStatementEnds } from './rewrite/statement-ends.ts';
-export * from './statement/cursor-use.ts';
 export { needsDiskSpace } from './statement/disk-space.ts';
 export * from './statement/hints.ts';
 export * from './statement/parsed-query.ts';

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import type { ClusterState, MemberId, MemberReport, ServerReport, TermRecord } from '../../src/cluster/index.ts';
+import type { ClusterState, MemberId, MemberReport, ServerReport } from '../../src/cluster/index.ts';
 import { buildTopology, type DrainDeadline, type Topology } from '../../src/routing/index.ts';
 import {
   buildState,
@@ -48,15 +48,6 @@ describe('a healthy cluster', () => {
       replicas: [server('n2'), server('n3')],
       history: DEFAULT_HISTORY,
     });
-  });
-
-  test.each([
-    ['switchover', 0, 0],
-    ['switchover', null, undefined],
-    ['primary-exited', 0, undefined],
-  ] as const)("passes on the promotion's IDs only after a switchover: %s, %s", (trigger, promotionXidCount, count) => {
-    const state = { history: [{ trigger } as TermRecord] };
-    expect(topology({ state, reports: { n1: { ...OPEN, promotionXidCount } } }).switchoverXidCount).toBe(count);
   });
 
   test('passes on weight and zone', () => {

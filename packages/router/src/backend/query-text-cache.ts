@@ -1,6 +1,5 @@
 // Caches the query texts of Parse messages for one role. Each entry holds the text's classification and the
-// prepared statements that backends created from it. This lets clients share prepared statements, and lets the router
-// answer a repeated Parse without a round trip.
+// prepared statements that backends created from it. This lets clients share prepared statements.
 
 import type { SqlClassifier, StatementCacheEntry } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
@@ -30,12 +29,6 @@ const MIN_USES_TO_PREPARE = 2;
 const MAX_STATEMENTS_PER_TEXT = 8;
 /** Maximum number of parse results per text. There is one for each combination of user, search path and role. */
 const MAX_PARSE_RESULTS_PER_TEXT = 64;
-/**
- * How long the result of parsing a text is assumed to stay valid. A schema change that passes through this router
- * invalidates parse results immediately ({@link QueryTextCache.invalidateParseResults}). This time limit covers schema
- * changes made elsewhere.
- */
-export const PARSE_RESULT_TTL_MS = 100;
 
 /**
  * A prepared statement as it exists on backends, under a name chosen by the router. All clients that received the same
@@ -89,14 +82,6 @@ export class BackendPreparedStatement {
   }
 }
 
-/** The result of parsing a text on a backend, and when it was obtained. */
-interface ParseResult {
-  readonly statement: BackendPreparedStatement;
-  /** The cache's `catalogVersion` when the Parse was sent. */
-  readonly catalogVersion: number;
-  readonly atMs: number;
-}
-
 /** The text of a Parse message, with its classification and the prepared statements created from it. */
 export interface CachedQueryText {
   /** The part of the Parse message after the name: the text, then the parameter types that the client specified. */
@@ -121,7 +106,7 @@ export interface CachedQueryText {
   /** Number of times that the text was received. */
   useCount: number;
   /**
-   * The value of `SchemaVersions.definiteChanges` when `statements` and `parseResults` were filled. Both are discarded
+   * The value of `SchemaVersion.changeCount` when `statements` and `parseResults` were filled. Both are discarded
    * when {@link invalidateStatements} has advanced the counter.
    */
   epoch: number;
@@ -130,7 +115,7 @@ export interface CachedQueryText {
    * The latest parse result for each name resolution key (the user, search path, role and parser settings of a
    * connection).
    */
-  readonly parseResults: Map<string, ParseResult>;
+  readonly parseResults: Map<string, BackendPreparedStatement>;
 }
 
 /** Counts of clients' Parse messages that were `sent` to a backend, or completed from the cache (`reused`). */
@@ -139,12 +124,10 @@ export interface ParseCacheCounts {
   reused: number;
 }
 
-/** Counters that the caches of all roles in one database share. */
-export interface SchemaVersions {
-  /** Incremented whenever the database's schema may have changed. */
-  possibleChanges: number;
+/** A counter that the caches of all roles in one database share. */
+export interface SchemaVersion {
   /** Incremented only when the schema has definitely changed. */
-  definiteChanges: number;
+  changeCount: number;
 }
 
 /**
@@ -155,9 +138,8 @@ export interface SchemaVersions {
  * name in the statement comes to refer to something else, such as a new table earlier in the search path, a better
  * overload, or a reassigned enum label.
  */
-export function invalidateStatements(versions: SchemaVersions): void {
-  versions.possibleChanges += 1;
-  versions.definiteChanges += 1;
+export function invalidateStatements(schemaVersion: SchemaVersion): void {
+  schemaVersion.changeCount += 1;
 }
 
 /** A bounded cache of one role's query texts, keyed by content. The least recently used texts are evicted first. */
@@ -170,7 +152,7 @@ export class QueryTextCache {
   #recentTexts = new Map<number, CachedQueryText>();
   #olderTexts = new Map<number, CachedQueryText>();
   #recentBytes = 0;
-  readonly #versions: SchemaVersions;
+  readonly #schemaVersion: SchemaVersion;
 
   /**
    * @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case
@@ -182,9 +164,9 @@ export class QueryTextCache {
     nextId: () => number,
     counts: ParseCacheCounts = { sent: 0, reused: 0 },
     isSharingDisabled: () => boolean = () => false,
-    versions: SchemaVersions = { possibleChanges: 0, definiteChanges: 0 },
+    schemaVersion: SchemaVersion = { changeCount: 0 },
   ) {
-    this.#versions = versions;
+    this.#schemaVersion = schemaVersion;
     this.#classifier = classifier;
     this.#isSharingDisabled = isSharingDisabled;
     this.#nextId = nextId;
@@ -226,42 +208,16 @@ export class QueryTextCache {
     );
   }
 
-  /** Call this when the schema may have changed. Earlier parse results are no longer assumed to be valid. */
-  invalidateParseResults(): void {
-    this.#versions.possibleChanges += 1;
-  }
-
   #discardOutdatedStatements(text: CachedQueryText): void {
-    if (text.epoch === this.#versions.definiteChanges) return;
-    text.epoch = this.#versions.definiteChanges;
+    if (text.epoch === this.#schemaVersion.changeCount) return;
+    text.epoch = this.#schemaVersion.changeCount;
     text.statements.length = 0;
     text.parseResults.clear();
-  }
-
-  /**
-   * A counter that each call of {@link invalidateParseResults} increments. If the counter has changed since a Parse was
-   * sent, the result of that Parse is outdated.
-   */
-  get catalogVersion(): number {
-    return this.#versions.possibleChanges;
   }
 
   /** True if an existing prepared statement for the text behaves the same as a newly parsed one. */
   isReusable({ hasTimeLiteral, usesCursorOrStatementColumns }: CachedQueryText): boolean {
     return !hasTimeLiteral && !usesCursorOrStatementColumns && !this.#isSharingDisabled();
-  }
-
-  /**
-   * Returns the statement that a backend recently produced by parsing the text. Returns null if there is no such parse
-   * result, or if the result is no longer valid.
-   */
-  findRecentParse(text: CachedQueryText, nameResolutionKey: string, nowMs: number): BackendPreparedStatement | null {
-    const result = text.parseResults.get(nameResolutionKey);
-    return result !== undefined &&
-      result.catalogVersion === this.#versions.possibleChanges &&
-      nowMs - result.atMs < PARSE_RESULT_TTL_MS
-      ? result.statement
-      : null;
   }
 
   /**
@@ -274,7 +230,7 @@ export class QueryTextCache {
     nameResolutionKey: string,
   ): BackendPreparedStatement {
     this.#discardOutdatedStatements(text);
-    const last = text.parseResults.get(nameResolutionKey)?.statement;
+    const last = text.parseResults.get(nameResolutionKey);
     if (last !== undefined && last.parserSettingsKey === parserSettingsKey) return last;
     return (
       text.statements.find(s => s.parserSettingsKey === parserSettingsKey) ??
@@ -285,29 +241,20 @@ export class QueryTextCache {
   /**
    * Records that a backend parsed the text with this description, and returns the matching statement.
    *
-   * @param stateWhenSent The connection's name resolution key, the cache's `catalogVersion` and the time, all as of
-   *   when the Parse was sent. Null if the result must not be shared with other clients.
+   * @param nameResolutionKey The connection's key when the Parse was sent. Null if the result must not be shared.
    */
   recordParse(
     text: CachedQueryText,
     description: StatementDescription,
     parserSettingsKey: string,
-    stateWhenSent: {
-      readonly nameResolutionKey: string;
-      readonly catalogVersion: number;
-      readonly atMs: number;
-    } | null,
+    nameResolutionKey: string | null,
   ): BackendPreparedStatement {
-    if (stateWhenSent === null) return this.createUnsharedStatement(text, parserSettingsKey, description);
+    if (nameResolutionKey === null) return this.createUnsharedStatement(text, parserSettingsKey, description);
     this.#discardOutdatedStatements(text);
     const statement = this.#findOrCreateShared(text, parserSettingsKey, description);
-    if (text.parseResults.size >= MAX_PARSE_RESULTS_PER_TEXT && !text.parseResults.has(stateWhenSent.nameResolutionKey))
+    if (text.parseResults.size >= MAX_PARSE_RESULTS_PER_TEXT && !text.parseResults.has(nameResolutionKey))
       text.parseResults.clear();
-    text.parseResults.set(stateWhenSent.nameResolutionKey, {
-      statement,
-      catalogVersion: stateWhenSent.catalogVersion,
-      atMs: stateWhenSent.atMs,
-    });
+    text.parseResults.set(nameResolutionKey, statement);
     return statement;
   }
 
@@ -365,7 +312,7 @@ export class QueryTextCache {
         ({ kind }) => kind === 'fetch-cursor' || kind === 'execute',
       ),
       useCount: 0,
-      epoch: this.#versions.definiteChanges,
+      epoch: this.#schemaVersion.changeCount,
       statements: [],
       parseResults: new Map(),
     };

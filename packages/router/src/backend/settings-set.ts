@@ -122,7 +122,7 @@ export const quoteAsciiLiteral = (text: string): string => {
 };
 
 /** Quotes an SQL identifier, with Unicode escapes so that it is valid in any client encoding. */
-export function quoteAsciiIdentifier(name: string): string {
+function quoteAsciiIdentifier(name: string): string {
   const quoted = `"${name.replaceAll('"', '""')}"`;
   const ascii = quoted.replaceAll(
     /[^\x20-\x5b\x5d-\x7e]/gu,

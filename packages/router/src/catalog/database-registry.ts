@@ -10,7 +10,7 @@ import {
   invalidateStatements,
   type ParseCacheCounts,
   QueryTextCache,
-  type SchemaVersions,
+  type SchemaVersion,
 } from '../backend/query-text-cache.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import type { RouterOptions } from '../options.ts';
@@ -42,7 +42,7 @@ export interface DatabaseCaches {
 
 interface Database {
   readonly poller: CatalogPoller;
-  readonly schemaVersions: SchemaVersions;
+  readonly schemaVersion: SchemaVersion;
   /** The key of the shared caches is null. */
   readonly cachesByRole: Map<string | null, DatabaseCaches>;
   /**
@@ -144,7 +144,7 @@ export class DatabaseRegistry {
       },
       idleMs: () => this.#options.serverIdleMs,
       onUpdate: () => {
-        invalidateStatements(database.schemaVersions);
+        invalidateStatements(database.schemaVersion);
         for (const { catalog, classifier } of database.cachesByRole.values()) {
           catalog.renewSnapshot();
           classifier.invalidate();
@@ -157,14 +157,14 @@ export class DatabaseRegistry {
             : `The catalog of the database ${name} cannot be read, so all its statements run on the primary: ${failure.message}`,
         ),
     });
-    const schemaVersions = { possibleChanges: 0, definiteChanges: 0 };
-    const database: Database = { poller, schemaVersions, cachesByRole: new Map(), lastClient };
+    const schemaVersion = { changeCount: 0 };
+    const database: Database = { poller, schemaVersion, cachesByRole: new Map(), lastClient };
     this.#databases.set(name, database);
     poller.recordUse([]);
     return database;
   }
 
-  #addCaches({ poller, schemaVersions, cachesByRole }: Database, role: string | null): DatabaseCaches {
+  #addCaches({ poller, schemaVersion, cachesByRole }: Database, role: string | null): DatabaseCaches {
     const catalog = new CatalogCache(poller, role);
     const classifier = new SqlClassifier({ parser: this.#parser, facts: catalog.lookup, overrides: this.#overrides });
     const queryTexts = new QueryTextCache(
@@ -172,7 +172,7 @@ export class DatabaseRegistry {
       () => ++this.#lastStatementId,
       this.parseCounts,
       () => poller.typesDependOnSearchPath || catalog.lookup.snapshot?.hasSessionDependentPlans === true,
-      schemaVersions,
+      schemaVersion,
     );
     const caches = { classifier, queryTexts, catalog, sessionCount: 0 };
     cachesByRole.set(role, caches);
@@ -183,7 +183,7 @@ export class DatabaseRegistry {
   onSchemaChange(name: string, change: SchemaChange): void {
     const database = this.#databases.get(name);
     if (database === undefined) return;
-    invalidateStatements(database.schemaVersions);
+    invalidateStatements(database.schemaVersion);
     if (change === 'any') database.poller.invalidate();
     else database.poller.recordMinorChange(change);
   }

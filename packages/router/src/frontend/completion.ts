@@ -1,5 +1,5 @@
-// Completes a request that a server has answered, however it got there: on the session's own connection, on a lane, as
-// a copy of an identical read, or for a cursor that the router holds.
+// Completes a request that a server has answered, however it got there: on the session's own connection, on a lane, or
+// as a copy of an identical read.
 
 import { performance } from 'node:perf_hooks';
 import { provesStall } from '@understudy/core/routing';

@@ -22,7 +22,7 @@ import {
 } from '../backend/prepared-statements.ts';
 import { commitNotReplicatedError } from '../errors.ts';
 import { type ClientRequest, mayCommitInternally, predictTransactionStatus } from '../requests/client-request.ts';
-import { RESULT_TYPE_CHANGED_FRAME, usedCachedParse } from '../requests/prepare.ts';
+import { RESULT_TYPE_CHANGED_FRAME } from '../requests/prepare.ts';
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
 import {
@@ -121,14 +121,6 @@ const EXTENDED_ONLY_MESSAGES: ReadonlySet<number> = new Set([
   BackendMessageType.bindComplete,
   BackendMessageType.noData,
 ]);
-
-/**
- * Returns true if part of the request may have started to execute: a BindComplete is among the withheld messages, or
- * the response is not being withheld.
- */
-function mayHaveStartedExecuting({ withheldMessages }: InFlightRequest): boolean {
-  return withheldMessages?.some(message => message[0] === BackendMessageType.bindComplete) ?? true;
-}
 
 /** A session's in-flight requests, in the order sent. At any time they are all on the same connection. */
 export class InFlightQueue implements BackendConnectionOwner {
@@ -299,10 +291,6 @@ export class InFlightQueue implements BackendConnectionOwner {
     entry.failed = true;
     if (entry.willRetry || entry.replacementError !== null) return;
     const mayRetry = entry.withheldMessages !== null && !entry.request.progress.isOutOfAttempts;
-    const isOutsideTransaction =
-      entry.statusBefore === 'I' && (entry.connection.role === 'replica' || this.#entries.size === 1);
-    if (mayRetry && isOutsideTransaction && !mayHaveStartedExecuting(entry) && usedCachedParse(entry.request))
-      return this.markForRetry({ kind: 'failed' });
     if (entry.connection.role === 'replica' && mayRetry && isReplicaSpecificError(fields)) {
       const outcome = this.#observer.onReplicaRefusal(entry, fields);
       if (outcome !== null) return this.markForRetry(outcome);

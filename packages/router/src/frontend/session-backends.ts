@@ -213,12 +213,7 @@ export class SessionBackends {
    */
   releaseAndRequireNewConnection(connection: BackendConnection): void {
     this.release(connection);
-    this.requireNewConnection(connection.role);
-  }
-
-  /** Makes the next checkout for this server role use a connection that no client has used. */
-  requireNewConnection(role: ServerRole): void {
-    this.#roleNeedingNewConnection = role;
+    this.#roleNeedingNewConnection = connection.role;
   }
 
   /** Removes the connection from the session without returning it to its pool. */

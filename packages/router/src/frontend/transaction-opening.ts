@@ -16,10 +16,8 @@ type Components = SessionComponents<'context' | 'state' | 'sendContext'>;
 
 /** Returns true if the transaction, which is on no server, needs no response before the request can follow. */
 export function canOpenInPreamble(state: SessionState, request: ClientRequest): boolean {
-  const { transaction, status, cursors } = state;
+  const { transaction, status } = state;
   if (status !== 'T' || transaction === null || mustRunBeforeFirstSnapshot(request)) return false;
-  // The router runs queries for buffered cursors before it opens the transaction.
-  if (cursors.findUsedBy(request).length > 0) return false;
   if (transaction.place.kind === 'deferred') return true;
   return (
     state.canRepeatSetupUnseen && (transaction.unnamedPortal !== 'recorded' || beginsByEndingUnnamedPortal(request))

@@ -14,7 +14,6 @@ import {
 } from '../requests/client-request.ts';
 import type { SessionLoss } from '../state/session-loss.ts';
 import { CATALOG_POLL_MS, mayHaveChangedSessionState } from './external-effects.ts';
-import { ListenerHandover } from './listener-handover.ts';
 
 type Components = SessionComponents<
   'context' | 'classifier' | 'catalog' | 'client' | 'state' | 'queue' | 'inFlight' | 'backends'
@@ -26,13 +25,11 @@ export class SessionLossHandler {
   readonly #waiter: RequestWaiter;
   readonly #loop: SessionLoop;
   #isVerifying = false;
-  readonly listenerHandover: ListenerHandover;
 
   constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
-    this.listenerHandover = new ListenerHandover(components);
   }
 
   /**
@@ -112,7 +109,7 @@ export class SessionLossHandler {
     let { status } = state;
     return {
       pins: [...loss.pins],
-      missedNotifications: !loss.wasListening ? 'no' : this.listenerHandover.isPossible ? 'unverified' : 'yes',
+      wasListening: loss.wasListening,
       usedUnloggedData: loss.unloggedDataFinding,
       ranStatefulCode: loss.statefulCodeFinding,
       unreadSettings: loss.settingRequests?.length === 0 ? 'none' : canRepeatSettings ? 'repeatable' : 'unrepeatable',
@@ -131,8 +128,6 @@ export class SessionLossHandler {
   async #verify(loss: SessionLoss): Promise<void> {
     const { context, classifier, catalog } = this.#components;
     const deadlineAtMs = performance.now() + context.options.holdTimeoutMs;
-    if (loss.wasListening) await this.#verifyNotifications(loss, deadlineAtMs);
-    if (loss.wasListening) return;
     while (loss.statefulCodeFinding === 'unverified') await this.#verifyStatefulCode(loss);
     while (!loss.ranStatefulCode && !this.#loop.ended) {
       for (const tracker of loss.unloggedData) tracker.verify(classifier, catalog, false);
@@ -140,13 +135,6 @@ export class SessionLossHandler {
       if (performance.now() > deadlineAtMs) for (const tracker of loss.unloggedData) tracker.assumeUsed();
       else await catalog.waitForLoad(CATALOG_POLL_MS);
     }
-  }
-
-  async #verifyNotifications(loss: SessionLoss, deadlineAtMs: number): Promise<void> {
-    const { state, client, inFlight } = this.#components;
-    loss.wasListening = !(await this.listenerHandover.listenOnNextPrimary(deadlineAtMs));
-    this.listenerHandover.end();
-    if (!loss.wasListening && state.status === 'I' && inFlight.size === 0) client.flushNotifications();
   }
 
   async #verifyStatefulCode(loss: SessionLoss): Promise<void> {

@@ -7,11 +7,9 @@
 // single server would give.
 //
 // Sharing a statement must not give a client a generic plan sooner than its own statement would get one. An unnamed
-// statement therefore stays unnamed, unless plan_cache_mode is forced. In that case the router may even answer the
-// Parse from a recent result. key-lookups.ts has the other exception.
+// statement therefore stays unnamed. key-lookups.ts has the exception.
 
 import { isAscii } from 'node:buffer';
-import { performance } from 'node:perf_hooks';
 import type { Statement } from '@understudy/core/sql';
 import { type ErrorFields, encodeErrorResponse, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -85,10 +83,7 @@ const needsParseAnalysis = (statement: Statement): boolean =>
   statement.reason.code === 'explain-write' ||
   (statement.kind === 'session' && statement.effect.kind === 'declare-cursor');
 
-/**
- * Sends the client's Parse to the backend. If the same text was parsed recently and cannot have changed its meaning
- * since, responds from the cache instead.
- */
+/** Sends the client's Parse to the backend. */
 export function sendParse(
   message: ClientMessage,
   statement: ClientPreparedStatement,
@@ -107,41 +102,17 @@ export function sendParse(
     connection.status !== 'E' && statementCache.canShareStatements && textCache.isReusable(text);
   const isKeyLookup =
     statement.clientName === '' && text.classification.parsed.isKeyLookup && !mayBeSkipped && isWorthPreparing(text);
-  if (
-    isKeyLookup &&
-    target.isLane &&
-    canUseSharedCache &&
-    !request.progress.mustReparse &&
-    sendKeyLookupParse(message, request, connection, textCache)
-  )
+  if (isKeyLookup && target.isLane && canUseSharedCache && sendKeyLookupParse(message, request, connection, textCache))
     return;
-  const atMs = performance.now();
-  const mayShareUnnamed = request.progress.mayReusePlans && !request.progress.mustReparse;
-  if (canUseSharedCache && statement.clientName === '' && mayShareUnnamed) {
-    const recentParse = textCache.findRecentParse(text, connection.nameResolutionKey, atMs);
-    if (
-      recentParse !== null &&
-      (canRetryTransparently(request) || recentParse.description?.resultColumnsKey === '') &&
-      statementCache.has(recentParse)
-    ) {
-      linkStatement(statement, recentParse);
-      beginParse(statement, encoding, 'cache');
-      textCache.counts.reused += 1;
-      return connection.answerParse(handler);
-    }
-  }
   textCache.counts.sent += 1;
   beginParse(statement, encoding, 'backend');
   const parserSettingsKey = connection.appliedSettings.parserSettingsKey;
-  const parseContext = canUseSharedCache
-    ? { nameResolutionKey: connection.nameResolutionKey, catalogVersion: textCache.catalogVersion, atMs }
-    : null;
+  const nameResolutionKey = canUseSharedCache ? connection.nameResolutionKey : null;
   const recordDescription = (description: StatementDescription): BackendPreparedStatement => {
     acceptParse(statement, description);
-    return linkStatement(statement, textCache.recordParse(text, description, parserSettingsKey, parseContext));
+    return linkStatement(statement, textCache.recordParse(text, description, parserSettingsKey, nameResolutionKey));
   };
-  const usesSharedStatement =
-    canUseSharedCache && (statement.clientName !== '' || (mayShareUnnamed && isWorthPreparing(text)));
+  const usesSharedStatement = canUseSharedCache && statement.clientName !== '';
   const predicted = usesSharedStatement
     ? textCache.predictStatement(text, parserSettingsKey, connection.nameResolutionKey)
     : null;
@@ -174,17 +145,8 @@ export function sendParse(
   });
 }
 
-/**
- * Returns true if the request can be retried without the client noticing. Only such a request may rely on a cached
- * Parse result, because the result columns may turn out to have changed.
- */
-function canRetryTransparently(request: ClientRequest): boolean {
-  return request.complete && !request.progress.inTransaction;
-}
-
 /** Returns true if the request relied on a cached Parse result, and so may succeed when a backend parses it. */
-export const usedCachedParse = ({ progress, messages }: ClientRequest): boolean =>
-  !progress.mustReparse &&
+export const usedCachedParse = ({ messages }: ClientRequest): boolean =>
   messages.some(({ type, statement }) => type === FrontendMessageType.parse && statement?.parsedFromCache === true);
 
 function markRejected(statement: ClientPreparedStatement): void {
@@ -259,16 +221,11 @@ export function findRefusal(
 /**
  * Returns true if the shared statement must be prepared again, so that the client's next run gets a plan of its own.
  */
-function needsNewPlan(
-  statement: ClientPreparedStatement,
-  request: ClientRequest,
-  connection: BackendConnection,
-): boolean {
+function needsNewPlan(statement: ClientPreparedStatement, connection: BackendConnection): boolean {
   const { statementCache, appliedSettings } = connection;
   return (
     !statement.classification.parsed.isKeyLookup &&
     statementCache.mayReusePlanEarly(statement) &&
-    !request.progress.mayReusePlans &&
     statement.classification.parsed.statements.some(needsParseAnalysis) &&
     // Under other settings, a new Parse could read the text's constants differently.
     !statementCache.hasUnknownSettings &&
@@ -282,9 +239,9 @@ export function ensurePrepared(
   statement: ClientPreparedStatement,
   target: RequestOnConnection,
 ): string {
-  const { request, connection } = target;
+  const { connection } = target;
   const { backendStatement } = statement;
-  const mustReplan = message.type === FrontendMessageType.bind && needsNewPlan(statement, request, connection);
+  const mustReplan = message.type === FrontendMessageType.bind && needsNewPlan(statement, connection);
   if (backendStatement !== null && !mustReplan && connection.statementCache.has(backendStatement))
     return backendStatement.backendStatementName;
   if (connection.statementCache.hasUnnamed(statement)) return '';
@@ -411,7 +368,7 @@ export function findStatementsNeedingColumnCheck(
     const { backendStatement } = statement;
     if (statement.state !== 'accepted' || backendStatement === null) continue;
     if (!backendStatement.description?.resultColumnsKey && !followsLimitedWrite) continue;
-    const mustReplan = type === FrontendMessageType.bind && needsNewPlan(statement, request, connection);
+    const mustReplan = type === FrontendMessageType.bind && needsNewPlan(statement, connection);
     if (mustReplan ? connection.statementCache.hasUnnamed(statement) : isPrepared(statement, connection)) continue;
     if (!messages.some(other => other.type === FrontendMessageType.parse && other.statement === statement))
       (found ??= []).push(statement);
@@ -454,7 +411,7 @@ export async function prepareAndFindInvalidStatement(
   }
   for (const statement of statements) {
     const backendStatement = resolveBackendStatement(statement, connection, textCache);
-    if (connection.statementCache.has(backendStatement) && !needsNewPlan(statement, request, connection)) continue;
+    if (connection.statementCache.has(backendStatement) && !needsNewPlan(statement, connection)) continue;
     prepareOnBackend(backendStatement, { isInternal: true, onError }, connection, outcome => {
       if (outcome !== 'prepared') firstInvalid ??= { statement, outcome };
     });

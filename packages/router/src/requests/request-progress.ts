@@ -88,10 +88,6 @@ class Progress {
   needsDedicatedConnection = false;
   /** True after a preamble has failed. The request then gets none. */
   wasSkipped = false;
-  /** The backend must get the client's unnamed Parse messages even if it has their texts prepared. */
-  mustReparse = false;
-  /** True if the request's statements may use whatever plans their backend has for the same texts. */
-  mayReusePlans = false;
   /** The last attempt that has waited too long for its server. */
   lastMove: Extract<AttemptOutcome, { kind: 'moved' }> | null = null;
   /** The server that gets the next attempt, if it can serve the read. */
@@ -144,10 +140,8 @@ class Progress {
     switch (outcome.kind) {
       case 'needs-primary':
         this.primaryReason = outcome.reason;
-        this.mustReparse ||= transport !== null;
         break;
       case 'failed':
-        this.mustReparse = true;
         break;
       case 'lost': {
         const previous = this.state.kind === 'retrying' ? this.state.loss : null;
@@ -225,14 +219,6 @@ class Progress {
 
   recordCatalogState({ isStale }: { readonly isStale: boolean }): void {
     this.usedStaleCatalog = isStale;
-  }
-
-  allowPlanReuse(): void {
-    this.mayReusePlans = true;
-  }
-
-  requireReparse(): void {
-    this.mustReparse = true;
   }
 
   addInternalCommands(commands: InternalCommands | null): void {

@@ -5,7 +5,6 @@ import {
   isParserSetting,
   isRoleSetting,
   type LatestCatalogLookup,
-  mayChangeSetting,
   type SessionEffect,
   type Statement,
   type StatementCacheEntry,
@@ -143,6 +142,12 @@ export function recordEffectsOnConnection(
   }
   for (const { reason } of statements) if (reason.code === 'ddl') statementCache.recordChange('name-resolution');
 }
+
+/** Returns true if the effect may set or reset a setting whose name matches. */
+const mayChangeSetting = (effect: SessionEffect, matches: (name: string) => boolean): boolean =>
+  effect.kind === 'reset-all' ||
+  ((effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config') &&
+    (effect.name === null || matches(effect.name)));
 
 /** Returns true if names in SQL may resolve to other objects after this effect. */
 export const changesNameResolution = (effect: SessionEffect): boolean =>

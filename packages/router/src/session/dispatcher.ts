@@ -24,7 +24,6 @@ import {
 import { SearchPathTracker } from '../state/search-path.ts';
 import type { SessionAuditor } from './auditor.ts';
 import { SessionCheckout } from './checkout.ts';
-import { runCursorCommand } from './cursor-buffering.ts';
 import { BackendKeepalive } from './keepalive.ts';
 import { runLocalCommands } from './local-commands.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
@@ -119,8 +118,6 @@ export class RequestDispatcher {
     if (progress.sentMessageCount === 0) {
       state.settings.preserveLoginDefaults(backends.user.defaults.overrides);
       reclassifyRequest(request, classifier, this.#searchPath.getPath(request, state, previous !== undefined));
-      if (state.mustReparse(performance.now()) || state.settings.receivesLogMessages) progress.requireReparse();
-      if (state.settings.hasForcedPlanMode) progress.allowPlanReuse();
     }
 
     // 3. Whatever was lost with a server is recovered first.
@@ -152,9 +149,6 @@ export class RequestDispatcher {
         return this.#respondLocally(request);
       case 'local':
         runLocalCommands(this.#components, request, route.commands);
-        return 'dispatched';
-      case 'cursor':
-        runCursorCommand(this.#components, request, route.command);
         return 'dispatched';
       case 'disk-full':
         responder.fail(request, diskFullError(route.member));
@@ -194,7 +188,6 @@ export class RequestDispatcher {
       status: this.#sender.predictedStatus,
       transactionServerRole: this.#transactionConnection?.role ?? null,
       hasDedicatedBackend: backends.user.connectionSharing === 'dedicated' || context.options.poolMode === 'session',
-      avoidsTemporaryObjects: this.#avoidsTemporaryObjects(request),
       namesMissingObjects: unresolvedNames.length > 0 && !catalog.isStale && catalog.areKnownMissing(unresolvedNames),
       clusterMode: getStandbyClusterSource(topology) === null ? 'read-write' : 'standby',
       fullPrimary: topology.isFull && topology.primary.kind === 'open' ? topology.primary.server.id : null,
@@ -230,14 +223,6 @@ export class RequestDispatcher {
       return null;
     const waitMs = mayLoseSnapshot ? SNAPSHOT_CATALOG_WAIT_MS : catalog.getReadWaitMs(context.options.freshWaitMs);
     return waitMs > 0 ? catalog.waitForLoad(waitMs) : null;
-  }
-
-  #avoidsTemporaryObjects({ complete, texts }: ClientRequest): boolean {
-    const { state, classifier, catalog } = this.#components;
-    const names = state.pins.namesVisibleToReads;
-    const { snapshot } = catalog.lookup;
-    if (names === null || snapshot === null || !complete) return false;
-    return texts.every(text => classifier.avoidsTemporaryObjects(text, names, snapshot.index));
   }
 
   #respondLocally(request: ClientRequest): DispatchResult {

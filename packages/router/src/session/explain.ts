@@ -95,7 +95,6 @@ export async function explainRoute(
         : { destination: 'primary', servers: [primary], reason: route.reason, parsed };
     case 'router':
     case 'local':
-    case 'cursor':
       return { destination: 'router', servers: [], reason: getDestinationReason(request), parsed };
     case 'await':
     case 'delay':

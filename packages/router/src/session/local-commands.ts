@@ -44,7 +44,6 @@ function applyCommand(
     transaction.recordUnnamedPortal('finished');
     transaction.connection?.statementCache.invalidateUnnamedPortal();
   }
-  if (command === 'DISCARD ALL' || command === 'CLOSE CURSOR ALL') state.cursors.clear();
   if (command !== 'DISCARD ALL' && command !== 'RESET') return [];
   state.routerSettingScopes.applyStatements(request.statements, false, false);
   backends.disownLeftovers('lastSession');

@@ -23,7 +23,6 @@ import {
   isCommit,
   isOnlySetOrShow,
   onlyFetchesFromPortals,
-  runsUserCode,
 } from '../requests/client-request.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
 import { getAttemptedSessionEffects, getCommittedDiscardEffects } from '../state/applied-effects.ts';
@@ -84,8 +83,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   onNotification(): 'forwardNotification' | 'deferNotification' {
     const { context, state } = this.#components;
     context.freshness.recordPrimaryRead(state.consistencyState);
-    // A listener that has moved to another primary must not get a notification while it may have missed an earlier one.
-    return state.status === 'I' && !state.loss?.wasListening ? 'forwardNotification' : 'deferNotification';
+    return state.status === 'I' ? 'forwardNotification' : 'deferNotification';
   }
 
   onResponseComplete(entry: InFlightRequest, status: TransactionStatus): void {
@@ -131,7 +129,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
     sideEffects: SideEffectLevel,
   ): void {
-    const { context, state, sendContext } = this.#components;
+    const { context, state } = this.#components;
     const { request } = entry;
     if (!entry.wasSuspended && !entry.failed && !onlyFetchesFromPortals(request))
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
@@ -139,10 +137,6 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#trackSequenceValues(entry);
     if (request.executedTexts.some(readsBackendPid)) entry.connection.pool?.recordBackendPidUse();
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary');
-    if (sideEffects !== 'nothing' || request.statements.some(runsUserCode)) {
-      state.recordPossibleDdl(performance.now());
-      sendContext.textCache.invalidateParseResults();
-    }
     if (state.applyPrimaryCompletion(entry, status, sideEffects))
       context.freshness.recordCommit(state.consistencyState);
     recordLeadingPrimaryRead(state, request);
@@ -165,7 +159,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): AttemptOutcome | null {
     const { state, snapshots } = this.#components;
     if (state.hasSnapshotOnReplica && !request.statements.some(isEndOfTransaction)) {
-      if (isErrorOfReadOnlyTransaction(cause) && state.cursors.findUsedBy(request).length === 0) return null;
+      if (isErrorOfReadOnlyTransaction(cause)) return null;
       // Hot standby lacks a feature, so a retry on a replica would fail too.
       if (['0A000', '25006', '55000'].includes(cause.code)) snapshots.recordNeedForPrimary();
     }

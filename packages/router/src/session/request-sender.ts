@@ -38,7 +38,6 @@ import { describeRequestForCheckout } from '../state/checkout-facts.ts';
 import { createInFlightRequest } from '../state/in-flight-request.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
 import { createPendingCommit, requestCommitId, requestTransactionIdIfNeeded } from './commit-tracking.ts';
-import { CursorBuffering } from './cursor-buffering.ts';
 import { makeWayForDatabaseCommands } from './database-commands.ts';
 import { noticeStatisticsOfOneServer } from './statistics-notice.ts';
 import { getSetTransactionBeforeFirstQuery, takeSkippedSnapshot } from './transaction-modes.ts';
@@ -71,7 +70,6 @@ export class RequestSender {
   readonly #components: Components;
   readonly #waiter: RequestWaiter;
   readonly #recovery: SessionRecovery;
-  readonly #cursors: CursorBuffering;
   readonly #preamble: SessionPreamble;
   readonly speculation: SessionSpeculation;
 
@@ -81,7 +79,6 @@ export class RequestSender {
     this.#waiter = waiter;
     this.#recovery = recovery;
     this.speculation = new SessionSpeculation(components);
-    this.#cursors = new CursorBuffering(components, waiter);
   }
 
   /** The transaction status after all in-flight requests, if they succeed. */
@@ -103,7 +100,6 @@ export class RequestSender {
     const { pendingRead } = this.speculation;
     if (pendingRead !== null && pendingRead !== speculativeRead) return 'blocked';
     const newRead = pendingRead === null ? speculativeRead : null;
-    if (this.#cursors.intercept(request, connection, reason) !== null) return 'blocked';
     const { transaction } = state;
     if (transaction !== null && state.needsReplay && !this.#preamble.isAllowed(request, connection))
       return newRead
@@ -141,9 +137,6 @@ export class RequestSender {
     if (newRead !== null) this.speculation.beforeSend(newRead, connection);
     if (mustBegin) this.#openTransaction(request, connection);
     else if (inFlight.size === 0 && !isStandalone) takeSkippedSnapshot(request, state, connection);
-
-    // An earlier request may yet fail the transaction, and only the backend knows which Parse it then rejects.
-    if (statusBefore !== 'I' && inFlight.size > 0) request.progress.requireReparse();
 
     const commit = createPendingCommit(this.#components, request, connection, statusBefore);
     if (commit !== null) requestAddressAndServerRunId(connection);

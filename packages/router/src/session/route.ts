@@ -34,7 +34,6 @@ import {
   mayUseTransactionTime,
 } from '../requests/leading-requests.ts';
 import { describeOpenPortals, mayFetchFromPortalLater } from '../requests/portals.ts';
-import { type CursorCommand, findBufferableCursor, findCursorCommand } from '../state/cursor-commands.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
 import { findLocalCommands, type LocalCommand } from '../state/local-commands.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
@@ -54,8 +53,6 @@ export type Route =
   | { readonly kind: 'router' }
   /** The router runs commands that concern only the state that it keeps for the session. */
   | { readonly kind: 'local'; readonly commands: readonly LocalCommand[] }
-  /** The router answers from a cursor whose rows it holds. */
-  | { readonly kind: 'cursor'; readonly command: CursorCommand }
   /** Send to the replica on which the transaction is open. */
   | { readonly kind: 'transaction-replica' }
   /** Move the transaction from its replica to the primary. */
@@ -77,8 +74,6 @@ export interface RouteContext {
   readonly transactionServerRole: 'primary' | 'replica' | null;
   /** True if the session keeps one backend until it ends: in pool mode `session`, or because of a login trigger. */
   readonly hasDedicatedBackend: boolean;
-  /** True if the session has temporary objects, but the request cannot observe them or any other pin. */
-  readonly avoidsTemporaryObjects: boolean;
   /** True if the request names functions or relations that the current catalog is known to lack. */
   readonly namesMissingObjects: boolean;
   /** Whether the cluster accepts writes, or is a standby of another cluster. */
@@ -102,7 +97,6 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
   status: 'I',
   transactionServerRole: null,
   hasDedicatedBackend: false,
-  avoidsTemporaryObjects: false,
   namesMissingObjects: false,
   clusterMode: 'read-write',
   fullPrimary: null,
@@ -131,11 +125,6 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
     return { kind: hasInFlight ? 'await' : 'router' };
   const commands = findLocalCommands(request, state, context.hasDedicatedBackend);
   if (commands !== null) return hasInFlight ? { kind: 'await' } : { kind: 'local', commands };
-  if (state.cursors.findUsedBy(request).length > 0) {
-    if (hasInFlight) return { kind: 'await' };
-    const cursorCommand = findCursorCommand(request, state);
-    if (cursorCommand !== null) return { kind: 'cursor', command: cursorCommand };
-  }
   const route =
     status === 'I' ? routeOutsideTransaction(request, state, context) : routeInTransaction(request, state, context);
   const { fullPrimary } = context;
@@ -159,8 +148,7 @@ function routeOutsideTransaction(request: ClientRequest, state: SessionState, co
     (!behavesAsReadCommitted(state.isolation) || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
   )
     return { kind: 'primary', reason: routeReason('incomplete-request') };
-  if (request.destination === 'replica' || findBufferableCursor(request, state) !== null)
-    return routeRead(request, state, context);
+  if (request.destination === 'replica') return routeRead(request, state, context);
   const { clusterMode } = context;
   // A standby cluster has no writable primary, so run SET and SHOW on any replica. The router reads the new values back
   // and applies them to other servers.
@@ -188,12 +176,11 @@ function findReasonToUsePrimary(
 ): RouteReason | null {
   if (request.progress.primaryReason !== null) return request.progress.primaryReason;
   if (state.routerSettings.route === 'primary') return routeReason('asked-for-primary');
-  if (state.cursors.findUsedBy(request).length > 0) return routeReason('cursor');
   // A standby cluster has no primary, so its replicas report the error.
   if (state.isolation === 'serializable' && context.clusterMode !== 'standby')
     return routeReason('serializable-default');
   if (!state.settings.canApplyOnReplica) return routeReason('settings-refused');
-  if (state.pins.requiresReadsOnPrimary && !context.avoidsTemporaryObjects) return routeReason('session-pinned');
+  if (state.pins.requiresReadsOnPrimary) return routeReason('session-pinned');
   return null;
 }
 

@@ -507,15 +507,6 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (backends.primary !== null && backends.primary.term < topology.term)
       this.#abandonOldPrimary(backends.primary, new Error('the primary has changed'));
     this.#unlistedReplica.onTopology();
-    this.#lossHandler.listenerHandover.onTopology();
-  }
-
-  get isListening(): boolean {
-    return this.#components.state.pins.isListening;
-  }
-
-  async receiveNotifications(xid: string): Promise<void> {
-    if (this.isListening && !this.isBusyOnPrimary) await this.#lossHandler.listenerHandover.receiveNotifications(xid);
   }
 
   onPrimaryDraining(): void {
@@ -585,8 +576,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * router settings. PostgreSQL settings are not considered.
    */
   get hasSessionState(): boolean {
-    const { status, pins, cursors, routerSettingScopes } = this.#components.state;
-    return status !== 'I' || pins.isPinned || cursors.size > 0 || !routerSettingScopes.hasInitialSettings;
+    const { status, pins, routerSettingScopes } = this.#components.state;
+    return status !== 'I' || pins.isPinned || !routerSettingScopes.hasInitialSettings;
   }
 
   get activity(): ClientActivity {
@@ -686,7 +677,6 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#socket.setTimeout(LINGER_MS, () => this.#socket.destroy());
     this.#components.backends.end(this.#components.state, this.#outcomeHandler.auditor.runningAudit);
     this.#components.context.replayGate.leave(this.#components.state);
-    this.#lossHandler.listenerHandover.end();
     this.#onEnd();
   }
 

@@ -24,9 +24,8 @@ import type { SessionAuditResult } from './pins.ts';
  * and it calls the functions behind PostgreSQL's views directly, once each.
  */
 export const buildSessionAuditQuery = (user: string, customNames: readonly string[]): string => `SELECT
-  ${hexEncodeSqlExpression(`pg_catalog.to_json(ARRAY(SELECT CASE WHEN (SELECT true FROM pg_catalog.pg_inherits WHERE inhrelid OPERATOR(pg_catalog.=) objid LIMIT 1) THEN '${CHILD_TABLE}'
-    ELSE (pg_catalog.pg_identify_object(classid, objid, 0)).name END FROM pg_catalog.pg_depend
-    WHERE refclassid OPERATOR(pg_catalog.=) ${PG_NAMESPACE_OID} AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema() LIMIT ${MAX_TEMPORARY_NAMES + 1}))`)},
+  EXISTS (SELECT FROM pg_catalog.pg_depend
+    WHERE refclassid OPERATOR(pg_catalog.=) ${PG_NAMESPACE_OID} AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()),
   EXISTS (SELECT FROM pg_catalog.pg_lock_status() WHERE locktype OPERATOR(pg_catalog.=) 'advisory' AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()),
   EXISTS (SELECT FROM pg_catalog.pg_cursor() WHERE is_holdable),
   pg_catalog.bool_or(from_sql),
@@ -51,12 +50,6 @@ const TRANSACTION_SETTINGS: ReadonlySet<string> = new Set([
   'transaction_deferrable',
 ]);
 
-/** A session with more temporary objects than this reads only on the primary. */
-const MAX_TEMPORARY_NAMES = 100;
-
-/** Replaces the name of a temporary table that has a parent. A read can reach such a table without naming it. */
-const CHILD_TABLE = '*';
-
 /** NamespaceRelationId in pg_namespace.h */
 const PG_NAMESPACE_OID = "'2615'";
 
@@ -66,9 +59,7 @@ export function parseSessionAuditRow(row: readonly (string | null)[] | undefined
   const [temporary, locks, cursors, sqlPrepared] = row;
   const [channels, settings, role, user, custom, roleOid] = row.slice(4, -1).map(decodeHexText);
   const pins: BackendPinReason[] = [];
-  // Functions and operators have no name here. PostgreSQL finds temporary ones only if they are schema-qualified.
-  const temporaryNames = JSON.parse(decodeHexText(temporary) ?? '[]') as (string | null)[];
-  if (temporaryNames.length > 0) pins.push('temporary objects');
+  if (temporary === 't') pins.push('temporary objects');
   if (locks === 't') pins.push('advisory locks');
   if (cursors === 't') pins.push('cursors with hold');
   if (sqlPrepared === 't') pins.push('statements prepared with SQL');
@@ -79,18 +70,12 @@ export function parseSessionAuditRow(row: readonly (string | null)[] | undefined
   if (roleOid && [...sessionSettings.keys()].some(isRoleSetting)) sessionSettings.set(ROLE_OID, roleOid);
   return {
     pins,
-    temporaryNames:
-      temporaryNames.length > MAX_TEMPORARY_NAMES || temporaryNames.includes(CHILD_TABLE)
-        ? null
-        : new Set(temporaryNames.map(name => unquote(name ?? ''))),
     channels: JSON.parse(channels ?? '[]') as string[],
     settings: sessionSettings,
     customSettings: toSettingsMap(parseSettingValues(custom), name => !(name in listedSettings)),
     hasPreparedStatements: row.at(-1) === 't',
   };
 }
-
-const unquote = (name: string): string => (name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name);
 
 type SettingValues = Readonly<Record<string, string | null>>;
 

@@ -44,7 +44,7 @@ export function describeRequestForCheckout(
   state: SessionState,
   allowsEarlierStatement: boolean,
 ): CheckoutRequest {
-  const { pins, cursors } = state;
+  const { pins } = state;
   const { texts, statements, effects } = request;
   const sideEffects = getSideEffectsOfCalledCode(request);
   return {
@@ -54,10 +54,7 @@ export function describeRequestForCheckout(
     runsUnknownSql: sideEffects === 'state' || sideEffects === 'unknown',
     readsSequenceState: effects.some(readsSequenceState),
     readsSettings: texts.some(readsSettings),
-    keepsConnection:
-      effects.some(pinsSessionToBackend) ||
-      statements.some(isTransactionControl) ||
-      cursors.findUsedBy(request).length > 0,
+    keepsConnection: effects.some(pinsSessionToBackend) || statements.some(isTransactionControl),
     mayChangeSearchPath: effects.some(changesNameResolution) || texts.some(hasSideEffects),
     setsSearchPath: effects.some(changesNameResolution),
     usesAmbiguousDeclarations: texts.some(({ parsed }) => parsed.usesAmbiguousDeclarations),

@@ -78,14 +78,10 @@ function toLocalCommand(
 }
 
 /**
- * DEALLOCATE and CLOSE take a snapshot (PlannedStmtRequiresSnapshot in pquery.c). Above READ COMMITTED, the first
+ * DEALLOCATE takes a snapshot (PlannedStmtRequiresSnapshot in pquery.c). Above READ COMMITTED, the first
  * snapshot determines what the whole transaction sees, and only a server can take it.
  */
-export const wouldFixSnapshot = ({
-  transaction,
-  transactionHasWritten,
-  isTransactionReadCommitted,
-}: SessionState): boolean =>
+const wouldFixSnapshot = ({ transaction, transactionHasWritten, isTransactionReadCommitted }: SessionState): boolean =>
   transaction !== null && !transaction.hasRunQuery && !transactionHasWritten && !isTransactionReadCommitted;
 
 /** The extended protocol qualifies only if it parses and executes the DEALLOCATE at once, as the unnamed statement. */
@@ -98,7 +94,7 @@ function dropsProtocolStatement({ kind, messages, statements }: ClientRequest): 
 const SINGLE_EXECUTION = /^(?:Q|C*P?D?(?:Bd?E)?C*[SH])$/;
 
 /** Returns true if the request runs at most one statement, once, and none of its messages can fail. */
-export function isSingleExecution(request: ClientRequest): boolean {
+function isSingleExecution(request: ClientRequest): boolean {
   const { complete, runsUnknownSql, kind, messages, texts } = request;
   if (!complete || runsUnknownSql) return false;
   // The router's own request that starts a replay is a Query without a text.

@@ -8,8 +8,6 @@ import type { SessionEffect } from '@understudy/core/sql';
 /** The session state that an audit found on a backend. */
 export interface SessionAuditResult {
   readonly pins: readonly BackendPinReason[];
-  /** The names of the temporary relations and types. Null if there are too many. */
-  readonly temporaryNames: ReadonlySet<string> | null;
   readonly channels: readonly string[];
   /**
    * The built-in and extension settings that were set in the session. Custom settings are in `customSettings`, because
@@ -53,7 +51,6 @@ export class BackendPins {
   #channels: ReadonlySet<string> = NO_CHANNELS;
   /** Channels that the session may have been listening on when the open transaction began. */
   #channelsAtTransactionStart: ReadonlySet<string> = NO_CHANNELS;
-  #temporaryNames: ReadonlySet<string> | null = null;
   /** True if the backend must be audited before another session may use it. */
   needsAudit = false;
 
@@ -96,8 +93,7 @@ export class BackendPins {
   }
 
   /** Replaces the assumed state with the result of an audit. */
-  applyAudit(audit: Pick<SessionAuditResult, 'pins' | 'channels' | 'temporaryNames'>): void {
-    this.#temporaryNames = audit.temporaryNames;
+  applyAudit(audit: Pick<SessionAuditResult, 'pins' | 'channels'>): void {
     for (const pin of this.#pins) if (!UNAUDITABLE_PINS.has(pin)) this.#pins.delete(pin);
     for (const pin of audit.pins) this.#pins.add(pin);
     this.#channels = audit.channels.length === 0 ? NO_CHANNELS : new Set(audit.channels);
@@ -147,16 +143,6 @@ export class BackendPins {
   get requiresReadsOnPrimary(): boolean {
     for (const pin of this.#pins) if (PINS_VISIBLE_TO_READS.has(pin)) return true;
     return false;
-  }
-
-  /**
-   * The names of the temporary relations and types, if they are known and are the only state that reads can observe.
-   * Otherwise null.
-   */
-  get namesVisibleToReads(): ReadonlySet<string> | null {
-    if (this.needsAudit || !this.#pins.has('temporary objects')) return null;
-    for (const pin of this.#pins) if (pin !== 'temporary objects' && PINS_VISIBLE_TO_READS.has(pin)) return null;
-    return this.#temporaryNames;
   }
 
   /**

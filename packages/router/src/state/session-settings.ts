@@ -93,11 +93,6 @@ export class SessionSettings {
     return /^(?:log|debug)/.test(this.getEffectiveValue('client_min_messages') ?? '');
   }
 
-  /** True if the user has chosen custom or generic plans, so that earlier runs of a statement do not decide that. */
-  get hasForcedPlanMode(): boolean {
-    return this.getEffectiveValue('plan_cache_mode')?.startsWith('force_') === true;
-  }
-
   /** False if a replica would refuse `current`, or the router's own queries once `current` is applied. */
   get canApplyOnReplica(): boolean {
     const isolation = this.#current.values.get('default_transaction_isolation');

@@ -30,7 +30,6 @@ import {
 } from '@understudy/core/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { PARSE_RESULT_TTL_MS } from '../backend/query-text-cache.ts';
 import {
   inFailedTransactionError,
   type RouterFailure,
@@ -52,7 +51,6 @@ import { isLimitedReadRequest, isPlainReadRequest } from '../requests/leading-re
 import { describeOpenPortals } from '../requests/portals.ts';
 import { analyzesQuery } from '../requests/prepare.ts';
 import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
-import { BufferedCursors } from './buffered-cursors.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import { createTransaction, type OpenTransaction, type RecordedRequest } from './open-transaction.ts';
 import { BackendPins } from './pins.ts';
@@ -92,7 +90,6 @@ const MAX_SETTING_REQUEST_BYTES = 16 * 1024;
 class State {
   readonly settings: SessionSettings;
   readonly pins: BackendPins = new BackendPins();
-  readonly cursors: BufferedCursors = new BufferedCursors();
   readonly sequenceHold: SequenceHold = new SequenceHold();
   /**
    * Names of the custom settings that the client has used. On a direct connection to PostgreSQL, these settings would
@@ -120,8 +117,6 @@ class State {
   transaction: OpenTransaction | null = null;
   /** True if the open transaction has left state on its replica connection that no other session may see. */
   #isReplicaConnectionDirty = false;
-  /** When the session last ran user code, which may have included DDL (monotonic clock). */
-  #lastPossibleDdlAtMs = Number.NEGATIVE_INFINITY;
   /** True if the open transaction has run a request that is classified as possibly writing. */
   transactionHasWritten = false;
   /** True if the open transaction has run a request that may have written although it is not classified as a write. */
@@ -164,18 +159,6 @@ class State {
     return (
       this.pins.needsAudit || this.#isReplicaConnectionDirty || (this.status === 'I' && this.settings.needsReadBack)
     );
-  }
-
-  recordPossibleDdl(nowMs: number): void {
-    this.#lastPossibleDdlAtMs = nowMs;
-  }
-
-  /**
-   * Returns true if cached parse results must not be used, because the session recently ran code that may have included
-   * DDL.
-   */
-  mustReparse(nowMs: number): boolean {
-    return nowMs - this.#lastPossibleDdlAtMs < PARSE_RESULT_TTL_MS;
   }
 
   /** Applies a request for which `isDeferredTransactionControl` is true. Returns its command tag. */
@@ -468,7 +451,6 @@ class State {
     this.routerSettingScopes.applyStatements(request.statements, failed, status !== 'I');
     const effects = getAppliedSessionEffects(inFlight);
     if (effects.length > 0) this.#applySettingEffects(request, effects);
-    this.cursors.applyEffects(inFlight, status);
     if (mayHaveRolledBack) {
       this.settings.markPossiblyRolledBack();
       this.#settingRequests = null;

@@ -153,7 +153,7 @@ function readsConnectionAddress({ parsed }: StatementCacheEntry): boolean {
  * unnamed portal, and the statement's result must be repeatable and not known to be large.
  */
 export function isShareableRead({ kind, messages, texts: [text], progress }: ClientRequest): boolean {
-  if (text === undefined || !text.parsed.isShareable || progress.mustReparse || progress.usedStaleCatalog) return false;
+  if (text === undefined || !text.parsed.isShareable || progress.usedStaleCatalog) return false;
   if (text.runStats.meanResponseBytes > MAX_SHARED_RESPONSE_BYTES / 2) return false;
   if (kind === 'query') return true;
   const { type: firstType, statement } = messages[0] as ClientMessage;

@@ -1,6 +1,6 @@
 // Holds back a router's other work on a new primary until the transactions that lost their locks with the old primary
-// have been replayed, and until the listeners of a switchover listen again. The gate only gives them a chance. Safety
-// rests on the check after each replay or LISTEN, because other routers and direct clients do not wait.
+// have been replayed. The gate only gives them a chance. Safety rests on the check after each replay, because other
+// routers and direct clients do not wait.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { LostServerRun } from '@understudy/core/routing';
@@ -124,7 +124,7 @@ export class ReplayGate {
   }
 
   #stopWaiting(reason: string): void {
-    const message = `new writes no longer wait for ${this.#sessions.size} replays or listeners: ${reason}`;
+    const message = `new writes no longer wait for ${this.#sessions.size} replays: ${reason}`;
     this.#onEvent({ kind: 'warning', message });
     this.#hasStoppedWaiting = true;
     this.#open();

@@ -2,7 +2,7 @@ import { CatalogGraph, CatalogIndex, CatalogSnapshot, LatestCatalogLookup, SqlCl
 import { frontend } from '@understudy/wire';
 import { describe, expect, it } from 'vitest';
 import { BackendStatementCache, type ClientPreparedStatement } from '../../src/backend/prepared-statements.ts';
-import { isWorthPreparing, PARSE_RESULT_TTL_MS, QueryTextCache } from '../../src/backend/query-text-cache.ts';
+import { isWorthPreparing, QueryTextCache } from '../../src/backend/query-text-cache.ts';
 import type { StatementDescription } from '../../src/backend/statement-description.ts';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
 import { recordStatementRunStats } from '../../src/lanes/lane-manager.ts';
@@ -126,7 +126,6 @@ const description = (resultColumnsKey: string, ...types: readonly number[]): Sta
   types.forEach((oid, i) => parameterTypes.writeInt32BE(oid, 2 + 4 * i));
   return { parameterTypes, resultColumnsKey };
 };
-const sent = (atMs = 0, nameResolutionKey = '') => ({ nameResolutionKey, catalogVersion: texts.catalogVersion, atMs });
 
 describe('QueryTextCache', () => {
   it('returns one entry for identical bytes', () => {
@@ -137,20 +136,20 @@ describe('QueryTextCache', () => {
 
   it('shares a statement between equal descriptions in the same scope', () => {
     const a = text('select $1 as alike');
-    const first = texts.recordParse(a, description('x', 25), '', sent());
-    expect(texts.recordParse(a, description('x', 25), '', sent(1))).toBe(first);
+    const first = texts.recordParse(a, description('x', 25), '', '');
+    expect(texts.recordParse(a, description('x', 25), '', '')).toBe(first);
     for (const other of [
-      texts.recordParse(a, description('y', 25), '', sent()),
-      texts.recordParse(a, description('x', 23), '', sent()),
-      texts.recordParse(a, description('x', 25), 'other', sent()),
+      texts.recordParse(a, description('y', 25), '', ''),
+      texts.recordParse(a, description('x', 23), '', ''),
+      texts.recordParse(a, description('x', 25), 'other', ''),
       texts.recordParse(a, description('x', 25), '', null),
     ])
       expect(other.backendStatementName).not.toBe(first.backendStatementName);
-    expect(texts.recordParse(a, description('x', 25), '', sent(2))).toBe(first);
+    expect(texts.recordParse(a, description('x', 25), '', '')).toBe(first);
   });
 
   it('prepares a statement again with its original parameter types', () => {
-    const statement = texts.recordParse(text('select $1 as typed'), description('x', 23), '', sent());
+    const statement = texts.recordParse(text('select $1 as typed'), description('x', 23), '', '');
     expect(frontend.readParse(statement.parseMessage)).toEqual({
       name: statement.backendStatementName,
       text: 'select $1 as typed',
@@ -158,26 +157,9 @@ describe('QueryTextCache', () => {
     });
   });
 
-  it('reuses a recent parse result until it expires or the schema changes', () => {
-    const a = text('select 1 as read');
-    expect(texts.findRecentParse(a, '', 0)).toBe(null);
-    const statement = texts.recordParse(a, description('x'), '', sent(1000));
-    expect([
-      texts.findRecentParse(a, '', 1000 + PARSE_RESULT_TTL_MS - 1),
-      texts.findRecentParse(a, 'another tenant', 1000),
-    ]).toEqual([statement, null]);
-    expect(texts.findRecentParse(a, '', 1000 + PARSE_RESULT_TTL_MS)).toBe(null);
-    const before = sent(2000);
-    texts.invalidateParseResults();
-    expect(texts.findRecentParse(a, '', 1000)).toBe(null);
-    // The Parse was sent before the change and completed after it.
-    texts.recordParse(a, description('x'), '', before);
-    expect(texts.findRecentParse(a, '', 2000)).toBe(null);
-  });
-
   it('limits the number of statements per text', () => {
     const a = text('select 1 as shifting');
-    for (let i = 0; i < 100; i++) texts.recordParse(a, description(String(i)), '', sent(0, `tenant ${i}`));
+    for (let i = 0; i < 100; i++) texts.recordParse(a, description(String(i)), '', `tenant ${i}`);
     expect(a.statements.length).toBeLessThan(10);
     expect(a.parseResults.size).toBeLessThan(70);
   });

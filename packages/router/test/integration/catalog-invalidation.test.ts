@@ -1,3 +1,4 @@
+import { randomUUID } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { CatalogIndex, PREPARE_CATALOG_POLLS_SQL, readCatalogChanges } from '@understudy/core/sql';
 import type pg from 'pg';
@@ -152,15 +153,15 @@ test.each([
     "CREATE FUNCTION word(int) RETURNS text STABLE LANGUAGE sql AS $$ SELECT 'new' $$",
     'new',
   ],
-])('a frequently repeated query is parsed again after %s', async (_, text, change, expected) => {
-  const config = { options: '-c search_path=other,public -c plan_cache_mode=force_generic_plan' };
+])('a frequently prepared query is parsed again after %s', async (_, text, change, expected) => {
+  const config = { options: '-c search_path=other,public' };
   // A different role uses a different pool.
   const [c, migrator] = [
     await connectClient(fixture, config),
     await connectClient(fixture, { ...config, user: 'migrator', password: 'secret' }),
   ];
   const runQuery = async (): Promise<unknown> => {
-    const query = { text: `/* understudy:primary */ ${text}`, rowMode: 'array' as const, queryMode: 'extended' };
+    const query = { text: `/* understudy:primary */ ${text}`, rowMode: 'array' as const, name: randomUUID() };
     return (await c.query(query)).rows[0]?.[0];
   };
   // The router shares no prepared statements while its catalog is stale.
@@ -193,12 +194,12 @@ test('a view that replaces a table without the router seeing it is classified by
   await eventually(async () => (await read()).startsWith('2 from n1'), 'the primary answers');
 });
 
-test('a frequently repeated query is parsed again after a configuration reload changes the time zone', async () => {
+test('a frequently prepared query is parsed again after a configuration reload changes the time zone', async () => {
   await sql(fixture.primary, 'CREATE TABLE events (at timestamptz, i int)');
-  const c = await connectClient(fixture, { options: '-c plan_cache_mode=force_generic_plan' });
+  const c = await connectClient(fixture);
+  const text = "INSERT INTO events VALUES ('2020-01-01', $1) RETURNING at::time = '00:00' AS local";
   const isLocal = async (): Promise<boolean> =>
-    (await c.query("INSERT INTO events VALUES ('2020-01-01', $1) RETURNING at::time = '00:00' AS local", [1])).rows[0]
-      .local;
+    (await c.query({ name: randomUUID(), text, values: [1] })).rows[0].local;
   // The router shares no prepared statements while its catalog is stale.
   await eventually(
     async () => (await c.query('TABLE events')) && (await lastRoute(c)).startsWith('n2'),
@@ -210,7 +211,6 @@ test('a frequently repeated query is parsed again after a configuration reload c
   const offset = async (): Promise<unknown> =>
     (await c.query("INSERT INTO events VALUES (now()) RETURNING to_char(at, 'OF') AS o")).rows[0].o;
   await eventually(async () => (await offset()) === '+05:45', 'the server has reloaded its configuration');
-  // After a pause the query is parsed once anyway, so a stale cached statement would only show in the following runs.
   await eventually(
     async () => (await isLocal()) && (await isLocal()) && (await isLocal()),
     'the constant is read in the new zone',

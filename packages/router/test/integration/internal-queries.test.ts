@@ -89,11 +89,7 @@ test("an internal connection ignores the users' timeouts and transaction default
   expect(await monitor.query(show)).toEqual([overrides]);
   // The values of the router's own database must not pass for the cluster's.
   await monitor.probePrimary();
-  expect(Object.keys(monitor.configuredSettings!.values).sort()).toEqual([
-    'client_min_messages',
-    'plan_cache_mode',
-    'search_path',
-  ]);
+  expect(Object.keys(monitor.configuredSettings!.values).sort()).toEqual(['client_min_messages', 'search_path']);
   monitor.end();
 });
 

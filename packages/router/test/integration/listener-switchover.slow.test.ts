@@ -1,10 +1,9 @@
 import { once } from 'node:events';
 import type pg from 'pg';
 import { expect, test } from 'vitest';
-import { failOverTo, waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { eventually } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
-import { fixture, n2, n3, useFailoverFixture } from './support/failover-fixture.ts';
+import { fixture, useFailoverFixture } from './support/failover-fixture.ts';
 
 useFailoverFixture();
 
@@ -33,58 +32,11 @@ function beginDrain(): void {
 const waitUntilDrained = (): Promise<unknown> =>
   eventually(async () => fixture.proxy.busyOnPrimaryCount === 0, 'the primary is drained');
 
-async function shutDown(): Promise<void> {
-  await waitForReplicaCatchUp(fixture);
-  await fixture.primary.server.stop(60_000);
-}
-
-test('a listener stays connected in a switchover, and receives the notifications of both primaries', async () => {
-  // The promotion advances a sequence that has been used, which takes a transaction ID.
-  await sql(fixture.primary, 'INSERT INTO post DEFAULT VALUES');
-  const [{ client, received }, sender] = [await listen(), await connectClient(fixture)];
-  await sender.query(`begin; ${notify('old')}`);
-  beginDrain();
-  await sender.query('commit');
-  const held = sender.query(notify('held'));
-  const heldForListener = client.query("/* understudy:primary */ select current_setting('geqo_effort') as effort");
-  await waitUntilDrained();
-  expect(received).toEqual(['old']);
-  await shutDown();
-  expect(await failOverTo(fixture, n2, n3)).toMatchObject({ switchoverXidCount: 1 });
-  await held;
-  expect((await heldForListener).rows).toEqual([{ effort: '7' }]);
-  await eventually(async () => received.length > 1, 'the second notification arrives');
-  expect(received).toEqual(['old', 'held']);
-  // The next loss is no switchover.
-  const closed = once(client, 'error');
-  await n2.server.stop(60_000);
-  expect(await closed).toMatchObject(CLOSED);
-});
-
-test.each(['before it opens', 'after it has opened'])(
-  'a listener is closed if a direct client notifies on the new primary %s',
-  async when => {
-    const closed = once((await listen()).client, 'error');
-    beginDrain();
-    await waitUntilDrained();
-    await shutDown();
-    const send = (): Promise<unknown> => sql(n2, notify('missed'));
-    await (when === 'before it opens'
-      ? failOverTo(fixture, n2, n3, send)
-      : failOverTo(fixture, n2, n3, undefined, send));
-    expect(await closed).toMatchObject(CLOSED);
-  },
-);
-
-test('a listener is closed if a direct client notifies on the old primary after the last delivery', async () => {
+test('G6: a listener is closed when the drained primary shuts down', async () => {
   const closed = once((await listen()).client, 'error');
   beginDrain();
   await waitUntilDrained();
-  const pollers = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE query LIKE '%backend_xmin%'";
-  await sql(fixture.primary, `${pollers} AND pid <> pg_backend_pid()`);
-  await sql(fixture.primary, notify('unconfirmed'));
-  await shutDown();
-  await failOverTo(fixture, n2, n3);
+  await fixture.primary.server.stop(60_000);
   expect(await closed).toMatchObject(CLOSED);
 });
 

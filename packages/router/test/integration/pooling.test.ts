@@ -310,15 +310,10 @@ describe('backends shared by sessions', () => {
       await expect(repeat()).rejects.toThrow('division by zero');
     });
 
-    test.each([
-      ['auto', 0],
-      ['force_custom_plan', 1],
-    ])('that are unnamed leave, with the plan cache mode %s, %i on the server', async (mode, count) => {
-      const c = await connectClient(fixture, { options: `-c plan_cache_mode=${mode}` });
-      const text = onPrimary(`SELECT count(*)::int AS ${mode} FROM pg_prepared_statements WHERE statement LIKE $1`);
-      const countCopies = (): Promise<unknown> => queryValue(c, text, [`%AS ${mode}%`]);
-      for (let i = 0; i < 10; i++) await countCopies();
-      await eventually(async () => (await countCopies()) === count, 'the number of statements');
+    test('that are unnamed leave nothing on the server', async () => {
+      const c = await connectClient(fixture);
+      const text = onPrimary('SELECT count(*)::int AS copies FROM pg_prepared_statements WHERE statement LIKE $1');
+      for (let i = 0; i < 10; i++) expect(await queryValue(c, text, ['%AS copies%'])).toBe(0);
     });
 
     test('survive a change to the table that they read', async () => {

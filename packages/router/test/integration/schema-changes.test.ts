@@ -52,17 +52,8 @@ describe('statements whose schema changes while they are in use', () => {
     return seen;
   }
 
-  // With a forced mode, the router also shares unnamed statements.
-  describe.each([
-    ['through the router', 'force_custom_plan'],
-    ['directly on the server', 'force_custom_plan'],
-    ['directly on the server', 'auto'],
-  ])('changed %s, with the plan cache mode %s', (where, mode) => {
-    test.each(Object.entries(SCHEMA_CHANGE_SCENARIOS))('%s', async (_name, { setup, steps: ownSteps }) => {
-      const steps: ScenarioStep[] = [
-        { kind: 'send', messages: [frontend.encodeQuery(`SET plan_cache_mode = ${mode}`)] },
-        ...ownSteps,
-      ];
+  describe.each(['through the router', 'directly on the server'])('changed %s', where => {
+    test.each(Object.entries(SCHEMA_CHANGE_SCENARIOS))('%s', async (_name, { setup, steps }) => {
       await migrator.query(setup);
       const direct = await runScenario(fixture.primary.spec.settings.port, steps, text => sql(fixture.primary, text));
       await migrator.query(setup);

@@ -152,12 +152,6 @@ table('outside a transaction', {}, [
   ['so does a transaction mode', "SELECT set_config('transaction_read_only', 'off', false)", {}, primary('')],
   ['so does a serializable default', 'SET default_transaction_isolation = serializable', {}, primary('')],
   ['so does the CLOSE of one cursor', 'CLOSE c', {}, primary('')],
-  [
-    'a read that avoids the temporary tables may use a replica',
-    READ,
-    { before: ['CREATE TEMP TABLE t ()'], context: { avoidsTemporaryObjects: true } },
-    STRONG_READ,
-  ],
   ['a read that a replica refused needs the primary', READ, { request: refused }, primary('refused it: n2')],
   ['a session may ask for the primary', READ, { before: ["SET understudy.route = 'primary'"] }, primary('primary')],
   [

@@ -26,14 +26,14 @@ describe('BackendPins', () => {
   it('an audit overrides the pins that it can detect', () => {
     const pins = pinsAfter('create temp table t (i int)', 'select pg_advisory_lock(1)', "load 'x'", 'listen a');
     expect([pins.isPinned, pins.needsAudit]).toEqual([true, true]);
-    pins.applyAudit({ pins: ['advisory locks'], channels: ['b'], temporaryNames: null });
+    pins.applyAudit({ pins: ['advisory locks'], channels: ['b'] });
     expect([pins.isPinned, pins.needsAudit, [...pins.channels]]).toEqual([true, false, ['b']]);
     expect(pins.takeLostPins()).toEqual(['loaded libraries', 'advisory locks']);
   });
 
   it('a statement that may release a pin requires an audit', () => {
     const pins = pinsAfter('select pg_advisory_lock(1)');
-    pins.applyAudit({ pins: ['advisory locks'], channels: [], temporaryNames: null });
+    pins.applyAudit({ pins: ['advisory locks'], channels: [] });
     for (const effect of requestFromSql('select pg_advisory_unlock(1)').effects) pins.applyEffect(effect);
     expect(pins.needsAudit).toBe(true);
   });

@@ -622,7 +622,6 @@ export class Agent {
       openLsn: server.kind === 'primary' ? this.#localState.confirmedBarrierLsn : null,
       xidBoundary: server.kind === 'primary' ? this.#localState.xidBoundary : null,
       firstOpenXid: server.kind === 'primary' ? this.#localState.firstOpenXid : null,
-      promotionXidCount: server.kind === 'primary' ? this.#localState.promotionXidCount : null,
       restart: server.kind === 'primary' ? this.#localState.restart : null,
       ...(sourceReport === null ? {} : { source: sourceReport }),
       ...this.#transitionEvents.reportFields,

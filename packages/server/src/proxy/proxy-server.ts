@@ -186,10 +186,9 @@ export class ProxyServer {
 
   /**
    * Number of clients with a transaction or statement in progress on the primary. A switchover waits for these clients.
-   * The listeners that may still have notifications to receive count as one.
    */
   get busyOnPrimaryCount(): number {
-    let busy = this.#components?.router.notificationDrain.isPending ? 1 : 0;
+    let busy = 0;
     for (const session of this.#clients.sessions()) if (session.isBusyOnPrimary) busy += 1;
     return busy;
   }

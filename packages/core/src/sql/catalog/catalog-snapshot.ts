@@ -177,11 +177,6 @@ export class CatalogSnapshot implements CatalogLookup {
     return reach;
   }
 
-  /** See `FunctionSourceAnalysis.mayChangeCursors`. */
-  get mayChangeCursors(): boolean {
-    return this.#has(EffectFlag.changesCursors);
-  }
-
   get hasUnloggedTables(): boolean {
     return this.#graph.index.unloggedTables.size > 0;
   }

@@ -42,7 +42,6 @@ export const EffectFlag = {
   rewriteRule: 0x20000,
   /** See `TransitiveEffects.isUnrepeatable`. */
   unrepeatable: 0x40000,
-  changesCursors: 0x80000,
 } as const;
 
 export interface DirectEffects {
@@ -69,7 +68,7 @@ const effects = (primaryReason: string | null, sideEffects: SideEffectLevel = 'n
   flags: flags | FLAG_BY_SIDE_EFFECT[sideEffects] | (primaryReason === null ? 0 : EffectFlag.needsPrimary),
 });
 
-const UNREAD = EffectFlag.unreadSource | EffectFlag.sessionLocks | EffectFlag.changesCursors;
+const UNREAD = EffectFlag.unreadSource | EffectFlag.sessionLocks;
 const SESSION_LOCK_FUNCTIONS: readonly string[] = [
   'pg_advisory_lock',
   'pg_advisory_lock_shared',
@@ -182,7 +181,6 @@ function getSourceEffects(source: FunctionSourceAnalysis): DirectEffects {
     source.identifiers.has('tablesample') ||
     UNREPEATABLE_BUILTINS.some(name => calledNames.has(name));
   const flags =
-    (source.mayChangeCursors ? EffectFlag.changesCursors : 0) |
     (isUnrepeatable ? EffectFlag.unrepeatable : 0) |
     (mayTakeSessionLocks ? EffectFlag.sessionLocks : 0) |
     (source.dependsOnTime || source.hasTimeLiteral ? EffectFlag.dependsOnTime : 0) |

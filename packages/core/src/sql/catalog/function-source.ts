@@ -13,7 +13,6 @@ import { getBuiltinCategory, getLocalRelationScope, isCommandIdColumn } from '..
 import { isParserSetting, isRoleSetting } from '../builtins/parser-settings.ts';
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
 import { CURRENT_TIME_FUNCTIONS, isTimeDependentFunction } from '../builtins/time-functions.ts';
-import { OUTPUT_SETTINGS } from '../statement/cursor-use.ts';
 import { normalizeSettingName, parseBooleanSetting } from '../statement/set-statement.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
@@ -80,8 +79,6 @@ export interface FunctionSourceAnalysis {
   readonly declaredNames: ReadonlySet<string>;
   /** The value of the function's clause `SET search_path`, or null if it has none. */
   readonly searchPath: string | null;
-  /** True if the function may close all cursors, or change a setting that determines the text of their rows. */
-  readonly mayChangeCursors: boolean;
 }
 
 /** The language matters because `SELECT … INTO` assigns a variable in PL/pgSQL but creates a table in SQL. */
@@ -186,7 +183,6 @@ export function analyzeFunctionSource(
     operators,
     searchPath: settings.find(each => each.startsWith('search_path='))?.replace('search_path=', '') ?? null,
     typedCalls: findTypedCalls(tokens),
-    mayChangeCursors: analyzer.mayChangeCursors || sideEffects === 'unknown',
     customSettingNames: analyzer.customSettingNames,
     resetSettingNames: analyzer.resetSettingNames,
   };
@@ -224,7 +220,6 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   hasTimeLiteral = false;
   changesParseContext = false;
   mayCacheUnshareablePlans = false;
-  mayChangeCursors = false;
   readonly declaredNames: Set<string> = new Set();
   #inDeclareSection = false;
   #usesExecute = false;
@@ -276,7 +271,6 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   }
 
   #recordLocalSet(name: string | null): void {
-    this.mayChangeCursors ||= name === null || OUTPUT_SETTINGS.includes(name);
     this.changesParseContext ||= name === null || isParserSetting(name);
     this.mayCacheUnshareablePlans ||= name !== null && isRoleSetting(name);
     if (name === 'seed') this.#recordSessionSet(name);
@@ -329,7 +323,6 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   #analyzeAndMergeFragment(fragment: SourceAnalyzer): void {
     fragment.run();
     this.mayRunDdl ||= fragment.mayRunDdl;
-    this.mayChangeCursors ||= fragment.mayChangeCursors;
     this.mayCacheUnshareablePlans ||= fragment.mayCacheUnshareablePlans || fragment.changesParseContext;
     this.sideEffects = maxSideEffectLevel(this.sideEffects, fragment.sideEffects);
     for (const names of [
@@ -368,7 +361,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     const scope = getLocalRelationScope(null, text);
     if (scope !== null || isCommandIdColumn(text)) this.#requirePrimary(text);
     // A built-in rewrite rule turns an UPDATE of pg_settings into a SET.
-    if (text === 'pg_settings' && this.identifiers.has('update')) this.#recordCursorChange('state', 'UPDATE');
+    if (text === 'pg_settings' && this.identifiers.has('update')) this.#recordSideEffect('state', 'UPDATE');
     if (text === 'pg_temp') this.#recordSideEffect('state', 'pg_temp');
     if (kind === 'word' && this.#language !== 'fragment' && !this.#isToken(at - 1, '.')) this.#visitKeyword(text, at);
   }
@@ -396,11 +389,6 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   #recordSideEffect(level: SideEffectLevel, reason: string): void {
     this.#requirePrimary(reason);
     this.sideEffects = maxSideEffectLevel(this.sideEffects, level);
-  }
-
-  #recordCursorChange(level: SideEffectLevel, reason: string): void {
-    this.mayChangeCursors = true;
-    this.#recordSideEffect(level, reason);
   }
 
   #visitCall(name: string, at: number): void {
@@ -434,7 +422,6 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   }
 
   #recordSessionSet(name: string): void {
-    this.mayChangeCursors ||= OUTPUT_SETTINGS.includes(normalizeSettingName(name));
     // The random seed outlasts the transaction, and the router cannot read it back from the backend.
     this.#recordSideEffect(normalizeSettingName(name) === 'seed' ? 'unknown' : 'state', `sets ${name}`);
     if (name.includes('.')) this.customSettingNames.add(normalizeSettingName(name));
@@ -513,7 +500,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     if (SESSION_COMMANDS.has(word))
       return this.#recordSideEffect(word === 'reset' ? 'unknown' : 'state', word.toUpperCase());
     if (word === 'show' && isServerSpecificSetting(next)) return this.#requirePrimary('SHOW');
-    if (word === 'close' && next === 'all') return this.#recordCursorChange('state', 'CLOSE');
+    if (word === 'close' && next === 'all') return this.#recordSideEffect('state', 'CLOSE');
     if (word === 'do') return this.#recordSideEffect('unknown', 'DO');
     if (word === 'declare' && this.#declaresCursor(at + 2)) {
       // In PL/pgSQL, DECLARE only creates a cursor variable and does not open a cursor.
@@ -563,7 +550,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
       this.#hasSettingWordInString ??= this.#tokens.some(
         token => token.kind === 'string' && /\b(set|reset|set_config)\b/i.test(token.text),
       );
-      return this.#recordCursorChange(this.#hasSettingWordInString ? 'unknown' : 'state', 'EXECUTE');
+      return this.#recordSideEffect(this.#hasSettingWordInString ? 'unknown' : 'state', 'EXECUTE');
     }
     this.#requirePrimary('EXECUTE');
     this.mayUseAnyRelation = true;

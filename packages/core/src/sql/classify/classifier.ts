@@ -1,7 +1,6 @@
 // The entry point of SQL classification. The classifier computes a query's fingerprint (the normalized text without
 // literals) and looks the fingerprint up in a cache. Only on a cache miss is the fingerprint parsed and classified.
 
-import type { CatalogIndex } from '../catalog/catalog-index.ts';
 import {
   type CatalogLookup,
   EMPTY_CATALOG_LOOKUP,
@@ -19,9 +18,7 @@ import type { SqlParser } from '../syntax/parser.ts';
 import { decodeUtf8, toUtf8 } from '../syntax/utf8.ts';
 import { buildFallbackClassification, buildParsedQuery } from './build-parsed-query.ts';
 import type { ClassificationContext } from './classify-statement.ts';
-import { collectReferences, type StatementReferences } from './collect-references.ts';
 import { StatementCache, type StatementCacheEntry } from './statement-cache.ts';
-import { mayObserveTemporaryObjects } from './temporary-objects.ts';
 import { estimateUnparsedSideEffects, estimateUnscannableSideEffects } from './unparsed-text.ts';
 
 export interface SqlClassifierOptions {
@@ -47,8 +44,6 @@ export class SqlClassifier {
   readonly #context: ClassificationContext;
   readonly #cache: StatementCache;
   readonly #fingerprinter: Fingerprinter = new Fingerprinter();
-  /** Filled on demand, because only sessions with temporary objects need it. */
-  readonly #references = new WeakMap<StatementCacheEntry, StatementReferences>();
   /** The results of {@link forSearchPath} in the current generation. */
   readonly #entriesByPath = new Map<CatalogLookup, WeakMap<StatementCacheEntry, StatementCacheEntry>>();
   #catalogGeneration = 0;
@@ -127,25 +122,6 @@ export class SqlClassifier {
     if (parsed === null || mayChangeSearchPath({ parsed })) return general;
     if (parsed.destination === before.destination && parsed.sideEffects === before.sideEffects) return general;
     return { ...createCacheEntry(fingerprint, hash, parsed, this.#catalogGeneration), general };
-  }
-
-  /** Returns true for a plain read that cannot observe the temporary relations and types with these names. */
-  avoidsTemporaryObjects(statement: StatementCacheEntry, names: ReadonlySet<string>, index: CatalogIndex): boolean {
-    const { parsed, fingerprint } = statement;
-    if (parsed.destination !== 'replica' || parsed.statements.some(({ reason }) => reason.code !== 'read'))
-      return false;
-    let references = this.#references.get(statement);
-    if (references === undefined) {
-      try {
-        const tree = this.#parser.parse(decodeUtf8(fingerprint, 0, fingerprint.length));
-        if (tree === null) return false;
-        references = collectReferences({ stmts: tree.stmts });
-      } catch {
-        return false;
-      }
-      this.#references.set(statement, references);
-    }
-    return !mayObserveTemporaryObjects(references, names, index);
   }
 
   /**

@@ -670,22 +670,18 @@ function classifyDeclareCursor(fields: ParseNode, context: ClassificationContext
   const query = classifyStatement(fields['query'], context);
   const source = isReplicaReadReason(query.statement.reason) ? 'replica' : 'primary';
   const options = typeof fields['options'] === 'number' ? fields['options'] : 0;
-  const isForwardOnlyText = (options & (CURSOR_OPT_BINARY | CURSOR_OPT_NO_SCROLL)) === CURSOR_OPT_NO_SCROLL;
   const withHold = (options & CURSOR_OPT_HOLD) !== 0;
   const effect: SessionEffect = {
     kind: 'declare-cursor',
     name: getTextField(fields, 'portalname'),
     withHold,
     source,
-    ...(withHold && isForwardOnlyText && source === 'replica' && query.isMultiplexable && { isBufferable: true }),
   };
   const statement: Statement = { kind: 'session', reason: reason('cursor'), effect };
   return { ...query, statement, effects: [...query.effects, effect], isMultiplexable: false };
 }
 
 /** From src/include/nodes/parsenodes.h. */
-const CURSOR_OPT_BINARY = 0x01;
-const CURSOR_OPT_NO_SCROLL = 0x04;
 const CURSOR_OPT_HOLD = 0x20;
 
 function parseDiscardTarget(target: string): 'all' | 'plans' | 'sequences' | 'temp' {

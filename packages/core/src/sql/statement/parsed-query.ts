@@ -78,10 +78,6 @@ export type SessionEffect =
       readonly name: string;
       readonly withHold: boolean;
       readonly source: 'replica' | 'primary';
-      /**
-       * Set for NO SCROLL and WITH HOLD without BINARY, if a replica can run the query and it calls nothing volatile.
-       */
-      readonly isBufferable?: true;
     }
   | { readonly kind: 'fetch-cursor'; readonly name: string }
   /** `name` is null for CLOSE ALL. */

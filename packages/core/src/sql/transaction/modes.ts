@@ -124,7 +124,6 @@ export const ROUTING_SETTING_NAMES = [
   'transaction_timeout',
   'lock_timeout',
   'client_min_messages',
-  'plan_cache_mode',
   'search_path',
 ] as const;
 

@@ -441,9 +441,7 @@ export class ActionExecutor {
         server.setSynchronousNamesNoWait(toSynchronousStandbyNames(synchronousNames)),
       ]);
       localState.xidBoundary = xidBoundary;
-      const advance = await raceTimeout(advanced, ADVANCE_SEQUENCES_WAIT_MS);
-      localState.firstOpenXid = advance?.nextXid ?? null;
-      localState.promotionXidCount = advance?.xidCount ?? null;
+      localState.firstOpenXid = (await raceTimeout(advanced, ADVANCE_SEQUENCES_WAIT_MS)) ?? null;
     } catch (error) {
       await server.fence();
       await promotionMarker.remove();

@@ -189,7 +189,6 @@ export class LocalAgentStateTracker {
     this.#startupBarrier = null;
     this.xidBoundary = null;
     this.firstOpenXid = null;
-    this.promotionXidCount = null;
     this.#appliedSynchronousNames = null;
     this.#usableManagedSlotNames = null;
     this.#slots = [];
@@ -223,9 +222,6 @@ export class LocalAgentStateTracker {
 
   /** See `MemberReport.firstOpenXid`. */
   firstOpenXid: string | null = null;
-
-  /** See `MemberReport.promotionXidCount`. */
-  promotionXidCount: number | null = null;
 
   /** Returns the time since the last message from the current term's primary. */
   primarySilentMs(nowMs: number): number {

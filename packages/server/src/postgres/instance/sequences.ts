@@ -29,15 +29,7 @@ const ADVANCE_SQL = `SET synchronous_commit = off;
     LATERAL (SELECT pg_catalog.pg_sequence_last_value(seqrelid::pg_catalog.regclass) AS last, (2 * seqcache + ${SEQ_LOG_VALS}) * seqincrement AS most) s,
     LATERAL pg_catalog.generate_series(1, seqcache + ${SEQ_LOG_VALS})
   WHERE last IS NOT NULL AND NOT seqcycle
-    AND CASE WHEN seqincrement > 0 THEN last <= seqmax - most ELSE last >= seqmin - most END;
-  SELECT pg_catalog.pg_current_xact_id_if_assigned() AS xid`;
-
-/** The transaction IDs that advancing the sequences has used. */
-export interface SequenceAdvance {
-  /** The first transaction ID (xid8, in decimal) above those of this work. */
-  readonly nextXid: string;
-  readonly xidCount: number;
-}
+    AND CASE WHEN seqincrement > 0 THEN last <= seqmax - most ELSE last >= seqmin - most END`;
 
 /**
  * Makes the sequences of a new primary skip the values that the old primary may have handed out last. PostgreSQL itself
@@ -47,13 +39,14 @@ export interface SequenceAdvance {
  * interrupted transactions with the values obtained from the old primary, so the same value would be used twice.
  *
  * The connections are opened without waiting for `promotion`, so that the sequences can be advanced as soon as it
- * resolves. `timeoutMs` counts from then, because a promotion may take any time. Throws connection errors.
+ * resolves. `timeoutMs` counts from then, because a promotion may take any time. Returns the first transaction ID
+ * (xid8, in decimal) above those of this work, or null if it is unknown. Throws connection errors.
  */
 export async function advanceSequences(
   endpoint: Endpoint,
   promotion: Promise<unknown>,
   timeoutMs: number,
-): Promise<SequenceAdvance | null> {
+): Promise<string | null> {
   const timeout = new AbortController();
   promotion.then(
     () => setTimeout(() => timeout.abort(new Error(`the work took more than ${timeoutMs} ms`)), timeoutMs).unref(),
@@ -61,18 +54,16 @@ export async function advanceSequences(
   );
   const options = { timeoutMs: null, signal: timeout.signal };
   setMaxListeners(MAX_DATABASES + 1, timeout.signal);
-  let xidCount = 0;
   const advance = async (database: string | null): Promise<void> => {
     if (database === null) return;
     await withConnection({ ...endpoint, database }, options, async connection => {
       await promotion;
-      if ((await connection.query(ADVANCE_SQL)).at(-1)?.[0]?.['xid']) xidCount += 1;
+      await connection.query(ADVANCE_SQL);
     });
   };
   return await withConnection(endpoint, options, async connection => {
     const [databases = []] = await connection.query(DATABASES_SQL);
     await Promise.all([promotion, ...databases.map(({ name = null }) => advance(name))]);
-    const nextXid = (await connection.query(XID_BOUNDARY_SQL))[0]?.[0]?.['xid'];
-    return nextXid ? { nextXid, xidCount } : null;
+    return (await connection.query(XID_BOUNDARY_SQL))[0]?.[0]?.['xid'] ?? null;
   });
 }

@@ -62,7 +62,7 @@ import {
   stopReceivingWal,
 } from './replication.ts';
 import type { RunningServer } from './running-server.ts';
-import { advanceSequences, type SequenceAdvance } from './sequences.ts';
+import { advanceSequences } from './sequences.ts';
 import { advanceSlot, disconnectLogicalConsumers, dropSlot, ensureSlot, listSlots } from './slots.ts';
 import { walEndsWithShutdownCheckpoint } from './standby-source.ts';
 import { classifyStartFailure, FENCE_TIMEOUT_MS, prepareServerStart, type ServerStartRole } from './start.ts';
@@ -455,7 +455,7 @@ export class PostgresServer {
   /**
    * As soon as `promotion` resolves, advances the sequences past the values that the old primary may have handed out.
    */
-  async advanceSequences(promotion: Promise<unknown>, timeoutMs: number): Promise<SequenceAdvance | null> {
+  async advanceSequences(promotion: Promise<unknown>, timeoutMs: number): Promise<string | null> {
     return await advanceSequences(this.endpoint, promotion, timeoutMs);
   }
 
