@@ -6,7 +6,8 @@ const PACKAGES = {
   wire: [],
   router: ['core', 'wire'],
   client: ['core', 'wire', 'router'],
-  server: ['core', 'wire', 'router'],
+  proxy: ['core', 'wire', 'router'],
+  server: ['core', 'wire', 'router', 'proxy'],
   dashboard: ['core', 'server'],
 };
 
@@ -55,15 +56,15 @@ module.exports = {
     }),
     // The agent and the proxy are separate processes, which share state only through the store.
     forbid('agent-and-proxy-are-independent', '^packages/server/src/(agent|api|tour|telemetry)/', {
-      path: '^packages/server/src/proxy/',
+      path: '^packages/(server/src/)?proxy/',
     }),
     forbid('api-does-not-import-agent', '^packages/server/src/(api|tour|telemetry)/', {
       path: '^packages/server/src/agent/',
     }),
     forbid('postgres-does-not-import-store', '^packages/server/src/postgres/', { path: '^packages/server/src/store/' }),
     // A worker runs the whole proxy. The proxy's parts see only the state that workers share.
-    forbid('proxy-parts-do-not-import-the-server', '^packages/server/src/proxy/(auth|admin|topology)/', {
-      path: '^packages/server/src/proxy/(main|proxy-server|client|workers/(?!worker-context|shared-count))',
+    forbid('proxy-parts-do-not-import-the-server', '^packages/proxy/src/(auth|admin)/', {
+      path: '^packages/proxy/src/(proxy-server|client|workers/(?!worker-context|shared-count))',
     }),
   ],
   options: {

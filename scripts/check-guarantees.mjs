@@ -6,7 +6,7 @@ import { join } from 'node:path';
 
 /** The stages that start servers. Unit tests and the simulator do not count. */
 const FOLDERS = [
-  ...['client', 'router', 'server'].map(name => `packages/${name}/test/integration`),
+  ...['client', 'proxy', 'router', 'server'].map(name => `packages/${name}/test/integration`),
   ...['chaos', 'consistency', 'e2e', 'twin'].map(name => `test/${name}`),
 ];
 /** The closing parenthesis is that of `each` or `runIf`. */

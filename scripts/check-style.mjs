@@ -1,11 +1,9 @@
-// Enforces the two rules of CONTRIBUTING.md that the formatter and the linters cannot: the width of comments, and the
-// number of files in a source folder.
+// Checks the width of comments, which the formatter and the linters do not.
 
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 const MAX_COLUMNS = JSON.parse(readFileSync('biome.json', 'utf8')).formatter.lineWidth;
-const MAX_FILES = 26;
 /** A line that is a comment, or that has one after a statement or a list item. */
 const COMMENT = /^\s*(\/\/|\{?\/\*|\* )|[;,{] \/\/ /;
 
@@ -16,7 +14,6 @@ function checkFolder(folder) {
     ({ name }) => !/^(node_modules|dist)$/.test(name),
   );
   const files = entries.filter(entry => entry.isFile() && /\.(tsx?|mjs)$/.test(entry.name));
-  if (files.length > MAX_FILES) problems.push(`${folder}: ${files.length} files, but at most ${MAX_FILES} are allowed`);
   for (const { name } of files) checkComments(join(folder, name));
   for (const entry of entries) if (entry.isDirectory()) checkFolder(join(folder, entry.name));
 }

@@ -1,5 +1,5 @@
 // Bundles each program, which makes it start faster and use less memory (docs/internals/components.md). Only the
-// bundles are published. In a checkout, the compiled modules run when they are newer.
+// bundles are published.
 import { createHash } from 'node:crypto';
 import { copyFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';

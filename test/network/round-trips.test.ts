@@ -2,8 +2,8 @@
 
 import pg from 'pg';
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
-import { DEFAULT_PROXY_OPTIONS } from '../../packages/server/src/proxy/options.ts';
-import { ProxyServer } from '../../packages/server/src/proxy/proxy-server.ts';
+import { DEFAULT_PROXY_OPTIONS } from '@understudy/proxy/options';
+import { ProxyServer } from '@understudy/proxy';
 import { eventually, sql } from '../support/postgres-fixture.ts';
 import {
   ManualTopology,

@@ -5,8 +5,8 @@ import { DEFAULT_READ_POLICY, type RoutableServer, type Topology } from '@unders
 import type { RouterEvent, TopologySource } from '@understudy/router';
 import pg from 'pg';
 import { cloneServer } from '../../packages/server/src/postgres/index.ts';
-import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '../../packages/server/src/proxy/options.ts';
-import { ProxyServer } from '../../packages/server/src/proxy/proxy-server.ts';
+import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '@understudy/proxy/options';
+import { ProxyServer } from '@understudy/proxy';
 import {
   CREDENTIALS,
   copyTemplate,

@@ -32,7 +32,7 @@ export interface ResolvedClientConfig {
   /** pg's connection options, without host and port. */
   readonly pgOptions: pg.ClientConfig;
   readonly consistency: ConsistencyLevelName;
-  readonly strongSees: 'everybody' | 'this-router';
+  readonly strongScope: 'everybody' | 'this-router';
   readonly maxLagMs: number;
   readonly freshWaitMs: number;
   readonly onStale: ReadPolicy['onStale'];
@@ -52,7 +52,7 @@ export interface ResolvedClientConfig {
 const ROUTING_KEYS: ReadonlySet<string> = new Set<keyof RoutingConfig>([
   'servers',
   'consistency',
-  'strongSees',
+  'strongScope',
   'maxLagMs',
   'freshWaitMs',
   'onStale',
@@ -106,7 +106,7 @@ export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
       : toTopologySource(scheme, [...addresses, ...extraServers], pgOptions),
     pgOptions: pgOptions,
     consistency: getRoutingOption('consistency') ?? 'strong',
-    strongSees: getRoutingOption('strongSees') ?? 'everybody',
+    strongScope: getRoutingOption('strongScope') ?? 'everybody',
     maxLagMs: getRoutingOption('maxLagMs') ?? 1_000,
     freshWaitMs: getRoutingOption('freshWaitMs') ?? 20,
     onStale: getRoutingOption('onStale') ?? 'wait',

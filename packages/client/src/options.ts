@@ -21,7 +21,7 @@ export interface RoutingConfig {
    * is only guaranteed to see commits made through this process's router, which saves a query to the primary. Default
    * `everybody`.
    */
-  readonly strongSees?: 'everybody' | 'this-router';
+  readonly strongScope?: 'everybody' | 'this-router';
   /** Maximum replica lag for `bounded` reads. Default 1000. */
   readonly maxLagMs?: number;
   /**

@@ -44,7 +44,7 @@ export interface RouterOptions {
    * through this router (`this-router`). `this-router` needs fewer queries to the primary, but is correct only if all
    * writes go through this router.
    */
-  readonly strongSees: 'everybody' | 'this-router';
+  readonly strongScope: 'everybody' | 'this-router';
   /**
    * When the primary serves reads: `never`, as a `fallback` when no replica can, or as one of the load-balanced servers
    * (`share`).
@@ -131,7 +131,7 @@ export const DEFAULT_ROUTER_OPTIONS: Omit<RouterOptions, 'router'> = {
   maxLagMs: 1_000,
   freshWaitMs: 20,
   onStale: 'wait',
-  strongSees: 'everybody',
+  strongScope: 'everybody',
   readsOnPrimary: 'fallback',
   readsInTransactions: 'replicas',
   roleReplicas: {},

@@ -12,10 +12,9 @@ if (major < 20 || (major === 20 && minor < 19)) {
 
 // `import` of a built-in module evaluates all its lazy exports, which takes longer.
 const require = createRequire(import.meta.url);
-const { existsSync, statSync } = require('node:fs');
+const { existsSync } = require('node:fs');
 
-const main = new URL('../dist/cli/main.js', import.meta.url);
-const bundle = new URL('../dist/bundle/cli-main.js', import.meta.url);
+const bundle = fileURLToPath(new URL('../dist/bundle/cli-main.js', import.meta.url));
 const prepare = fileURLToPath(new URL('../../../scripts/prepare.mjs', import.meta.url));
 
 // The published package is already built, but a checkout may not be.
@@ -31,16 +30,4 @@ if (!existsSync(bundle)) {
 }
 
 process.exitCode = 1;
-await (await loadCommand()).main();
-
-/**
- * Prefers the bundle (see build.mjs), which starts faster, unless its inputs have been recompiled since it was built.
- */
-async function loadCommand() {
-  const bundledAtMs = statSync(bundle).mtimeMs;
-  const isStale = ['../../core', '../../wire', '..'].some(folder => {
-    const compiled = statSync(new URL(`${folder}/dist/.tsbuildinfo`, import.meta.url), { throwIfNoEntry: false });
-    return compiled !== undefined && compiled.mtimeMs > bundledAtMs;
-  });
-  return isStale && existsSync(main) ? await import(main.href) : require(fileURLToPath(bundle));
-}
+await require(bundle).main();

@@ -68,7 +68,7 @@ export class SharedRouter {
       connect: createPgConnector(config.pgOptions, this.#sockets, this.#roleSettings),
       connectTimeoutMs: config.pgOptions.connectionTimeoutMillis || CONNECT_TIMEOUT_MS,
       consistency: config.consistency,
-      strongSees: config.strongSees,
+      strongScope: config.strongScope,
       maxLagMs: config.maxLagMs,
       freshWaitMs: config.freshWaitMs,
       onStale: config.onStale,

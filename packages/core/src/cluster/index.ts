@@ -1,6 +1,6 @@
 // The types that all packages share: WAL positions, members, the cluster state, settings, errors and events.
 
-export * from './access/rules.ts';
+export * from './access-rules.ts';
 export * from './bytes.ts';
 export * from './cluster-settings.ts';
 export * from './did-you-mean.ts';
@@ -11,7 +11,7 @@ export * from './events.ts';
 export * from './extensions.ts';
 export * from './failover-config.ts';
 export * from './glossary.ts';
-export * from './history/failover-timing.ts';
+export * from './failover-timing.ts';
 export * from './lsn.ts';
 export * from './managed-roles.ts';
 export * from './member.ts';
@@ -27,7 +27,7 @@ export { deriveStateChangeEvents, type StateChangeCause } from './state-change-e
 export { parseJsonWithLsns, stringifyWithLsns } from './state-json.ts';
 export type * from './store.ts';
 export * from './timeline.ts';
-export * from './versions/software.ts';
+export * from './software.ts';
 export * from './wording/activity.ts';
 export * from './wording/event-list.ts';
 export * from './wording/plural.ts';

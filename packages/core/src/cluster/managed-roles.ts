@@ -7,6 +7,10 @@
 export const AGENT_ROLE = 'understudy_agent';
 /** The role that replicas use for streaming and for slot synchronization. */
 export const REPLICATION_ROLE = 'understudy_replication';
+/** The role of the routers' own queries. */
+export const ROUTER_ROLE = 'understudy_router';
+/** These roles always log in with SCRAM, whatever the access rules say. */
+export const OWN_ROLES: readonly string[] = [AGENT_ROLE, REPLICATION_ROLE, ROUTER_ROLE];
 
 /** The first major version of PostgreSQL that has transaction_timeout. Earlier ones reject the name. */
 export const TRANSACTION_TIMEOUT_VERSION = 17;

@@ -1,6 +1,6 @@
 // Cluster members: their IDs, their configuration, and the application_name under which they stream WAL.
 
-import type { Software } from './versions/software.ts';
+import type { Software } from './software.ts';
 
 /**
  * A member's name: a lower-case letter followed by letters and digits (n1, n2, … by default). It is limited to 16

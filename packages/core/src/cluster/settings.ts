@@ -30,7 +30,7 @@ export interface RoutingSettings {
    */
   readonly continuity: 'on' | 'commits' | 'off';
   /** Whether a `strong` read sees all commits, or only those made through the same router. */
-  readonly strongSees: 'everybody' | 'this-router';
+  readonly strongScope: 'everybody' | 'this-router';
   /** How old the data that a `bounded` read sees may be. */
   readonly maxLagMs: number;
   readonly readsOnPrimary: 'never' | 'fallback' | 'share';

@@ -9,7 +9,7 @@
 
 import { formatBytes } from './bytes.ts';
 import type { UnsavedEvent } from './events.ts';
-import { appendFailoverTiming } from './history/failover-timing.ts';
+import { appendFailoverTiming } from './failover-timing.ts';
 import type { MemberId } from './member.ts';
 import type { QuorumRule } from './rule.ts';
 import type { ClusterState } from './state.ts';

@@ -6,7 +6,7 @@
 // by "promising" the new term: the member records on disk that it will accept no more WAL from the primaries of lower
 // terms.
 
-import type { ClusterAccess } from './access/rules.ts';
+import type { ClusterAccess } from './access-rules.ts';
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
 import type { ClusterSettings } from './postgres-settings.ts';
@@ -161,7 +161,7 @@ export interface ClusterState {
   readonly postgres?: ClusterSettings | undefined;
   /** Absent until the first `understudy config access set`. */
   readonly access?: ClusterAccess | undefined;
-  /** A member or proxy that lacks one of these features refuses to start. See versions/software.ts. */
+  /** A member or proxy that lacks one of these features refuses to start. See software.ts. */
   readonly requiredFeatures?: readonly string[] | undefined;
   /** Absent if the cluster has never had an archive. */
   readonly archive?: ArchiveSpec | undefined;
@@ -366,7 +366,7 @@ export interface MemberReport {
    * Set while the member is idle and reports less often. The next report is then due after the heartbeat interval plus
    * this delay, or earlier if something happens.
    */
-  readonly restMs?: number;
+  readonly idleExtensionMs?: number;
 }
 
 /**

@@ -195,7 +195,7 @@ const routing = z.strictObject({
     .describe(
       'When the primary is lost, open transactions continue on the new primary. With `commits`, the router only finds out whether the last commits succeeded.',
     ),
-  strongSees: oneOf(['everybody', 'this-router'])
+  strongScope: oneOf(['everybody', 'this-router'])
     .default('everybody')
     .describe(
       'Which commits a strong read sees: all commits, or only those made through the same router. The second saves a question to the primary. Use it only if all writes go through this router.',

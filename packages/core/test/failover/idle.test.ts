@@ -38,7 +38,7 @@ describe('idle detection', () => {
   });
 
   it('does not count an announced idle delay as silence', () => {
-    const member = updateObservedMember(undefined, { ...healthyReports()[0]!, restMs: 1000 }, NOW_MS, {
+    const member = updateObservedMember(undefined, { ...healthyReports()[0]!, idleExtensionMs: 1000 }, NOW_MS, {
       leaseMs: 1000,
       storeReconnectedAtMs: 0,
     });

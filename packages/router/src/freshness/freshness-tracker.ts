@@ -150,7 +150,7 @@ export class FreshnessTracker {
    * guaranteed to return a position past those commits. If `sees` is `this-router`, only this router's commits count,
    * so the barrier may use an earlier probe.
    */
-  createBarrier(sees: RouterOptions['strongSees'] = this.#options.strongSees): ReadBarrier {
+  createBarrier(sees: RouterOptions['strongScope'] = this.#options.strongScope): ReadBarrier {
     this.#positions.recordRead();
     if (this.#commitCounter.checkForOtherWorkerCommits()) recordCommitByOtherWorker(this.#positions.consistencyState);
     const probeId =

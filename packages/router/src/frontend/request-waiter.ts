@@ -14,7 +14,7 @@ import {
   tooManyWaitingForPrimaryError,
 } from '../errors.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
-import type { CheckoutWish } from '../pool/pool.ts';
+import type { CheckoutCriteria } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { SessionComponents } from './session-components.ts';
 
@@ -152,10 +152,10 @@ export class RequestWaiter {
     server: RoutableServer,
     role: ServerRole,
     term: number,
-    wish: CheckoutWish,
+    criteria: CheckoutCriteria,
   ): Promise<BackendConnection> {
     const { backends } = this.#components;
-    return this.awaitOrFailOnCancel(request, backends.acquire(server, role, term, wish), () =>
+    return this.awaitOrFailOnCancel(request, backends.acquire(server, role, term, criteria), () =>
       backends.cancelCheckout(),
     );
   }

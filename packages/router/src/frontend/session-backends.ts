@@ -9,7 +9,7 @@ import type { BackendConnection, BackendConnectionOwner } from '../backend/conne
 import { StatementRefused } from '../backend/errors.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
-import type { CheckoutWish, PendingCheckout } from '../pool/pool.ts';
+import type { CheckoutCriteria, PendingCheckout } from '../pool/pool.ts';
 import { derivePoolUserWithSettings, type PoolUser } from '../pool/pool-users.ts';
 import { buildSessionAuditQuery, parseSessionAuditRow } from '../state/audit.ts';
 import type { SessionAuditResult } from '../state/pins.ts';
@@ -106,12 +106,12 @@ export class SessionBackends {
     role: ServerRole,
     term: number,
     settings: SettingValueMap,
-    wish: CheckoutWish = {},
+    criteria: CheckoutCriteria = {},
   ): BackendConnection | null {
     if (this.#roleNeedingNewConnection === role) return null;
     const pool = this.#context.pools.getPool(server, role, term, this.#loginUser);
     this.#context.lanes.releaseLittleUsedLane(pool);
-    const connection = pool.tryAcquire(settings, wish);
+    const connection = pool.tryAcquire(settings, criteria);
     return connection === null ? null : this.#attach(connection);
   }
 
@@ -127,11 +127,11 @@ export class SessionBackends {
     server: RoutableServer,
     term: number,
     settings: SettingValueMap,
-    wish: CheckoutWish,
+    criteria: CheckoutCriteria,
   ): BackendConnection | null {
     if (this.#roleNeedingNewConnection === 'primary') return null;
     const pool = this.#context.pools.getPool(server, 'primary', term, this.#loginUser);
-    const connection = pool.tryAcquireWithAffinity(this, settings, wish);
+    const connection = pool.tryAcquireWithAffinity(this, settings, criteria);
     return connection === null ? null : this.#attach(connection);
   }
 
@@ -142,10 +142,10 @@ export class SessionBackends {
     server: RoutableServer,
     role: ServerRole,
     term: number,
-    wish: CheckoutWish = {},
+    criteria: CheckoutCriteria = {},
   ): Promise<BackendConnection> {
     const pool = this.#context.pools.getPool(server, role, term, this.#loginUser);
-    const checkout = pool.acquire(this.#roleNeedingNewConnection === role ? { ...wish, accepts: () => false } : wish);
+    const checkout = pool.acquire(this.#roleNeedingNewConnection === role ? { ...criteria, accepts: () => false } : criteria);
     this.#pendingCheckout = checkout;
     try {
       const connection = await checkout.connection;

@@ -19,7 +19,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { mayApplyInPreamble, recordRefusal } from '../backend/preamble.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
-import type { CheckoutWish } from '../pool/pool.ts';
+import type { CheckoutCriteria } from '../pool/pool.ts';
 
 /** Stands for any read on a lane. Such a read calls no sequence function, so no sequence state is discarded for it. */
 const ANY_LANE_READ: CheckoutRequest = {
@@ -81,11 +81,11 @@ const describeLaneSession = ({ settings, localNames }: LaneProfile): CheckoutSes
 });
 
 /** Describes the connection that a lane with this profile needs. */
-export function describeLaneWish(
+export function getLaneCriteria(
   role: CheckoutConnection['role'],
   profile: LaneProfile,
   catalog: CheckoutCatalog | null,
-): CheckoutWish {
+): CheckoutCriteria {
   const session = describeLaneSession(profile);
   return {
     isLane: true,
@@ -95,7 +95,7 @@ export function describeLaneWish(
 }
 
 /**
- * Makes a connection ready for a lane. It must satisfy {@link describeLaneWish} for the same profile and catalog.
+ * Makes a connection ready for a lane. It must satisfy {@link getLaneCriteria} for the same profile and catalog.
  * Rejects, and closes the connection, if a reset fails.
  */
 export async function prepareLaneConnection(

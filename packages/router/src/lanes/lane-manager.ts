@@ -18,7 +18,7 @@ import type { PoolUser } from '../pool/pool-users.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { SendContext } from '../requests/send-request.ts';
 import { MultiplexedLane, type MultiplexedLaneRead, type MultiplexedReadListener } from './lane.ts';
-import { describeLaneWish, type LaneProfile, prepareLaneConnection } from './lane-checkout.ts';
+import { getLaneCriteria, type LaneProfile, prepareLaneConnection } from './lane-checkout.ts';
 
 /** Once a group has this many lanes, another lane is opened only if none of them has capacity. */
 const PREFERRED_MAX_LANES = 4;
@@ -256,7 +256,7 @@ export class MultiplexedLaneManager {
     this.releaseLittleUsedLane(pool);
     if (!pool.canSpareForLane) return;
     const catalog = sendContext.catalogLookup.snapshot;
-    const checkout = pool.acquire(describeLaneWish(role, profile, catalog));
+    const checkout = pool.acquire(getLaneCriteria(role, profile, catalog));
     const result = checkout.connection
       .then(async (connection): Promise<MultiplexedLaneOpenResult> => {
         await prepareLaneConnection(connection, profile, catalog);

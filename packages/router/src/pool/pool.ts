@@ -21,7 +21,7 @@ import { type Claimant, CountedLimit, type Demand, getTenantValue, type ServerBu
 import { Waiter, WaitQueue } from './wait-queue.ts';
 
 /** The kind of connection that a checkout asks for. */
-export interface CheckoutWish {
+export interface CheckoutCriteria {
   /** Returns true if an idle connection will do. A new one always does. */
   readonly accepts?: (connection: BackendConnection) => boolean;
   /** True for a read that no replica could take. Such reads leave room on the primary for writes. */
@@ -35,7 +35,7 @@ export interface CheckoutWish {
   readonly isLane?: boolean;
 }
 
-type PoolWaiter = Waiter<BackendConnection, CheckoutWish>;
+type PoolWaiter = Waiter<BackendConnection, CheckoutCriteria>;
 
 /** A pending checkout of a connection. */
 export interface PendingCheckout {
@@ -226,10 +226,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * Checks out an idle connection without waiting, preferably one that already has these settings. Returns null if the
    * caller must queue.
    */
-  tryAcquire(settings: SettingValueMap, wish: CheckoutWish): BackendConnection | null {
+  tryAcquire(settings: SettingValueMap, criteria: CheckoutCriteria): BackendConnection | null {
     return this.#take(
-      this.#findBest(wish, connection => rankBySettings(connection, settings)),
-      wish,
+      this.#findBest(criteria, connection => rankBySettings(connection, settings)),
+      criteria,
     );
   }
 
@@ -242,9 +242,9 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   tryAcquireWithAffinity(
     session: SessionIdentity,
     settings: SettingValueMap,
-    wish: CheckoutWish,
+    criteria: CheckoutCriteria,
   ): BackendConnection | null {
-    const found = this.#findBest(wish, connection => {
+    const found = this.#findBest(criteria, connection => {
       if (connection.leftovers.sequenceOwner === session) return Number.POSITIVE_INFINITY;
       if (hasNoSequenceOwner(connection)) return rankBySettings(connection, settings) + 2;
       // Sessions call currval() and lastval() soon after a write. If clients of this pool use them, the connection that
@@ -255,7 +255,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     });
     const belongsToOther =
       found !== undefined && found.leftovers.sequenceOwner !== session && !hasNoSequenceOwner(found);
-    return belongsToOther && this.#growsForAffinity ? null : this.#take(found, wish);
+    return belongsToOther && this.#growsForAffinity ? null : this.#take(found, criteria);
   }
 
   /** True if the pool is small enough to reserve each connection for the session that last wrote on it. */
@@ -280,39 +280,39 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   /**
    * Of the idle connections that a checkout may take without queueing, returns the newest one with the highest rank.
    */
-  #findBest(wish: CheckoutWish, rank: (connection: BackendConnection) => number): BackendConnection | undefined {
-    if (this.#getQueue(wish).size > 0) return undefined;
-    if (wish.isFallbackRead && !this.limits.every(limit => hasRoomForRead(limit))) return undefined;
+  #findBest(criteria: CheckoutCriteria, rank: (connection: BackendConnection) => number): BackendConnection | undefined {
+    if (this.#getQueue(criteria).size > 0) return undefined;
+    if (criteria.isFallbackRead && !this.limits.every(limit => hasRoomForRead(limit))) return undefined;
     let best: BackendConnection | undefined;
     let bestRank = -1;
     for (let i = this.#idle.length - 1; i >= 0; i--) {
       const connection = this.#idle[i]!;
       const ownRank = rank(connection);
-      if (ownRank <= bestRank || !this.#satisfies(connection, wish)) continue;
+      if (ownRank <= bestRank || !this.#satisfies(connection, criteria)) continue;
       best = connection;
       bestRank = ownRank;
     }
     return best;
   }
 
-  #satisfies(connection: BackendConnection, wish: CheckoutWish): boolean {
-    const hasTransport = this.#onlyForLanes.has(connection) ? wish.isLane === true : !this.#opensUnixSocket(wish);
-    return hasTransport && this.#reusableConnections.has(connection) && (wish.accepts?.(connection) ?? true);
+  #satisfies(connection: BackendConnection, criteria: CheckoutCriteria): boolean {
+    const hasTransport = this.#onlyForLanes.has(connection) ? criteria.isLane === true : !this.#opensUnixSocket(criteria);
+    return hasTransport && this.#reusableConnections.has(connection) && (criteria.accepts?.(connection) ?? true);
   }
 
-  #opensUnixSocket({ isLane = false }: CheckoutWish): boolean {
+  #opensUnixSocket({ isLane = false }: CheckoutCriteria): boolean {
     if (!isLane || this.key.server.socket === undefined) return false;
     return this.#onlyForLanes.size < CHEAP_LANES && this.size < this.#maxSize && !this.#budget.isCrowded;
   }
 
-  #getQueue({ isFallbackRead }: CheckoutWish): WaitQueue<PoolWaiter> {
+  #getQueue({ isFallbackRead }: CheckoutCriteria): WaitQueue<PoolWaiter> {
     return this.#queues[isFallbackRead ? 1 : 0];
   }
 
-  #take(connection: BackendConnection | undefined, wish: CheckoutWish): BackendConnection | null {
+  #take(connection: BackendConnection | undefined, criteria: CheckoutCriteria): BackendConnection | null {
     if (connection === undefined) return null;
     this.#removeIdle(connection);
-    if (wish.isFallbackRead) {
+    if (criteria.isFallbackRead) {
       this.#fallbackReads.add(connection);
       this.#countFallbackRead(1);
     }
@@ -331,11 +331,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * Queues for a connection. The promise rejects with RouterFailure (queue full or timeout), LoginRefused,
    * CheckoutSuperseded or a connection error.
    */
-  acquire(wish: CheckoutWish = {}): PendingCheckout {
+  acquire(criteria: CheckoutCriteria = {}): PendingCheckout {
     if (this.#closed) return { connection: Promise.reject(new CheckoutSuperseded()), cancel: () => undefined };
     if (this.waitingCount >= this.#options.maxWaiting)
       return { connection: Promise.reject(poolQueueFullError()), cancel: () => undefined };
-    const queue = this.#getQueue(wish);
+    const queue = this.#getQueue(criteria);
     const fail = (error: Error): void => {
       waiter.settle(error);
       queue.remove(waiter);
@@ -343,8 +343,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     };
     const timeoutMs = this.#queueTimeoutMs;
     const isReached = (limit: CountedLimit): boolean =>
-      limit.used >= limit.max || (wish.isFallbackRead === true && !hasRoomForRead(limit));
-    const waiter: PoolWaiter = new Waiter(wish, timeoutMs, () =>
+      limit.used >= limit.max || (criteria.isFallbackRead === true && !hasRoomForRead(limit));
+    const waiter: PoolWaiter = new Waiter(criteria, timeoutMs, () =>
       fail(poolQueueTimeoutError(timeoutMs, this.limits.find(isReached))),
     );
     queue.add(waiter, 'last');
@@ -366,18 +366,18 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     return this.#queues.flatMap((queue): Demand | [] => {
       const waiter = queue.first;
       if (waiter === undefined) return [];
-      const { wish, queuedAtMs } = waiter;
+      const { criteria, queuedAtMs } = waiter;
       return {
         pool: this,
         unservedMs: queue.getUnservedMs(nowMs),
-        isFallbackRead: wish.isFallbackRead === true,
+        isFallbackRead: criteria.isFallbackRead === true,
         mayOpen: this.#openBackoff === null && this.#pendingOpens.size < MAX_CONCURRENT_OPENS,
-        prefersNew: wish.prefersNew === true && this.#growsForAffinity,
+        prefersNew: criteria.prefersNew === true && this.#growsForAffinity,
         reservedSlots: this.#reservedSlots.availableSlots(queuedAtMs, this.key.user.profile.reservedSlots),
-        accepts: connection => this.#satisfies(connection, wish),
+        accepts: connection => this.#satisfies(connection, criteria),
         reuse: connection => {
           queue.advance();
-          this.#take(connection, wish);
+          this.#take(connection, criteria);
           waiter.settle(connection);
         },
         open: hasRoom => {
@@ -489,13 +489,13 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   async #open(waiter: PoolWaiter, hasRoom: Promise<unknown>): Promise<void> {
-    const { wish } = waiter;
-    const transport = this.#opensUnixSocket(wish) ? 'unix-socket' : 'tcp';
+    const { criteria } = waiter;
+    const transport = this.#opensUnixSocket(criteria) ? 'unix-socket' : 'tcp';
     const abort = new AbortController();
     const { signal } = abort;
     this.#pendingOpens.add(abort);
     this.#countConnection(1);
-    if (wish.isFallbackRead) this.#countFallbackRead(1);
+    if (criteria.isFallbackRead) this.#countFallbackRead(1);
     try {
       await Promise.race([hasRoom, once(signal, 'abort')]);
       signal.throwIfAborted();
@@ -503,13 +503,13 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       connection.joinPool(this);
       this.#reusableConnections.add(connection);
       if (transport === 'unix-socket') this.#onlyForLanes.add(connection);
-      if (wish.isFallbackRead) this.#fallbackReads.add(connection);
+      if (criteria.isFallbackRead) this.#fallbackReads.add(connection);
       if (this.#closed) waiter.settle(new CheckoutSuperseded());
       if (waiter.isDone) this.release(connection);
       else waiter.settle(connection);
     } catch (error) {
       this.#countConnection(-1);
-      if (wish.isFallbackRead) this.#countFallbackRead(-1);
+      if (criteria.isFallbackRead) this.#countFallbackRead(-1);
       this.#onOpenFailed(waiter, error as Error);
     } finally {
       this.#pendingOpens.delete(abort);
@@ -530,7 +530,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       LOGIN_REVOKED_CODES.has(code) &&
       this.size > this.#laneCount &&
       performance.now() - waiter.queuedAtMs < REVOKED_LOGIN_WAIT_MS;
-    const canUseIdle = this.#idle.some(idle => this.#satisfies(idle, waiter.wish));
+    const canUseIdle = this.#idle.some(idle => this.#satisfies(idle, waiter.criteria));
     const full = code === TOO_MANY_CONNECTIONS && !canUseIdle ? this.#getScopeOfRefusal(error as LoginRefused) : null;
     if (!canUseIdle && !waitsForExisting && !full?.used) return waiter.settle(error);
     const endBackoff = (): void => {
@@ -539,7 +539,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     };
     const hasMadeRoom = full !== null && this.#budget.closeIdleUnder(full);
     this.#openBackoff ??= setTimeout(endBackoff, hasMadeRoom ? BACKEND_EXIT_WAIT_MS : OPEN_REFUSED_BACKOFF_MS).unref();
-    this.#getQueue(waiter.wish).add(waiter, 'first');
+    this.#getQueue(waiter.criteria).add(waiter, 'first');
   }
 
   /** Returns the counter of the connections that PostgreSQL has found too many: the role's, the database's or all. */

@@ -4,15 +4,15 @@ import { performance } from 'node:perf_hooks';
 import { Deque } from '../backend/deque.ts';
 
 /** A request that waits for a `Result`. */
-export class Waiter<Result, Wish> {
-  readonly wish: Wish;
+export class Waiter<Result, Criteria> {
+  readonly criteria: Criteria;
   readonly queuedAtMs: number = performance.now();
   readonly result: Promise<Result>;
   readonly #timer: NodeJS.Timeout;
   #resolvers: { readonly resolve: (result: Result) => void; readonly reject: (error: Error) => void } | null = null;
 
-  constructor(wish: Wish, timeoutMs: number, onTimeout: () => void) {
-    this.wish = wish;
+  constructor(criteria: Criteria, timeoutMs: number, onTimeout: () => void) {
+    this.criteria = criteria;
     this.result = new Promise((resolve, reject) => {
       this.#resolvers = { resolve, reject };
     });

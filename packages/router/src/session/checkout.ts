@@ -16,7 +16,7 @@ import { leftoverOfOtherClientError } from '../errors.ts';
 import { RESERVED_NAME_SQLSTATE } from '../frontend/in-flight-queue.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
-import type { CheckoutWish } from '../pool/pool.ts';
+import type { CheckoutCriteria } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
 import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
@@ -40,7 +40,7 @@ export class SessionCheckout {
   }
 
   /** Describes the connection that the request needs: one that {@link prepare} would not replace. */
-  describeWish(request: ClientRequest, role: BackendConnection['role']): CheckoutWish {
+  getCriteria(request: ClientRequest, role: BackendConnection['role']): CheckoutCriteria {
     const { state, backends, catalog } = this.#components;
     const session = describeSessionForCheckout(state, backends);
     const facts = describeRequestForCheckout(request, state, true);

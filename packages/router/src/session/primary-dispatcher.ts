@@ -75,7 +75,7 @@ export class PrimaryDispatcher {
         primary.server,
         term,
         state.settings.current,
-        this.#checkout.describeWish(request, 'primary'),
+        this.#checkout.getCriteria(request, 'primary'),
       );
     const hasOpenTransaction = last === undefined ? state.hasBackendTransaction : last.statusAfter !== 'I';
     const acceptsRequest = primary.kind === 'open' || (primary.kind === 'draining' && hasOpenTransaction);
@@ -140,7 +140,7 @@ export class PrimaryDispatcher {
         server,
         'primary',
         term,
-        this.#checkout.describeWish(request, 'primary'),
+        this.#checkout.getCriteria(request, 'primary'),
       );
     } catch (error) {
       if (error instanceof CheckoutSuperseded) return;

@@ -216,7 +216,7 @@ export class ReadDispatcher {
       'replica',
       term,
       state.settings.current,
-      this.#checkout.describeWish(request, 'replica'),
+      this.#checkout.getCriteria(request, 'replica'),
     );
     return connection === null
       ? this.#waiter.blockOnReplica(request, server.id, 'checkout', this.#acquireReplica(request, server, term), () =>
@@ -244,7 +244,7 @@ export class ReadDispatcher {
         server,
         'replica',
         term,
-        this.#checkout.describeWish(request, 'replica'),
+        this.#checkout.getCriteria(request, 'replica'),
       );
     } catch (error) {
       if (error instanceof ReplicaLacksRoleChangesError)

@@ -229,8 +229,8 @@ describe('a primary is lost', () => {
   });
 
   async function startShortHoldProxy(): Promise<ProxyFixture> {
-    const { ProxyServer } = await import('../../../server/src/proxy/proxy-server.ts');
-    const { DEFAULT_PROXY_OPTIONS } = await import('../../../server/src/proxy/options.ts');
+    const { ProxyServer } = await import('@understudy/proxy');
+    const { DEFAULT_PROXY_OPTIONS } = await import('@understudy/proxy/options');
     const router = { user: 'understudy_router', password: CREDENTIALS.router, database: 'understudy_agent' };
     const proxy = new ProxyServer({ ...DEFAULT_PROXY_OPTIONS, port: 0, router, holdTimeoutMs: 300 }, fixture.topology);
     const { port } = await proxy.start();

@@ -11,7 +11,7 @@ import {
   testProxyOptions,
 } from '../../../../test/support/proxy-fixture.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
-import { type ProxyOptions } from '../../../server/src/proxy/options.ts';
+import { type ProxyOptions } from '@understudy/proxy/options';
 
 /** One connection per server, so that all clients must share it. */
 const SINGLE_CONNECTION: Partial<ProxyOptions> = { poolSize: 1 };

@@ -102,7 +102,7 @@ describe('the statements that drivers send', () => {
   test('a login is checked on a replica, but never against an old password', async () => {
     await sql(fixture.primary, "ALTER ROLE understudy_router SET log_statement = 'all'");
     await sql(fixture.primary, "CREATE ROLE visitor LOGIN PASSWORD 'old'");
-    const { port, proxy } = await startExtraProxy(fixture, { strongSees: 'this-router' });
+    const { port, proxy } = await startExtraProxy(fixture, { strongScope: 'this-router' });
     const logIn = async (password: string): Promise<void> => (await WireClient.login(port, 'visitor', password)).end();
     await eventually(async () => {
       const lookups = await countLinesOnPrimary('user_secret');

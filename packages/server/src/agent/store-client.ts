@@ -138,7 +138,7 @@ export class AgentStoreClient {
   /**
    * Publishes the report if a heartbeat is due, if `idleExtensionMs` has changed, or if a field that affects other
    * members' decisions has changed. `idleExtensionMs` is the extra delay before the next report while the cluster is
-   * idle. The report carries this delay as `restMs`. Resolves when the store has responded, and never rejects.
+   * idle. The report carries this delay as `idleExtensionMs`. Resolves when the store has responded, and never rejects.
    */
   async publishReport(report: MemberReport, now: number, idleExtensionMs: number): Promise<void> {
     const signature = joinDecisionRelevantFields(report);
@@ -151,7 +151,7 @@ export class AgentStoreClient {
       return;
     this.#lastPublished = { signature, atMs: now, idleExtensionMs };
     this.#lastPublishedSequence = report.sequence;
-    await this.#deps.store.publishReport(idleExtensionMs === 0 ? report : { ...report, restMs: idleExtensionMs }).then(
+    await this.#deps.store.publishReport(idleExtensionMs === 0 ? report : { ...report, idleExtensionMs }).then(
       () => {
         this.#deps.localState.recordLeaseRenewal(now);
         if (now - this.#confirmedAtMs - lastPublished.idleExtensionMs > this.#options.failover.leaseMs)

@@ -9,7 +9,7 @@ import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
 import type { CertificateWithKey } from '../certificates/authority.ts';
 import { isAccessible } from '../postgres/os/files.ts';
-import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
+import type { ClientTlsOptions } from '@understudy/proxy';
 import { writeFileDurably } from '../store/durable-file.ts';
 
 const WILDCARD_ADDRESSES: ReadonlySet<string> = new Set(['0.0.0.0', '::', '*']);

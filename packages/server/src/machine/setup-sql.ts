@@ -1,6 +1,6 @@
 // The SQL that `understudy proxy --setup-sql` prints.
 
-import { ROUTER_ROLE } from '../postgres/client/credentials.ts';
+import { ROUTER_ROLE } from '@understudy/core/cluster';
 
 /**
  * Creates the router's role, and a function with which the router looks up password verifiers. For PostgreSQL servers

@@ -3,9 +3,10 @@
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import type { BackendTlsCredentials } from '@understudy/router';
 import { hasOverlappingAuthority } from '../cluster-dir/tls.ts';
-import { AGENT_DATABASE, ROUTER_ROLE } from '../postgres/client/credentials.ts';
-import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
-import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '../proxy/options.ts';
+import { ROUTER_ROLE } from '@understudy/core/cluster';
+import { AGENT_DATABASE } from '../postgres/client/credentials.ts';
+import type { ClientTlsOptions } from '@understudy/proxy';
+import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '@understudy/proxy/options';
 
 /**
  * Builds the proxy's options. `tls` applies to client connections, and `serverTls` to connections to the servers. Null
@@ -37,7 +38,7 @@ export function buildProxyOptions(
     freshWaitMs: settings.routing.freshWaitMs,
     onStale: settings.routing.onStale,
     continuity: settings.routing.continuity,
-    strongSees: settings.routing.strongSees,
+    strongScope: settings.routing.strongScope,
     readsOnPrimary: settings.routing.readsOnPrimary,
     readsInTransactions: settings.routing.readsInTransactions,
     replicaMaxLagMs: settings.routing.replicaMaxLagMs,

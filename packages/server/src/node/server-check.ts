@@ -7,7 +7,7 @@ import { type Address, formatAddress, SYSTEM_IDENTIFIER_QUERY } from '@understud
 import type { BackendConnection } from '@understudy/router';
 import { connectAsRouterRole, LoginRefused, StatementRefused } from '@understudy/router';
 import { ProtocolError } from '@understudy/wire';
-import type { ProxyOptions, VerifierSource } from '../proxy/options.ts';
+import type { ProxyOptions, VerifierSource } from '@understudy/proxy/options';
 
 const MIN_MAJOR_VERSION = 14;
 /** SQLSTATEs of a server that is starting, stopping or out of resources, and may accept the login soon. */

@@ -6,10 +6,10 @@ import type { ActivityController, OperationResult } from '../api/facade.ts';
 import type { ActivityAction, ActivityResponse, MemberStatus, SessionActivity } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import { type Endpoint, type QueryRow, withConnection } from '../postgres/client/connection.ts';
-import { ROUTER_ROLE } from '../postgres/client/credentials.ts';
+import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { redactStatement } from '../postgres/client/statement-text.ts';
 import { parseStartupProcess, STARTUP_PROCESS_SQL } from '../postgres/instance/replay-wait.ts';
-import type { BackendClient } from '../proxy/admin/tables.ts';
+import type { BackendClient } from '@understudy/proxy';
 import type { RouterClients } from '../proxy/messages.ts';
 import type { OperationContext } from './context.ts';
 

@@ -5,7 +5,8 @@ import { AGENT_ROLE, REPLICATION_ROLE, UnderstudyError } from '@understudy/core/
 import pg from 'pg';
 import type { MemberStatus, StatementOrder, StatementStatistics, StatementStatisticsResponse } from '../api/types.ts';
 import { type Endpoint, type QueryRow, withConnection } from '../postgres/client/connection.ts';
-import { AGENT_DATABASE, ROUTER_ROLE } from '../postgres/client/credentials.ts';
+import { ROUTER_ROLE } from '@understudy/core/cluster';
+import { AGENT_DATABASE } from '../postgres/client/credentials.ts';
 
 const OPTIONS = { timeoutMs: 3000 };
 /** The search for the extension tries this many databases, the oldest first. */

@@ -4,10 +4,10 @@
 import { openChannel } from '../store/link.ts';
 import { createLinkToParent } from '../store/process-link.ts';
 import type { MessageToProxy } from './messages.ts';
-import { resolveWorkerCount } from './options.ts';
+import { resolveWorkerCount } from '@understudy/proxy/options';
 import { WorkerCoordinator, workerThreadUrl } from './workers/coordinator.ts';
 import { runProxyWorker } from './workers/serve.ts';
-import { createSingleWorkerContext } from './workers/worker-context.ts';
+import { createSingleWorkerContext } from '@understudy/proxy';
 
 function main(): void {
   const link = createLinkToParent();

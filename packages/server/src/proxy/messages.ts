@@ -4,9 +4,9 @@
 import type { FailoverConfig, UnsavedEvent } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
 import type { ServerDiscoveryConfig } from '@understudy/router';
-import type { BackendClient } from './admin/tables.ts';
-import type { ProxyOptions } from './options.ts';
-import type { ProxyStats } from './proxy-stats.ts';
+import type { BackendClient } from '@understudy/proxy';
+import type { ProxyOptions } from '@understudy/proxy/options';
+import type { ProxyStats } from '@understudy/proxy';
 
 /** The first message to a proxy: its options, where it gets the topology from, and the socket to listen on. */
 export type ProxyStartMessage = {

@@ -77,12 +77,12 @@ export class ClusterView {
   /**
    * Returns the latest report of each member, unless the report is so old that the member counts as unreachable, or the
    * agent has exited since sending it. An idle member reports less often, so its report stays recent for an extra
-   * `restMs`.
+   * `idleExtensionMs`.
    */
   recentReports(): ReadonlyMap<MemberId, MemberReport> {
     const cutoffMs = monotonicMs() - this.#unreachableAfterMs;
     const recent = [...this.#latestReports].filter(
-      ([, { report, atMs, hasAgentExited }]) => !hasAgentExited && atMs + (report.restMs ?? 0) >= cutoffMs,
+      ([, { report, atMs, hasAgentExited }]) => !hasAgentExited && atMs + (report.idleExtensionMs ?? 0) >= cutoffMs,
     );
     return new Map(recent.map(([id, { report }]) => [id, report]));
   }

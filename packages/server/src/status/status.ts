@@ -271,7 +271,7 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
     !latest ||
     latest.hasAgentExited ||
     isSilentSinceReplaced(inputs, latest.report) ||
-    latest.ageMs > inputs.unreachableAfterMs + (latest.report.restMs ?? 0);
+    latest.ageMs > inputs.unreachableAfterMs + (latest.report.idleExtensionMs ?? 0);
   const lag = isUnknown ? null : computeLag(inputs, spec.id, server);
   const simulatedLagMs = getSimulatedLagMs(inputs.state, spec.id);
   const stages =

@@ -201,7 +201,7 @@ function findVetoingReplica(view: AgentView, rule: QuorumRule, nowMs: number): s
     if (server.kind !== 'replica' || !server.receiver?.streaming || !isMemberLive(view, id, nowMs)) continue;
     if (parseReplicaApplicationName(server.followsAs ?? '')?.term !== rule.term || server.timeline < rule.timeline)
       continue;
-    const arrivedAtMs = member.lastSeenAtMs - (member.report.restMs ?? 0);
+    const arrivedAtMs = member.lastSeenAtMs - (member.report.idleExtensionMs ?? 0);
     if (server.receiver.lastMessageAgeMs + Math.max(0, nowMs - arrivedAtMs) < view.config.streamVetoMs) return id;
   }
   return null;

@@ -14,7 +14,7 @@ export interface StoreConnectionTiming {
 }
 
 /**
- * Returns the updated record of a member after its report has arrived. An idle member announces in `restMs` how much
+ * Returns the updated record of a member after its report has arrived. An idle member announces in `idleExtensionMs` how much
  * later than usual its next report will come. That delay is added to `lastSeenAtMs` so that the member does not seem
  * overdue, and `lastSeenAtMs` may therefore be in the future.
  *
@@ -30,7 +30,7 @@ export function updateObservedMember(
   { leaseMs, storeReconnectedAtMs }: StoreConnectionTiming,
 ): ObservedMember {
   const hasTwoWayContact = (report.unansweredMs ?? 0) <= leaseMs || arrivedAtMs - storeReconnectedAtMs <= leaseMs;
-  const lastSeenAtMs = arrivedAtMs + (report.restMs ?? 0);
+  const lastSeenAtMs = arrivedAtMs + (report.idleExtensionMs ?? 0);
   return {
     report,
     lastSeenAtMs,

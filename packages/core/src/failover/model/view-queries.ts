@@ -215,7 +215,7 @@ export function maySharePrimaryDiskFailure(view: AgentView, rule: QuorumRule, id
   const primary = getMemberReport(view, rule.primary)?.server;
   const member = view.members[id];
   if (primary?.kind !== 'failing' || member?.report.diskVerifiedAgoMs === undefined) return false;
-  const reportAgeMs = nowMs - member.lastSeenAtMs + (member.report.restMs ?? 0);
+  const reportAgeMs = nowMs - member.lastSeenAtMs + (member.report.idleExtensionMs ?? 0);
   return member.report.diskVerifiedAgoMs + reportAgeMs > primary.forMs + msSinceLastReport(view, rule.primary);
 }
 

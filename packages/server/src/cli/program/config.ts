@@ -64,7 +64,7 @@ export function addExtensionCommands(program: Command, define: DefineCommand): v
     program.command('extension').description('Add an extension to the cluster.'),
     'add',
     'Install an extension or name its package, check every member, preload it if necessary, and create it.',
-    () => import('../commands/extension/add.ts'),
+    () => import('../commands/extension.ts'),
   )
     .argument('<name>', 'as in CREATE EXTENSION, such as vector')
     .option('--database <name>', 'the database to create it in (default: that of `understudy url`)')

@@ -13,8 +13,8 @@ import {
   type RouterClients,
   UNKNOWN_CLIENTS,
 } from '../../proxy/messages.ts';
-import type { ProxyOptions } from '../../proxy/options.ts';
-import type { ProxyStats } from '../../proxy/proxy-stats.ts';
+import type { ProxyOptions } from '@understudy/proxy/options';
+import type { ProxyStats } from '@understudy/proxy';
 import { Watchdog } from '../../proxy/watchdog.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { notifyListeners } from '../../store/listeners.ts';

@@ -41,7 +41,6 @@ export interface Credentials {
  * does not depend on it.
  */
 export const DEFAULT_SUPERUSER = 'postgres';
-export const ROUTER_ROLE = 'understudy_router';
 export { AGENT_ROLE };
 /** The small database that agents connect to, so that changes to user databases cannot affect them. */
 export const AGENT_DATABASE = 'understudy_agent';

@@ -4,7 +4,8 @@
 import { readFile } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import { join } from 'node:path';
-import { AGENT_ROLE, ROUTER_ROLE } from '../client/credentials.ts';
+import { ROUTER_ROLE } from '@understudy/core/cluster';
+import { AGENT_ROLE } from '../client/credentials.ts';
 import type { OsAccount } from '../os/account.ts';
 import { exists, writeFileAtomically } from '../os/files.ts';
 import { withManagedBlock } from './managed-block.ts';

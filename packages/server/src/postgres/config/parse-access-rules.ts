@@ -2,13 +2,8 @@
 // or that would mean different things on different machines.
 
 import { isIP } from 'node:net';
-import { type AccessName, type AccessRule, REPLICATION_ROLE, UnderstudyError } from '@understudy/core/cluster';
-import { AGENT_ROLE, ROUTER_ROLE } from '../client/credentials.ts';
+import { type AccessName, type AccessRule, MAX_NAME_BYTES, OWN_ROLES, UnderstudyError } from '@understudy/core/cluster';
 
-/** Understudy's own roles. They always log in with SCRAM, whatever the rules say. */
-export const OWN_ROLES: readonly string[] = [AGENT_ROLE, REPLICATION_ROLE, ROUTER_ROLE];
-/** NAMEDATALEN - 1. */
-export const MAX_NAME_BYTES = 63;
 /** The text is part of the cluster state, which every change of the state rewrites. */
 const MAX_TEXT_BYTES = 32 * 1024;
 

@@ -4,7 +4,8 @@
 import { readdir, readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { clearTablespaceLocations, isWalSegmentName } from '@understudy/core/wal';
-import { type Credentials, deriveAgentLogin, ROUTER_ROLE } from '../client/credentials.ts';
+import { ROUTER_ROLE } from '@understudy/core/cluster';
+import { type Credentials, deriveAgentLogin } from '../client/credentials.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 import { quotePasswordLiteral } from '../instance/single-user.ts';
 

@@ -4,7 +4,7 @@
 import { parseSynchronousStandbyNames } from '@understudy/core/failover';
 import type { RoutableServer } from '@understudy/core/routing';
 import { BackendConnection, tryEachPassword } from '@understudy/router';
-import type { ProxyOptions } from '../options.ts';
+import type { ProxyOptions } from '@understudy/proxy/options';
 
 /**
  * Commits a WAL message, which the synchronous standbys must acknowledge, and returns synchronous_standby_names.

@@ -2,7 +2,7 @@
 
 import type { UnsavedEvent } from '@understudy/core/cluster';
 import { sumCountsByName, sumTrafficMetrics, withTrafficGaugesCleared } from '@understudy/core/routing';
-import type { ProxyStats } from '../proxy-stats.ts';
+import type { ProxyStats } from '@understudy/proxy';
 
 /**
  * Sums the statistics of all workers. The counters of exited workers still count, but their gauges, such as the number

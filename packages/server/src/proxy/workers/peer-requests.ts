@@ -1,7 +1,7 @@
 // Tracks requests from one proxy worker to the others. The tracker runs in the coordinator (the proxy's main thread),
 // which relays all messages between workers.
 
-import type { WorkerPeerRequest, WorkerPeerResponse } from './worker-context.ts';
+import type { WorkerPeerRequest, WorkerPeerResponse } from '@understudy/proxy';
 
 /** A worker that does not respond within this time is omitted from the result. */
 const RESPONSE_TIMEOUT_MS = 2_000;

@@ -10,11 +10,11 @@ import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import { monotonicMs } from '../../waiting.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage, RouterClients } from '../messages.ts';
-import type { ProxyOptions } from '../options.ts';
-import { ProxyServer } from '../proxy-server.ts';
+import type { ProxyOptions } from '@understudy/proxy/options';
+import { ProxyServer } from '@understudy/proxy';
 import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
 import { StoreTopologySource } from '../topology/store-topology.ts';
-import type { WorkerContext } from './worker-context.ts';
+import type { WorkerContext } from '@understudy/proxy';
 
 const STATS_INTERVAL_MS = 500;
 /** How often sampled statements are sent. The interval is short enough for a live display. */

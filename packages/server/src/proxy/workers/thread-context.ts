@@ -3,14 +3,14 @@
 
 import type { IpcLink } from '../../store/link.ts';
 import type { ProxyStartMessage } from '../messages.ts';
-import { PerWorkerCounter } from './shared-counts.ts';
+import { PerWorkerCounter } from '@understudy/proxy';
 import type {
   PeerMessageHandler,
   WorkerContext,
   WorkerPeerNotification,
   WorkerPeerRequest,
   WorkerPeerResponse,
-} from './worker-context.ts';
+} from '@understudy/proxy';
 
 /** The `workerData` of a worker thread. */
 export interface WorkerThreadData {

@@ -28,7 +28,7 @@ import {
   type TlsFilePaths,
   withConnection,
 } from '../../../src/postgres/index.ts';
-import { ProxyServer } from '../../../src/proxy/proxy-server.ts';
+import { ProxyServer } from '@understudy/proxy';
 
 /** Sends a cancel request on a separate connection, as libpq does. */
 async function cancel(client: pg.Client, port: number): Promise<void> {

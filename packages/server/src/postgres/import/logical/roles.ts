@@ -2,7 +2,8 @@
 // during the import.
 
 import type { Endpoint } from '../../client/connection.ts';
-import { AGENT_ROLE, DEFAULT_SUPERUSER, ROUTER_ROLE } from '../../client/credentials.ts';
+import { ROUTER_ROLE } from '@understudy/core/cluster';
+import { AGENT_ROLE, DEFAULT_SUPERUSER } from '../../client/credentials.ts';
 import { REPLICATION_ROLE } from '../../config/settings.ts';
 import { queryColumn } from './catalog.ts';
 import type { DumpProgramRunner } from './dump-programs.ts';

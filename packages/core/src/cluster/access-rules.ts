@@ -1,0 +1,77 @@
+// Access rules: the lines in pg_hba.conf syntax that belong to the cluster, and which of them applies to a login. The
+// matching follows check_hba in src/backend/libpq/hba.c.
+
+/** The longest name of a role or database (NAMEDATALEN - 1). */
+export const MAX_NAME_BYTES = 63;
+
+/** The access rules in the cluster state. */
+export interface ClusterAccess {
+  /** Increases with each change. A member reports the version that its pg_hba.conf has. */
+  readonly version: number;
+  /** The file that the operator gave, with its comments. Null after `understudy config access reset`. */
+  readonly text: string | null;
+}
+
+/** An entry of a rule's list of databases or roles. `group` is a role with its direct and indirect members. */
+export type AccessName =
+  | { readonly kind: 'name' | 'group'; readonly name: string }
+  | { readonly kind: 'all' | 'sameuser' | 'samerole' | 'replication' };
+
+export interface AccessRule {
+  /** The line number in the operator's file. */
+  readonly line: number;
+  readonly type: 'host' | 'hostssl' | 'hostnossl';
+  readonly databases: readonly AccessName[];
+  readonly roles: readonly AccessName[];
+  /** `all`, or a network in CIDR notation. */
+  readonly address: string;
+  readonly method: 'scram-sha-256' | 'md5' | 'cert' | 'reject';
+  /** The check of the client's certificate. The method `cert` implies `verify-full`. */
+  readonly clientCert: 'verify-ca' | 'verify-full' | null;
+}
+
+export interface LoginAttempt {
+  readonly user: string;
+  readonly database: string;
+  /** Logical replication is not included, because it is matched by its database. */
+  readonly isPhysicalReplication: boolean;
+  readonly isEncrypted: boolean;
+  /** Returns true if the client's address is in this network. */
+  readonly isFrom: (cidr: string) => boolean;
+  /** The role itself and the roles of which it is a member. Needed only if `usesRoleMembership` is true. */
+  readonly groups: readonly string[];
+}
+
+/** Returns the first rule that matches, or null. PostgreSQL never tries a later rule after a failed login. */
+export function findAccessRule(rules: readonly AccessRule[], login: LoginAttempt): AccessRule | null {
+  const matches = (rule: AccessRule): boolean =>
+    (rule.type === 'host' || (rule.type === 'hostssl') === login.isEncrypted) &&
+    rule.databases.some(entry => matchesDatabase(entry, login)) &&
+    rule.roles.some(entry => matchesRole(entry, login)) &&
+    (rule.address === 'all' || login.isFrom(rule.address));
+  return rules.find(matches) ?? null;
+}
+
+export function usesRoleMembership(rules: readonly AccessRule[]): boolean {
+  return rules.some(
+    ({ databases, roles }) =>
+      databases.some(({ kind }) => kind === 'samerole') || roles.some(({ kind }) => kind === 'group'),
+  );
+}
+
+/** True if the rule rejects its roles wherever they connect from, with or without TLS. */
+export function rejectsEverywhere({ method, type, address }: AccessRule): boolean {
+  return method === 'reject' && type === 'host' && address === 'all';
+}
+
+function matchesDatabase(entry: AccessName, { database, user, groups, isPhysicalReplication }: LoginAttempt): boolean {
+  if (isPhysicalReplication) return entry.kind === 'replication';
+  if (entry.kind === 'sameuser') return database === user;
+  if (entry.kind === 'samerole') return groups.includes(database);
+  return entry.kind === 'name' ? entry.name === database : entry.kind === 'all';
+}
+
+function matchesRole(entry: AccessName, { user, groups }: LoginAttempt): boolean {
+  if (entry.kind === 'group') return groups.includes(entry.name);
+  return entry.kind === 'name' ? entry.name === user : entry.kind === 'all';
+}

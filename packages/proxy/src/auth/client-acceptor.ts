@@ -1,0 +1,258 @@
+// Takes a new client connection through TLS, the startup message and authentication, and enforces the connection
+// limits.
+
+import type { Socket } from 'node:net';
+import { performance } from 'node:perf_hooks';
+import type { AccessRule } from '@understudy/core/cluster';
+import type { ClientIdentity, LoginProfile } from '@understudy/router';
+import {
+  invalidStartupParameterError,
+  type LoginSettingsResult,
+  missingUserError,
+  noServerAvailableError,
+  protocolViolationError,
+  RouterFailure,
+  resolveLoginSettings,
+  roleConnectionLimitError,
+  tooManyClientsError,
+  tooManyFailedLoginsError,
+  wrongPasswordError,
+} from '@understudy/router';
+import { type BackendCancelKey, backend, negotiateProtocol, ProtocolError } from '@understudy/wire';
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { ProxyOptions } from '../options.ts';
+import { checkAccess, type LoginRequest } from './access-check.ts';
+import { isInNetwork, normalizeAddress } from './addresses.ts';
+import { type AuthenticationResult, authenticateClient } from './authenticate.ts';
+import type { ClientTls } from './client-tls.ts';
+import { type HandshakeResult, performHandshake } from './handshake.ts';
+import { DEFAULT_LOGIN_THROTTLE, LoginThrottle } from './login-throttle.ts';
+import { type ClientAddress, readProxyHeader } from './proxy-protocol.ts';
+import type { ScramVerifierStore } from './verifier-store.ts';
+
+/** A client that has authenticated. */
+export interface AuthenticatedClient {
+  readonly socket: Socket;
+  readonly address: ClientAddress;
+  readonly identity: ClientIdentity;
+  /** The server-side properties of the client's role and database, such as their default settings. */
+  readonly login: LoginProfile;
+  /** The negotiated minor version of protocol 3. */
+  readonly protocolMinorVersion: number;
+  /** Startup parameters to pass to the servers. Router settings and protocol options are removed. */
+  readonly parameters: ReadonlyMap<string, string>;
+  /** The router settings requested at login. */
+  readonly requestedSettings: Extract<LoginSettingsResult, { ok: true }>;
+  /** Bytes received after the last login message. */
+  readonly unreadBytes: Buffer;
+}
+
+/**
+ * The outcome for a new connection. `closed` means that the connection has already been closed, after an error response
+ * if there was one to send.
+ */
+export type AcceptResult =
+  | ({ readonly kind: 'session' } & AuthenticatedClient)
+  | ({ readonly kind: 'replication' } & AuthenticatedClient)
+  | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendCancelKey }
+  | { readonly kind: 'closed' };
+
+/**
+ * Up to this many clients beyond `maxClients` may still authenticate, because the proxy learns only during the login
+ * whether the role may use a reserved connection.
+ */
+const MAX_RESERVED_SLOTS = 10;
+
+const CLOSED: AcceptResult = { kind: 'closed' };
+
+export interface ClientAcceptorOptions {
+  readonly options: ProxyOptions;
+  readonly tls: ClientTls | null;
+  readonly verifiers: ScramVerifierStore;
+  /** Returns the cluster's current access rules, or null if it has none. Throws if they are not known. */
+  readonly accessRules: () => readonly AccessRule[] | null;
+  /** Current client counts, in total and by role. */
+  readonly clients: { readonly totalAcrossWorkers: number; countByRole(user: string): Promise<number> };
+  readonly onRefusedLogin: (address: string, user: string) => void;
+}
+
+/** Turns accepted sockets into authenticated clients, within limits on time, message size and number of connections. */
+export class ClientAcceptor {
+  readonly #options: ProxyOptions;
+  #tls: ClientTls | null;
+  readonly #verifiers: ScramVerifierStore;
+  readonly #clients: ClientAcceptorOptions['clients'];
+  readonly #onRefusedLogin: ClientAcceptorOptions['onRefusedLogin'];
+  readonly #accessRules: ClientAcceptorOptions['accessRules'];
+  readonly #throttle: LoginThrottle;
+  /** Connections that have not finished logging in, oldest first. */
+  readonly #pendingLogins = new Set<Socket>();
+
+  constructor({ options, tls, verifiers, accessRules, clients, onRefusedLogin }: ClientAcceptorOptions) {
+    this.#options = options;
+    this.#tls = tls;
+    this.#verifiers = verifiers;
+    this.#accessRules = accessRules;
+    this.#clients = clients;
+    this.#onRefusedLogin = onRefusedLogin;
+    this.#throttle = new LoginThrottle({ ...DEFAULT_LOGIN_THROTTLE, delayMs: options.failureDelayMs });
+  }
+
+  /**
+   * Runs the handshake and authentication. If the client misbehaves, the promise resolves to `closed` instead of
+   * rejecting.
+   */
+  async accept(socket: Socket): Promise<AcceptResult> {
+    this.#evictOldestIfFull();
+    this.#pendingLogins.add(socket);
+    const timer = setTimeout(() => socket.destroy(), this.#options.loginTimeoutMs);
+    try {
+      // A client of the Unix socket counts as one from the loopback address. As in PostgreSQL, it is not offered TLS.
+      const isUnix = !socket.destroyed && socket.localAddress === undefined;
+      const peer = {
+        host: isUnix ? '127.0.0.1' : normalizeAddress(socket.remoteAddress ?? ''),
+        port: socket.remotePort ?? 0,
+      };
+      const header =
+        !isUnix && this.#options.trustedProxies.some(network => isInNetwork(peer.host, network))
+          ? await readProxyHeader(socket)
+          : { source: null, unreadBytes: Buffer.alloc(0) };
+      if (header === null) return CLOSED;
+      const handshake = await performHandshake(socket, isUnix ? null : this.#tls, header.unreadBytes);
+      if (handshake.kind !== 'startup') return toAcceptResult(handshake);
+      return await this.#login(handshake, header.source ?? peer);
+    } catch (error) {
+      if (!(error instanceof ProtocolError)) throw error;
+      return toAcceptResult({ kind: 'refused', socket, failure: protocolViolationError(error.message) });
+    } finally {
+      clearTimeout(timer);
+      this.#pendingLogins.delete(socket);
+    }
+  }
+
+  /**
+   * Drops the oldest pending login once `maxClients` logins are pending, so that stalled logins cannot lock other
+   * clients out.
+   */
+  #evictOldestIfFull(): void {
+    if (this.#pendingLogins.size < this.#options.maxClients) return;
+    const [oldest] = this.#pendingLogins;
+    oldest?.destroy();
+    if (oldest !== undefined) this.#pendingLogins.delete(oldest);
+  }
+
+  async #login(
+    handshake: Extract<HandshakeResult, { kind: 'startup' }>,
+    address: ClientAddress,
+  ): Promise<AcceptResult> {
+    const { socket, parameters } = handshake;
+    try {
+      const negotiated = negotiateProtocol(handshake.protocolMinorVersion, parameters);
+      if (negotiated.mustNotifyClient)
+        socket.write(backend.encodeNegotiateProtocolVersion(negotiated.minor, negotiated.unknownOptions));
+      const kind = isReplication(parameters.get('replication')) ? 'replication' : 'session';
+      const user = parameters.get('user');
+      if (user === undefined || user === '') throw missingUserError();
+      if (this.#clients.totalAcrossWorkers >= this.#options.maxClients + MAX_RESERVED_SLOTS)
+        throw tooManyClientsError();
+      // PostgreSQL also takes an empty name to mean the role's name.
+      const database = parameters.get('database') || user;
+      const isPhysicalReplication = kind === 'replication' && parameters.get('replication') !== 'database';
+      const request = { socket, host: address.host, user, database, isPhysicalReplication };
+      const result = await this.#authenticate(request, handshake.unreadBytes);
+      if (result === null) return CLOSED;
+      const { identity, login, unreadBytes, connectionLimit } = result;
+      if (
+        this.#clients.totalAcrossWorkers >=
+        this.#options.maxClients + Math.min(login.reservedSlots, MAX_RESERVED_SLOTS)
+      )
+        throw tooManyClientsError();
+      if (connectionLimit >= 0 && (await this.#clients.countByRole(user)) >= connectionLimit)
+        throw roleConnectionLimitError(user);
+      const requestedSettings = resolveLoginSettings(parameters, this.#options, login.routerSettings);
+      if (!requestedSettings.ok) throw invalidStartupParameterError(requestedSettings.message);
+      const protocolMinorVersion = kind === 'replication' ? 0 : negotiated.minor;
+      return {
+        kind,
+        socket,
+        address,
+        identity,
+        login,
+        protocolMinorVersion,
+        parameters: filterServerParameters(parameters, kind),
+        requestedSettings,
+        unreadBytes,
+      };
+    } catch (error) {
+      socket.end(
+        (error instanceof RouterFailure ? error : noServerAvailableError((error as Error).message)).toErrorResponse(),
+      );
+      return CLOSED;
+    }
+  }
+
+  /** Replaces the TLS configuration for new connections. Established connections are not affected. */
+  replaceTls(tls: ClientTls | null): void {
+    this.#tls = tls;
+  }
+
+  /** Records a login that failed on another worker of this proxy. */
+  recordLoginFailureFromOtherWorker(address: string, user: string): void {
+    this.#throttle.recordFailure(address, user, performance.now());
+  }
+
+  async #authenticate(request: LoginRequest, buffered: Buffer): Promise<AuthenticationResult | null> {
+    const { host: address, user } = request;
+    if (this.#throttle.isBlocked(address, user, performance.now())) throw tooManyFailedLoginsError();
+    const method = await checkAccess(this.#accessRules(), request, role => this.#verifiers.lookupGroups(role));
+    const result = await authenticateClient(
+      request,
+      method,
+      this.#verifiers,
+      this.#tls?.channelBinding ?? null,
+      buffered,
+    );
+    if (result !== 'refused') return result;
+    this.#onRefusedLogin(address, user);
+    const delayMs = this.#throttle.recordFailure(address, user, performance.now());
+    if (delayMs > 0) await sleep(delayMs);
+    throw wrongPasswordError(user);
+  }
+}
+
+function toAcceptResult(handshake: Exclude<HandshakeResult, { kind: 'startup' }>): AcceptResult {
+  switch (handshake.kind) {
+    case 'cancel':
+      return handshake;
+    case 'refused':
+      handshake.socket.end(handshake.failure.toErrorResponse());
+      return CLOSED;
+    case 'disconnected':
+      return CLOSED;
+    default:
+      return handshake satisfies never;
+  }
+}
+
+function filterServerParameters(
+  parameters: ReadonlyMap<string, string>,
+  kind: 'session' | 'replication',
+): ReadonlyMap<string, string> {
+  const isHandledByProxy = (name: string): boolean => name.startsWith('_pq_.') || name.startsWith('understudy.');
+  return new Map(
+    [...parameters].filter(([name]) => !isHandledByProxy(name) && (kind === 'replication' || name !== 'replication')),
+  );
+}
+
+const REPLICATION_ON_VALUES: ReadonlySet<string> = new Set(['database', 'true', 'on', 'yes', '1']);
+const REPLICATION_OFF_VALUES: ReadonlySet<string> = new Set(['false', 'off', 'no', '0']);
+
+function isReplication(value = 'false'): boolean {
+  const lowercase = value.toLowerCase();
+  if (REPLICATION_ON_VALUES.has(lowercase)) return true;
+  if (REPLICATION_OFF_VALUES.has(lowercase)) return false;
+  throw invalidStartupParameterError(
+    `invalid value for parameter "replication": "${value}"`,
+    'Valid values are: "false", 0, "true", 1, "database".',
+  );
+}

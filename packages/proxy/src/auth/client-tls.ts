@@ -1,0 +1,85 @@
+// TLS for connections from clients to the proxy.
+
+import type { Socket } from 'node:net';
+import { createServer, type Server, type TLSSocket } from 'node:tls';
+
+/** The proxy's TLS configuration for clients. Certificates and keys are in PEM. */
+export interface ClientTlsOptions {
+  readonly cert: string;
+  readonly key: string;
+  /** CAs for client certificates (mutual TLS), or null to request none. */
+  readonly clientCa: string | null;
+  /** If true, a client may connect without a valid certificate, unless its access rule asks for one. */
+  readonly isClientCertOptional?: boolean;
+  /** If true, clients without TLS are refused. They are also refused whenever they need a certificate. */
+  readonly required: boolean;
+}
+
+/** Upgrades established client connections to TLS 1.2 or 1.3, and provides the channel binding data for SCRAM. */
+export class ClientTls {
+  readonly required: boolean;
+  /**
+   * The tls-server-end-point channel binding data. Null if the certificate's signature algorithm has no separate hash
+   * function (Ed25519).
+   */
+  readonly channelBinding: Buffer | null;
+  readonly #server: Server;
+  readonly #pendingHandshakes = new Map<string, (tlsSocket: TLSSocket) => void>();
+
+  private constructor(options: ClientTlsOptions, channelBinding: Buffer | null) {
+    const { cert, key, clientCa, required, isClientCertOptional = false } = options;
+    const rejectUnauthorized = clientCa !== null && !isClientCertOptional;
+    this.required = required || rejectUnauthorized;
+    this.channelBinding = channelBinding;
+    // This server never listens. It only performs handshakes and rejects clients without a valid certificate.
+    this.#server = createServer({
+      cert,
+      key,
+      minVersion: 'TLSv1.2',
+      ALPNProtocols: ['postgresql'],
+      pauseOnConnect: true,
+      ...(clientCa === null ? {} : { ca: clientCa, requestCert: true, rejectUnauthorized }),
+    });
+    this.#server.on('secureConnection', tlsSocket =>
+      this.#pendingHandshakes.get(connectionKey(tlsSocket))?.(tlsSocket),
+    );
+    this.#server.on('tlsClientError', (_error, tlsSocket) => tlsSocket.destroy());
+  }
+
+  /** Rejects if the certificate or key is invalid. */
+  static async create(options: ClientTlsOptions): Promise<ClientTls> {
+    // The module is loaded lazily because the X.509 library that it imports is large.
+    const { computeChannelBindingData } = await import('./channel-binding.ts');
+    return new ClientTls(options, computeChannelBindingData(options.cert));
+  }
+
+  /**
+   * Upgrades the connection to TLS. `buffered` holds handshake bytes that were already read. Resolves to null if the
+   * handshake fails.
+   */
+  upgrade(plainSocket: Socket, buffered: Buffer, alpn: 'alpn-required' | 'alpn-optional'): Promise<TLSSocket | null> {
+    const handshakeKey = connectionKey(plainSocket);
+    if (buffered.length > 0) plainSocket.unshift(buffered);
+    return new Promise(resolve => {
+      const finish = (tlsSocket: TLSSocket | null): void => {
+        this.#pendingHandshakes.delete(handshakeKey);
+        plainSocket.off('close', onClose);
+        resolve(tlsSocket);
+      };
+      const onClose = (): void => finish(null);
+      plainSocket.once('close', onClose);
+      this.#pendingHandshakes.set(handshakeKey, tlsSocket => {
+        tlsSocket.on('error', () => tlsSocket.destroy());
+        if (alpn === 'alpn-optional' || tlsSocket.alpnProtocol === 'postgresql') return finish(tlsSocket);
+        tlsSocket.destroy();
+        finish(null);
+      });
+      this.#server.emit('connection', plainSocket);
+    });
+  }
+}
+
+/** Returns a key that is the same for a raw socket and the TLS socket that wraps it. */
+function connectionKey(socket: Socket): string {
+  return `${socket.remoteAddress} ${socket.remotePort} ${socket.localAddress} ${socket.localPort}`;
+}

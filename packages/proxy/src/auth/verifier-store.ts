@@ -1,0 +1,391 @@
+// Looks up the SCRAM verifiers against which the proxy authenticates clients, like PgBouncer's auth_query.
+
+import { createHmac } from 'node:crypto';
+import { performance } from 'node:perf_hooks';
+import type { BackendConnection, ServerAddress } from '@understudy/router';
+import {
+  connectAsRouterRole,
+  LOGIN_PROFILE_COLUMNS,
+  type LoginProfile,
+  parseLoginProfile,
+  UNKNOWN_LOGIN_PROFILE,
+} from '@understudy/router';
+import { isMd5Hash, parseScramVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
+import { LRUCache } from 'lru-cache';
+import { ROUTER_ROLE } from '@understudy/core/cluster';
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { ProxyOptions } from '../options.ts';
+import { deriveVerifierWithServerSalt } from './derive-verifier.ts';
+import type { LoginLookup } from './login-lookup.ts';
+
+/**
+ * The two FROM items that can supply a role's verifier. `function` calls a SECURITY DEFINER function that is created
+ * with the cluster and has a fixed search_path. `catalog` reads pg_authid directly.
+ */
+const VERIFIER_FROM_ITEMS: Readonly<Record<'function' | 'catalog', (user: string) => string>> = {
+  function: user => `understudy.user_secret(${user})`,
+  catalog: user =>
+    `(SELECT rolpassword AS verifier, rolvaliduntil AS valid_until, rolcanlogin AS can_login
+        FROM pg_catalog.pg_authid WHERE rolname OPERATOR(pg_catalog.=) ${user}::pg_catalog.name)`,
+};
+
+const roleAndDatabaseFromClause = (user: string, database: string): string =>
+  `pg_catalog.pg_roles AS r LEFT JOIN pg_catalog.pg_database AS d ON d.datname OPERATOR(pg_catalog.=) ${quoteUntrusted(database)}::pg_catalog.name
+    WHERE r.rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(user)}::pg_catalog.name`;
+
+/**
+ * Builds the query for a role's verifier. All names are schema-qualified, so that objects planted in another schema are
+ * never called. An expired password is returned as null. NOLOGIN is left for the server to report. As in
+ * PostgreSQL, CONNECTION LIMIT does not apply to superusers.
+ */
+const verifierQuery = (user: string, database: string, kind: 'function' | 'catalog'): string =>
+  `SELECT CASE WHEN s.valid_until IS NULL OR s.valid_until OPERATOR(pg_catalog.>) pg_catalog.now() THEN s.verifier END,
+       CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END, ${LOGIN_PROFILE_COLUMNS}
+     FROM ${VERIFIER_FROM_ITEMS[kind](quoteUntrusted(user))} AS s, ${roleAndDatabaseFromClause(user, database)}`;
+
+const loginProfileQuery = (user: string, database: string): string =>
+  `SELECT ${LOGIN_PROFILE_COLUMNS} FROM ${roleAndDatabaseFromClause(user, database)}`;
+
+/** Quotes untrusted text with every character as a Unicode escape, so that none can have a special meaning. */
+function quoteUntrusted(text: string): string {
+  return `U&'${[...text].map(c => `\\+${(c.codePointAt(0) as number).toString(16).padStart(6, '0')}`).join('')}'`;
+}
+
+/** A role's verifier and login properties, as stored on the servers. */
+interface RoleRecord {
+  /** At most one of `verifier` and `md5Hash` is set. */
+  readonly verifier: ScramVerifier | null;
+  readonly md5Hash: string | null;
+  readonly connectionLimit: number;
+  readonly login: LoginProfile;
+}
+
+interface CacheEntry {
+  readonly role: RoleRecord | null;
+  readonly atMs: number;
+}
+
+/** A verifier that was derived from a password in the users file. It is null if the servers rejected the password. */
+interface DerivedVerifier {
+  readonly password: string;
+  readonly verifier: ScramVerifier | null;
+  readonly atMs: number;
+}
+
+const MAX_MD5_WARNINGS = 20;
+const SERVER_POLL_MS = 50;
+
+/** The secret that a client is authenticated against, with the role's connection limit and login properties. */
+export interface RoleLookupResult {
+  readonly exists: boolean;
+  readonly secret: ScramSecret;
+  readonly md5Hash: string | null;
+  /** The role's connection limit, or -1 for none. */
+  readonly connectionLimit: number;
+  readonly login: LoginProfile;
+}
+
+/** Fetches role verifiers from the servers, and caches them for use while no server is reachable. */
+export class ScramVerifierStore {
+  readonly #options: ProxyOptions;
+  /** Returns the servers to query, in order of preference. */
+  readonly #servers: () => readonly ServerAddress[];
+  readonly #lookup: LoginLookup;
+  readonly #cache: LRUCache<string, CacheEntry>;
+  readonly #pendingLookups = new Map<
+    string,
+    { readonly result: Promise<RoleRecord | null>; next: Promise<RoleRecord | null> | null }
+  >();
+  /** By role. The users file limits the size. */
+  readonly #derivedVerifiers = new Map<string, DerivedVerifier>();
+  readonly #md5RolesWarnedAbout = new Set<string>();
+  readonly #onWarning: (message: string) => void;
+  #connection: BackendConnection | null = null;
+  /** By address. Concurrent logins share one attempt to connect. */
+  readonly #pendingConnects = new Map<
+    string,
+    { readonly abort: AbortController; readonly connection: Promise<BackendConnection> }
+  >();
+  #term = 0;
+  #hasEnded = false;
+
+  constructor(
+    options: ProxyOptions,
+    servers: () => readonly ServerAddress[],
+    lookup: LoginLookup,
+    onWarning: (message: string) => void = () => undefined,
+  ) {
+    this.#onWarning = onWarning;
+    this.#lookup = lookup;
+    this.#options = options;
+    this.#cache = new LRUCache({ max: options.maxSecrets });
+    this.#servers = servers;
+  }
+
+  /**
+   * Returns the secret to authenticate `user` against, or a mock secret if there is no such role. A secret that is
+   * stored on the servers is fetched on every login, so that new roles and passwords work immediately. If no server is
+   * reachable, returns a recently cached secret. Without one, it waits for a failover to end, or rejects.
+   */
+  async lookup(user: string, database: string): Promise<RoleLookupResult> {
+    const role = await this.#retryWhileNoServer(() =>
+      this.#lookupCoalesced(user, database).catch((error: unknown) =>
+        this.#getCachedOrThrow(user, database, error as Error),
+      ),
+    );
+    const { verifier = null, md5Hash = null, connectionLimit = -1, login = UNKNOWN_LOGIN_PROFILE } = role ?? {};
+    const secret: ScramSecret = verifier
+      ? { kind: 'verifier', verifier }
+      : { kind: 'mock', salt: this.#mockSalt(user) };
+    return { exists: role !== null, secret, md5Hash, connectionLimit, login };
+  }
+
+  /**
+   * Like a real salt, a mock salt must be the same on every worker and proxy. The generated password of Understudy's
+   * own role is such a shared secret. A password that a person chose is not used, because the salt would help to guess
+   * it.
+   */
+  #mockSalt(user: string): Buffer {
+    const { router, mockSaltSecret } = this.#options;
+    const secret = router.user === ROUTER_ROLE ? router.password : mockSaltSecret;
+    return createHmac('sha256', secret).update(`mock salt ${user}`).digest().subarray(0, 16);
+  }
+
+  /** Tells the operator, once per role, why its logins fail. The client must not learn how a password is stored. */
+  warnAboutMd5Role(user: string): void {
+    const warned = this.#md5RolesWarnedAbout;
+    if (warned.has(user) || warned.size >= MAX_MD5_WARNINGS) return;
+    warned.add(user);
+    this.#onWarning(
+      `The role ${user} cannot log in, because its password is stored as MD5. Set the password again, or admit the role with the method md5 (\`understudy config access set\`).`,
+    );
+  }
+
+  /**
+   * Returns `role` and the roles of which it is a direct or indirect member. As in pg_hba.conf, being a superuser does
+   * not count. Rejects if no server is reachable.
+   */
+  async lookupGroups(role: string): Promise<readonly string[]> {
+    const sql = `WITH RECURSIVE g(oid) AS (
+        SELECT oid FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(role)}
+        UNION SELECT m.roleid FROM pg_catalog.pg_auth_members AS m, g WHERE m.member OPERATOR(pg_catalog.=) g.oid)
+      SELECT pg_catalog.pg_get_userbyid(oid) FROM g`;
+    const rows = await this.#retryWhileNoServer(() => this.#query(sql));
+    return rows.map(([name]) => name ?? '');
+  }
+
+  /**
+   * Returns the roles whose privileges `role` has now. For a superuser, returns only pg_read_all_stats instead of every
+   * role. Rejects if no server is reachable.
+   */
+  async lookupInheritedRoles(role: string): Promise<readonly string[]> {
+    const rows = await this.#query(`SELECT g.rolname FROM pg_catalog.pg_roles AS r, pg_catalog.pg_roles AS g
+      WHERE r.rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(role)} AND pg_catalog.pg_has_role(r.oid, g.oid, 'USAGE')
+        AND (NOT r.rolsuper OR g.rolname OPERATOR(pg_catalog.=) 'pg_read_all_stats')`);
+    return rows.map(([name]) => name ?? '');
+  }
+
+  /**
+   * Returns the value that ALTER ROLE or ALTER DATABASE … SET gives a setting at this login, or null if there is none.
+   * Rejects if no server is reachable.
+   */
+  async lookupStoredSetting(role: string, database: string, name: string): Promise<string | null> {
+    const rows = await this.#query(`SELECT c FROM pg_catalog.pg_roles AS r, pg_catalog.pg_database AS d,
+        pg_catalog.pg_db_role_setting AS s, pg_catalog.unnest(s.setconfig) AS c
+      WHERE r.rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(role)}
+        AND d.datname OPERATOR(pg_catalog.=) ${quoteUntrusted(database)}
+        AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid])
+        AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
+        AND pg_catalog.starts_with(c, ${quoteUntrusted(`${name}=`)})
+      ORDER BY s.setrole DESC, s.setdatabase DESC`);
+    return rows[0]?.[0]?.slice(name.length + 1) ?? null;
+  }
+
+  /**
+   * Drops the connections when a new term begins (a new primary was elected), so that a query stuck on a hung server is
+   * retried on another server.
+   */
+  onTermChange(term: number): void {
+    if (term === this.#term) return;
+    this.#term = term;
+    this.#connection?.destroy(new Error('the primary has changed'));
+    this.#connection = null;
+    for (const { abort } of this.#pendingConnects.values()) abort.abort();
+  }
+
+  end(): void {
+    this.#hasEnded = true;
+    this.#lookup.end();
+    this.#connection?.end();
+    this.#connection = null;
+  }
+
+  /**
+   * Between an election and the opening of the new primary, the router may use no server. A login then waits like a
+   * statement, for up to `holdTimeoutMs`.
+   */
+  async #retryWhileNoServer<T>(attempt: () => Promise<T>): Promise<T> {
+    const deadlineMs = performance.now() + this.#options.holdTimeoutMs;
+    for (;;) {
+      try {
+        return await attempt();
+      } catch (error) {
+        if (this.#servers().length > 0 || performance.now() > deadlineMs) throw error;
+        await sleep(SERVER_POLL_MS);
+        if (this.#hasEnded) throw error;
+      }
+    }
+  }
+
+  #getCachedOrThrow(user: string, database: string, failure: Error): RoleRecord | null {
+    const cached = this.#cache.get(cacheKey(user, database));
+    if (cached === undefined || performance.now() - cached.atMs > this.#options.secretTtlMs) throw failure;
+    return cached.role;
+  }
+
+  /**
+   * Coalesces concurrent lookups of the same role and database. A caller that arrives during a lookup does not share
+   * its result, because the password may have changed since that lookup started. All such callers share one further
+   * lookup instead.
+   */
+  #lookupCoalesced(user: string, database: string): Promise<RoleRecord | null> {
+    const lookupKey = cacheKey(user, database);
+    const pending = this.#pendingLookups.get(lookupKey);
+    if (pending !== undefined) {
+      pending.next ??= pending.result.then(
+        () => this.#lookupCoalesced(user, database),
+        () => this.#lookupCoalesced(user, database),
+      );
+      return pending.next;
+    }
+    const result = this.#fetch(user, database).finally(() => this.#pendingLookups.delete(lookupKey));
+    this.#pendingLookups.set(lookupKey, { result, next: null });
+    return result;
+  }
+
+  async #fetch(user: string, database: string): Promise<RoleRecord | null> {
+    const { secrets } = this.#options;
+    const entryKey = cacheKey(user, database);
+    const role =
+      secrets.kind === 'users'
+        ? await this.#fetchFromUsersFile(user, database, secrets.passwords)
+        : await this.#fetchFromServer(verifierQuery(user, database, secrets.kind));
+    this.#cache.set(entryKey, { role, atMs: performance.now() });
+    return role;
+  }
+
+  async #fetchFromServer(sql: string): Promise<RoleRecord | null> {
+    const row = await this.#queryLogin(sql);
+    if (row.length === 0) return null;
+    const secret = row[0] ?? '';
+    return {
+      verifier: parseScramVerifier(secret),
+      md5Hash: isMd5Hash(secret) ? secret : null,
+      connectionLimit: Number(row[1] ?? -1),
+      login: parseLoginProfile(row),
+    };
+  }
+
+  /**
+   * Looks up a role in the users file. The verifier is derived with the servers' salt, so that the keys from the
+   * client's login also work on the servers. The role's connection limit is left to the servers to enforce.
+   */
+  async #fetchFromUsersFile(
+    user: string,
+    database: string,
+    passwords: Readonly<Record<string, string>>,
+  ): Promise<RoleRecord | null> {
+    const password = Object.hasOwn(passwords, user) ? passwords[user] : undefined;
+    if (password === undefined) return null;
+    const verifier = await this.#deriveVerifier(user, password);
+    if (verifier === null) return null;
+    const row = await this.#queryLogin(loginProfileQuery(user, database));
+    return { verifier, md5Hash: null, connectionLimit: -1, login: parseLoginProfile(row) };
+  }
+
+  async #deriveVerifier(user: string, password: string): Promise<ScramVerifier | null> {
+    const atMs = performance.now();
+    const cached = this.#derivedVerifiers.get(user);
+    if (cached?.password === password && atMs - cached.atMs <= this.#options.secretTtlMs) return cached.verifier;
+    const verifier =
+      parseScramVerifier(password) ??
+      (await deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options));
+    this.#derivedVerifiers.set(user, { password, verifier, atMs });
+    return verifier;
+  }
+
+  #queryLogin(sql: string): Promise<readonly (string | null)[]> {
+    return this.#lookup.query(sql, text => this.#query(text));
+  }
+
+  async #query(sql: string): Promise<(string | null)[][]> {
+    const [preferredServer] = this.#servers();
+    // Drop a connection that is not to the preferred server. It may be to a replica that was used while there was no
+    // primary, and a replica's copy of the roles may be out of date.
+    if (
+      this.#connection !== null &&
+      preferredServer !== undefined &&
+      !isConnectedTo(this.#connection, preferredServer)
+    ) {
+      this.#connection.end();
+      this.#connection = null;
+    }
+    if (this.#connection !== null) {
+      try {
+        return await this.#queryWithTimeout(this.#connection, sql);
+      } catch {
+        this.#connection?.destroy(new Error('asked in vain'));
+        this.#connection = null;
+      }
+    }
+    let failure: Error = new Error('no server is known');
+    for (const address of this.#servers()) {
+      try {
+        return await this.#queryWithTimeout(await this.#open(address), sql);
+      } catch (error) {
+        failure = error as Error;
+      }
+    }
+    throw failure;
+  }
+
+  async #queryWithTimeout(connection: BackendConnection, sql: string): Promise<(string | null)[][]> {
+    const timer = setTimeout(
+      () => connection.destroy(new Error('the server did not answer in time')),
+      this.#options.connectTimeoutMs,
+    );
+    try {
+      return await connection.query(sql);
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  #open(address: ServerAddress): Promise<BackendConnection> {
+    const key = `${address.host} ${address.port}`;
+    let pending = this.#pendingConnects.get(key);
+    if (pending === undefined) {
+      const abort = new AbortController();
+      pending = {
+        abort,
+        connection: this.#connect(address, abort.signal).finally(() => this.#pendingConnects.delete(key)),
+      };
+      this.#pendingConnects.set(key, pending);
+    }
+    return pending.connection;
+  }
+
+  async #connect(address: ServerAddress, signal: AbortSignal): Promise<BackendConnection> {
+    const connection = await connectAsRouterRole(address, this.#options, { signal });
+    this.#connection = connection;
+    connection.socket.once('close', () => {
+      if (this.#connection === connection) this.#connection = null;
+    });
+    return connection;
+  }
+}
+
+const cacheKey = (user: string, database: string): string => JSON.stringify([user, database]);
+
+const isConnectedTo = ({ address }: BackendConnection, { host, port }: ServerAddress): boolean =>
+  address.host === host && address.port === port;

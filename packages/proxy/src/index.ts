@@ -1,0 +1,9 @@
+// The router as a network server: sockets, TLS, authentication and the admin console. The caller supplies the topology,
+// and starts processes and threads.
+
+export { type BackendClient } from './admin/tables.ts';
+export { type ClientTlsOptions } from './auth/client-tls.ts';
+export { ProxyServer } from './proxy-server.ts';
+export { type ProxyStats } from './proxy-stats.ts';
+export { PerWorkerCounter } from './workers/shared-counts.ts';
+export { createSingleWorkerContext, type PeerMessageHandler, type WorkerContext, type WorkerPeerNotification, type WorkerPeerRequest, type WorkerPeerResponse } from './workers/worker-context.ts';

@@ -1,0 +1,300 @@
+import { createServer, type Server } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import type { ServerDiscoveryConfig } from '@understudy/router';
+import { createPolledTopology } from '@understudy/router';
+import pg from 'pg';
+import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest';
+import { tryQuery } from '../../../../test/support/logins.ts';
+import { promoteExternally, waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
+import {
+  CREDENTIALS,
+  eventually,
+  type Sandbox,
+  sql,
+  type TestMember,
+} from '../../../../test/support/postgres-fixture.ts';
+import { lastRoute, startTestCluster, testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
+import { checkExternalServer, decideProxyReadiness } from '../../../server/src/node/server-check.ts';
+import type { ProxyOptions, VerifierSource } from '../../src/options.ts';
+import { ProxyServer } from '../../src/proxy-server.ts';
+
+const addressOf = (member: TestMember): { host: string; port: number } => ({
+  host: '127.0.0.1',
+  port: member.spec.settings.port,
+});
+const nameOf = (member: TestMember): string => `127.0.0.1:${member.spec.settings.port}`;
+
+/** An unmanaged primary and its replica, with helpers to start proxies in front of them. */
+class ExternalServers {
+  readonly sandbox: Sandbox;
+  readonly primary: TestMember;
+  readonly replica: TestMember;
+  readonly #cleanups: (() => Promise<unknown>)[] = [];
+
+  private constructor(sandbox: Sandbox, primary: TestMember, replica: TestMember) {
+    this.sandbox = sandbox;
+    this.primary = primary;
+    this.replica = replica;
+  }
+
+  static async open(): Promise<ExternalServers> {
+    const { sandbox, primary, replicas } = await startTestCluster(1);
+    return new ExternalServers(sandbox, primary, replicas[0] as TestMember);
+  }
+
+  /** Closes the proxies and clients that a test opened. */
+  async closeProxies(): Promise<void> {
+    for (const close of this.#cleanups.splice(0).reverse()) await close();
+  }
+
+  async proxy(change: Partial<ProxyOptions> = {}, source?: ServerDiscoveryConfig): Promise<number> {
+    const options = testProxyOptions({ holdTimeoutMs: 120_000, ...change });
+    const addresses = [addressOf(this.replica), addressOf(this.primary)];
+    const topology = createPolledTopology(options, source ?? { kind: 'addresses', addresses });
+    await topology.start();
+    const proxy = new ProxyServer(options, topology);
+    const { port } = await proxy.start();
+    this.addCleanup(async () => {
+      await proxy.stop();
+      topology.stop();
+    });
+    return port;
+  }
+
+  async client(port: number, config: pg.ClientConfig = {}): Promise<pg.Client> {
+    const pgClient = new pg.Client({
+      host: '127.0.0.1',
+      port,
+      user: 'postgres',
+      password: CREDENTIALS.superuser,
+      database: 'postgres',
+      ...config,
+    });
+    pgClient.on('error', () => undefined);
+    await pgClient.connect();
+    this.addCleanup(() => pgClient.end().catch(() => undefined));
+    return pgClient;
+  }
+
+  addCleanup(close: () => Promise<unknown>): void {
+    this.#cleanups.push(close);
+  }
+}
+
+describe('a proxy that discovers the roles of external servers', () => {
+  let fixture: ExternalServers;
+
+  beforeAll(async () => {
+    fixture = await ExternalServers.open();
+  });
+  afterEach(() => fixture.closeProxies());
+  afterAll(() => fixture.sandbox.close());
+
+  it('sends writes to the primary and reads to the replica, with read-your-writes', async () => {
+    const c = await fixture.client(await fixture.proxy());
+    await c.query('create table t(i int)');
+    for (let i = 0; i < 20; i++) {
+      await c.query('insert into t values ($1)', [i]);
+      const { rows } = await c.query('select count(*)::int as n, pg_is_in_recovery() as r from t');
+      expect(rows).toEqual([{ n: i + 1, r: true }]);
+    }
+    expect(await lastRoute(c)).toContain(nameOf(fixture.replica));
+    const { rows } = await c.query('show understudy.servers');
+    expect(rows.map(({ member, role }) => `${member} ${role}`)).toEqual([
+      `${nameOf(fixture.primary)} primary`,
+      `${nameOf(fixture.replica)} replica`,
+    ]);
+  });
+
+  it('derives the verifier for a password of the users file again, also under frequent logins', async () => {
+    const admin = await fixture.client(await fixture.proxy());
+    await admin.query("create role salted login password 'pw'; grant connect on database understudy_agent to salted");
+    const port = await fixture.proxy({ secrets: { kind: 'users', passwords: { salted: 'pw' } }, secretTtlMs: 1000 });
+    const logIn = () => tryQuery({ port, user: 'salted' });
+    expect(await logIn()).toBe('admitted');
+    await admin.query("alter role salted password 'other'");
+    await until('a refusal', async () => (await logIn()).includes('password authentication failed') || null);
+  });
+
+  it('shows the same salt for an unknown role as another proxy does', async () => {
+    const readSalt = async (): Promise<string> => {
+      const client = new pg.Client({ host: '127.0.0.1', port: await fixture.proxy(), user: 'unknown', password: 'x' });
+      let challenge = '';
+      client.connection.on('authenticationSASLContinue', ({ data }: { data: string }) => {
+        challenge = data;
+      });
+      await expect(client.connect()).rejects.toMatchObject({ code: '28P01' });
+      return /,s=([^,]+)/.exec(challenge)![1]!;
+    };
+    expect(await readSalt()).toBe(await readSalt());
+  });
+
+  it('losing an internal connection blocks no request and ends no transaction', async () => {
+    const c = await fixture.client(await fixture.proxy());
+    await c.query('create table kept(i int)');
+    await c.query('begin');
+    await c.query('insert into kept values (1)');
+    await sql(
+      fixture.primary,
+      "select pg_terminate_backend(pid) from pg_stat_activity where application_name like 'understudy router%'",
+    );
+    await c.query('insert into kept values (2)');
+    await c.query('commit');
+    expect((await c.query('select count(*)::int as n from kept')).rows).toEqual([{ n: 2 }]);
+  });
+
+  it('finds the members of a Patroni cluster through its REST API, including those added later', async () => {
+    const members = [addressOf(fixture.primary)];
+    const api: Server = createServer((_request, response) => response.end(JSON.stringify({ members })));
+    await new Promise<void>(resolve => api.listen(0, '127.0.0.1', resolve));
+    fixture.addCleanup(() => new Promise(resolve => api.close(resolve)));
+    const apis = [
+      { host: '127.0.0.1', port: 1 },
+      { host: '127.0.0.1', port: (api.address() as AddressInfo).port },
+    ];
+    const c = await fixture.client(await fixture.proxy({}, { kind: 'patroni', apis }));
+    await c.query('create table named(i int)');
+    members.push(addressOf(fixture.replica));
+    await eventually(
+      async () => (await c.query('select pg_is_in_recovery() as r')).rows[0].r === true,
+      'the new member takes reads',
+    );
+  });
+
+  it('waits when there is no primary yet, and uses the first one that starts', async () => {
+    await fixture.primary.server.fence();
+    const port = await fixture.proxy();
+    // Read with eventual consistency. The proxy cannot know what was committed before it started, so a strong read
+    // would also wait for the primary.
+    const c = await fixture.client(port, { options: '-c understudy.consistency=eventual' });
+    expect((await c.query('select pg_is_in_recovery() as r')).rows).toEqual([{ r: true }]);
+    const writing = c.query('create table later(i int)');
+    await fixture.primary.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+    await writing;
+    expect(await lastRoute(c)).toContain(nameOf(fixture.primary));
+  });
+
+  describe('the source of client credentials', () => {
+    beforeAll(async () => {
+      await sql(fixture.primary, "create role app login password 'app-secret'");
+      // External servers do not have the objects that Understudy creates in its own clusters.
+      await sql(fixture.primary, 'drop schema understudy cascade', 'understudy_agent');
+      await waitForReplicaCatchUp({ primary: fixture.primary, replicas: [fixture.replica] });
+    });
+
+    const router = { user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' };
+    const superuser = { router, secrets: { kind: 'catalog' } } as const;
+    const withUserList = (passwords: Record<string, string>): Partial<ProxyOptions> => ({
+      // The listed users must be able to connect to this database too, because that is how their passwords are checked.
+      router: { user: 'understudy_router', password: CREDENTIALS.router, database: 'postgres' },
+      secrets: { kind: 'users', passwords } satisfies VerifierSource,
+    });
+
+    it('is pg_authid if the router role may read it', async () => {
+      const port = await fixture.proxy(superuser);
+      const c = await fixture.client(port, { user: 'app', password: 'app-secret' });
+      expect((await c.query('select current_user as u, pg_is_in_recovery() as r')).rows).toEqual([
+        { u: 'app', r: true },
+      ]);
+      await expect(fixture.client(port, { user: 'app', password: 'wrong' })).rejects.toMatchObject({ code: '28P01' });
+      await expect(fixture.client(port, { user: 'nobody-at-all', password: 'wrong' })).rejects.toMatchObject({
+        code: '28P01',
+      });
+    });
+
+    it('is a user list with passwords if the router role may not read verifiers', async () => {
+      const port = await fixture.proxy(withUserList({ app: 'app-secret', stale: 'no-such-role' }));
+      for (let i = 0; i < 2; i++) {
+        const c = await fixture.client(port, { user: 'app', password: 'app-secret' });
+        expect((await c.query('select current_user as u, pg_is_in_recovery() as r')).rows).toEqual([
+          { u: 'app', r: true },
+        ]);
+      }
+      await expect(fixture.client(port, { user: 'app', password: 'wrong' })).rejects.toMatchObject({ code: '28P01' });
+      // A user that is only on the list, one that is only on the servers, and one that is on neither.
+      await expect(fixture.client(port, { user: 'stale', password: 'no-such-role' })).rejects.toMatchObject({
+        code: '28P01',
+      });
+      await expect(fixture.client(port)).rejects.toMatchObject({ code: '28P01' });
+      await expect(fixture.client(port, { user: '__proto__', password: 'x' })).rejects.toMatchObject({ code: '28P01' });
+    });
+
+    it('can be a user list with the same verifiers as on the servers', async () => {
+      const [role] = await sql(fixture.primary, "select rolpassword from pg_authid where rolname = 'app'");
+      const c = await fixture.client(await fixture.proxy(withUserList({ app: String(role?.['rolpassword']) })), {
+        user: 'app',
+        password: 'app-secret',
+      });
+      expect((await c.query('select current_user as u')).rows).toEqual([{ u: 'app' }]);
+    });
+
+    it('is chosen at startup by checking the servers, or the reason for failure is reported', async () => {
+      const evaluate = async (
+        options: Partial<ProxyOptions>,
+        passwords: Record<string, string> | null = null,
+      ): Promise<unknown> => {
+        const complete = testProxyOptions(options);
+        const checks = await Promise.all(
+          [fixture.primary, fixture.replica].map(member => checkExternalServer(addressOf(member), complete)),
+        );
+        return decideProxyReadiness(checks, complete.router.user, passwords);
+      };
+      expect(await evaluate(superuser)).toEqual({ kind: 'ready', secrets: { kind: 'catalog' }, unreachable: [] });
+      await expect(evaluate({})).rejects.toMatchObject({
+        code: 'no-user-secrets',
+        details: { role: 'understudy_router' },
+      });
+      expect(await evaluate({}, { app: 'x' })).toMatchObject({ kind: 'ready', secrets: { kind: 'users' } });
+      const wrong = { router: { ...router, password: 'wrong' } };
+      await expect(evaluate(wrong)).rejects.toMatchObject({ code: 'router-refused' });
+      await fixture.primary.server.fence();
+      expect(await evaluate(superuser)).toMatchObject({
+        kind: 'ready',
+        unreachable: [expect.stringContaining(nameOf(fixture.primary))],
+      });
+      await fixture.replica.server.fence();
+      expect(await evaluate(superuser)).toMatchObject({
+        kind: 'wait',
+        reason: expect.stringContaining(nameOf(fixture.replica)),
+      });
+    });
+  });
+});
+
+describe('an external promotion', () => {
+  let fixture: ExternalServers;
+
+  beforeAll(async () => {
+    fixture = await ExternalServers.open();
+  });
+  afterEach(() => fixture.closeProxies());
+  afterAll(() => fixture.sandbox.close());
+
+  it('is followed: held writes resume, reads never fail, an open transaction continues, and the old primary is never used again', async () => {
+    const port = await fixture.proxy();
+    const writer = await fixture.client(port);
+    const reader = await fixture.client(port);
+    await writer.query('create table t(i int)');
+    await writer.query('insert into t values (1)');
+    expect((await reader.query('select pg_is_in_recovery() as r from t')).rows).toEqual([{ r: true }]);
+    const open = await fixture.client(port);
+    await open.query('begin');
+    await open.query('insert into t values (9)');
+    await fixture.primary.server.fence();
+    expect((await reader.query('select i, pg_is_in_recovery() as r from t')).rows).toEqual([{ i: 1, r: true }]);
+    const writing = writer.query('insert into t values (2)');
+    await promoteExternally(fixture.replica);
+    expect((await writing).rowCount).toBe(1);
+    expect(await lastRoute(writer)).toContain(nameOf(fixture.replica));
+    expect((await reader.query('select count(*)::int as n from t')).rows).toEqual([{ n: 2 }]);
+    await open.query('insert into t values (9)');
+    await open.query('rollback');
+
+    await fixture.primary.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+    await fixture.primary.server.waitUntilReady(20_000);
+    await writer.query('insert into t values (3)');
+    expect((await reader.query('select count(*)::int as n from t')).rows).toEqual([{ n: 3 }]);
+    expect(await sql(fixture.primary, 'select count(*)::int as n from t')).toEqual([{ n: 1 }]);
+  });
+});

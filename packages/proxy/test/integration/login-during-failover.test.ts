@@ -1,0 +1,26 @@
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import {
+  connectClient,
+  type ProxyFixture,
+  startExtraProxy,
+  startProxyFixture,
+} from '../../../../test/support/proxy-fixture.ts';
+
+let fixture: ProxyFixture;
+beforeAll(async () => {
+  fixture = await startProxyFixture(0);
+});
+afterAll(() => fixture?.close());
+
+test('G9: a first login waits for a server that can check its password, up to the hold timeout', async () => {
+  const impatient = await startExtraProxy(fixture, { holdTimeoutMs: 200 });
+  const open = fixture.topology.current();
+  fixture.topology.set({ ...open, primary: { kind: 'absent', reason: 'a failover is in progress' } });
+  const [client] = await Promise.all([
+    connectClient(fixture),
+    expect(connectClient(impatient))
+      .rejects.toMatchObject({ code: '57P03' })
+      .then(() => fixture.topology.set(open)),
+  ]);
+  expect((await client.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
+});
