@@ -25,7 +25,6 @@ import { explainForRole } from './admin/explain.ts';
 import type { AdminRowProviders, BackendClient, ServerTableRow } from './admin/tables.ts';
 import { type AuthenticatedClient, ClientAcceptor } from './auth/client-acceptor.ts';
 import { ClientTls } from './auth/client-tls.ts';
-import { LoginLookup } from './auth/login-lookup.ts';
 import { pipeReplicationClientToPrimary } from './auth/replication-passthrough.ts';
 import { ScramVerifierStore } from './auth/verifier-store.ts';
 import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
@@ -102,11 +101,9 @@ export class ProxyServer {
           ),
       },
     });
-    const loginLookup: LoginLookup = new LoginLookup(this.#options, router.context);
     const verifiers: ScramVerifierStore = new ScramVerifierStore(
       this.#options,
       () => router.serverAddresses,
-      loginLookup,
       message => this.#onEvent({ kind: 'warning', message }),
     );
     const acceptor = new ClientAcceptor({

@@ -34,7 +34,6 @@ export { encodeStartupError } from './frontend/session-startup.ts';
 export { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from './options.ts';
 export { connectAsRouterRole, tryEachPassword } from './pool/internal-connection.ts';
 export {
-  isSameLoginRow,
   LOGIN_PROFILE_COLUMNS,
   type LoginProfile,
   parseLoginProfile,

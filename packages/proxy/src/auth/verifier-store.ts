@@ -16,7 +16,6 @@ import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { ProxyOptions } from '../options.ts';
 import { deriveVerifierWithServerSalt } from './derive-verifier.ts';
-import type { LoginLookup } from './login-lookup.ts';
 
 /**
  * The two FROM items that can supply a role's verifier. `function` calls a SECURITY DEFINER function that is created
@@ -90,7 +89,6 @@ export class ScramVerifierStore {
   readonly #options: ProxyOptions;
   /** Returns the servers to query, in order of preference. */
   readonly #servers: () => readonly ServerAddress[];
-  readonly #lookup: LoginLookup;
   readonly #cache: LRUCache<string, CacheEntry>;
   readonly #pendingLookups = new Map<
     string,
@@ -112,11 +110,9 @@ export class ScramVerifierStore {
   constructor(
     options: ProxyOptions,
     servers: () => readonly ServerAddress[],
-    lookup: LoginLookup,
     onWarning: (message: string) => void = () => undefined,
   ) {
     this.#onWarning = onWarning;
-    this.#lookup = lookup;
     this.#options = options;
     this.#cache = new LRUCache({ max: options.maxSecrets });
     this.#servers = servers;
@@ -215,7 +211,6 @@ export class ScramVerifierStore {
 
   end(): void {
     this.#hasEnded = true;
-    this.#lookup.end();
     this.#connection?.end();
     this.#connection = null;
   }
@@ -275,8 +270,8 @@ export class ScramVerifierStore {
   }
 
   async #fetchFromServer(sql: string): Promise<RoleRecord | null> {
-    const row = await this.#queryLogin(sql);
-    if (row.length === 0) return null;
+    const [row] = await this.#query(sql);
+    if (row === undefined) return null;
     const secret = row[0] ?? '';
     return {
       verifier: parseScramVerifier(secret),
@@ -299,7 +294,7 @@ export class ScramVerifierStore {
     if (password === undefined) return null;
     const verifier = await this.#deriveVerifier(user, password);
     if (verifier === null) return null;
-    const row = await this.#queryLogin(loginProfileQuery(user, database));
+    const [row] = await this.#query(loginProfileQuery(user, database));
     return { verifier, md5Hash: null, connectionLimit: -1, login: parseLoginProfile(row) };
   }
 
@@ -312,10 +307,6 @@ export class ScramVerifierStore {
       (await deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options));
     this.#derivedVerifiers.set(user, { password, verifier, atMs });
     return verifier;
-  }
-
-  #queryLogin(sql: string): Promise<readonly (string | null)[]> {
-    return this.#lookup.query(sql, text => this.#query(text));
   }
 
   async #query(sql: string): Promise<(string | null)[][]> {

@@ -1,8 +1,7 @@
 import { once } from 'node:events';
 import { createServer, type Server, type Socket } from 'node:net';
-import type { ServerAddress, SessionContext } from '@understudy/router';
+import type { ServerAddress } from '@understudy/router';
 import { afterEach, describe, expect, it } from 'vitest';
-import { LoginLookup } from '../../src/auth/login-lookup.ts';
 import { ScramVerifierStore } from '../../src/auth/verifier-store.ts';
 import { DEFAULT_PROXY_OPTIONS } from '../../src/options.ts';
 
@@ -49,9 +48,7 @@ describe('VerifierStore', () => {
     servers.push(await SilentServer.start(), await SilentServer.start());
     const [lost, next] = servers as [SilentServer, SilentServer];
     const options = { ...DEFAULT_PROXY_OPTIONS, router: ROUTER, connectTimeoutMs: 3_600_000 };
-    // The first lookup of a role asks no replica, and so needs no router.
-    const loginLookup = new LoginLookup(options, {} as SessionContext);
-    const verifiers = new ScramVerifierStore(options, () => [lost.address, next.address], loginLookup);
+    const verifiers = new ScramVerifierStore(options, () => [lost.address, next.address]);
     const lookup = verifiers.lookup('anna', 'anna');
     await lost.connected;
     verifiers.onTermChange(1);

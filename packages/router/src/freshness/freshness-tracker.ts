@@ -46,10 +46,7 @@ import {
   type SessionConsistencyState,
   withReadBarrier,
 } from '@understudy/core/routing';
-import type { BackendConnection } from '../backend/connection.ts';
-import type { Rows } from '../backend/pending-responses.ts';
 import type { RouterOptions } from '../options.ts';
-import { requestPositionReport } from './position-report.ts';
 import type { PositionTracker } from './position-tracker.ts';
 import type { SharedCommitCounter } from './shared-commit-counter.ts';
 
@@ -147,14 +144,14 @@ export class FreshnessTracker {
 
   /**
    * Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is
-   * guaranteed to return a position past those commits. If `sees` is `this-router`, only this router's commits count,
+   * guaranteed to return a position past those commits. If `scope` is `this-router`, only this router's commits count,
    * so the barrier may use an earlier probe.
    */
-  createBarrier(sees: RouterOptions['strongScope'] = this.#options.strongScope): ReadBarrier {
+  createBarrier(scope: RouterOptions['strongScope'] = this.#options.strongScope): ReadBarrier {
     this.#positions.recordRead();
     if (this.#commitCounter.checkForOtherWorkerCommits()) recordCommitByOtherWorker(this.#positions.consistencyState);
     const probeId =
-      sees === 'everybody' ? nextProbeId(this.#positions.probes) : this.#positions.consistencyState.probeId;
+      scope === 'everybody' ? nextProbeId(this.#positions.probes) : this.#positions.consistencyState.probeId;
     return { probeId, floor: null };
   }
 
@@ -252,41 +249,7 @@ export class FreshnessTracker {
    * is a standby cluster, or the tracker has stopped.
    */
   async waitUntilReplayed(id: MemberId, barrier: ReadBarrier): Promise<boolean> {
-    return (
-      (await this.#waitUntilReplayed(id, barrier, this.#positions.view.policy.freshWaitMs + this.#pollDelayMs)) !==
-      'behind'
-    );
-  }
-
-  /**
-   * Runs a query on an internal connection to replica `id`, so that it sees everything that was committed before this
-   * call, by any route. Returns null if the replica is behind, and does not catch up within `timeoutMs`. Rejects as
-   * `BackendConnection.query` does.
-   */
-  async queryFreshReplica(
-    id: MemberId,
-    connection: BackendConnection,
-    sql: string,
-    timeoutMs: number,
-  ): Promise<Rows | null> {
-    const replica = this.#positions.getServerState(id);
-    if (replica === undefined) return null;
-    const barrier = this.createBarrier('everybody');
-    const report = requestPositionReport(connection, replica, this.#positions);
-    this.#positions.primaryProber?.requestProbe(barrier.probeId);
-    const rows = await connection.query(sql);
-    if ((await this.#waitUntilReplayed(id, barrier, timeoutMs + this.#pollDelayMs)) !== 'replayed') return null;
-    const wasFresh =
-      report.position && hasReachedLsnFloor(report.position, barrier.floor!, this.#positions.view.topology);
-    return wasFresh ? rows : await connection.query(sql);
-  }
-
-  async #waitUntilReplayed(
-    id: MemberId,
-    barrier: ReadBarrier,
-    timeoutMs: number,
-  ): Promise<'replayed' | 'behind' | 'unknown'> {
-    const deadlineAtMs = performance.now() + timeoutMs;
+    const deadlineAtMs = performance.now() + this.#positions.view.policy.freshWaitMs + this.#pollDelayMs;
     for (;;) {
       const { topology } = this.#positions.view;
       if (
@@ -295,13 +258,13 @@ export class FreshnessTracker {
         topology.isStale ||
         getStandbyClusterSource(topology) !== null
       )
-        return 'unknown';
+        return true;
       this.#viewAtBarrier(barrier);
       const state = this.#positions.getServerState(id);
       if (barrier.floor !== null && state !== undefined && hasReachedLsnFloor(state.position, barrier.floor, topology))
-        return 'replayed';
+        return true;
       const leftMs = deadlineAtMs - performance.now();
-      if (leftMs <= 0) return 'behind';
+      if (leftMs <= 0) return false;
       if (barrier.floor === null) {
         this.#requestProbe(barrier.probeId);
         await this.#positions.waiters.waitForProbe(barrier.probeId, leftMs);

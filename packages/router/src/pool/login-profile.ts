@@ -83,15 +83,6 @@ export const LOGIN_PROFILE_COLUMNS = `
       AND pg_catalog.starts_with(c, 'understudy.'))`;
 
 /**
- * Returns true if two rows that end with the {@link LOGIN_PROFILE_COLUMNS} are equal, apart from the time at which each
- * server loaded its configuration.
- */
-export const isSameLoginRow = (a: readonly (string | null)[], b: readonly (string | null)[]): boolean =>
-  a.length === b.length && a.every((value, i) => value === b[i] || i === a.length - CONFIG_LOAD_TIME_FROM_END);
-
-const CONFIG_LOAD_TIME_FROM_END = 3;
-
-/**
  * Parses the {@link LOGIN_PROFILE_COLUMNS}, which must be the last columns of the row. Returns {@link
  * UNKNOWN_LOGIN_PROFILE} if the row is missing or too short.
  */

@@ -99,27 +99,6 @@ describe('the statements that drivers send', () => {
     expectSameAsDirect(port => run(port, session)),
   );
 
-  test('a login is checked on a replica, but never against an old password', async () => {
-    await sql(fixture.primary, "ALTER ROLE understudy_router SET log_statement = 'all'");
-    await sql(fixture.primary, "CREATE ROLE visitor LOGIN PASSWORD 'old'");
-    const { port, proxy } = await startExtraProxy(fixture, { strongScope: 'this-router' });
-    const logIn = async (password: string): Promise<void> => (await WireClient.login(port, 'visitor', password)).end();
-    await eventually(async () => {
-      const lookups = await countLinesOnPrimary('user_secret');
-      await logIn('old');
-      return lookups > 1 && (await countLinesOnPrimary('user_secret')) === lookups;
-    }, 'a login does not query the primary');
-    await sql(fixture.replicas[0]!, 'SELECT pg_wal_replay_pause()');
-    try {
-      await sql(fixture.primary, "ALTER ROLE visitor PASSWORD 'new'");
-      await expect(logIn('old')).rejects.toThrow('password authentication failed');
-    } finally {
-      await sql(fixture.replicas[0]!, 'SELECT pg_wal_replay_resume()');
-      await sql(fixture.primary, 'ALTER ROLE understudy_router RESET log_statement');
-      await proxy.stop();
-    }
-  });
-
   const waitForPinned = (count: number): Promise<unknown> =>
     eventually(async () => fixture.proxy.stats().sessions.pinned === count, `${count} clients are pinned`);
 
