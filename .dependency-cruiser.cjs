@@ -18,7 +18,7 @@ const LAYERS = {
   'core/src/sql': 'classify catalog transaction fingerprint rewrite statement builtins syntax',
   'router/src': 'session recovery frontend state lanes catalog freshness topology requests pool backend stats',
   'server/src':
-    'testing cli node kubernetes operations provision machine settings status cluster-dir tour telemetry api agent proxy archive postgres store certificates log startup',
+    'testing cli node kubernetes operations provision machine settings status cluster-dir tour api agent proxy archive postgres store certificates log startup',
   'server/src/agent': 'actions maintenance monitoring state',
   'server/src/cli': 'program commands up doctor sql client options output context',
   'server/src/postgres': 'import adoption rewind datadir instance script config formats client install os',
@@ -55,10 +55,10 @@ module.exports = {
       pathNot: '^packages/server/src/api/types',
     }),
     // The agent and the proxy are separate processes, which share state only through the store.
-    forbid('agent-and-proxy-are-independent', '^packages/server/src/(agent|api|tour|telemetry)/', {
+    forbid('agent-and-proxy-are-independent', '^packages/server/src/(agent|api|tour)/', {
       path: '^packages/(server/src/)?proxy/',
     }),
-    forbid('api-does-not-import-agent', '^packages/server/src/(api|tour|telemetry)/', {
+    forbid('api-does-not-import-agent', '^packages/server/src/(api|tour)/', {
       path: '^packages/server/src/agent/',
     }),
     forbid('postgres-does-not-import-store', '^packages/server/src/postgres/', { path: '^packages/server/src/store/' }),

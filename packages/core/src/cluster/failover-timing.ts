@@ -1,5 +1,5 @@
-// Splits a failover or a switchover into phases. The commands, the events, the tour, the dashboard, the metrics and the
-// traces all take their times from here, so that they agree.
+// Splits a failover or a switchover into phases. The commands, the events, the tour, the dashboard and the metrics all
+// take their times from here, so that they agree.
 
 import type { TermRecord } from './state.ts';
 

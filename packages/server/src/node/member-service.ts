@@ -21,7 +21,6 @@ import { EventLog } from '../status/event-log.ts';
 import { LocalRoleCheck, localEndpoint } from '../status/local-role-check.ts';
 import { fetchEtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
-import { readTraceSettings } from '../telemetry/settings.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { requestRouterClients } from './router-clients.ts';
@@ -168,16 +167,6 @@ export async function superviseMember(
     stopSignal,
     cause => void supervisor.reload(async () => (await resources.readConfig()).settings, cause),
   );
-  // A member traces only changes of primary, because statements pass through the proxies.
-  const tracing = readTraceSettings(process.env);
-  const stopTracing =
-    tracing &&
-    (await import('../telemetry/traces.ts')).startTracing(supervisor.operator, {
-      settings: tracing,
-      version,
-      member: name,
-      warn,
-    });
   info(`Member ${name} runs; its API listens on port ${settings.httpPort}.`);
   if (stopSignal.aborted) void supervisor.stop();
   else stopSignal.addEventListener('abort', () => void supervisor.stop(), { signal: ended.signal });
@@ -186,7 +175,6 @@ export async function superviseMember(
   const exitCode = await supervisor.whenStopped;
   ended.abort();
   for (const stopWatcher of stopWatchers) stopWatcher();
-  await stopTracing?.();
   if (rulesError !== null) throw rulesError;
   if (exitCode !== 0)
     throw new UnderstudyError('supervisor-failed', { why: 'it did not stop cleanly', log: paths.log });

@@ -1,4 +1,4 @@
-// A fake `ClusterFacade` for the tests of the HTTP API, the CLI and tracing.
+// A fake `ClusterFacade` for the tests of the HTTP API and the CLI.
 
 import {
   type ClusterEvent,

@@ -1,4 +1,4 @@
-// Detects completed changes of primary, for metrics and traces. Each change begins a new term (the numbered period in
+// Detects completed changes of primary, for the metrics. Each change begins a new term (the numbered period in
 // which one member is the primary). The change is complete once the new primary accepts writes; the term is then called
 // "established".
 

@@ -14,7 +14,6 @@ import { type DataOrigin } from '../../provision/origin.ts';
 import { DEFAULT_CONFIG_FILE } from '../../settings/file.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 import { reloadOnSignalOrFileChange } from '../../settings/reloads.ts';
-import { readTraceSettings } from '../../telemetry/settings.ts';
 import { printConnectionInstructions } from '../client/connection-info.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { createProgressView } from '../output/progress-view.ts';
@@ -117,7 +116,6 @@ async function runSupervisorOnce({
       // After any other exit code, a detached supervisor might be restarted and create a new cluster.
       return endClusterProcesses(supervisor.status(), options.isDetachedChild ? EXIT_CODES.ok : EXIT_CODES.error);
     });
-    const stopTracing = await startTracingIfEnabled(supervisor, loadedSettings.settings, context);
     reloadOnSignalOrFileChange(
       loadedSettings.configPath ?? resolve(context.cwd, DEFAULT_CONFIG_FILE),
       runEnded.signal,
@@ -128,7 +126,6 @@ async function runSupervisorOnce({
       supervisor.whenStopped,
     ]);
     await supervisor.whenStopped;
-    await stopTracing();
   } catch (error) {
     if (options.isDetachedChild) await sendToParent({ kind: 'failed', error });
     throw error;
@@ -136,27 +133,6 @@ async function runSupervisorOnce({
     runEnded.abort();
     view.end();
   }
-}
-
-/**
- * Starts tracing if the OpenTelemetry environment variables enable it. The OpenTelemetry library is loaded only in that
- * case. Returns a function that stops tracing.
- */
-async function startTracingIfEnabled(
-  { operator }: Supervisor,
-  { logLevel, logFormat }: Settings,
-  { env, terminal }: CommandContext,
-): Promise<() => Promise<void>> {
-  const settings = readTraceSettings(env);
-  if (settings === null) return async () => undefined;
-  const log = createTerminalLog(terminal, { level: logLevel, format: logFormat, name: 'supervisor' });
-  const { startTracing: startTraces } = await import('../../telemetry/traces.ts');
-  return startTraces(operator, {
-    settings,
-    version: packageVersion(),
-    member: null,
-    warn: message => log.warn(message),
-  });
 }
 
 /**
