@@ -9,7 +9,6 @@ import pg from 'pg';
 import { firstConfiguredAddress, pgConfigForServer } from '../config.ts';
 import type { ClientConfig } from '../options.ts';
 import { currentSession, type Session } from '../session.ts';
-import { FastQuery, type PgQueryConfig, type QueryCallback } from './fast-query.ts';
 import { countAndPublishRoute } from './route-events.ts';
 import { getSharedRouter, releaseSharedRouter, retainSharedRouter } from './router-registry.ts';
 import type { SharedRouter } from './shared-router.ts';
@@ -21,6 +20,26 @@ import {
   translateVirtualPids,
 } from './virtual-pids.ts';
 import { type RouterSideSocket, VirtualSocket } from './virtual-socket.ts';
+
+type QueryCallback = (error: Error | null | undefined, result?: unknown) => void;
+
+/**
+ * The object form of the argument of pg's `query()`. It is read property by property, because some libraries pass
+ * objects with getters.
+ */
+interface PgQueryConfig {
+  readonly text?: string;
+  readonly name?: string;
+  readonly values?: unknown;
+  readonly rowMode?: string;
+  readonly types?: pg.CustomTypesConfig;
+  readonly queryMode?: string;
+  readonly binary?: boolean;
+  readonly rows?: number;
+  readonly portal?: string;
+  readonly query_timeout?: number;
+  readonly callback?: QueryCallback;
+}
 
 /** A query object that writes to the connection itself: cursors, streams, COPY and pg's own Query. */
 interface Submittable {
@@ -181,7 +200,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
       );
       return;
     }
-    const query = FastQuery.tryCreate(queryConfig) ?? (new pg.Query(queryConfig as never) as unknown as Submittable);
+    const query = new pg.Query(queryConfig as never) as unknown as Submittable;
     query.callback = appSession === null ? onResult : this.#deferUntilTokenIncludesCommit(text, appSession, onResult);
     query.query_timeout = queryConfig.query_timeout;
     this.#attributeToSessionOnSubmit(query, text, appSession);

@@ -5,18 +5,11 @@ import { EventEmitter } from 'node:events';
 import { Duplex } from 'node:stream';
 import type { ClientSocket } from '@understudy/router';
 
-/** Consumes a response in place of pg's parser. */
-export interface ResponseInterceptor {
-  consume(chunk: Buffer): void;
-}
-
 const MAX_TIMER_MS = 0x7fff_ffff;
 
 /** The client side of the pair, which pg uses as its socket. */
 export class VirtualSocket extends Duplex {
   readonly routerSide: RouterSideSocket = new RouterSideSocket(this);
-  /** While set, responses go to the interceptor instead of pg's parser. */
-  interceptor: ResponseInterceptor | null = null;
   /** Keeps the process alive while the client is connected, as a real socket would. */
   #keepAlive: NodeJS.Timeout | null = null;
 
@@ -46,13 +39,6 @@ export class VirtualSocket extends Duplex {
   unref(): this {
     this.#keepAlive?.unref();
     return this;
-  }
-
-  /** Receives bytes from the session. Returns false to signal backpressure. */
-  receive(bytes: Buffer): boolean {
-    if (this.interceptor === null) return this.push(bytes);
-    this.interceptor.consume(bytes);
-    return true;
   }
 
   override _read(): void {
@@ -115,7 +101,7 @@ export class RouterSideSocket implements ClientSocket {
   }
 
   /** Delivers bytes from the client, and calls `onDelivered` once the session has received them. */
-  deliver(chunk: Buffer, onDelivered: () => void = noop): void {
+  deliver(chunk: Buffer, onDelivered: () => void): void {
     if (this.#paused || this.#isSending || this.#queuedInput.length > 0) {
       if (this.#isSending && this.#queuedInput.length === 0) process.nextTick(() => this.#flushQueuedInput());
       this.#queuedInput.push({ chunk, onDelivered });
@@ -173,7 +159,7 @@ export class RouterSideSocket implements ClientSocket {
     if (this.#clientSide.destroyed) return true;
     this.#isSending = true;
     try {
-      const canWriteMore = this.#clientSide.receive(bytes);
+      const canWriteMore = this.#clientSide.push(bytes);
       this.writableNeedDrain ||= !canWriteMore;
       return canWriteMore;
     } finally {
