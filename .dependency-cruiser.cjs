@@ -18,7 +18,7 @@ const LAYERS = {
   'core/src/sql': 'classify catalog transaction fingerprint rewrite statement builtins syntax',
   'router/src': 'session recovery frontend state lanes catalog freshness topology requests pool backend stats',
   'server/src':
-    'testing cli node kubernetes operations provision machine settings status cluster-dir tour api agent proxy archive postgres store certificates log startup',
+    'testing cli node kubernetes operations provision machine settings status cluster-dir tour api agent proxy archive postgres store certificates log',
   'server/src/agent': 'actions maintenance monitoring state',
   'server/src/cli': 'program commands up doctor sql client options output context',
   'server/src/postgres': 'import adoption rewind datadir instance script config formats client install os',

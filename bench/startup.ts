@@ -3,14 +3,12 @@
 //     npm run bench -- startup [--against CHECKOUT] [--rounds 5] [--provider embedded] [--in DIR] [--out DIR]
 //
 // `--against` names a built checkout to measure alternately. `--in` names the directory for the clusters, and should be
-// on a disk. Each round empties this account's startup cache once.
+// on a disk.
 
 import { execFileSync } from 'node:child_process';
-import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import pg from 'pg';
-import { userCacheDirectory } from '../packages/server/src/startup/cache.ts';
 import { startCluster } from '../packages/server/src/testing/index.ts';
 import { TestCluster, UNDERSTUDY_BIN } from '../test/support/cluster.ts';
 import { expectSuccess, run } from '../test/support/program.ts';
@@ -36,7 +34,6 @@ const BASELINES = {
   [OTHER_NEW]: null,
   [OTHER_RESTART]: null,
   'new cluster': OTHER_NEW,
-  'new cluster, with an empty cache': OTHER_NEW,
   restart: OTHER_RESTART,
   'startCluster()': OTHER_NEW,
   'the first reset()': OTHER_NEW,
@@ -84,8 +81,6 @@ async function measureReset(): Promise<void> {
 for (let round = 0; round < Number(values.rounds); round++) {
   if (values.against !== undefined)
     await measureStarts(join(values.against, 'packages/server/bin/understudy.mjs'), OTHER_NEW, OTHER_RESTART);
-  rmSync(join(userCacheDirectory(), 'startup'), { recursive: true, force: true });
-  await measureStarts(UNDERSTUDY_BIN, 'new cluster, with an empty cache');
   await measureStarts(UNDERSTUDY_BIN, 'new cluster', 'restart');
   await measureReset();
 }

@@ -1,6 +1,5 @@
 // Bundles each program, which makes it start faster and use less memory (docs/internals/components.md). Only the
 // bundles are published.
-import { createHash } from 'node:crypto';
 import { copyFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -10,31 +9,23 @@ const dist = join(dirname(fileURLToPath(import.meta.url)), 'dist');
 const bundle = join(dist, 'bundle');
 /** The command and the programs that it starts. */
 const PROGRAMS = ['cli/main', 'agent/main', 'proxy/main', 'archive/main', 'proxy/workers/thread', 'testing/guardian'];
-/** The command's `variant` for `launch`, as source text. `up --background` is the detached supervisor. */
-const CLI_VARIANT =
-  "process.argv.filter((arg, i) => (i === 2 ? /^[a-z]+$/ : /^--(background|detach)$/).test(arg)).join(' ')";
 /** The package's dependencies are loaded from node_modules on demand. Its development dependencies are bundled. */
 const { dependencies } = JSON.parse(readFileSync(join(dist, '../package.json'), 'utf8'));
 
-const flatName = program => program.replaceAll('/', '-');
-const entryPoint = (program, suffix = '') => ({ in: join(dist, `${program}.js`), out: flatName(program) + suffix });
+const entryPoint = program => ({ in: join(dist, `${program}.js`), out: program.replaceAll('/', '-') });
 
 rmSync(bundle, { recursive: true, force: true });
 const { metafile } = buildSync({
-  entryPoints: [
-    ...PROGRAMS.map(program => entryPoint(program, '-code')),
-    entryPoint('startup/launcher'),
-    entryPoint('testing/index'),
-  ],
+  entryPoints: [...PROGRAMS, 'testing/index'].map(entryPoint),
   // The output is flat and as deep below the package root as the modules, so paths relative to import.meta.url still
   // resolve.
   outdir: bundle,
   bundle: true,
   platform: 'node',
   target: 'node20',
-  // Each program is one file without the code that only others use. It is CommonJS, because only that can use V8's code
-  // cache on Node.js 20, and because `import` of a built-in module evaluates all its lazy exports, such as the root
-  // certificates of node:tls. A module that is imported dynamically is still evaluated only on demand.
+  // Each program is one file without the code that only others use. It is CommonJS, because `import` of a built-in
+  // module evaluates all its lazy exports, such as the root certificates of node:tls. A module that is imported
+  // dynamically is still evaluated only on demand.
   format: 'cjs',
   supported: { 'dynamic-import': false },
   external: ['pg-native', ...Object.keys(dependencies)],
@@ -52,19 +43,6 @@ const bundleNavigator = { userAgent: 'Node.js' };`,
   metafile: true,
   logLevel: 'warning',
 });
-for (const program of PROGRAMS) {
-  const code = `${flatName(program)}-code.js`;
-  const source = `(function (module, require, __filename, __dirname) {${readFileSync(join(bundle, code), 'utf8')}})`;
-  // esbuild escapes other characters everywhere but in regular expressions. V8 would need two bytes for each character.
-  if (Buffer.byteLength(source) !== source.length) throw new Error(`${code} has a character that is not ASCII`);
-  writeFileSync(join(bundle, code), source);
-  const digest = createHash('sha256').update(source).digest('hex');
-  writeFileSync(
-    join(bundle, `${flatName(program)}.js`),
-    `const program = { file: require.resolve('./${code}'), digest: '${digest}' };
-module.exports = require('./startup-launcher.js').launch(program, ${program === 'cli/main' ? CLI_VARIANT : ''});\n`,
-  );
-}
 writeFileSync(join(bundle, 'package.json'), '{ "type": "commonjs" }\n');
 writeFileSync(
   join(bundle, 'testing-index.mjs'),

@@ -12,7 +12,7 @@ if (major < 20 || (major === 20 && minor < 19)) {
 
 // `import` of a built-in module evaluates all its lazy exports, which takes longer.
 const require = createRequire(import.meta.url);
-const { existsSync } = require('node:fs');
+const { existsSync, mkdirSync, statSync } = require('node:fs');
 
 const bundle = fileURLToPath(new URL('../dist/bundle/cli-main.js', import.meta.url));
 const prepare = fileURLToPath(new URL('../../../scripts/prepare.mjs', import.meta.url));
@@ -30,4 +30,24 @@ if (!existsSync(bundle)) {
 }
 
 process.exitCode = 1;
+useCompileCache();
 await require(bundle).main();
+
+/**
+ * Turns on the compile cache of Node.js 22.8 and later. Its entries are executed, so it must not be where another
+ * account can write: in /tmp, which is the default, or under sudo in the caller's home directory.
+ */
+function useCompileCache() {
+  const { enableCompileCache } = require('node:module');
+  if (enableCompileCache === undefined) return;
+  try {
+    const parent = process.env.XDG_CACHE_HOME || `${require('node:os').homedir()}/.cache`;
+    const { uid, mode } = statSync(parent);
+    if (!parent.startsWith('/') || uid !== process.getuid() || (mode & 0o022) !== 0) return;
+    const directory = `${parent}/understudy-compiled`;
+    mkdirSync(directory, { recursive: true, mode: 0o700 });
+    enableCompileCache(directory);
+  } catch {
+    // The directory may be missing or read-only. The start is then only slower.
+  }
+}

@@ -2,17 +2,14 @@
 // that could wait for a disk is appended to it.
 
 const fs = require('node:fs');
-const { workerData } = require('node:worker_threads');
 
 const file = process.env.BLOCKING_CALLS_FILE;
-// The launcher's thread only saves the code cache, so that no other thread has to wait for that disk.
-const mayBlock = workerData?.cacheEntry !== undefined;
 let isNested = false;
 
 for (const name of Object.keys(fs).filter(name => name.endsWith('Sync'))) {
   const original = fs[name];
   const traced = (target, ...rest) => {
-    if (isNested || mayBlock) return original(target, ...rest);
+    if (isNested) return original(target, ...rest);
     isNested = true;
     try {
       const path = typeof target === 'number' ? fs.readlinkSync(`/proc/self/fd/${target}`) : String(target);

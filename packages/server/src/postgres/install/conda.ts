@@ -2,7 +2,7 @@
 
 import { mkdir, readlink, realpath, rename, rm, symlink } from 'node:fs/promises';
 import { basename, delimiter, dirname, join } from 'node:path';
-import { userCacheDirectory } from '../../startup/cache.ts';
+import { userCacheDirectory } from './cache-directory.ts';
 import type { OsAccount } from '../os/account.ts';
 import { type CommandResult, runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';

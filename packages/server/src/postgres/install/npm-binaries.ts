@@ -3,7 +3,7 @@
 
 import { mkdir, rename, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { userCacheDirectory } from '../../startup/cache.ts';
+import { userCacheDirectory } from './cache-directory.ts';
 import { runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
 import { isAccessible } from '../os/files.ts';
