@@ -292,6 +292,11 @@ export const ERROR_CATALOG = {
     action: 'Bring back {missing}, or accept the loss: `understudy failover --accept-data-loss`.',
     exit: 'refused',
   },
+  'state-conflict': {
+    message: 'The cluster state could not be updated: {attempts} attempts conflicted with other changes.',
+    action: 'Try again. `understudy events` shows what else is changing the cluster.',
+    exit: 'error',
+  },
   'timed-out': {
     message: '{what} did not happen within {limitMs} ms.',
     action: 'See `understudy events` and `understudy status`.',

@@ -82,8 +82,8 @@ export class OperationContext {
 
   /**
    * Applies `update` to the current state and stores the result, retrying on conflict. Does nothing if `update` returns
-   * its argument. Throws `timed-out` after too many conflicts, and `store-unreachable` if etcd fails. Errors from
-   * `update` are passed on.
+   * its argument. Throws `state-conflict` after too many conflicts, and `store-unreachable` if etcd fails. Errors
+   * from `update` are passed on.
    */
   async updateState(update: (state: ClusterState) => ClusterState, reason: string): Promise<void> {
     const { store, events } = this.#deps;
@@ -100,7 +100,7 @@ export class OperationContext {
       events.appendStateChange(before.state, after, reason);
       return;
     }
-    throw new UnderstudyError('timed-out', { what: 'A change of the state', limitMs: 0 });
+    throw new UnderstudyError('state-conflict', { attempts: MAX_STATE_UPDATE_ATTEMPTS });
   }
 
   /**

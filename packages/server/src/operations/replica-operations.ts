@@ -79,7 +79,7 @@ async function addMemberToState(
     }, 'An operator asked for another replica.');
     if (addedMember) return addedMember;
   }
-  throw new UnderstudyError('timed-out', { what: 'A change of the state', limitMs: 0 });
+  throw new UnderstudyError('state-conflict', { attempts: MAX_STATE_UPDATE_ATTEMPTS });
 }
 
 /**

@@ -3,6 +3,7 @@ import type { ClusterState, SoftwareList } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, test } from 'vitest';
 import { DEFAULT_RULE, healthyReports } from '../../../core/test/failover/view-builder.ts';
+import { OperationContext } from '../../src/operations/context.ts';
 import { OperationRunner } from '../../src/operations/operation-runner.ts';
 import { EventLog } from '../../src/status/event-log.ts';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
@@ -209,4 +210,14 @@ describe('access rules', () => {
       expect(made.store.current.state.requiredFeatures).toEqual(text === null ? [] : ['access-rules']);
     }
   });
+});
+
+test('an update that always loses to another writer is reported as a conflict', async () => {
+  const { store, events } = await operator();
+  const context = new OperationContext({ store, events, status, reports: () => new Map() }, () => expect.unreachable());
+  const update = (state: ClusterState): ClusterState => {
+    void store.compareAndSwap(store.current.revision, { ...state });
+    return { ...state };
+  };
+  await expect(context.updateState(update, 'A test.')).rejects.toThrow('20 attempts conflicted with other changes');
 });

@@ -34,7 +34,7 @@ export class PromisedTermFile {
    */
   async promiseTerm(term: number): Promise<void> {
     if (term < this.#term)
-      throw new RangeError(`the record of changes of the primary cannot go back from ${this.#term} to ${term}`);
+      throw new RangeError(`the promised term cannot go back from ${this.#term} to ${term}`);
     if (term === this.#term) return;
     await writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);
     this.#term = term;
@@ -45,7 +45,7 @@ function readTerm(path: string): number {
   try {
     const { term } = JSON.parse(readFileSync(path, 'utf8')) as { term?: unknown };
     if (typeof term !== 'number' || !Number.isSafeInteger(term) || term < 0)
-      throw new Error('it does not hold a valid number');
+      throw new Error('it does not hold a valid term');
     return term;
   } catch (error) {
     throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
