@@ -5,7 +5,7 @@ import { existsSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
-const SUPPORTED = ['22', '24', '26'];
+const SUPPORTED = ['20', '22', '24', '26'];
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
 const requested = process.argv.slice(2);
 const unknown = requested.filter(major => !/^\d+$/.test(major));

@@ -17,7 +17,6 @@ jobs:
         stages: [unit sim integration, e2e, e2e-serial, long, apps]
     uses: ./.github/workflows/test.yml
     with:
-      node: "22"
       arguments: full ${{ matrix.stages }}
 
   node:

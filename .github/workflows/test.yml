@@ -8,7 +8,7 @@ on:
     inputs:
       node:
         type: string
-        default: "20"
+        default: "24"
       arguments:
         description: The arguments of .ci/run.
         type: string
@@ -22,7 +22,7 @@ jobs:
     timeout-minutes: 180
     # The tests use Debian 12's packages, and create namespaces and mounts.
     container:
-      image: node:${{ inputs.node || '20' }}-bookworm
+      image: node:${{ inputs.node || '24' }}-bookworm
       options: --privileged --init --volume /dev:/dev --volume /tmp
     steps:
       - uses: actions/checkout@v5

@@ -10,7 +10,7 @@ RUN micromamba create --yes --quiet --prefix /opt/postgresql --override-channels
       postgresql=$POSTGRES_MAJOR pgvector $EXTENSIONS \
  && rm -rf /opt/postgresql/include /opt/postgresql/share/doc /opt/postgresql/share/man /opt/postgresql/lib/*.a
 
-FROM node:22-bookworm-slim
+FROM node:24-bookworm-slim
 # The account and its directories are those of the postgres image. etcd is for clusters on several machines.
 RUN groupadd --gid 999 postgres \
  && useradd --uid 999 --gid postgres --home-dir /var/lib/postgresql postgres \

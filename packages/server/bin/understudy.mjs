@@ -6,7 +6,7 @@ import { fileURLToPath } from 'node:url';
 const [major, minor] = process.versions.node.split('.').map(Number);
 if (major < 20 || (major === 20 && minor < 19)) {
   process.stderr.write(`error: Understudy needs Node.js 20.19 or later; this is ${process.versions.node}.\n`);
-  process.stderr.write('what to do: install a newer Node.js from https://nodejs.org.\n');
+  process.stderr.write('what to do: install Node.js 24 from https://nodejs.org.\n');
   process.exit(1);
 }
 
