@@ -3,7 +3,7 @@
 import { copyFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { buildSync } from 'esbuild';
+import { build } from 'esbuild';
 
 const dist = join(dirname(fileURLToPath(import.meta.url)), 'dist');
 const bundle = join(dist, 'bundle');
@@ -14,9 +14,22 @@ const { dependencies } = JSON.parse(readFileSync(join(dist, '../package.json'), 
 
 const entryPoint = program => ({ in: join(dist, `${program}.js`), out: program.replaceAll('/', '-') });
 
+/**
+ * The AWS SDK is bundled because its later releases need Node.js 22, and a pinned dependency would still install the
+ * latest release of each of its parts. It gets a file of its own, which only programs that use a bucket load.
+ */
+const separateAwsSdk = {
+  name: 'separate-aws-sdk',
+  setup: ({ onResolve }) =>
+    onResolve({ filter: /^@aws-sdk\/client-s3$/ }, ({ kind }) =>
+      kind === 'entry-point' ? null : { path: './aws-sdk.js', external: true },
+    ),
+};
+
 rmSync(bundle, { recursive: true, force: true });
-const { metafile } = buildSync({
-  entryPoints: [...PROGRAMS, 'testing/index'].map(entryPoint),
+const { metafile } = await build({
+  entryPoints: [...PROGRAMS.map(entryPoint), entryPoint('testing/index'), { in: '@aws-sdk/client-s3', out: 'aws-sdk' }],
+  plugins: [separateAwsSdk],
   // The output is flat and as deep below the package root as the modules, so paths relative to import.meta.url still
   // resolve.
   outdir: bundle,

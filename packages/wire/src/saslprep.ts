@@ -12,7 +12,7 @@ export function saslprep(password: string): string {
   if (ASCII.test(password)) return password;
   // The library's tables are large, so load it only when a password needs it.
   const require = createRequire(import.meta.url);
-  const prepare = require('saslprep') as (text: string) => string;
+  const prepare = require('@mongodb-js/saslprep') as (text: string) => string;
   try {
     return prepare(password);
   } catch {

@@ -1,8 +1,10 @@
-// Compresses archive objects with Zstandard where Node.js supports it, and with gzip otherwise.
+// Compresses archive objects with Zstandard where Node.js supports it, and with gzip otherwise. Every supported
+// version reads both.
 
 import { promisify } from 'node:util';
 import * as zlib from 'node:zlib';
 import { ArchiveError } from './storage/storage.ts';
+import { decompressZstdInThread } from './zstd-fallback.ts';
 
 type Codec = (
   content: Buffer,
@@ -22,7 +24,7 @@ const { zstdCompress, zstdDecompress } = zlib as OptionalZstdFunctions;
 const gzip = promisify(zlib.gzip) as Codec;
 const gunzip = promisify(zlib.gunzip) as Codec;
 const zstd = zstdCompress ? (promisify(zstdCompress) as Codec) : null;
-const unzstd = zstdDecompress ? (promisify(zstdDecompress) as Codec) : null;
+const unzstd = zstdDecompress ? (promisify(zstdDecompress) as Codec) : decompressZstdInThread;
 
 /** Sets ZSTD_c_checksumFlag (zstd.h). Unlike gzip, Zstandard by default does not notice damaged content. */
 const ZSTD_PARAMS = { 201: 1 };
@@ -54,18 +56,14 @@ export async function compressArchiveObject(
 
 /** Decompresses an object, choosing the algorithm by the extension of `name`. Throws `ArchiveError`. */
 export async function decompressArchiveObject(name: string, content: Buffer): Promise<Buffer> {
-  if (name.endsWith('.zst') && !unzstd)
-    throw new ArchiveError(
-      'archive-unreachable',
-      `${name} is compressed with Zstandard, which Node.js ${process.version} does not have: use 22.15 or later`,
-    );
   try {
     const chunkSize = Math.min(
       Math.max(content.length * EXPECTED_MAX_RATIO, MIN_OUTPUT_BUFFER_BYTES),
       MAX_OUTPUT_BUFFER_BYTES,
     );
-    return await (name.endsWith('.zst') ? unzstd! : gunzip)(content, { chunkSize });
+    return await (name.endsWith('.zst') ? unzstd : gunzip)(content, { chunkSize });
   } catch (error) {
+    if (error instanceof ArchiveError) throw error;
     throw new ArchiveError('archive-damaged', `${name} cannot be unpacked: ${(error as Error).message}`, {
       cause: error,
     });
