@@ -1,9 +1,9 @@
 // Counts the sequential exchanges between the router and its servers, as simulated time divided by the network's delay.
 
+import { ProxyServer } from '@understudy/proxy';
+import { DEFAULT_PROXY_OPTIONS } from '@understudy/proxy/options';
 import pg from 'pg';
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
-import { DEFAULT_PROXY_OPTIONS } from '@understudy/proxy/options';
-import { ProxyServer } from '@understudy/proxy';
 import { eventually, sql } from '../support/postgres-fixture.ts';
 import {
   ManualTopology,

@@ -1,8 +1,8 @@
 // Disconnects the clients of a stopping proxy at moments when that is least likely to fail a statement. The protocol
 // cannot ask a client to leave, so a statement may cross the message that closes the connection.
 
-import { shutdownError } from '@understudy/router';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { shutdownError } from '@understudy/router';
 import type { ClientRegistry, ConnectedClient } from './client-registry.ts';
 
 const POLL_MS = 5;

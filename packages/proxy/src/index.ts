@@ -6,4 +6,11 @@ export { type ClientTlsOptions } from './auth/client-tls.ts';
 export { ProxyServer } from './proxy-server.ts';
 export { type ProxyStats } from './proxy-stats.ts';
 export { PerWorkerCounter } from './workers/shared-counts.ts';
-export { createSingleWorkerContext, type PeerMessageHandler, type WorkerContext, type WorkerPeerNotification, type WorkerPeerRequest, type WorkerPeerResponse } from './workers/worker-context.ts';
+export {
+  createSingleWorkerContext,
+  type PeerMessageHandler,
+  type WorkerContext,
+  type WorkerPeerNotification,
+  type WorkerPeerRequest,
+  type WorkerPeerResponse,
+} from './workers/worker-context.ts';

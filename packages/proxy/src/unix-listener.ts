@@ -15,7 +15,8 @@ export async function listenOnUnixSocket(
   onConnection: (socket: Socket) => void,
 ): Promise<Server> {
   const path = resolve(directory, `.s.PGSQL.${port}`);
-  if (Buffer.byteLength(path) > MAX_PATH_BYTES) throw new Error(`the path ${resolve(directory)} is too long for a Unix socket`);
+  if (Buffer.byteLength(path) > MAX_PATH_BYTES)
+    throw new Error(`the path ${resolve(directory)} is too long for a Unix socket`);
   await mkdir(directory, { recursive: true });
   if (await isLeftOver(path)) await rm(path, { force: true });
   const server = createServer({ pauseOnConnect: true }, onConnection);

@@ -3,9 +3,14 @@
 
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
-import { type AccessRule, findAccessRule, usesRoleMembership } from '@understudy/core/cluster';
+import {
+  type AccessRule,
+  findAccessRule,
+  MAX_NAME_BYTES,
+  OWN_ROLES,
+  usesRoleMembership,
+} from '@understudy/core/cluster';
 import { authUnavailableError, RouterFailure } from '@understudy/router';
-import { MAX_NAME_BYTES, OWN_ROLES } from '@understudy/core/cluster';
 import { isInNetwork } from './addresses.ts';
 
 export type AuthenticationMethod = Exclude<AccessRule['method'], 'reject'>;

@@ -3,6 +3,7 @@
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { AccessRule } from '@understudy/core/cluster';
 import type { ClientIdentity, LoginProfile } from '@understudy/router';
 import {
@@ -19,7 +20,6 @@ import {
   wrongPasswordError,
 } from '@understudy/router';
 import { type BackendCancelKey, backend, negotiateProtocol, ProtocolError } from '@understudy/wire';
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { ProxyOptions } from '../options.ts';
 import { checkAccess, type LoginRequest } from './access-check.ts';
 import { isInNetwork, normalizeAddress } from './addresses.ts';

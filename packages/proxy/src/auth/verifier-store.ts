@@ -2,6 +2,8 @@
 
 import { createHmac } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { ROUTER_ROLE } from '@understudy/core/cluster';
 import type { BackendConnection, ServerAddress } from '@understudy/router';
 import {
   connectAsRouterRole,
@@ -12,8 +14,6 @@ import {
 } from '@understudy/router';
 import { isMd5Hash, parseScramVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
 import { LRUCache } from 'lru-cache';
-import { ROUTER_ROLE } from '@understudy/core/cluster';
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { ProxyOptions } from '../options.ts';
 import { deriveVerifierWithServerSalt } from './derive-verifier.ts';
 

@@ -145,7 +145,9 @@ export class SessionBackends {
     criteria: CheckoutCriteria = {},
   ): Promise<BackendConnection> {
     const pool = this.#context.pools.getPool(server, role, term, this.#loginUser);
-    const checkout = pool.acquire(this.#roleNeedingNewConnection === role ? { ...criteria, accepts: () => false } : criteria);
+    const checkout = pool.acquire(
+      this.#roleNeedingNewConnection === role ? { ...criteria, accepts: () => false } : criteria,
+    );
     this.#pendingCheckout = checkout;
     try {
       const connection = await checkout.connection;

@@ -280,7 +280,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   /**
    * Of the idle connections that a checkout may take without queueing, returns the newest one with the highest rank.
    */
-  #findBest(criteria: CheckoutCriteria, rank: (connection: BackendConnection) => number): BackendConnection | undefined {
+  #findBest(
+    criteria: CheckoutCriteria,
+    rank: (connection: BackendConnection) => number,
+  ): BackendConnection | undefined {
     if (this.#getQueue(criteria).size > 0) return undefined;
     if (criteria.isFallbackRead && !this.limits.every(limit => hasRoomForRead(limit))) return undefined;
     let best: BackendConnection | undefined;
@@ -296,7 +299,9 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   #satisfies(connection: BackendConnection, criteria: CheckoutCriteria): boolean {
-    const hasTransport = this.#onlyForLanes.has(connection) ? criteria.isLane === true : !this.#opensUnixSocket(criteria);
+    const hasTransport = this.#onlyForLanes.has(connection)
+      ? criteria.isLane === true
+      : !this.#opensUnixSocket(criteria);
     return hasTransport && this.#reusableConnections.has(connection) && (criteria.accepts?.(connection) ?? true);
   }
 

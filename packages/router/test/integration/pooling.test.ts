@@ -1,3 +1,4 @@
+import { type ProxyOptions } from '@understudy/proxy/options';
 import { frontend } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -11,7 +12,6 @@ import {
   testProxyOptions,
 } from '../../../../test/support/proxy-fixture.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
-import { type ProxyOptions } from '@understudy/proxy/options';
 
 /** One connection per server, so that all clients must share it. */
 const SINGLE_CONNECTION: Partial<ProxyOptions> = { poolSize: 1 };

@@ -1,3 +1,4 @@
+import type { ProxyOptions } from '@understudy/proxy/options';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
@@ -10,7 +11,6 @@ import {
   testProxyOptions,
 } from '../../../../test/support/proxy-fixture.ts';
 import { renderWaitingTenants } from '../../../server/src/cli/output/tenants-view.ts';
-import type { ProxyOptions } from '@understudy/proxy/options';
 import { BackendConnection } from '../../src/backend/connection.ts';
 
 /** The part of `maxServerConnections` that is set aside for the router's own queries. */

@@ -44,6 +44,8 @@ async function runThread(content: Buffer): Promise<Uint8Array | null> {
     await thread.terminate();
     return result;
   } catch (cause) {
-    throw new ArchiveError('archive-unreachable', `the Zstandard library failed: ${(cause as Error).message}`, { cause });
+    throw new ArchiveError('archive-unreachable', `the Zstandard library failed: ${(cause as Error).message}`, {
+      cause,
+    });
   }
 }

@@ -2,9 +2,9 @@
 
 import { createSecureContext } from 'node:tls';
 import type { Settings, UnsavedEvent } from '@understudy/core/cluster';
+import type { ProxyOptions } from '@understudy/proxy/options';
 import type { BackendTlsCredentials } from '@understudy/router';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
-import type { ProxyOptions } from '@understudy/proxy/options';
 import { describeSettingsDiff, diffSettings } from '../settings/changes.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';

@@ -4,10 +4,10 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Address, formatAddress, SYSTEM_IDENTIFIER_QUERY } from '@understudy/core/routing';
+import type { ProxyOptions, VerifierSource } from '@understudy/proxy/options';
 import type { BackendConnection } from '@understudy/router';
 import { connectAsRouterRole, LoginRefused, StatementRefused } from '@understudy/router';
 import { ProtocolError } from '@understudy/wire';
-import type { ProxyOptions, VerifierSource } from '@understudy/proxy/options';
 
 const MIN_MAJOR_VERSION = 14;
 /** SQLSTATEs of a server that is starting, stopping or out of resources, and may accept the login soon. */

@@ -1,15 +1,14 @@
 // Lists what runs on all members, with the clients behind the routers, and cancels or terminates it.
 
-import { AGENT_ROLE, type MemberId, REPLICATION_ROLE, UnderstudyError } from '@understudy/core/cluster';
+import { AGENT_ROLE, type MemberId, REPLICATION_ROLE, ROUTER_ROLE, UnderstudyError } from '@understudy/core/cluster';
+import type { BackendClient } from '@understudy/proxy';
 import pg from 'pg';
 import type { ActivityController, OperationResult } from '../api/facade.ts';
 import type { ActivityAction, ActivityResponse, MemberStatus, SessionActivity } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import { type Endpoint, type QueryRow, withConnection } from '../postgres/client/connection.ts';
-import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { redactStatement } from '../postgres/client/statement-text.ts';
 import { parseStartupProcess, STARTUP_PROCESS_SQL } from '../postgres/instance/replay-wait.ts';
-import type { BackendClient } from '@understudy/proxy';
 import type { RouterClients } from '../proxy/messages.ts';
 import type { OperationContext } from './context.ts';
 

@@ -1,11 +1,10 @@
 // Adds up pg_stat_statements over all members. Replicas have the primary's object IDs, so a statement has the same
 // query ID on every member (https://www.postgresql.org/docs/current/pgstatstatements.html).
 
-import { AGENT_ROLE, REPLICATION_ROLE, UnderstudyError } from '@understudy/core/cluster';
+import { AGENT_ROLE, REPLICATION_ROLE, ROUTER_ROLE, UnderstudyError } from '@understudy/core/cluster';
 import pg from 'pg';
 import type { MemberStatus, StatementOrder, StatementStatistics, StatementStatisticsResponse } from '../api/types.ts';
 import { type Endpoint, type QueryRow, withConnection } from '../postgres/client/connection.ts';
-import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { AGENT_DATABASE } from '../postgres/client/credentials.ts';
 
 const OPTIONS = { timeoutMs: 3000 };

@@ -1,13 +1,13 @@
 // Entry point of the proxy process. With one worker, the main thread serves the clients. With several, the main thread
 // starts and coordinates the worker threads. The process exits when its supervisor exits.
 
+import { createSingleWorkerContext } from '@understudy/proxy';
+import { resolveWorkerCount } from '@understudy/proxy/options';
 import { openChannel } from '../store/link.ts';
 import { createLinkToParent } from '../store/process-link.ts';
 import type { MessageToProxy } from './messages.ts';
-import { resolveWorkerCount } from '@understudy/proxy/options';
 import { WorkerCoordinator, workerThreadUrl } from './workers/coordinator.ts';
 import { runProxyWorker } from './workers/serve.ts';
-import { createSingleWorkerContext } from '@understudy/proxy';
 
 function main(): void {
   const link = createLinkToParent();

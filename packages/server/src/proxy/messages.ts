@@ -3,10 +3,9 @@
 
 import type { FailoverConfig, UnsavedEvent } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
-import type { ServerDiscoveryConfig } from '@understudy/router';
-import type { BackendClient } from '@understudy/proxy';
+import type { BackendClient, ProxyStats } from '@understudy/proxy';
 import type { ProxyOptions } from '@understudy/proxy/options';
-import type { ProxyStats } from '@understudy/proxy';
+import type { ServerDiscoveryConfig } from '@understudy/router';
 
 /** The first message to a proxy: its options, where it gets the topology from, and the socket to listen on. */
 export type ProxyStartMessage = {

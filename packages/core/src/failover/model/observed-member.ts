@@ -14,9 +14,9 @@ export interface StoreConnectionTiming {
 }
 
 /**
- * Returns the updated record of a member after its report has arrived. An idle member announces in `idleExtensionMs` how much
- * later than usual its next report will come. That delay is added to `lastSeenAtMs` so that the member does not seem
- * overdue, and `lastSeenAtMs` may therefore be in the future.
+ * Returns the updated record of a member after its report has arrived. An idle member announces in `idleExtensionMs`
+ * how much later than usual its next report will come. That delay is added to `lastSeenAtMs` so that the member does
+ * not seem overdue, and `lastSeenAtMs` may therefore be in the future.
  *
  * In a one-way partition, a member's reports reach the store but the member receives nothing back, so it cannot see an
  * election or vote. A report therefore does not count as two-way contact if its sender has had no response from the

@@ -15,8 +15,8 @@ export interface ObservedMember {
   readonly report: MemberReport;
   /**
    * Arrival time of the newest report on this agent's monotonic clock. For the local member, this is the current time.
-   * An idle member may announce that its next report will come later than usual (`idleExtensionMs`). That delay is added so that
-   * it does not count as silence, which can put this time in the future.
+   * An idle member may announce that its next report will come later than usual (`idleExtensionMs`). That delay is
+   * added so that it does not count as silence, which can put this time in the future.
    */
   readonly lastSeenAtMs: number;
   /**

@@ -33,8 +33,7 @@ export class PromisedTermFile {
    * @throws RangeError if `term` is lower than the term already promised.
    */
   async promiseTerm(term: number): Promise<void> {
-    if (term < this.#term)
-      throw new RangeError(`the promised term cannot go back from ${this.#term} to ${term}`);
+    if (term < this.#term) throw new RangeError(`the promised term cannot go back from ${this.#term} to ${term}`);
     if (term === this.#term) return;
     await writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);
     this.#term = term;

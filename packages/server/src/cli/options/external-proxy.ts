@@ -2,11 +2,10 @@
 // manage (--servers, --patroni).
 
 import { resolve } from 'node:path';
-import { UnderstudyError } from '@understudy/core/cluster';
+import { ROUTER_ROLE, UnderstudyError } from '@understudy/core/cluster';
 import { PATRONI_PORT, parseAddresses } from '@understudy/core/routing';
 import type { ServerDiscoveryConfig } from '@understudy/router';
 import { type ExternalProxyConfig } from '../../node/external-proxy.ts';
-import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { type LoadedSettings, loadSettings } from '../../settings/load.ts';
 import { readUsersFile } from '../../settings/users-file.ts';
 import type { CommandContext } from '../context/command-context.ts';

@@ -6,6 +6,8 @@ import { EventEmitter, once } from 'node:events';
 import { join } from 'node:path';
 import { type FailoverConfig, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
+import type { ProxyStats } from '@understudy/proxy';
+import type { ProxyOptions } from '@understudy/proxy/options';
 import type { RouterStatus } from '../../api/types.ts';
 import {
   type MessageFromProxy,
@@ -13,8 +15,6 @@ import {
   type RouterClients,
   UNKNOWN_CLIENTS,
 } from '../../proxy/messages.ts';
-import type { ProxyOptions } from '@understudy/proxy/options';
-import type { ProxyStats } from '@understudy/proxy';
 import { Watchdog } from '../../proxy/watchdog.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { notifyListeners } from '../../store/listeners.ts';

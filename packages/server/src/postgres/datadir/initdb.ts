@@ -3,8 +3,7 @@
 import { randomBytes } from 'node:crypto';
 import { readdir, rename, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { HOT_STANDBY_SETTINGS, type PostgresSettings } from '@understudy/core/cluster';
-import { ROUTER_ROLE } from '@understudy/core/cluster';
+import { HOT_STANDBY_SETTINGS, type PostgresSettings, ROUTER_ROLE } from '@understudy/core/cluster';
 import { AGENT_DATABASE, AGENT_ROLE, type Credentials, deriveAgentLogin } from '../client/credentials.ts';
 import { HOT_STANDBY_DEFAULTS, REPLICATION_ROLE, type ServerSettings } from '../config/settings.ts';
 import { installSettingsFiles } from '../config/settings-files.ts';

@@ -3,8 +3,8 @@
 
 import { readdir, readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { clearTablespaceLocations, isWalSegmentName } from '@understudy/core/wal';
 import { ROUTER_ROLE } from '@understudy/core/cluster';
+import { clearTablespaceLocations, isWalSegmentName } from '@understudy/core/wal';
 import { type Credentials, deriveAgentLogin } from '../client/credentials.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 import { quotePasswordLiteral } from '../instance/single-user.ts';

@@ -2,11 +2,11 @@
 
 import { mkdir, readlink, realpath, rename, rm, symlink } from 'node:fs/promises';
 import { basename, delimiter, dirname, join } from 'node:path';
-import { userCacheDirectory } from './cache-directory.ts';
 import type { OsAccount } from '../os/account.ts';
 import { type CommandResult, runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
 import { isAccessible } from '../os/files.ts';
+import { userCacheDirectory } from './cache-directory.ts';
 
 /** The supported installers, in order of preference. All three take the same arguments. */
 const INSTALLERS = ['micromamba', 'mamba', 'conda'];

@@ -3,10 +3,10 @@
 
 import { mkdir, rename, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { userCacheDirectory } from './cache-directory.ts';
 import { runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
 import { isAccessible } from '../os/files.ts';
+import { userCacheDirectory } from './cache-directory.ts';
 
 /** Returns the name of the npm package with PostgreSQL's binaries for this platform. */
 export function embeddedPackageName(): string {

@@ -3,9 +3,9 @@
 // routers.
 
 import { randomBytes } from 'node:crypto';
+import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { deriveScramVerifier, formatScramVerifier, parseScramVerifier } from '@understudy/wire';
 import type { Connection, QueryRow } from '../client/connection.ts';
-import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { AGENT_DATABASE, AGENT_ROLE, type Credentials, deriveAgentLogin } from '../client/credentials.ts';
 import { queryPrepared } from '../client/prepared.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';

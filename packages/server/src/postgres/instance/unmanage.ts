@@ -4,11 +4,10 @@
 
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { parseAnyApplicationName } from '@understudy/core/cluster';
+import { parseAnyApplicationName, ROUTER_ROLE } from '@understudy/core/cluster';
 import { pollUntil } from '../../waiting.ts';
 import type { Connection } from '../client/connection.ts';
 import { formatConninfo, parseConninfo } from '../client/conninfo.ts';
-import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { AGENT_ROLE } from '../client/credentials.ts';
 import { type AdoptionRecord, readAdoptionRecord, removeAdoptionRecord } from '../config/adoption-record.ts';
 import { renderAutoConfForUnmanagedServer } from '../config/auto-conf.ts';

@@ -3,8 +3,8 @@
 
 import { parseSynchronousStandbyNames } from '@understudy/core/failover';
 import type { RoutableServer } from '@understudy/core/routing';
-import { BackendConnection, tryEachPassword } from '@understudy/router';
 import type { ProxyOptions } from '@understudy/proxy/options';
+import { BackendConnection, tryEachPassword } from '@understudy/router';
 
 /**
  * Commits a WAL message, which the synchronous standbys must acknowledge, and returns synchronous_standby_names.

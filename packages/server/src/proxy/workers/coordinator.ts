@@ -3,6 +3,8 @@
 
 import { Worker } from 'node:worker_threads';
 import { backoffMs } from '@understudy/core/cluster';
+import { PerWorkerCounter } from '@understudy/proxy';
+import { divideLimitsAmongWorkers, type ProxyOptions } from '@understudy/proxy/options';
 import { SharedCommitCounter } from '@understudy/router';
 import { findCurrentTask } from '../../postgres/os/process-stats.ts';
 import { programUrl } from '../../program-url.ts';
@@ -10,13 +12,11 @@ import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import { serveStore } from '../../store/serve.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
-import { divideLimitsAmongWorkers, type ProxyOptions } from '@understudy/proxy/options';
 import { Watchdog } from '../watchdog.ts';
 import { WorkerDrainTracker, WorkerEventDeduplicator, WorkerStatsAggregator } from './aggregate.ts';
 import { SharedListeningSocket } from './listening-socket.ts';
 import { PeerRequestTracker } from './peer-requests.ts';
 import { createMessagePortLink } from './port-link.ts';
-import { PerWorkerCounter } from '@understudy/proxy';
 import type { MessageFromCoordinator, MessageToMainThread, WorkerThreadData } from './thread-context.ts';
 
 const STATS_INTERVAL_MS = 500;

@@ -3,6 +3,9 @@
 // coordinator (the main thread).
 
 import { formatMeasuredDuration, type UnsavedEvent } from '@understudy/core/cluster';
+import type { WorkerContext } from '@understudy/proxy';
+import { ProxyServer } from '@understudy/proxy';
+import type { ProxyOptions } from '@understudy/proxy/options';
 import type { ProxyTopologySource, RouterEvent, StatementSampler } from '@understudy/router';
 import { createPolledTopology, formatInterruptedWorkCounts } from '@understudy/router';
 import { findCurrentTask } from '../../postgres/os/process-stats.ts';
@@ -10,11 +13,8 @@ import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import { monotonicMs } from '../../waiting.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage, RouterClients } from '../messages.ts';
-import type { ProxyOptions } from '@understudy/proxy/options';
-import { ProxyServer } from '@understudy/proxy';
 import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
 import { StoreTopologySource } from '../topology/store-topology.ts';
-import type { WorkerContext } from '@understudy/proxy';
 
 const STATS_INTERVAL_MS = 500;
 /** How often sampled statements are sent. The interval is short enough for a live display. */

@@ -1,9 +1,6 @@
 // The `WorkerContext` of a worker thread, and the messages that the worker exchanges with other workers. These messages
 // pass through the proxy's main thread, which is called the coordinator.
 
-import type { IpcLink } from '../../store/link.ts';
-import type { ProxyStartMessage } from '../messages.ts';
-import { PerWorkerCounter } from '@understudy/proxy';
 import type {
   PeerMessageHandler,
   WorkerContext,
@@ -11,6 +8,9 @@ import type {
   WorkerPeerRequest,
   WorkerPeerResponse,
 } from '@understudy/proxy';
+import { PerWorkerCounter } from '@understudy/proxy';
+import type { IpcLink } from '../../store/link.ts';
+import type { ProxyStartMessage } from '../messages.ts';
 
 /** The `workerData` of a worker thread. */
 export interface WorkerThreadData {

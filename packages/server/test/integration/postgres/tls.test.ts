@@ -3,6 +3,7 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { mkdir } from 'node:fs/promises';
 import { connect } from 'node:net';
 import { join } from 'node:path';
+import { ProxyServer } from '@understudy/proxy';
 import { connectAsRouterRole } from '@understudy/router';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -28,7 +29,6 @@ import {
   type TlsFilePaths,
   withConnection,
 } from '../../../src/postgres/index.ts';
-import { ProxyServer } from '@understudy/proxy';
 
 /** Sends a cancel request on a separate connection, as libpq does. */
 async function cancel(client: pg.Client, port: number): Promise<void> {

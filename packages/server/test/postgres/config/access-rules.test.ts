@@ -1,8 +1,8 @@
 import { findAccessRule, type LoginAttempt } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
+import { isInNetwork } from '../../../../proxy/src/auth/addresses.ts';
 import { hasIgnoredEdits, withAccessBlock } from '../../../src/postgres/config/member-hba.ts';
 import { parseAccessRules } from '../../../src/postgres/config/parse-access-rules.ts';
-import { isInNetwork } from '../../../../proxy/src/auth/addresses.ts';
 
 describe('access rules', () => {
   it.each<[string, Partial<LoginAttempt>, boolean]>([

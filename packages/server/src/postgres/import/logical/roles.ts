@@ -1,8 +1,8 @@
 // Dumps the roles of the external server (the "source") for a logical import, and compares dumps to detect changes
 // during the import.
 
-import type { Endpoint } from '../../client/connection.ts';
 import { ROUTER_ROLE } from '@understudy/core/cluster';
+import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_ROLE, DEFAULT_SUPERUSER } from '../../client/credentials.ts';
 import { REPLICATION_ROLE } from '../../config/settings.ts';
 import { queryColumn } from './catalog.ts';
