@@ -32,7 +32,7 @@ const queue = new SerialQueue();
  */
 export async function decompressZstdInThread(content: Buffer): Promise<Buffer> {
   const result = await queue.run(() => runThread(content));
-  if (result === null) throw new Error('it is not valid Zstandard data');
+  if (result === null || content.length === 0) throw new Error('it is not valid Zstandard data');
   return Buffer.from(result.buffer);
 }
 
