@@ -199,7 +199,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Parameters that are reported after a configuration reload',
-    how: 'A client that logs in within five seconds of the reload, and one whose `RESET ALL` or `DISCARD ALL` the router answers, may be told the old default of a parameter such as `TimeZone`. Its next statement on the primary corrects that.',
+    how: 'A client whose `RESET ALL` or `DISCARD ALL` the router answers may be told the old default of a parameter such as `TimeZone`. Its next statement on the primary corrects that.',
     why: 'The router does not ask the primary for these.',
     allows: null,
   },
