@@ -1,5 +1,5 @@
-// The test projects and their two tiers. `npm test` runs everything except `*.slow.test.ts`, and `npm run test:full`
-// runs everything.
+// The test projects and their two tiers. `npm test` runs everything except `*.slow.test.ts` and the tests with the tag
+// `slow`, and `npm run test:full` runs everything.
 
 import { availableParallelism } from 'node:os';
 import { defineConfig } from 'vitest/config';
@@ -36,6 +36,7 @@ function project(name: string, include: string[], options: ProjectOptions) {
       name,
       include,
       exclude: ['**/node_modules/**', ...exclude, ...(isQuick ? [SLOW] : [])],
+      tags: [{ name: 'slow', description: 'A further case of a behaviour that has a quick test.' }],
       setupFiles: ['test/support/file-setup.ts'],
       testTimeout: timeoutMs,
       hookTimeout: timeoutMs,

@@ -9,8 +9,8 @@ const FOLDERS = [
   ...['client', 'proxy', 'router', 'server'].map(name => `packages/${name}/test/integration`),
   ...['chaos', 'consistency', 'e2e', 'twin'].map(name => `test/${name}`),
 ];
-/** The closing parenthesis is that of `each` or `runIf`. */
-const TITLE = /(?:^ *(?:it|test|describe)|\))\(\s*['"`](G\d+(?:, G\d+)*):/gm;
+/** The closing parenthesis is that of `each` or `runIf`. A title with the tag `slow` does not count. */
+const TITLE = /(?:^ *(?:it|test|describe)|\))\(\s*['"`](G\d+(?:, G\d+)*):(?!.*\s*(?:\{ )?tags: 'slow')/gm;
 
 const findAll = (file, pattern) => [...readFileSync(file, 'utf8').matchAll(pattern)].map(match => match[1]);
 

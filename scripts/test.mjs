@@ -1,4 +1,4 @@
-// Runs the type check, the linters and the tests, and prints one summary line.
+// Runs the type check, the linters and the tests, and prints a summary.
 //
 //     npm test [-- STAGE… | FILE…]            the quick tier
 //     npm run test:full [-- STAGE… | FILE…]   both tiers
@@ -7,13 +7,14 @@
 // A stage is `types`, `lint` or a project of vitest.config.ts. A file is any part of a test file's path that contains
 // a slash or a dot.
 
-import { spawnSync } from 'node:child_process';
-import { existsSync, readFileSync, rmSync } from 'node:fs';
+import { exec, spawnSync } from 'node:child_process';
+import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { formatTotals } from './test-summary.mjs';
 
 const CHECKS = {
-  types: ['tsc -b', 'tsc -p test'],
+  types: ['tsc -b && tsc -p test'],
   lint: [
     'oxlint --deny-warnings',
     'biome check .',
@@ -51,11 +52,14 @@ if (unknown.length > 0) {
   process.exit(2);
 }
 
+const results = join(root, 'test-results');
+const missingFile = join(results, 'missing-requirements.txt');
 const env = {
   ...process.env,
   PATH: `${join(root, 'node_modules', '.bin')}${delimiter}${process.env.PATH}`,
   NO_COLOR: '1',
   TEST_TIER: isFull ? 'full' : 'quick',
+  TEST_MISSING_FILE: missingFile,
 };
 
 /** Returns true if the command exits with status 0. */
@@ -63,32 +67,51 @@ function run(stage, [command, ...commandArgs]) {
   const startedAt = Date.now();
   process.stdout.write(`\n== ${stage}: ${command} ${commandArgs.join(' ')}\n`);
   const { status } = spawnSync(command, commandArgs, { cwd: root, stdio: 'inherit', env });
+  return reportResult(stage, status === 0, startedAt);
+}
+
+function reportResult(stage, isOk, startedAt) {
   const seconds = ((Date.now() - startedAt) / 1000).toFixed(1);
-  process.stdout.write(`== ${stage}: ${status === 0 ? 'ok' : 'FAILED'} in ${seconds} s\n`);
-  return status === 0;
+  process.stdout.write(`== ${stage}: ${isOk ? 'ok' : 'FAILED'} in ${seconds} s\n`);
+  return isOk;
+}
+
+/** Runs the commands side by side, and prints the output of each when it ends. Returns true if all succeed. */
+async function runTogether(stage, commands) {
+  const runOne = command =>
+    new Promise(resolve => {
+      const startedAt = Date.now();
+      exec(command, { cwd: root, env }, (error, stdout, stderr) => {
+        process.stdout.write(`\n== ${stage}: ${command}\n${stdout}${stderr}`);
+        resolve(reportResult(stage, error === null, startedAt));
+      });
+    });
+  return (await Promise.all(commands.map(runOne))).every(Boolean);
 }
 
 for (const [stage, commands] of Object.entries(CHECKS)) {
   const isWanted = args.length === 0 || args.includes(stage);
-  if (isWanted && !commands.every(command => run(stage, command.split(' ')))) process.exit(1);
+  if (isWanted && !(await runTogether(stage, commands))) process.exit(1);
 }
 if (args.length > 0 && projects.length + files.length === 0) process.exit(0);
 
-const reportFile = join(root, 'test-results', 'report.json');
+const reportFile = join(results, 'report.json');
+mkdirSync(results, { recursive: true });
+writeFileSync(missingFile, '');
 rmSync(reportFile, { force: true });
 const passed = run('tests', [
   'vitest',
   'run',
   ...projects.flatMap(name => ['--project', name]),
+  ...(isFull ? [] : ['--tags-filter=!slow']),
   '--reporter=default',
+  '--reporter=./scripts/test-summary.mjs',
   '--reporter=json',
   `--outputFile.json=${reportFile}`,
   ...files,
 ]);
 
 const report = existsSync(reportFile) ? JSON.parse(readFileSync(reportFile, 'utf8')) : {};
-const { numPassedTests = 0, numFailedTests = 0, numPendingTests = 0 } = report;
-// A failed hook or a leaked process fails the run without failing a test.
-const failed = passed ? 0 : Math.max(1, numFailedTests);
-process.stdout.write(`\n${numPassedTests} passed, ${failed} failed, ${numPendingTests} skipped\n`);
+const missing = readFileSync(missingFile, 'utf8').split('\n').filter(Boolean);
+process.stdout.write(`\n${formatTotals(report, { passed, isFull, missing })}`);
 process.exit(passed ? 0 : 1);

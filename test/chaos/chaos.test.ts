@@ -1,6 +1,7 @@
 import { describe, expect, it } from 'vitest';
+import { byTier } from '../support/tier.ts';
 import { type Append, checkHistory, type History, longestGapMs } from './checker.ts';
-import { FAULTS, planFaults, SIMPLE_FAULTS } from './faults.ts';
+import { FAULTS, type Fault, planFaults, SIMPLE_FAULTS } from './faults.ts';
 import { findNeedlessCopies, findOverreactions, type ObservedEvent } from './harm-checker.ts';
 import { runChaos } from './run.ts';
 
@@ -111,12 +112,18 @@ describe('a cluster under faults', () => {
   it('G2, G3, G4, G6, G14: loses no acknowledged write, serves no stale read, and reports outcomes and its status correctly', {
     timeout: 200_000,
   }, async () => {
+    // The folder e2e/failover has quick cases of killed agents, killed replicas and a frozen primary.
+    const only = byTier<readonly Fault[]>({
+      quick: ['kill-postmaster', 'kill-all-of-primary', 'stop-postmaster', 'kill-primary-and-replica', 'switchover'],
+      full: SIMPLE_FAULTS,
+    });
     const report = await runChaos({
       seed: 20,
       durationMs: Infinity,
-      maxFaults: SIMPLE_FAULTS.length,
+      maxFaults: only.length,
       replicas: 2,
       scope: 'simple',
+      only,
     });
     if (!report.clean) {
       const { appends: _, ...summary } = report;
@@ -138,7 +145,7 @@ describe('a cluster under faults', () => {
       harm: [],
     });
     expect(Object.values(report.coordination ?? { none: 0 })).not.toContain(0);
-    expect(report.faults.map(({ fault }) => fault).toSorted()).toEqual(SIMPLE_FAULTS.toSorted());
+    expect(report.faults.map(({ fault }) => fault).toSorted()).toEqual(only.toSorted());
     expect(report.acknowledged).toBeGreaterThan(500);
   });
 });

@@ -1,19 +1,45 @@
 // Vitest runs this once around a whole run. The run gets a temporary directory of its own, and fails if a process that
 // uses this directory is still alive at the end.
 
-import { chmodSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, statfsSync } from 'node:fs';
+import { availableParallelism, freemem, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { findProcessesUsing, trackSharedMemory } from './leaks.ts';
+import { byTier } from './tier.ts';
 import { until } from './wait.ts';
 
 /** Processes that were signalled by the last test get this long to exit. */
 const EXIT_TIMEOUT_MS = 5000;
 
+const MEMORY_DIRECTORY = '/dev/shm';
+/** Covers the files and the processes of one worker's clusters. */
+const MEMORY_PER_WORKER_BYTES = 1.5 * 1024 ** 3;
+
+/**
+ * Returns a directory in memory, or null if there is none with enough room or the user has set TMPDIR. The tests copy,
+ * sync and delete hundreds of data directories, and on a disk each syncfs also waits for the files of the other tests.
+ */
+function findMemoryDirectory(): string | null {
+  if (process.platform !== 'linux' || process.env['TMPDIR'] !== undefined) return null;
+  const mounts = readFileSync('/proc/mounts', 'utf8').split('\n');
+  const mount = mounts.findLast(line => line.includes(` ${MEMORY_DIRECTORY} tmpfs rw`));
+  // Some tests run scripts that they have written.
+  if (mount === undefined || mount.includes('noexec')) return null;
+  const { bavail, bsize } = statfsSync(MEMORY_DIRECTORY);
+  const freeBytes = Math.min(bavail * bsize, freemem(), process.constrainedMemory() || Infinity);
+  return freeBytes >= (availableParallelism() + 1) * MEMORY_PER_WORKER_BYTES ? MEMORY_DIRECTORY : null;
+}
+
 /** Returns the teardown. */
 export function setup(): () => Promise<void> {
+  const parent = byTier({ quick: findMemoryDirectory(), full: null }) ?? tmpdir();
   // The name is short because the path of a Unix socket is limited to about 100 bytes.
-  const directory = mkdtempSync(join(tmpdir(), 'ut-'));
+  const directory = mkdtempSync(join(parent, 'ut-'));
+  // An interrupted run has no teardown, and its files would go on using memory.
+  process.once('exit', () => {
+    for (const { pid } of findProcessesUsing(directory)) kill(pid);
+    rmSync(directory, { recursive: true, force: true, maxRetries: 5 });
+  });
   // Holds data directories that are initialized once and copied by many test files.
   const templates = join(directory, 'templates');
   mkdirSync(templates);

@@ -4,7 +4,16 @@
 // PATH. A test that forgets to declare a program therefore fails on every machine, including its author's.
 
 import { spawnSync } from 'node:child_process';
-import { accessSync, chmodSync, constants, existsSync, mkdtempSync, statSync, symlinkSync } from 'node:fs';
+import {
+  accessSync,
+  appendFileSync,
+  chmodSync,
+  constants,
+  existsSync,
+  mkdtempSync,
+  statSync,
+  symlinkSync,
+} from 'node:fs';
 import { machine, tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 
@@ -62,8 +71,8 @@ export function findPrograms(name: string): string[] {
 }
 
 /**
- * Returns true if all requirements are met, and makes the programs among them available on PATH. Otherwise prints one
- * line that names the missing ones and returns false.
+ * Returns true if all requirements are met, and makes the programs among them available on PATH. Otherwise records
+ * the missing ones for the run's summary and returns false.
  *
  * @param requirements Names of programs, or keys of `CONDITIONS`.
  * @throws If a requirement is missing and `TEST_REQUIREMENTS` is `all`.
@@ -98,7 +107,9 @@ export function findPython(...modules: readonly string[]): string | null {
 export function reportMissing(missing: readonly string[]): boolean {
   if (missing.length === 0) return true;
   if (mode === 'all') throw new Error(`no test may be skipped, but this machine lacks ${missing.join(', ')}`);
-  process.stderr.write(`skipped: tests that need ${missing.join(', ')}\n`);
+  const file = process.env['TEST_MISSING_FILE'];
+  if (file === undefined) process.stderr.write(`skipped: tests that need ${missing.join(', ')}\n`);
+  else appendFileSync(file, `${missing.join('\n')}\n`);
   return false;
 }
 

@@ -4,6 +4,7 @@ import { basename, join } from 'node:path';
 import { backend } from '@understudy/wire';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
+import { byTier } from '../support/tier.ts';
 import { until } from '../support/wait.ts';
 import { ResponseComparator } from './compare.ts';
 import { selectFeatures } from './generate/features.ts';
@@ -21,6 +22,15 @@ import { Twin } from './twin.ts';
 useRelaxedTimeouts();
 
 const ALL = selectFeatures(undefined);
+/** Neighbouring scripts are mostly variants of one case, so the quick tier runs every third of each file. */
+const SCRIPTS_OF_TIER = SCRIPT_FILES.flatMap(file =>
+  readScripts(file).filter((_, i) => i % byTier({ quick: 3, full: 1 }) === 0),
+);
+/** Each of these files costs a new database on four servers, and a new catalog in the router. */
+const ISOLATED_FILES_OF_TIER = byTier({
+  quick: ISOLATED_SCRIPT_FILES.filter(file => ['after-ddl', 'cursors', 'plans'].includes(basename(file, '.txt'))),
+  full: ISOLATED_SCRIPT_FILES,
+});
 
 describe('the generator', () => {
   it('is deterministic, and its scenarios survive printing and parsing', () => {
@@ -168,10 +178,10 @@ b Q select * from t§`;
 
   it.each(
     [
-      { what: 'ordinary definitions', files: SCRIPT_FILES },
-      ...ISOLATED_SCRIPT_FILES.map(file => ({ what: basename(file, '.txt'), files: [file] })),
+      { what: 'ordinary definitions', scripts: SCRIPTS_OF_TIER },
+      ...ISOLATED_FILES_OF_TIER.map(file => ({ what: basename(file, '.txt'), scripts: readScripts(file) })),
     ]
-      .map(({ what, files }) => ({ what, scripts: files.flatMap(readScripts).filter(({ isOpen }) => !isOpen) }))
+      .map(({ what, scripts }) => ({ what, scripts: scripts.filter(({ isOpen }) => !isOpen) }))
       .filter(({ scripts }) => scripts.length > 0),
   )('respond identically to the regression scripts: $what', async ({ what, scripts }) => {
     const differences = await twin.runAll(scripts.map(({ scenario }) => scenario));
@@ -181,7 +191,7 @@ b Q select * from t§`;
     );
   });
 
-  it('respond identically at whichever level a setting is set', async () => {
+  it('respond identically at whichever level a setting is set', { tags: 'slow' }, async () => {
     const differences = await twin.runAll(SETTING_LEVEL_SCENARIOS.map(({ scenario }) => scenario));
     expect(
       SETTING_LEVEL_SCENARIOS.flatMap(({ name }, i) => (differences[i] === null ? [] : [{ name, ...differences[i] }])),
@@ -191,6 +201,7 @@ b Q select * from t§`;
   // When one of these fails because the router was fixed, remove "(open)" from the script's heading.
   it.each([...SCRIPT_FILES, ...ISOLATED_SCRIPT_FILES].flatMap(readScripts).filter(({ isOpen }) => isOpen))(
     'still differ in the open script: $name',
+    { tags: 'slow' },
     async ({ scenario }) => {
       const [difference] = await twin.runAll([scenario]);
       expect(difference).toMatchObject({ step: expect.not.stringMatching(/^setup$/) as string });
@@ -203,13 +214,14 @@ b Q select * from t§`;
     onTestFinished(() => fuzzer.stop());
     for (const text of REGRESSIONS) expect(await fuzzer.compare(parseSequence(text), 1), text).toBeNull();
     expect([fuzzer.compared, fuzzer.known.size]).toEqual([REGRESSIONS.length, 0]);
-    expect((await fuzzer.runSeeds(1, 500, 1)).map(formatFailure)).toEqual([]);
+    expect((await fuzzer.runSeeds(1, byTier({ quick: 200, full: 500 }), 1)).map(formatFailure)).toEqual([]);
   });
 
   it('respond identically to random sessions', async () => {
-    const scenarios = Array.from({ length: 40 }, (_, i) => generateScenario(i + 1, ALL));
+    const length = byTier({ quick: 8, full: 40 });
+    const scenarios = Array.from({ length }, (_, i) => generateScenario(i + 1, ALL));
     const before = twin.statements;
     expect((await twin.runAll(scenarios)).filter(difference => difference !== null)).toEqual([]);
-    expect(twin.statements - before).toBeGreaterThan(700);
+    expect(twin.statements - before).toBeGreaterThan(17.5 * length);
   });
 });

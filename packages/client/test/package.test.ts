@@ -28,7 +28,7 @@ describe('the package', () => {
     expect(messages).toEqual([]);
   });
 
-  it('has correct types for every module resolution mode (attw)', async () => {
+  it('has correct types for every module resolution mode (attw)', { tags: 'slow' }, async () => {
     const result = await checkPackage(createPackageFromTarballData(tarball), { excludeEntrypoints: [/^\.\/lib\//] });
     // Resolvers that predate `exports` see CommonJS.
     expect(result.types === false ? 'none' : result.problems).toEqual([]);
@@ -53,32 +53,28 @@ describe('the package', () => {
     ],
     ['the TypeScript of this project', join(dirname(require.resolve('typescript/package.json')), 'bin', 'tsc')],
   ];
-  it.each(compilers)(
-    'compiles in applications with %s',
-    (_name, compiler) => {
-      const usage = readFileSync(join(root, 'test', 'types', 'usage.ts'), 'utf8');
-      writeFileSync(join(directory, 'usage.mts'), usage);
-      writeFileSync(
-        join(directory, 'usage.cts'),
-        usage.replace("import type pg from 'pg';", "import pg = require('pg');"),
-      );
-      const options = {
-        module: 'nodenext',
-        target: 'es2022',
-        strict: true,
-        noEmit: true,
-        esModuleInterop: true,
-        types: ['node'],
-        skipLibCheck: true,
-      };
-      writeFileSync(
-        join(directory, 'tsconfig.json'),
-        JSON.stringify({ compilerOptions: options, include: ['usage.*ts'] }),
-      );
-      expect(() =>
-        execFileSync(process.execPath, [compiler, '-p', directory], { encoding: 'utf8', stdio: 'pipe' }),
-      ).not.toThrow();
-    },
-    120_000,
-  );
+  it.each(compilers)('compiles in applications with %s', { tags: 'slow', timeout: 120_000 }, (_name, compiler) => {
+    const usage = readFileSync(join(root, 'test', 'types', 'usage.ts'), 'utf8');
+    writeFileSync(join(directory, 'usage.mts'), usage);
+    writeFileSync(
+      join(directory, 'usage.cts'),
+      usage.replace("import type pg from 'pg';", "import pg = require('pg');"),
+    );
+    const options = {
+      module: 'nodenext',
+      target: 'es2022',
+      strict: true,
+      noEmit: true,
+      esModuleInterop: true,
+      types: ['node'],
+      skipLibCheck: true,
+    };
+    writeFileSync(
+      join(directory, 'tsconfig.json'),
+      JSON.stringify({ compilerOptions: options, include: ['usage.*ts'] }),
+    );
+    expect(() =>
+      execFileSync(process.execPath, [compiler, '-p', directory], { encoding: 'utf8', stdio: 'pipe' }),
+    ).not.toThrow();
+  });
 });

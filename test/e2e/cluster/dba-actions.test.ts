@@ -71,7 +71,9 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     expect(found.rows).toEqual([{ i: 1 }]);
   });
 
-  it('the cluster recovers when all passwords are changed, all sessions are terminated and the primary is lost, all at once', async () => {
+  it('the cluster recovers when all passwords are changed, all sessions are terminated and the primary is lost, all at once', {
+    tags: 'slow',
+  }, async () => {
     const before = await whenSettled();
     const { rows } = await dba(
       "SELECT quote_ident(rolname) AS name FROM pg_roles WHERE rolcanlogin AND rolname <> 'dba'",
@@ -86,7 +88,9 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     expect((await dba('SELECT i FROM kept')).rows).toEqual([{ i: 1 }]);
   });
 
-  it('the cluster recovers when the primary is lost with pg_authid locked, although replicas replay the lock and block all logins', async () => {
+  it('the cluster recovers when the primary is lost with pg_authid locked, although replicas replay the lock and block all logins', {
+    tags: 'slow',
+  }, async () => {
     const before = await cluster.waitUntilHealthy();
     const { port } = primaryOf(before);
     const url = new URL(cluster.url);
@@ -108,7 +112,9 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     expect((await dba('SELECT i FROM kept')).rows).toEqual([{ i: 1 }]);
   });
 
-  it('replicas follow a limit that was raised only on the primary, and one of them takes over', async () => {
+  it('replicas follow a limit that was raised only on the primary, and one of them takes over', {
+    tags: 'slow',
+  }, async () => {
     const before = primaryOf(await whenSettled()).id;
     await dba('ALTER SYSTEM SET max_connections = 300');
     await failOver(await whenSettled());

@@ -1,3 +1,4 @@
+import { existsSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, it, onTestFinished } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
@@ -7,7 +8,7 @@ import { until } from '../../support/wait.ts';
 
 useRelaxedTimeouts();
 
-it('G12: a restore has every commit up to the target time, and no later one', async () => {
+it('G12: a restore has every commit up to the target time, and no later one; destroy keeps the archive', async () => {
   const cluster = await TestCluster.prepare();
   expectSuccess(await cluster.up('--replicas', '1', '--backups-to', join(cluster.parent, 'archive')));
   onTestFinished(() => cluster.destroy());
@@ -34,4 +35,10 @@ it('G12: a restore has every commit up to the target time, and no later one', as
 
   expectSuccess(await cluster.command('restore', '--to', targetTime, '--yes'));
   expect(await query('select id from orders order by id')).toEqual([{ id: 1 }, { id: 2 }, { id: 3 }]);
+
+  expect((await cluster.command('destroy')).code).not.toBe(0);
+  expect(await query('table orders')).toHaveLength(3);
+  expectSuccess(await cluster.command('destroy', '--yes'));
+  expect(existsSync(cluster.data)).toBe(false);
+  expect(readdirSync(join(cluster.parent, 'archive'), { recursive: true }).join()).toContain('backup.json');
 });

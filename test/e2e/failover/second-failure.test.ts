@@ -66,7 +66,9 @@ describe('a second failure', () => {
     await cluster.waitUntilHealthy();
   });
 
-  it('G2: both replicas die at once and come back; the primary and the term do not change', async () => {
+  it('G2: both replicas die at once and come back; the primary and the term do not change', {
+    tags: 'slow',
+  }, async () => {
     const before = await cluster.waitUntilHealthy();
     const replicas = before.members.filter(m => m.role === 'replica');
     await underWriters(200, async () => {

@@ -46,7 +46,7 @@ describe('a failover that the pool is not notified of', () => {
     client.release();
   });
 
-  it('enables continuity unless the role or database overrides it', async () => {
+  it('enables continuity unless the role or database overrides it', { tags: 'slow' }, async () => {
     const continuity = async (of: RoutedPool): Promise<unknown> =>
       Object.values((await of.query('show understudy.continuity')).rows[0])[0];
     expect(await continuity(pool)).toBe('on');
@@ -85,7 +85,9 @@ describe('a failover that the pool is not notified of', () => {
     client.release();
   });
 
-  it('reports a transaction as rolled back when continuity is off, and keeps the client usable', async () => {
+  it('reports a transaction as rolled back when continuity is off, and keeps the client usable', {
+    tags: 'slow',
+  }, async () => {
     const client = await pool.connect();
     await client.query("set understudy.continuity = 'off'");
     await client.query('begin');
@@ -110,7 +112,7 @@ describe('a failover that the pool is not notified of', () => {
     expect((await pool.query('select i from t')).rows).toEqual([{ i: 1 }]);
   });
 
-  it('reports an unknown outcome for an in-flight write when continuity is off', async () => {
+  it('reports an unknown outcome for an in-flight write when continuity is off', { tags: 'slow' }, async () => {
     const client = await pool.connect();
     await client.query("set understudy.continuity = 'off'");
     const failed = expect(client.query('insert into t select 1 from pg_sleep(60)')).rejects.toMatchObject({
@@ -122,7 +124,7 @@ describe('a failover that the pool is not notified of', () => {
     client.release();
   });
 
-  it('reports pg_terminate_backend to that session only, as PostgreSQL does', async () => {
+  it('reports pg_terminate_backend to that session only, as PostgreSQL does', { tags: 'slow' }, async () => {
     const insert = 'insert into t values (1) returning pg_backend_pid() as pid';
     const [held, free] = [await pool.connect(), await pool.connect()];
     await held.query('begin');

@@ -1,7 +1,8 @@
 import pg from 'pg';
-import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
+import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest';
 import { waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
 import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { startReplica } from '../../../../test/support/proxy-fixture.ts';
 import { ROUTES } from '../../../router/test/session/routes.ts';
 import { defineCluster } from '../../src/index.ts';
 import { addressOf, type ClientBench, openClientBench, type RoutedPool } from './fixture.ts';
@@ -14,13 +15,18 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     cluster = await openClientBench(2);
     pool = cluster.pool();
     await pool.query('create table posts(id int primary key, title text)');
-    // If the first attempt to read the catalog fails, reads go to the primary until the next attempt.
-    await eventually(async () => {
-      await pool.query('table posts');
-      return pool.last?.role === 'replica';
-    }, 'the catalog is loaded');
+    await pool.query("insert into posts select i, 'post ' || i from generate_series(1, 51) i");
   });
   afterAll(() => cluster.close());
+  // Reads go to the primary until the pool has the current catalog, and has seen the replicas replay.
+  beforeEach(() => waitForReplicaRead('table posts'));
+
+  async function waitForReplicaRead(text: string): Promise<void> {
+    await eventually(async () => {
+      await pool.query(text);
+      return pool.last?.role === 'replica';
+    }, `a replica runs ${text}`);
+  }
 
   it('is a pg.Pool, and its clients are pg.Clients', async () => {
     expect(pool).toBeInstanceOf(pg.Pool);
@@ -36,7 +42,7 @@ describe('a pool over an unmanaged primary and two replicas', () => {
 
   it('sends reads to replicas, with read-your-writes consistency', async () => {
     const before = pool.seen.length;
-    for (let id = 1; id <= 50; id++) {
+    for (let id = 101; id <= 150; id++) {
       await pool.query('insert into posts values ($1, $2)', [id, `post ${id}`]);
       const { rows } = await pool.query({
         text: 'select title, pg_is_in_recovery() as replica from posts where id = $1',
@@ -173,11 +179,7 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     await pool.query(
       'create function title_of(int) returns text language sql stable as $$ select title from posts where id = $1 $$',
     );
-    for (;;) {
-      await pool.query('select title_of(1)');
-      if (pool.last?.role === 'replica') break;
-      await new Promise(resolve => setTimeout(resolve, 20));
-    }
+    await waitForReplicaRead('select title_of(1)');
   });
 
   it('cancels a statement on any server by its virtual process ID', async () => {
@@ -200,7 +202,7 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     );
     const { rows } = await client.query({ text: 'show understudy.token', rowMode: 'array' });
     expect(rows[0]?.[0]).toMatch(/^u1:\d+:1:[0-9A-F]+\/[0-9A-F]+$/);
-    client.release();
+    client.release(true);
   });
 
   it('supports named statements on any server, with one text per name', async () => {
@@ -245,6 +247,9 @@ describe('a pool over an unmanaged primary and two replicas', () => {
   });
 
   it('keeps working without errors when the replicas are down', async () => {
+    onTestFinished(async () => {
+      await Promise.all(cluster.replicas.map(replica => startReplica(cluster.primary, replica, 1)));
+    });
     await Promise.all(cluster.replicas.map(replica => replica.server.fence()));
     for (let i = 0; i < 10; i++) {
       expect((await pool.query('select count(*)::int as n from posts where id between 1 and 50')).rows).toEqual([

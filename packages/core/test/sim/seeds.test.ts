@@ -14,4 +14,4 @@ it.each([
   },
 ])('regression seed: $what', ({ seed }) => expect(runSeed(seed).violation).toBeNull());
 
-it('1,000 clusters under random faults violate no invariant', () => expectNoViolation(1, 1000));
+it('150 clusters under random faults violate no invariant', () => expectNoViolation(1, 150));

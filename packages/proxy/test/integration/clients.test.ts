@@ -8,6 +8,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, type ProxyFixture, startProxyFixture } from '../../../../test/support/proxy-fixture.ts';
 import { has } from '../../../../test/support/requirements.ts';
+import { byTier } from '../../../../test/support/tier.ts';
 
 const run = promisify(execFile);
 
@@ -137,7 +138,8 @@ describe('real clients through the proxy', () => {
       );
     });
 
-    test.each(['simple', 'extended', 'prepared'])('pgbench -M %s: TPC-B and select-only', async mode => {
+    const modes = byTier({ quick: ['prepared'], full: ['simple', 'extended', 'prepared'] });
+    test.each(modes)('pgbench -M %s: TPC-B and select-only', async mode => {
       await program('psql', '-c', 'TRUNCATE pgbench_history');
       const writes = await program('pgbench', '-n', '-M', mode, '-c', '4', '-t', '50');
       const reads = await program('pgbench', '-n', '-S', '-M', mode, '-c', '8', '-t', '200');

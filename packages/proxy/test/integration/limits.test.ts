@@ -55,7 +55,7 @@ describe('limits of the proxy', () => {
     expect(await sql(fixture.primary, "select to_regclass('drained') is not null as there")).toEqual([{ there: true }]);
   });
 
-  test('a stopping proxy fails no statement of a pool that is in constant use', async () => {
+  test('a stopping proxy fails no statement of a pool that is in constant use', { tags: 'slow' }, async () => {
     const stopping = new ProxyServer(testProxyOptions({}), fixture.topology);
     const { port } = await stopping.start();
     const options = { host: '127.0.0.1', port, user: 'postgres', password: CREDENTIALS.superuser };
@@ -67,7 +67,7 @@ describe('limits of the proxy', () => {
     await Promise.all([...pools.map(useUntilClosed), stopping.drain(3_600_000)]).finally(() => stopping.stop());
   });
 
-  test('a stopping proxy serves a client whose login waits for a server', async () => {
+  test('a stopping proxy serves a client whose login waits for a server', { tags: 'slow' }, async () => {
     const stopping = await startExtraProxy(fixture, {});
     // The delay is longer than the proxy waits before it closes idle or busy connections.
     const result = connectClient(stopping, { options: '-c post_auth_delay=3 -c understudy.route=primary' }).then(c =>

@@ -362,7 +362,7 @@ describe('logging in through the proxy', () => {
       ]);
     });
 
-    test('new clients receive the parameters of a reloaded configuration', async () => {
+    test('new clients receive the parameters of a reloaded configuration', { tags: 'slow' }, async () => {
       await sql(fixture.primary, "ALTER SYSTEM SET timezone = 'Asia/Tokyo'");
       const port = fixture.primary.spec.settings.port;
       const zone = async (at: number): Promise<string | undefined> => {

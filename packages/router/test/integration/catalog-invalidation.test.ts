@@ -217,7 +217,7 @@ test('a frequently prepared query is parsed again after a configuration reload c
   );
 });
 
-test('a catalog that has changed but cannot be read is treated as stale', async () => {
+test('a catalog that has changed but cannot be read is treated as stale', { tags: 'slow' }, async () => {
   await sql(fixture.primary, "CREATE FUNCTION memory() RETURNS text LANGUAGE sql AS $$ SELECT 'none' $$");
   const c = await connectClient(fixture);
   const isServedBy = async (id: string): Promise<boolean> =>

@@ -88,7 +88,9 @@ describe('a primary is lost', () => {
     expect((await reading).rows).toEqual([{ one: 1 }]);
   });
 
-  test('G6: a primary that panics because it cannot create a WAL file disconnects no client', async () => {
+  test('G6: a primary that panics because it cannot create a WAL file disconnects no client', {
+    tags: 'slow',
+  }, async () => {
     const c = await connectClient(fixture);
     await c.query('INSERT INTO t VALUES (-1)');
     await caughtUp();
@@ -178,7 +180,9 @@ describe('a primary is lost', () => {
     expect((await reading).rows[0]?.answer).toBe(42);
   });
 
-  test('a client that received half of a large row is disconnected, because it would read anything else as the rest of the row', async () => {
+  test('a client that received half of a large row is disconnected, because it would read anything else as the rest of the row', {
+    tags: 'slow',
+  }, async () => {
     const c = await connectClient(fixture);
     const { stream } = (c as unknown as { connection: { stream: Socket } }).connection;
     const half = new Promise<void>(resolve => {

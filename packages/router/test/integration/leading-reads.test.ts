@@ -160,7 +160,7 @@ describe('G13: a read with a row limit in a READ COMMITTED transaction', () => {
     expect(await send(frontend.encodeExecute('', 1))).toContain('34000');
   });
 
-  test('leaves the replica when its idle client stalls replay there', async () => {
+  test('leaves the replica when its idle client stalls replay there', { tags: 'slow' }, async () => {
     await sql(fixture.primary, 'CREATE TABLE altered AS SELECT 1 AS i');
     await sql(replica, "ALTER SYSTEM SET max_standby_streaming_delay = '-1'");
     await sql(replica, 'SELECT pg_reload_conf()');

@@ -3,6 +3,7 @@ import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, type ProxyFixture, startProxyFixture } from '../../../../test/support/proxy-fixture.ts';
+import { byTier } from '../../../../test/support/tier.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
 import { formatWithColumns, SCHEMA_CHANGE_SCENARIOS, type ScenarioStep } from './support/schema-change-scenarios.ts';
 
@@ -52,7 +53,8 @@ describe('statements whose schema changes while they are in use', () => {
     return seen;
   }
 
-  describe.each(['through the router', 'directly on the server'])('changed %s', where => {
+  const places = byTier({ quick: ['directly on the server'], full: ['through the router', 'directly on the server'] });
+  describe.each(places)('changed %s', where => {
     test.each(Object.entries(SCHEMA_CHANGE_SCENARIOS))('%s', async (_name, { setup, steps }) => {
       await migrator.query(setup);
       const direct = await runScenario(fixture.primary.spec.settings.port, steps, text => sql(fixture.primary, text));

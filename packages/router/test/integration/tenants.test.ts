@@ -112,7 +112,7 @@ describe('the budget of a server', () => {
     );
   });
 
-  test('is shared by proxies, and moves to the one that needs it', async () => {
+  test('is shared by proxies, and moves to the one that needs it', { tags: 'slow' }, async () => {
     const proxies = await times(2, () => startExtraProxy(fixture, { maxServerConnections: 20 }));
     await eventually(async () => (await countBackends("application_name LIKE '%claim=10 %'")) === 2, 'each has half');
     for (const proxy of proxies) {

@@ -322,7 +322,7 @@ test.each(['ROLE', 'SESSION AUTHORIZATION'])('SET %s means the role that has the
   await c.end();
 });
 
-test('only a superuser gets in when all server connections are in use', async () => {
+test('only a superuser gets in when all server connections are in use', { tags: 'slow' }, async () => {
   // Four connections are set aside for the router's own queries.
   const busy = await startExtraProxy(fixture, { maxServerConnections: 6, maxClients: 4, queueTimeoutMs: 6_000 });
   await sql(fixture.primary, "CREATE ROLE plain LOGIN PASSWORD 'pw'");

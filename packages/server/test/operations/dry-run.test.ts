@@ -6,6 +6,7 @@ import type { ClusterState, MemberReport, MemberSpec, ServerReport } from '@unde
 import { decideNextActions, formatSynchronousStandbyNames } from '@understudy/core/failover';
 import { parseSettings } from '@understudy/core/schemas';
 import { expect, test } from 'vitest';
+import { byTier } from '../../../../test/support/tier.ts';
 import {
   buildState,
   buildView,
@@ -232,7 +233,7 @@ const REQUESTS: Record<string, (id: string, other: string) => Request> = {
 };
 
 test.each(Object.entries(REQUESTS))('%s: the dry run agrees with it in generated clusters', async (_, build) => {
-  const cases = Array.from({ length: 100 }, async (__, seed) => {
+  const cases = Array.from({ length: byTier({ quick: 30, full: 100 }) }, async (__, seed) => {
     const random = new SeededRandom(seed, 0);
     const cluster = generateCluster(random);
     const pickMember = (): string => random.pick([...Object.keys(cluster.state.members), 'n2', 'n4']);

@@ -1,5 +1,6 @@
 import fc from 'fast-check';
 import { beforeAll, describe, expect, it } from 'vitest';
+import { byTier } from '../../../../../test/support/tier.ts';
 import { buildParsedQuery } from '../../../src/sql/classify/build-parsed-query.ts';
 import {
   canScanSqlBytes,
@@ -141,7 +142,7 @@ describe('fingerprintSql', () => {
           expect(once).not.toBeNull();
         },
       ),
-      { seed: SEED, numRuns: 5000 },
+      { seed: SEED, numRuns: byTier({ quick: 500, full: 5000 }) },
     );
   });
 });
@@ -218,7 +219,7 @@ describe('fingerprinting preserves classification', () => {
         expect(classifyDirectly(b)).toEqual(parsed);
         expect(classifyDirectly(fingerprintSql(a) as string)).toEqual(parsed);
       }),
-      { seed: SEED, numRuns: 2000 },
+      { seed: SEED, numRuns: byTier({ quick: 500, full: 2000 }) },
     );
   });
 
@@ -256,7 +257,7 @@ describe('fingerprinting preserves classification', () => {
           if (parsed !== null) expect({ sql, parsed: classifyDirectly(folded) }).toEqual({ sql, parsed });
         },
       ),
-      { seed: SEED, numRuns: 3000 },
+      { seed: SEED, numRuns: byTier({ quick: 500, full: 3000 }) },
     );
   });
 });

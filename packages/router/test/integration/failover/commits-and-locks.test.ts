@@ -84,7 +84,9 @@ test('G6: a transaction continues after errors in parse analysis, and after a CO
   expect(await rowsOnNewPrimary()).toEqual([1, 2, 3, 100, 101, 102, 103, 104]);
 });
 
-test('G6: a transaction continues if a busy router learns of a shutdown only after the server has restarted', async () => {
+test('G6: a transaction continues if a busy router learns of a shutdown only after the server has restarted', {
+  tags: 'slow',
+}, async () => {
   const sockets: Socket[] = [];
   const collect = (message: unknown) => void sockets.push((message as { socket: Socket }).socket);
   subscribe('net.client.socket', collect);

@@ -42,7 +42,9 @@ async function waitForBlockedStatement(): Promise<void> {
   await eventually(async () => (await sql(fixture.primary, findWaiter)).length > 0, 'the statement waits');
 }
 
-test('a statement that has run for longer than the hold timeout waits for the next primary', async () => {
+test('a statement that has run for longer than the hold timeout waits for the next primary', {
+  tags: 'slow',
+}, async () => {
   const c = await openTransaction('insert into t values (1)');
   const { port } = fixture.primary.spec.settings;
   const rival = new pg.Client({ host: '127.0.0.1', port, user: 'postgres', password: CREDENTIALS.superuser });
@@ -68,7 +70,9 @@ test('a commit that has run for longer than the hold timeout gets its outcome fr
   expect(await rowsOnNewPrimary()).toEqual([1]);
 });
 
-test('in a drain, such a statement gets its response at once, and a write that is pipelined behind it waits', async () => {
+test('in a drain, such a statement gets its response at once, and a write that is pipelined behind it waits', {
+  tags: 'slow',
+}, async () => {
   // The end of a hold flushes the response too, so the hold must outlast the client's wait for that response.
   const holdTimeoutMs = 60_000;
   await fixture.proxy.reload(testProxyOptions({ holdTimeoutMs }));
@@ -90,7 +94,9 @@ test('in a drain, such a statement gets its response at once, and a write that i
   expect(messageTypes(await c.untilReady())).toBe('CZ');
 });
 
-test('a read that is taken off a stalled replica after the hold timeout waits for the primary', async () => {
+test('a read that is taken off a stalled replica after the hold timeout waits for the primary', {
+  tags: 'slow',
+}, async () => {
   const open = fixture.topology.current();
   fixture.topology.set({ ...open, replicas: open.replicas.filter(({ id }) => id === n2.id) });
   const c = await connectClient(fixture);

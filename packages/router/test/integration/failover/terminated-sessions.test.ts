@@ -8,6 +8,7 @@ import pg from 'pg';
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, testProxyOptions } from '../../../../../test/support/proxy-fixture.ts';
+import { byTier } from '../../../../../test/support/tier.ts';
 import type { BackendConnectOptions } from '../../../src/backend/connect-options.ts';
 import { isServerStillRunning } from '../../../src/backend/ping.ts';
 import {
@@ -40,7 +41,9 @@ const waitForBlockedLogin = (admin: pg.Client): Promise<number> =>
     'a login waits',
   );
 
-test('a locked database does not delay the termination of a session in another database', async () => {
+test('a locked database does not delay the termination of a session in another database', {
+  tags: 'slow',
+}, async () => {
   await sql(fixture.primary, 'CREATE DATABASE locked');
   const first = await connectClient(fixture, { database: 'locked' });
   for (const text of ['begin', 'create table t ()']) await first.query(text);
@@ -82,7 +85,9 @@ test('a restart right after the termination of one session closes no other sessi
   expect((await other.query('commit')).command).toBe('COMMIT');
 });
 
-test('sessions that are terminated together cause one ping of their server, and one login for each database', async () => {
+test('sessions that are terminated together cause one ping of their server, and one login for each database', {
+  tags: 'slow',
+}, async () => {
   let pings = 0;
   const relay = createServer(socket => {
     pings++;
@@ -105,7 +110,7 @@ test('sessions that are terminated together cause one ping of their server, and 
   expect({ pings, logins }).toEqual({ pings: 1, logins: ['a', 'b'] });
 });
 
-describe.each(['primary', 'replica'])('on a %s', role => {
+describe.each(byTier({ quick: ['replica'], full: ['primary', 'replica'] }))('on a %s', role => {
   test.each([
     [999, 'is retried, because the termination was probably meant for an earlier client', { rows: [] }],
     [1_000, 'ends its session', { severity: 'FATAL', code: '57P01' }],

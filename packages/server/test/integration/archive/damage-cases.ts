@@ -13,6 +13,7 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { Archive, type BackupRecord } from '../../../src/archive/archive.ts';
+import { BackupScheduler } from '../../../src/archive/backup-scheduler.ts';
 import { takeBackupToArchive } from '../../../src/archive/base-backup.ts';
 import { checkArchive } from '../../../src/archive/check-archive.ts';
 import { compressArchiveObject, decompressArchiveObject } from '../../../src/archive/compression.ts';
@@ -21,6 +22,7 @@ import type { ArchiveStorage } from '../../../src/archive/storage/storage.ts';
 import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
 
 const DAMAGE = {
+  none: (content: Buffer) => content,
   missing: () => null,
   truncated: (content: Buffer) => content.subarray(0, 5),
   corrupt: (content: Buffer) => content.fill(0xaa, content.length >> 1, (content.length >> 1) + 8),
@@ -37,7 +39,7 @@ const DAMAGE = {
  */
 export function testDamagedArchives(
   addressOf: (name: string, sandbox: Sandbox) => string,
-  scope: 'all' | 'one of each kind',
+  scope: 'all' | 'first',
 ): void {
   let sandbox: Sandbox;
   let primary: TestMember;
@@ -129,15 +131,32 @@ export function testDamagedArchives(
     expect(await restore(await copyWithDamage(object, damage))).toMatchObject({ rows: 6, backupId: backups[used]!.id });
   });
 
-  test.each(
-    select([
-      ['missing', 'recent WAL', 3],
-      ['missing', 'old WAL', 1],
-      ['truncated', 'recent WAL', 3],
-      ['missing', 'full base.tar.000000', 0],
-      ['truncated', 'incremental backup.json', 0],
-    ] as const),
-  )('G12: a %s %s raises an alarm until a new backup, and sets the range', async (damage, object, oldest) => {
+  test('G12: retention removes an expired backup and its WAL, and keeps what the newest backup needs', async () => {
+    const storage = await copyWithDamage('history', 'none');
+    const archive = (await Archive.openIfExists(storage))!;
+    const walBefore = await archive.listWal(null);
+    await new BackupScheduler({
+      retentionMs: 0,
+      backupIntervalMs: 3_600_000,
+      verifyIntervalMs: Number.POSITIVE_INFINITY,
+      verify: async () => undefined,
+      endpointOf: () => primary.server.endpoint,
+      emit: () => undefined,
+    }).freeSpace(archive);
+    expect(await archive.listBackups()).toEqual(backups.slice(1));
+    expect((await archive.listWal(null)).length).toBeLessThan(walBefore.length);
+    expect(await restore(storage)).toMatchObject({ rows: 6, backupId: backups[2]!.id, backupFailures: [] });
+  });
+
+  if (scope !== 'all') return;
+
+  test.each([
+    ['missing', 'recent WAL', 3],
+    ['missing', 'old WAL', 1],
+    ['truncated', 'recent WAL', 3],
+    ['missing', 'full base.tar.000000', 0],
+    ['truncated', 'incremental backup.json', 0],
+  ] as const)('G12: a %s %s raises an alarm until a new backup, and sets the range', async (damage, object, oldest) => {
     const storage = await copyWithDamage(object, damage);
     const archive = (await Archive.openIfExists(storage))!;
     if (damage === 'truncated') await archive.recordDamage((await checkArchive(archive)).damage);
@@ -149,8 +168,6 @@ export function testDamagedArchives(
     expect(archiver.status).toMatchObject({ why: null, oldestAtMs: (await archive.listBackups())[oldest]!.endedAtMs });
     expect(await restore(storage)).toMatchObject({ rows: 6, backupFailures: [] });
   });
-
-  if (scope !== 'all') return;
 
   test.each(['missing', 'truncated'] as const)(
     'a restore crosses a failover despite a %s history file',

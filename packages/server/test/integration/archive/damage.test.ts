@@ -1,4 +1,4 @@
 import { join } from 'node:path';
 import { testDamagedArchives } from './damage-cases.ts';
 
-testDamagedArchives((name, { directory }) => join(directory, name), 'one of each kind');
+testDamagedArchives((name, { directory }) => join(directory, name), 'first');

@@ -132,7 +132,9 @@ test('a full backup is taken when the WAL summaries are missing', async () => {
   expect((await nextBackup()).basedOn).toBeUndefined();
 });
 
-test('incremental backups are taken from a replica, and from the same server after its promotion', async () => {
+test('incremental backups are taken from a replica, and from the same server after its promotion', {
+  tags: 'slow',
+}, async () => {
   const replica = await sandbox.member('n2', 30, { operatorSettings: { summarize_wal: 'on', autovacuum: 'off' } });
   const address = { host: '127.0.0.1', port: source.spec.settings.port };
   await cloneServer(replica.spec, { source: address, systemId: await source.server.systemId(), slotName: 'n2' });

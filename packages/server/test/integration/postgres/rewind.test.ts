@@ -19,7 +19,7 @@ import {
 } from './rewind-fixture.ts';
 
 // The embedded provider has no pg_rewind.
-describe.runIf(has('postgresql-15'))('a rewind with the system provider', () => {
+describe.runIf(has('postgresql-15'))('a rewind with the system provider', { tags: 'slow' }, () => {
   useRewindFixture('system');
 
   test('produces the same bytes as pg_rewind', async () => {

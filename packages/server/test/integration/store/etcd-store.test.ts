@@ -194,7 +194,9 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     await etcd.waitUntilHealthy();
   });
 
-  test('a watch that is too far behind to catch up in one response restarts from the current revision', async () => {
+  test('a watch that is too far behind to catch up in one response restarts from the current revision', {
+    tags: 'slow',
+  }, async () => {
     useNewPrefix();
     const a = await open({ endpoints: [etcd.endpoints[1]!] });
     const b = await open({ endpoints: [etcd.endpoints[0]!] });
@@ -254,7 +256,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     );
   });
 
-  test('etcd authentication: the password is required, and an invalid token is renewed', async () => {
+  test('etcd authentication: the password is required, and an invalid token is renewed', { tags: 'slow' }, async () => {
     useNewPrefix();
     for (const [path, body] of [
       ['auth/user/add', { name: 'root', password: 'secret' }],

@@ -2,8 +2,7 @@ import { afterAll, beforeAll, expect, test } from 'vitest';
 import { TestCluster } from '../support/cluster.ts';
 import { runMigrations } from './run.ts';
 
-const isQuick = process.env['TEST_TIER'] === 'quick';
-const options = isQuick ? { seed: 1, rounds: 1, maxPauseMs: 60 } : { seed: 2, rounds: 4, maxPauseMs: 400 };
+const options = { seed: 2, rounds: 4, maxPauseMs: 400 };
 let cluster: TestCluster;
 
 beforeAll(async () => {
