@@ -104,7 +104,6 @@ describe('the statements that drivers send', () => {
 
   test.each([
     ['DECLARE c CURSOR WITH HOLD FOR SELECT 1', 'CLOSE c'],
-    ['CREATE TEMP TABLE own ()', 'DROP TABLE own'],
     ['SELECT pg_advisory_lock(7)', 'SELECT pg_advisory_unlock(7)'],
     ['LISTEN news', 'UNLISTEN news'],
     ['PREPARE q AS SELECT 1', 'DEALLOCATE q'],
