@@ -49,7 +49,7 @@ export interface RouterDependencies {
   readonly onTopology: () => void;
   readonly stats: RouterCounters;
   /** The statement sampler that all sessions share. */
-  readonly statements: StatementSampler;
+  readonly statements: Readonly<StatementSampler>;
   readonly commitCounter: SharedCommitCounter;
   /** Sends messages to the other worker threads of the proxy. */
   readonly peers: SessionContext['peers'];

@@ -1,7 +1,7 @@
 // Compares WAL positions across timelines. A floor is the minimum WAL position that a read must see; these functions
 // decide whether a server has reached it, including after failovers have forked the timeline.
 
-import { type Lsn, maxLsn, minLsn } from '../cluster/lsn.ts';
+import { type Lsn, minLsn } from '../cluster/lsn.ts';
 import type { Topology } from './topology.ts';
 
 /**
@@ -74,10 +74,12 @@ function findForkPoint(timeline: number, topology: Topology): Lsn | null {
 export function mergeLsnFloors(a: LsnFloor, b: LsnFloor, topology: Topology): LsnFloor {
   if (b.lsn === 0n) return a;
   if (a.lsn === 0n) return b;
+  // The mapping keeps the order of floors on one timeline.
+  if (a.timeline === b.timeline) return mapLsnFloorToCurrentTimeline(a.lsn > b.lsn ? a : b, topology);
   const left = mapLsnFloorToCurrentTimeline(a, topology);
   const right = mapLsnFloorToCurrentTimeline(b, topology);
   if (left.timeline !== right.timeline) return left.timeline > right.timeline ? left : right;
-  return { timeline: left.timeline, lsn: maxLsn(left.lsn, right.lsn) };
+  return left.lsn > right.lsn ? left : right;
 }
 
 /**

@@ -6,7 +6,7 @@
 // (a failing or stalling replica is excluded for a while).
 
 import type { MemberId } from '../cluster/member.ts';
-import { type ConsistencyLevel, EVENTUAL_CONSISTENCY, STRONG_CONSISTENCY } from './consistency-levels.ts';
+import { type ConsistencyLevel, STRONG_CONSISTENCY } from './consistency-levels.ts';
 import { hasReachedLsnFloor, type LsnFloor } from './floors.ts';
 import { isReplayLate } from './replay-rate.ts';
 import { expectedLatencyMs, type LoadBalancingPolicy, type ReplicaState } from './replica-state.ts';
@@ -85,17 +85,18 @@ const LEAVE_MARGIN_MS = 5;
 export function isWorthLeaving(view: RouterView, replica: ReplicaState, nowMs: number): boolean {
   const { candidates, localCandidateCount, policy } = view;
   const limitMs = (expectedLatencyMs(replica, nowMs) - LEAVE_MARGIN_MS) / LEAVE_FACTOR;
-  return candidates.some((other, index) => {
+  for (const other of candidates) {
+    if (other === replica) continue;
     const isFaster = limitMs > 0 && expectedLatencyMs(other, nowMs) < limitMs;
     // The draw must be able to choose it, or every read would leave in vain.
     const needsTrial =
       nowMs < other.stallsExpireAtMs &&
-      other !== replica &&
-      Math.max(index, candidates.indexOf(replica)) < localCandidateCount &&
+      Math.max(candidates.indexOf(other), candidates.indexOf(replica)) < localCandidateCount &&
       other.position.lsn >= replica.position.lsn &&
       isTrialDue(other, nowMs);
-    return (isFaster || needsTrial) && isReplicaUsable(other, STRONG_CONSISTENCY, nowMs, policy.balance);
-  });
+    if ((isFaster || needsTrial) && isReplicaUsable(other, STRONG_CONSISTENCY, nowMs, policy.balance)) return true;
+  }
+  return false;
 }
 
 function pickById(context: PickContext, id: MemberId | null): ReplicaState | null {
@@ -109,14 +110,9 @@ function pickById(context: PickContext, id: MemberId | null): ReplicaState | nul
  * Returns any replica that may take reads, without checking its position against a floor. Returns null if there is
  * none. Delayed replicas do not count, because they stay behind on purpose and will not catch up.
  */
-export function findUsableReplica(view: RouterView, nowMs: number): ReplicaState | null {
-  const canCatchUp = ({ server }: ReplicaState): boolean => server.applyDelayMs === undefined;
-  return (
-    view.candidates.find(
-      candidate =>
-        canCatchUp(candidate) && isReplicaUsable(candidate, EVENTUAL_CONSISTENCY, nowMs, view.policy.balance),
-    ) ?? null
-  );
+export function findUsableReplica({ candidates, policy }: RouterView, nowMs: number): ReplicaState | null {
+  for (const each of candidates) if (isReplicaUsable(each, STRONG_CONSISTENCY, nowMs, policy.balance)) return each;
+  return null;
 }
 
 /** True if the measured replay rates say that no usable replica will reach the floor within `timeoutMs`. */

@@ -4,6 +4,7 @@ import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
 import type { LsnFloor } from './floors.ts';
 import { isProbeAnswered, type ProbeCounters } from './probes.ts';
+import { type Histogram, recordDuration } from './stats/histogram.ts';
 
 /**
  * The commits that one read must see. The barrier is fixed when the read begins, so later commits do not prolong the
@@ -33,6 +34,8 @@ export interface ReadPlacement {
 export interface ReadRoutingOptions extends ReadPlacement {
   readonly preference: 'auto' | 'primary' | 'replica';
   readonly level: ConsistencyLevel;
+  /** The time of the decision, on the monotonic clock. */
+  readonly nowMs: number;
   /** How long the read has already waited for a replica to become fresh enough. */
   readonly waitedMs: number;
   /**
@@ -57,6 +60,7 @@ export class ReadWait {
   /** The part of the wait that went to probes and to speculative attempts. */
   #uncountedMs = 0;
   #missedStage: SpeculationStage | null = null;
+  #pause: { readonly histogram: Histogram; readonly sinceMs: number } | null = null;
 
   constructor(barrier: ReadBarrier) {
     this.barrier = barrier;
@@ -70,6 +74,11 @@ export class ReadWait {
   recordMiss(stage: SpeculationStage, durationMs: number): void {
     this.#missedStage = stage;
     if (this.#startedAtMs !== null) this.#uncountedMs += durationMs;
+  }
+
+  /** Has the next call of {@link countMs} record the time since `sinceMs`. */
+  measurePause(histogram: Histogram, sinceMs: number): void {
+    this.#pause = { histogram, sinceMs };
   }
 
   awaitProbe(probeId: number): void {
@@ -86,11 +95,13 @@ export class ReadWait {
    * starts again once the awaited probe is answered, because only then is the read's floor known.
    */
   countMs(probes: ProbeCounters, nowMs: number): number {
-    this.#startedAtMs ??= nowMs;
+    const totalMs = nowMs - (this.#startedAtMs ??= nowMs);
+    if (this.#pause !== null) recordDuration(this.#pause.histogram, nowMs - this.#pause.sinceMs);
+    this.#pause = null;
     if (this.#awaitedProbeId !== null && isProbeAnswered(probes, this.#awaitedProbeId)) {
       this.#awaitedProbeId = null;
-      this.#uncountedMs = this.getTotalMs(nowMs);
+      this.#uncountedMs = totalMs;
     }
-    return this.getTotalMs(nowMs) - this.#uncountedMs;
+    return totalMs - this.#uncountedMs;
   }
 }

@@ -18,31 +18,28 @@ const MAX_READINGS = 20;
  */
 export class ClockOffsetEstimator {
   readonly #readings: ClockReading[] = [];
-  #roundTripMs = 0;
-
   /** The shorter of the last two round trips, because one slow answer says nothing about the network. 0 if unknown. */
-  get roundTripMs(): number {
-    return this.#roundTripMs;
-  }
+  roundTripMs = 0;
+  /** The bounds of the offset, which are infinite without readings. */
+  minOffsetMs: number = Number.NEGATIVE_INFINITY;
+  maxOffsetMs: number = Number.POSITIVE_INFINITY;
 
   record(reading: ClockReading): void {
     const previous = this.#readings.at(-1);
     if (previous !== undefined)
-      this.#roundTripMs = Math.min(previous.receivedAtMs - previous.sentAtMs, reading.receivedAtMs - reading.sentAtMs);
+      this.roundTripMs = Math.min(previous.receivedAtMs - previous.sentAtMs, reading.receivedAtMs - reading.sentAtMs);
     this.#readings.push(reading);
     if (this.#readings.length > MAX_READINGS) this.#readings.shift();
+    this.#updateBounds();
     // Contradictory bounds mean that a clock was adjusted, so the earlier readings are no longer valid.
-    if (this.minOffsetMs > this.maxOffsetMs) this.#readings.splice(0, this.#readings.length - 1);
+    if (this.minOffsetMs <= this.maxOffsetMs) return;
+    this.#readings.splice(0, this.#readings.length - 1);
+    this.#updateBounds();
   }
 
-  /** The lower bound of the offset, or -Infinity without readings. */
-  get minOffsetMs(): number {
-    return Math.max(...this.#readings.map(({ serverTimeMs, receivedAtMs }) => serverTimeMs - receivedAtMs));
-  }
-
-  /** The upper bound of the offset, or Infinity without readings. */
-  get maxOffsetMs(): number {
-    return Math.min(...this.#readings.map(({ serverTimeMs, sentAtMs }) => serverTimeMs - sentAtMs));
+  #updateBounds(): void {
+    this.minOffsetMs = Math.max(...this.#readings.map(({ serverTimeMs, receivedAtMs }) => serverTimeMs - receivedAtMs));
+    this.maxOffsetMs = Math.min(...this.#readings.map(({ serverTimeMs, sentAtMs }) => serverTimeMs - sentAtMs));
   }
 }
 
@@ -50,7 +47,7 @@ export class ClockOffsetEstimator {
  * Returns an upper bound on how far `clock` is behind `other`, in milliseconds. Returns 0 if either clock has no
  * readings.
  */
-export function maxClockLagMs(clock: ClockOffsetEstimator, other: ClockOffsetEstimator): number {
+export function maxClockLagMs(clock: Readonly<ClockOffsetEstimator>, other: Readonly<ClockOffsetEstimator>): number {
   const behindMs = other.maxOffsetMs - clock.minOffsetMs;
   return Number.isFinite(behindMs) ? Math.max(0, behindMs) : 0;
 }

@@ -95,6 +95,8 @@ export class CatalogPoller {
   #usedAtMs = 0;
   /** Statements per second, as of `#usedAtMs`. */
   #useRate = 0;
+  /** The statements that those two fields do not include yet. They are added before each decision to poll. */
+  #newUseCount = 0;
   /** The start of the last successful poll. */
   #polledAtMs = Number.NEGATIVE_INFINITY;
   #connection: BackendConnection | null = null;
@@ -166,7 +168,7 @@ export class CatalogPoller {
    */
   recordUse(unknownNames: readonly string[]): boolean {
     this.keepPolling();
-    this.#endPostponement();
+    if (this.#postponement !== null) this.#endPostponement();
     if (unknownNames.length === 0) return this.isStale && this.#mayLoad;
     const requested = unknownNames.filter(name => !this.#lookedUpNames.has(name));
     for (const name of requested) if (this.#requestedNames.size < MAX_MISSING_NAMES) this.#requestedNames.add(name);
@@ -179,19 +181,18 @@ export class CatalogPoller {
     return this.#isPolling && this.#failingSinceMs === null && !this.#stopped;
   }
 
-  #getUseRate(nowMs: number): number {
-    return this.#useRate * Math.exp((this.#usedAtMs - nowMs) / USE_RATE_WINDOW_MS);
-  }
-
   #startPollingIfWanted(): void {
     if (this.#isPolling || this.#stopped) return;
     this.#needsPoll = true;
-    if (this.#isPollWanted) void this.#pollLoop();
+    if (this.#isPollWanted()) void this.#pollLoop();
   }
 
   /** Even a database that may not poll regularly gets one poll for a known change, or for a caller that waits. */
-  get #isPollWanted(): boolean {
+  #isPollWanted(): boolean {
     const nowMs = performance.now();
+    const decay = Math.exp((this.#usedAtMs - nowMs) / USE_RATE_WINDOW_MS);
+    const useRate = this.#useRate * decay + (this.#newUseCount * 1_000) / USE_RATE_WINDOW_MS;
+    if (this.#newUseCount > 0) [this.#useRate, this.#usedAtMs, this.#newUseCount] = [useRate, nowMs, 0];
     if (this.#isPollingSuspended || this.#stopped) return false;
     if (this.#loadWaiters.size > 0) return true;
     if (nowMs - this.#usedAtMs > Math.max(POLL_INTERVAL_MS, Math.min(MAX_IDLE_MS, this.#options.idleMs())))
@@ -200,7 +201,7 @@ export class CatalogPoller {
       this.#handledInvalidations !== this.#invalidations ||
       this.#unreadTableChanges + this.#unreadStatelessChanges + this.#requestedNames.size > 0 ||
       nowMs - this.#polledAtMs > MAX_COPY_AGE_MS ||
-      this.#options.mayPoll(this.#connection?.isLost === false, this.#getUseRate(nowMs))
+      this.#options.mayPoll(this.#connection?.isLost === false, useRate)
     );
   }
 
@@ -208,10 +209,8 @@ export class CatalogPoller {
   keepPolling(): void {
     this.#wasUsedSinceLastPoll = true;
     this.#isPollingSuspended = false;
-    const nowMs = performance.now();
-    this.#useRate = this.#getUseRate(nowMs) + 1_000 / USE_RATE_WINDOW_MS;
-    this.#usedAtMs = nowMs;
-    this.#startPollingIfWanted();
+    this.#newUseCount += 1;
+    if (!this.#isPolling) this.#startPollingIfWanted();
   }
 
   /**
@@ -293,8 +292,7 @@ export class CatalogPoller {
   }
 
   #endPostponement(): void {
-    if (this.#postponement === null) return;
-    clearTimeout(this.#postponement);
+    clearTimeout(this.#postponement!);
     this.#postponement = null;
     this.#interruptSleep?.();
   }
@@ -325,9 +323,9 @@ export class CatalogPoller {
         if (this.#connection?.closeReason.error === SERVER_REMOVED_ERROR) continue;
         this.#onPollFailed(error as Error);
       }
-      if (!this.#isPollWanted) this.#closeConnection();
+      if (!this.#isPollWanted()) this.#closeConnection();
       if (!this.#stopped) await this.#pause();
-    } while (this.#isPollWanted);
+    } while (this.#isPollWanted());
     this.#closeConnection();
     this.#isPolling = false;
   }

@@ -68,12 +68,12 @@ interface Comparison {
 
 /** Compares the commits of a replica with those of the primary. */
 export class CommitVisibility {
-  readonly #positions: PositionTracker;
+  readonly #positions: Readonly<PositionTracker>;
   readonly #latestComparisons = new WeakMap<ReplicaRun, Comparison>();
   readonly #latestShown = new WeakMap<BackendConnection, ShownCommits>();
   readonly #remainingTrackedRuns = new WeakMap<object, number>();
 
-  constructor(positions: PositionTracker) {
+  constructor(positions: Readonly<PositionTracker>) {
     this.#positions = positions;
   }
 

@@ -34,7 +34,6 @@ import {
   recordChoice,
   recordCommit,
   recordCommitByOtherWorker,
-  recordDuration,
   recordOverdueRead,
   recordPrimaryRead,
   recordReplicaFailure,
@@ -62,12 +61,12 @@ type WaitDecision = Extract<RouteDecision, { readonly kind: 'wait-probe' | 'wait
 /** Routes reads by the positions that `PositionTracker` knows, and records what sessions have read and written. */
 export class FreshnessTracker {
   readonly #options: RouterOptions;
-  readonly #positions: PositionTracker;
+  readonly #positions: Readonly<PositionTracker>;
   readonly #commitCounter: SharedCommitCounter;
   /** Histograms of wait times, by reason. One read may wait first for a probe of the primary and then for a replica. */
   readonly waitHistograms: Map<RouteReasonCode, Histogram> = new Map();
 
-  constructor(options: RouterOptions, positions: PositionTracker, commitCounter: SharedCommitCounter) {
+  constructor(options: RouterOptions, positions: Readonly<PositionTracker>, commitCounter: SharedCommitCounter) {
     this.#options = options;
     this.#positions = positions;
     this.#commitCounter = commitCounter;
@@ -87,50 +86,45 @@ export class FreshnessTracker {
   }
 
   recordReplicaRead(id: MemberId, session: SessionConsistencyState): void {
-    const state = this.#positions.getServerState(id);
+    const state = this.#positions.serverStates.get(id);
     // A server that is no longer polled cannot have been past the end of the primary's WAL, as after a commit.
     if (state === undefined || id === this.#positions.primaryProber?.server.id)
       recordCommit(this.#positions.consistencyState, session);
     else recordReplicaRead(state, session);
   }
 
-  onServerChosen(id: MemberId): void {
-    const state = this.#positions.getServerState(id);
-    if (state !== undefined) recordChoice(state, performance.now());
+  onReadStarted(id: MemberId, nowMs: number): void {
+    const state = this.#positions.serverStates.get(id);
+    if (state !== undefined) recordRequestStart(state, nowMs);
   }
 
-  onReadStarted(id: MemberId): void {
-    const state = this.#positions.getServerState(id);
-    if (state !== undefined) recordRequestStart(state, performance.now());
-  }
-
-  onReadFinished(id: MemberId, latencyMs: number): void {
-    const state = this.#positions.getServerState(id);
-    if (state !== undefined) recordRequestFinish(state, latencyMs, performance.now());
+  onReadFinished(id: MemberId, latencyMs: number, nowMs: number): void {
+    const state = this.#positions.serverStates.get(id);
+    if (state !== undefined) recordRequestFinish(state, latencyMs, nowMs);
   }
 
   onReadAbandoned(id: MemberId): void {
-    const state = this.#positions.getServerState(id);
+    const state = this.#positions.serverStates.get(id);
     if (state !== undefined) recordRequestAbandonedByClient(state);
   }
 
   onReadFailed(id: MemberId, sent: 'started' | 'not-started'): void {
-    const state = this.#positions.getServerState(id);
+    const state = this.#positions.serverStates.get(id);
     if (state !== undefined) recordReplicaFailure(state, sent, performance.now(), this.#positions.view.policy.balance);
   }
 
   onReadOverdue(id: MemberId, waitedMs: number): void {
-    const state = this.#positions.getServerState(id);
+    const state = this.#positions.serverStates.get(id);
     if (state !== undefined) recordOverdueRead(state, waitedMs, performance.now());
   }
 
   onStallProven(id: MemberId): void {
-    const state = this.#positions.getServerState(id);
+    const state = this.#positions.serverStates.get(id);
     if (state !== undefined) recordStall(state, performance.now(), this.#positions.view.policy.balance);
   }
 
   onReplayBlocked(id: MemberId): void {
-    const state = this.#positions.getServerState(id);
+    const state = this.#positions.serverStates.get(id);
     if (state !== undefined) recordBlockedReplay(state, performance.now(), this.#positions.view.policy.balance);
   }
 
@@ -163,19 +157,20 @@ export class FreshnessTracker {
   /**
    * Decides which server serves the read, or what the read must wait for. Starts the probes that the decision needs.
    */
-  routeRead(request: ReadRoutingOptions, barrier: ReadBarrier, session: SessionConsistencyState): RouteDecision {
-    const now = performance.now();
-    if (
-      request.level.kind === 'bounded' &&
-      now - this.#positions.lag.lastSampledAtMs > request.level.maxLagMs / SAMPLES_PER_MAX_LAG
-    ) {
-      this.#positions.probePrimary('sample');
-      this.#positions.pollReplicas();
+  routeRead(options: ReadRoutingOptions, barrier: ReadBarrier, session: SessionConsistencyState): RouteDecision {
+    const { preference, level, waitedMs, batchReplicaId, nowMs } = options;
+    const positions = this.#positions;
+    if (level.kind === 'bounded' && nowMs - positions.lag.lastSampledAtMs > level.maxLagMs / SAMPLES_PER_MAX_LAG) {
+      positions.probePrimary('sample');
+      positions.pollReplicas();
     }
-    const view = narrowView(this.#viewAtBarrier(barrier), request, request.preference, now);
-    const decision = chooseServer(view, toRouteRequest(request), session, now, Math.random);
+    const view = narrowView(this.#viewAtBarrier(barrier), options, preference, nowMs);
+    const request: RouteRequest = { destination: 'replica', preference, level, waitedMs, batchReplicaId };
+    const decision = chooseServer(view, request, session, nowMs, Math.random);
+    const chosen = decision.kind === 'replica' ? decision.replica : decision.kind === 'primary' ? view.primary : null;
+    if (chosen !== null) recordChoice(chosen, nowMs);
     if (decision.kind === 'wait-probe') this.#requestProbe(decision.probeId);
-    else if (decision.reason === 'replicas-late') this.#positions.recordSkippedWait();
+    else if (decision.reason === 'replicas-late') positions.recordSkippedWait();
     return decision;
   }
 
@@ -185,20 +180,15 @@ export class FreshnessTracker {
     this.#positions.pollReplicasIfBehind();
   }
 
-  /** Resolves when the caller should call {@link routeRead} again, and records the wait time. */
-  async waitToRetry(decision: WaitDecision): Promise<void> {
-    if (this.#positions.isStopped) return;
-    const startedAtMs = performance.now();
-    await this.#waitForUpdate(decision);
+  /** Resolves when the caller should call {@link countWaitMs} and {@link routeRead} again. */
+  waitToRetry(decision: WaitDecision, wait: ReadWait, nowMs: number): Promise<void> {
+    if (this.#positions.isStopped) return Promise.resolve();
     let histogram = this.waitHistograms.get(decision.reason);
     if (histogram === undefined) this.waitHistograms.set(decision.reason, (histogram = createHistogram()));
-    recordDuration(histogram, performance.now() - startedAtMs);
-  }
-
-  #waitForUpdate(decision: WaitDecision): Promise<void> {
-    if (decision.kind === 'wait-probe')
-      return this.#positions.waiters.waitForProbe(decision.probeId, this.#extendForProbe(decision.timeoutMs));
-    return this.#positions.waitForReplay(decision.floor.lsn, decision.timeoutMs);
+    wait.measurePause(histogram, nowMs);
+    if (decision.kind === 'wait-replay') return this.#positions.waitForReplay(decision.floor.lsn, decision.timeoutMs);
+    wait.awaitProbe(decision.probeId);
+    return this.#positions.waiters.waitForProbe(decision.probeId, this.#extendForProbe(decision.timeoutMs));
   }
 
   /**
@@ -214,8 +204,8 @@ export class FreshnessTracker {
    * See {@link ReadWait.countMs}. The network's part does not count: a poll that is already in flight may be too early,
    * so the router needs up to two round trips to learn that a replica has caught up.
    */
-  countWaitMs(wait: ReadWait): number {
-    const waitedMs = wait.countMs(this.#positions.probes, performance.now());
+  countWaitMs(wait: ReadWait, nowMs: number): number {
+    const waitedMs = wait.countMs(this.#positions.probes, nowMs);
     return waitedMs > 0 ? Math.max(0, waitedMs - this.#pollDelayMs) : 0;
   }
 
@@ -230,7 +220,7 @@ export class FreshnessTracker {
     barrier: ReadBarrier,
     session: SessionConsistencyState,
   ): boolean {
-    const state = this.#positions.getServerState(id);
+    const state = this.#positions.serverStates.get(id);
     if (state === undefined) return false;
     const view = this.#viewAtBarrier(barrier);
     const now = performance.now();
@@ -260,7 +250,7 @@ export class FreshnessTracker {
       )
         return true;
       this.#viewAtBarrier(barrier);
-      const state = this.#positions.getServerState(id);
+      const state = this.#positions.serverStates.get(id);
       if (barrier.floor !== null && state !== undefined && hasReachedLsnFloor(state.position, barrier.floor, topology))
         return true;
       const leftMs = deadlineAtMs - performance.now();
@@ -306,11 +296,3 @@ export class FreshnessTracker {
     );
   }
 }
-
-const toRouteRequest = ({ preference, level, waitedMs, batchReplicaId }: ReadRoutingOptions): RouteRequest => ({
-  destination: 'replica',
-  preference,
-  level,
-  waitedMs,
-  batchReplicaId,
-});

@@ -77,7 +77,7 @@ export interface ReplayStatus {
 /** A connection to one server for position queries. It logs in with the router's own role, and reconnects on demand. */
 export class WalPositionMonitor {
   readonly server: RoutableServer;
-  readonly clock: ClockOffsetEstimator = new ClockOffsetEstimator();
+  readonly clock: Readonly<ClockOffsetEstimator> = new ClockOffsetEstimator();
   /** The primary's values of `ROUTING_SETTING_NAMES`, as of a recent probe. Null before the first. */
   configuredSettings: ConfiguredSettings | null = null;
   #configLoadTime = '';

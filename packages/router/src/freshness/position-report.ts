@@ -27,7 +27,7 @@ export interface PositionReport {
 export function requestPositionReport(
   connection: BackendConnection,
   replica: ReplicaState,
-  positions: PositionTracker,
+  positions: Readonly<PositionTracker>,
   onDone?: () => void,
 ): PositionReport {
   const report = { position: null as TimelinePosition | null, isDenied: false, writeCount: connection.writeCount };

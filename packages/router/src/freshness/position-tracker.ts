@@ -22,7 +22,6 @@ import {
   nextProbeId,
   type PrimaryPositions,
   type ProbeCounters,
-  type ReadBarrier,
   type ReadPolicy,
   type ReplicaState,
   type RoutableServer,
@@ -63,20 +62,24 @@ const KEPT_PROBE_RESULTS = 256;
 /**
  * Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for those positions. A
  * probe raises the floor only if it was sent at startup, after a commit, or on behalf of a read or a session token.
- * Other probes only measure replica lag.
+ * Other probes only measure replica lag. Other files hold the tracker as `Readonly`.
  */
 export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   readonly #options: RouterOptions;
   #policy: ReadPolicy;
   readonly consistencyState: RouterConsistencyState = createRouterConsistencyState();
+  readonly probes: ProbeCounters = this.consistencyState.probes;
   readonly waiters: ReadWaiters;
   readonly lag: LagTracker = new LagTracker();
   /** Returns false while waiting reads must not make the primary flush its WAL. */
   mayFlushWal = (): boolean => true;
-  #view: RouterView;
-  #primaryProber: PrimaryProber | null = null;
+  /** The inputs of `chooseServer`, with the latest floor. */
+  view: RouterView;
+  /** Null while there is no primary. */
+  primaryProber: Readonly<PrimaryProber> | null = null;
   readonly #pollers = new Map<MemberId, ReplicaPoller>();
-  #replicaStates: ReadonlyMap<MemberId, ReplicaState> = new Map();
+  /** The servers that take part in load balancing. */
+  serverStates: ReadonlyMap<MemberId, ReplicaState> = new Map();
   #primaryAsReadCandidate: ReplicaState | null = null;
   #probeTimer: NodeJS.Timeout | null = null;
   #slowTimer: NodeJS.Timeout | null = null;
@@ -86,12 +89,18 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   #commitsSinceLastRead = 0;
   /** The floor after each recent probe, indexed by its ID modulo the length. */
   readonly #probeResults: LsnFloor[] = new Array(KEPT_PROBE_RESULTS).fill(NO_LSN_FLOOR);
-  #schemaBarrier: ReadBarrier = { probeId: 1, floor: null };
+  /**
+   * A position past the last DDL that this router has committed, or null until that is known. A replica that lacks it
+   * gets no speculative reads, because the router keeps what a backend says about statements and settings.
+   */
+  schemaFloor: LsnFloor | null = null;
+  #schemaProbeId = 1;
   #lastRefreshAtMs = Number.NEGATIVE_INFINITY;
   /** The highest position that a read has needed and found on no replica, since the topology last changed. */
   #neededLsn: Lsn = 0n;
-  #stopped = false;
-  #formerSettings: ConfiguredSettings = { values: {}, readAtMs: 0 };
+  isStopped = false;
+  /** The known values of `ROUTING_SETTING_NAMES` on the primary, or on the last one. A change replaces the object. */
+  configuredSettings: ConfiguredSettings = { values: {}, readAtMs: 0 };
   /**
    * The cluster's system identifier from pg_control, in decimal, or null until a primary has reported it. A session
    * token carries a session's floor to another connection. The token includes this identifier, so that a token from
@@ -103,46 +112,18 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     this.#options = options;
     this.#policy = toReadPolicy(options);
     this.waiters = new ReadWaiters(options.maxClients);
-    this.#view = this.#buildView(topology, 'warm');
+    this.view = this.#buildView(topology, 'warm');
     this.#syncProberAndPollers(topology);
-  }
-
-  /** The inputs of `chooseServer`, with the latest floor. */
-  get view(): RouterView {
-    return this.#view;
-  }
-
-  /** Null while there is no primary. */
-  get primaryProber(): PrimaryProber | null {
-    return this.#primaryProber;
-  }
-
-  get isStopped(): boolean {
-    return this.#stopped;
-  }
-
-  /** Returns the state of a server that takes part in load balancing, or undefined for any other. */
-  getServerState(id: MemberId): ReplicaState | undefined {
-    return this.#replicaStates.get(id);
   }
 
   /** Returns the current run of a replica, or null if the member is not a replica. */
   getReplicaRun(id: MemberId): ReplicaRun | null {
-    return this.#pollers.get(id)?.getRun(this.#view.topology.term) ?? null;
+    return this.#pollers.get(id)?.getRun(this.view.topology.term) ?? null;
   }
 
   /** Returns the router's own connection to the primary or to a replica, or null if the member is neither. */
   getMonitor(id: MemberId): WalPositionMonitor | null {
-    return (this.#primaryProber?.server.id === id ? this.#primaryProber : this.#pollers.get(id))?.monitor ?? null;
-  }
-
-  /** The known values of `ROUTING_SETTING_NAMES` in the configuration of the primary, or of the last one. */
-  get configuredSettings(): ConfiguredSettings {
-    return this.#primaryProber?.monitor.configuredSettings ?? this.#formerSettings;
-  }
-
-  get probes(): ProbeCounters {
-    return this.consistencyState.probes;
+    return (this.primaryProber?.server.id === id ? this.primaryProber : this.#pollers.get(id))?.monitor ?? null;
   }
 
   /** Returns the floor for reads that began before a probe was sent, or null until it is answered. 0 needs no floor. */
@@ -151,16 +132,9 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     return isProbeAnswered(this.probes, probeId) ? this.#probeResults[probeId % KEPT_PROBE_RESULTS]! : null;
   }
 
-  /**
-   * A position past the last DDL that this router has committed, or null until that is known. A replica that lacks it
-   * gets no speculative reads, because the router keeps what a backend says about statements and settings.
-   */
-  get schemaFloor(): LsnFloor | null {
-    return this.#schemaBarrier.floor;
-  }
-
   recordSchemaChange(): void {
-    this.#schemaBarrier = { probeId: nextProbeId(this.probes), floor: null };
+    this.#schemaProbeId = nextProbeId(this.probes);
+    this.schemaFloor = null;
   }
 
   /** Returns how long the server has recently needed to answer a trivial query, or 0 if that is unknown. */
@@ -170,8 +144,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
 
   /** The round trip to the nearest server. */
   get minRoundTripMs(): number {
-    let minMs = this.#primaryProber?.clock.roundTripMs ?? 0;
-    for (const { clock } of this.#pollers.values()) minMs = Math.min(minMs, clock.roundTripMs || minMs);
+    let minMs = this.primaryProber?.clock.roundTripMs ?? 0;
+    for (const { monitor } of this.#pollers.values()) minMs = Math.min(minMs, monitor.clock.roundTripMs || minMs);
     return minMs;
   }
 
@@ -179,23 +153,23 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   async start(): Promise<void> {
     this.#slowTimer = setInterval(() => this.#slowPoll(), SLOW_POLL_INTERVAL_MS).unref();
     await Promise.all([
-      this.#primaryProber?.probe('floor'),
+      this.primaryProber?.probe('floor'),
       ...[...this.#pollers.values()].map(poller => poller.poll()),
     ]);
   }
 
   stop(): void {
-    this.#stopped = true;
+    this.isStopped = true;
     if (this.#slowTimer) clearInterval(this.#slowTimer);
     if (this.#probeTimer) clearTimeout(this.#probeTimer);
-    this.#primaryProber?.end();
+    this.primaryProber?.end();
     for (const poller of this.#pollers.values()) poller.end();
     this.waiters.wakeAll();
   }
 
   onTopology(topology: Topology): void {
     this.#neededLsn = 0n;
-    this.#view = this.#buildView(topology, 'slow');
+    this.view = this.#buildView(topology, 'slow');
     this.#syncProberAndPollers(topology);
     this.probePrimary(this.#nextProbePurpose());
     this.pollReplicas();
@@ -205,15 +179,15 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   /** Applies changed options. */
   onOptionsChanged(): void {
     this.#policy = toReadPolicy(this.#options);
-    this.onTopology(this.#view.topology);
+    this.onTopology(this.view.topology);
   }
 
   #buildView(topology: Topology, newReplicaStart: 'warm' | 'slow'): RouterView {
     const now = performance.now();
-    const replicas = reconcileReplicaStates(topology, [...this.#replicaStates.values()], now, newReplicaStart);
+    const replicas = reconcileReplicaStates(topology, [...this.serverStates.values()], now, newReplicaStart);
     this.#primaryAsReadCandidate = this.#getPrimaryCandidate(topology, now);
     const primary = this.#primaryAsReadCandidate;
-    this.#replicaStates = new Map([...replicas, ...(primary ? [primary] : [])].map(state => [state.server.id, state]));
+    this.serverStates = new Map([...replicas, ...(primary ? [primary] : [])].map(state => [state.server.id, state]));
     return buildRouterView({
       topology,
       replicas,
@@ -239,20 +213,18 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
 
   #syncProberAndPollers(topology: Topology): void {
     const server = topology.primary.kind === 'absent' ? null : topology.primary.server;
-    const prober = this.#primaryProber;
+    const prober = this.primaryProber;
     if (prober === null || server === null || !isSameServer(prober.server, server) || prober.term !== topology.term) {
-      this.#formerSettings = this.configuredSettings;
       prober?.end();
-      this.#primaryProber = server === null ? null : new PrimaryProber(server, topology.term, this.#options, this);
+      this.primaryProber = server === null ? null : new PrimaryProber(server, topology.term, this.#options, this);
     }
     for (const [id, poller] of this.#pollers) {
-      if (topology.replicas.some(replica => replica.id === id) && this.#replicaStates.get(id) === poller.state)
-        continue;
+      if (topology.replicas.some(replica => replica.id === id) && this.serverStates.get(id) === poller.state) continue;
       poller.end();
       this.#pollers.delete(id);
     }
     for (const { id } of topology.replicas) {
-      const state = this.#replicaStates.get(id);
+      const state = this.serverStates.get(id);
       if (state && !this.#pollers.has(id)) this.#pollers.set(id, new ReplicaPoller(state, this.#options, this));
     }
   }
@@ -297,7 +269,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   }
 
   #areAllBehind(lsn: Lsn): boolean {
-    return lsn > 0n && this.#view.candidates.every(({ position }) => position.lsn < lsn);
+    return lsn > 0n && this.view.candidates.every(({ position }) => position.lsn < lsn);
   }
 
   /**
@@ -306,10 +278,13 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
    * return.
    */
   get maxReplicaClockLagMs(): number {
-    const primary = this.#primaryProber;
+    const primary = this.primaryProber;
     if (primary === null) return 0;
-    const remotePollers = [...this.#pollers.values()].filter(({ server }) => server.host !== primary.server.host);
-    return Math.max(0, ...remotePollers.map(({ clock }) => maxClockLagMs(clock, primary.clock)));
+    let maxMs = 0;
+    for (const { monitor } of this.#pollers.values())
+      if (monitor.server.host !== primary.server.host)
+        maxMs = Math.max(maxMs, maxClockLagMs(monitor.clock, primary.clock));
+    return maxMs;
   }
 
   // ---- Callbacks of the prober and the pollers
@@ -319,21 +294,25 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   }
 
   get lowestAwaitedLsn(): Lsn | null {
-    return this.#stopped ? null : this.waiters.lowestAwaitedLsn;
+    return this.isStopped ? null : this.waiters.lowestAwaitedLsn;
   }
 
   get lsnToFlush(): Lsn | null {
-    if (this.#stopped || !this.mayFlushWal()) return null;
+    if (this.isStopped || !this.mayFlushWal()) return null;
     return this.waiters.lowestAwaitedLsn ?? (this.#areAllBehind(this.#neededLsn) ? this.#neededLsn : null);
   }
 
   onProbeResult(probeId: number, positions: PrimaryPositions): void {
     const firstId = Math.max(this.probes.lastAnsweredId, probeId - KEPT_PROBE_RESULTS) + 1;
-    recordPrimaryPosition(this.consistencyState, probeId, positions, this.#view.topology);
+    recordPrimaryPosition(this.consistencyState, probeId, positions, this.view.topology);
     for (let id = firstId; id <= probeId; id++)
       this.#probeResults[id % KEPT_PROBE_RESULTS] = this.consistencyState.floor;
-    this.#schemaBarrier.floor ??= this.getProbeResult(this.#schemaBarrier.probeId);
+    this.schemaFloor ??= this.getProbeResult(this.#schemaProbeId);
     this.waiters.onProbeResult(this.probes.lastAnsweredId);
+  }
+
+  onConfiguredSettings(settings: ConfiguredSettings): void {
+    this.configuredSettings = settings;
   }
 
   onProbeFailure(): void {
@@ -347,7 +326,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   onReplayStatus(state: ReplicaState, probeId: number, timeline: number, { lsn, paused }: ReplayStatus): void {
     const now = performance.now();
     const position = { timeline, lsn };
-    const { topology } = this.#view;
+    const { topology } = this.view;
     // A replica has diverged if it replayed an older timeline past the point at which the current timeline forked off.
     // Its LSNs then cannot be compared with the primary's.
     const isOnCurrentHistory = hasReachedLsnFloor(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
@@ -379,12 +358,12 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   }
 
   probePrimary(purpose: PrimaryProbePurpose): void {
-    if (!this.#stopped) void this.#primaryProber?.probe(purpose);
+    if (!this.isStopped) void this.primaryProber?.probe(purpose);
   }
 
   pollReplicas(): void {
-    if (this.#stopped) return;
-    this.#primaryProber?.flushTrigger.schedule();
+    if (this.isStopped) return;
+    this.primaryProber?.flushTrigger.schedule();
     for (const poller of this.#pollers.values()) void poller.poll();
   }
 

@@ -14,6 +14,7 @@ import {
   recordProbeSent,
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
+import { type ConfiguredSettings } from '../pool/login-defaults.ts';
 import { WalPositionMonitor } from './position-monitor.ts';
 import { WalFlushTrigger } from './wal-flush-trigger.ts';
 
@@ -52,6 +53,7 @@ export interface PrimaryProberOwner {
   onProbeResult(probeId: number, positions: PrimaryPositions): void;
   /** Called when a probe has failed, unless the previous one failed too. */
   onProbeFailure(): void;
+  onConfiguredSettings(settings: ConfiguredSettings): void;
   onSystemIdentifier(systemIdentifier: string): void;
 }
 
@@ -64,6 +66,9 @@ export class PrimaryProber {
   readonly term: number;
   readonly flushTrigger: WalFlushTrigger;
   readonly monitor: WalPositionMonitor;
+  readonly clock: Readonly<ClockOffsetEstimator>;
+  /** True if the primary is on the router's machine. */
+  readonly isLocal: boolean;
   /** True if the last probe has failed. */
   isFailing = false;
   readonly #owner: PrimaryProberOwner;
@@ -75,7 +80,8 @@ export class PrimaryProber {
   #isPacing = false;
   /** True if a probe is scheduled for the end of this event loop iteration. */
   #isProbeScheduled = false;
-  #commitBound: PrimaryObservation | null = null;
+  /** The result of the latest probe, with the commit bound as its position. Null before the first. */
+  lastObservation: PrimaryObservation | null = null;
   #probesUntilQuiet = 0;
   /** True if the next probe must yield a sample for the lag. */
   #isSampleDue = false;
@@ -87,21 +93,9 @@ export class PrimaryProber {
     this.term = term;
     this.monitor = new WalPositionMonitor(server, options);
     this.flushTrigger = new WalFlushTrigger(this.monitor, () => owner.lsnToFlush);
+    this.clock = this.monitor.clock;
+    this.isLocal = server.socket !== undefined;
     this.#owner = owner;
-  }
-
-  /** The result of the latest probe. Null before the first. */
-  get lastObservation(): PrimaryObservation | null {
-    return this.#commitBound;
-  }
-
-  get clock(): ClockOffsetEstimator {
-    return this.monitor.clock;
-  }
-
-  /** True if the primary is on the router's machine. */
-  get isLocal(): boolean {
-    return this.server.socket !== undefined;
   }
 
   /** True if the next probe will probably raise the floor. */
@@ -110,13 +104,13 @@ export class PrimaryProber {
   }
 
   /**
-   * Sends a probe and resolves when it has completed or failed. If too many are in flight, resolves immediately. In
-   * that case a `floor` probe is sent later, and the next probe takes the place of a `sample`.
+   * Sends a probe and resolves when it has completed or failed. If too many are in flight, returns nothing. In that
+   * case a `floor` probe is sent later, and the next probe takes the place of a `sample`.
    */
-  async probe(purpose: PrimaryProbePurpose): Promise<void> {
+  probe(purpose: PrimaryProbePurpose): Promise<void> | void {
     this.#isSampleDue ||= purpose === 'sample';
-    if (this.#hasRoom) await this.#run(purpose);
-    else if (purpose === 'floor') this.#postpone();
+    if (this.#hasRoom) return this.#run(purpose);
+    if (purpose === 'floor') this.#postpone();
   }
 
   /**
@@ -179,7 +173,7 @@ export class PrimaryProber {
   async #sendProbe(purpose: PrimaryProbePurpose): Promise<boolean> {
     const probeId = purpose === 'floor' ? recordProbeSent(this.#owner.probes) : null;
     this.#lastSentId = probeId ?? this.#lastSentId;
-    const bound = this.#commitBound;
+    const bound = this.lastObservation;
 
     // Checking only the snapshot saves the primary work, but costs a second round trip if a transaction has ended.
     if (probeId !== null && bound !== null && this.isLocal && !this.#isSampleDue && !this.expectsCommits) {
@@ -197,13 +191,17 @@ export class PrimaryProber {
     const observation = await this.monitor.probePrimary();
     // Discard the response if the prober has ended, because it may come from a former primary or from before a restart.
     if (this.#ended) return false;
+    if (this.monitor.configuredSettings !== null) this.#owner.onConfiguredSettings(this.monitor.configuredSettings);
     this.#owner.lag.recordPrimaryLsn(observation.position.lsn, sentAtMs);
-    const previous = this.#commitBound;
-    this.#commitBound = advanceCommitBound(previous, observation, this.flushTrigger.lastCommit);
-    const hasFoundCommit = this.#commitBound !== previous;
+    const previous = this.lastObservation;
+    this.lastObservation = advanceCommitBound(previous, observation, this.flushTrigger.lastCommit);
+    const hasFoundCommit = this.lastObservation !== previous;
     this.#probesUntilQuiet = hasFoundCommit ? PROBES_UNTIL_QUIET : Math.max(0, this.#probesUntilQuiet - 1);
     if (probeId !== null)
-      this.#owner.onProbeResult(probeId, { endOfWal: observation.position, commitBound: this.#commitBound.position });
+      this.#owner.onProbeResult(probeId, {
+        endOfWal: observation.position,
+        commitBound: this.lastObservation.position,
+      });
     if (!this.#hasFetchedSystemIdentifier) {
       const systemIdentifier = await this.monitor.fetchSystemIdentifier();
       if (systemIdentifier !== null) this.#owner.onSystemIdentifier(systemIdentifier);

@@ -18,7 +18,7 @@ type WakeCallback = () => void;
 export class ReadWaiters {
   readonly #probeWaiters: WaitQueue<number, WakeCallback>;
   readonly #replayWaiters: WaitQueue<Lsn, WakeCallback>;
-  #sharedWait: { readonly probeId: number; readonly done: Promise<void> } | null = null;
+  #sharedWait: { readonly probeId: number; readonly timeoutMs: number; readonly done: Promise<void> } | null = null;
   #timer: { readonly atMs: number; readonly handle: NodeJS.Timeout } | null = null;
 
   /**
@@ -30,7 +30,7 @@ export class ReadWaiters {
     this.#replayWaiters = new WaitQueue(capacity);
   }
 
-  /** Number of waiting reads. */
+  /** Number of waits. A shared one counts once. */
   get size(): number {
     return this.#probeWaiters.size + this.#replayWaiters.size;
   }
@@ -40,23 +40,14 @@ export class ReadWaiters {
     return this.#replayWaiters.smallestKey;
   }
 
-  /** Resolves when probe `probeId` has completed, on {@link wakeAll}, or on timeout. */
-  waitForProbe(probeId: number, timeoutMs: number): Promise<void> {
-    return this.#wait(this.#probeWaiters, probeId, timeoutMs);
-  }
-
   /**
-   * Like {@link waitForProbe}, but reads that wait for the same probe share the first read's promise and timeout. A
-   * read may therefore wake before its own timeout, and must check again whether the probe has completed.
+   * Resolves when probe `probeId` has completed, on {@link wakeAll}, or on timeout. Consecutive reads with the same
+   * arguments share the first one's promise and deadline, so a read must check whether the probe has completed.
    */
-  waitForProbeShared(probeId: number, timeoutMs: number): Promise<void> {
-    if (this.#sharedWait?.probeId === probeId) return this.#sharedWait.done;
-    const done = this.waitForProbe(probeId, timeoutMs);
-    this.#sharedWait = { probeId, done };
-    void done.then(() => {
-      if (this.#sharedWait?.done === done) this.#sharedWait = null;
-    });
-    return done;
+  waitForProbe(probeId: number, timeoutMs: number): Promise<void> {
+    if (this.#sharedWait?.probeId !== probeId || this.#sharedWait.timeoutMs !== timeoutMs)
+      this.#sharedWait = { probeId, timeoutMs, done: this.#wait(this.#probeWaiters, probeId, timeoutMs) };
+    return this.#sharedWait.done;
   }
 
   /** Resolves when any replica has replayed up to `lsn`, on {@link wakeAll}, or on timeout. */
@@ -65,25 +56,30 @@ export class ReadWaiters {
   }
 
   onProbeResult(completedProbeId: number): void {
-    wake(this.#probeWaiters.takeReached(completedProbeId));
+    this.#wake(this.#probeWaiters.takeReached(completedProbeId));
   }
 
   onReplay(lsn: Lsn): void {
-    wake(this.#replayWaiters.takeReached(lsn));
+    this.#wake(this.#replayWaiters.takeReached(lsn));
   }
 
   /** Wakes all reads so that they are routed again. Called when the topology changes or the router stops. */
   wakeAll(): void {
-    wake(this.#probeWaiters.takeAll());
-    wake(this.#replayWaiters.takeAll());
+    this.#wake(this.#probeWaiters.takeAll());
+    this.#wake(this.#replayWaiters.takeAll());
   }
 
   #wait<K extends bigint | number>(queue: WaitQueue<K, WakeCallback>, key: K, timeoutMs: number): Promise<void> {
     const expiresAtMs = performance.now() + timeoutMs;
     return new Promise(resolve => {
       if (queue.add({ key, expiresAtMs, value: resolve })) this.#armTimer(expiresAtMs);
-      else setTimeout(resolve, timeoutMs).unref();
+      else setTimeout(() => this.#wake([{ value: resolve }]), timeoutMs).unref();
     });
+  }
+
+  #wake(waiters: readonly { readonly value: WakeCallback }[]): void {
+    if (waiters.length > 0) this.#sharedWait = null;
+    for (const { value } of waiters) value();
   }
 
   /** A single timer, set to the earliest deadline, serves all waiters. */
@@ -99,16 +95,12 @@ export class ReadWaiters {
   #expire(): void {
     this.#timer = null;
     const now = performance.now();
-    wake(this.#probeWaiters.takeExpired(now));
-    wake(this.#replayWaiters.takeExpired(now));
+    this.#wake(this.#probeWaiters.takeExpired(now));
+    this.#wake(this.#replayWaiters.takeExpired(now));
     const next = Math.min(
       this.#probeWaiters.nextDeadlineMs() ?? Number.POSITIVE_INFINITY,
       this.#replayWaiters.nextDeadlineMs() ?? Number.POSITIVE_INFINITY,
     );
     if (next < Number.POSITIVE_INFINITY) this.#armTimer(next);
   }
-}
-
-function wake(waiters: readonly { readonly value: WakeCallback }[]): void {
-  for (const { value } of waiters) value();
 }

@@ -1,12 +1,7 @@
 // Polls one replica for its replay position on behalf of `PositionTracker`.
 
 import type { Lsn, MemberId } from '@understudy/core/cluster';
-import {
-  type ClockOffsetEstimator,
-  type ReplicaState,
-  type RoutableServer,
-  recordProbeSent,
-} from '@understudy/core/routing';
+import { type ReplicaState, recordProbeSent } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import { type ReplayStatus, WalPositionMonitor } from './position-monitor.ts';
 
@@ -52,24 +47,19 @@ export class ReplicaPoller {
     this.#owner = owner;
   }
 
-  get server(): RoutableServer {
-    return this.monitor.server;
-  }
-
-  /** Estimates the offset between the replica's clock and the router's clock. */
-  get clock(): ClockOffsetEstimator {
-    return this.monitor.clock;
-  }
-
   /** Returns the replica's current run. Equal runs are usually the same object. */
   getRun(term: number): ReplicaRun {
     if (this.#run?.term !== term || this.#run.startTime !== this.#startTime)
-      this.#run = { member: this.server.id, term, startTime: this.#startTime };
+      this.#run = { member: this.state.server.id, term, startTime: this.#startTime };
     return this.#run;
   }
 
-  async poll(): Promise<void> {
-    if (this.#isPolling || this.#ended) return;
+  /** Resolves when the poll has ended. Returns nothing if one is already in flight. */
+  poll(): Promise<void> | void {
+    if (!this.#isPolling && !this.#ended) return this.#poll();
+  }
+
+  async #poll(): Promise<void> {
     this.#isPolling = true;
     const replay = await this.#fetchStatus().catch(() => null);
     this.#isPolling = false;
@@ -78,16 +68,12 @@ export class ReplicaPoller {
     // known position is no longer valid.
     if (replay === null) this.state.observedAtMs = Number.NEGATIVE_INFINITY;
     else if (!replay.paused && this.#owner.lowestAwaitedLsn !== null)
-      setTimeout(() => this.#pollIfAwaited(this.#owner.lowestAwaitedLsn), FAST_POLL_INTERVAL_MS);
+      setTimeout(() => this.#owner.lowestAwaitedLsn !== null && this.poll(), FAST_POLL_INTERVAL_MS);
   }
 
   end(): void {
     this.#ended = true;
     this.monitor.end();
-  }
-
-  #pollIfAwaited(awaitedLsn: Lsn | null): void {
-    if (awaitedLsn !== null) void this.poll();
   }
 
   async #fetchStatus(): Promise<ReplayStatus | null> {

@@ -16,9 +16,9 @@ const REPLAY_RECHECK_MS = 250;
 
 /** Resolves the floors of sessions from the servers' positions. */
 export class SessionFloors {
-  readonly #positions: PositionTracker;
+  readonly #positions: Readonly<PositionTracker>;
 
-  constructor(positions: PositionTracker) {
+  constructor(positions: Readonly<PositionTracker>) {
     this.#positions = positions;
   }
 

@@ -12,6 +12,7 @@ import {
   narrowView,
   type ReadRoutingOptions,
   type ReadWait,
+  recordChoice,
   type SessionConsistencyState,
   type Speculation,
   type SpeculationStage,
@@ -60,7 +61,7 @@ export interface SpeculativeRead extends Speculation {
 
 /** Plans and validates a router's speculative reads. */
 export class SpeculativeReads {
-  readonly #positions: PositionTracker;
+  readonly #positions: Readonly<PositionTracker>;
   readonly #credits: Record<SpeculationStage, number> = { 'before-probe': MAX_CREDIT, 'after-probe': MAX_CREDIT };
   readonly #latestReports = new WeakMap<BackendConnection, PositionReport>();
   #noReportsUntilMs = 0;
@@ -68,7 +69,7 @@ export class SpeculativeReads {
   /** The recent share of reads during which another read began, from 0 to 1. */
   #overlapShare = 0;
 
-  constructor(positions: PositionTracker) {
+  constructor(positions: Readonly<PositionTracker>) {
     this.#positions = positions;
   }
 
@@ -88,9 +89,8 @@ export class SpeculativeReads {
   ): SpeculativeRead | null {
     const positions = this.#positions;
     const { primaryProber: prober, schemaFloor: minFloor, view } = positions;
-    const { level, batchReplicaId, preference } = options;
+    const { level, batchReplicaId, preference, nowMs } = options;
     if (prober === null || prober.isFailing || minFloor === null || preference === 'primary') return null;
-    const nowMs = performance.now();
     const { barrier } = wait;
     barrier.floor ??= positions.getProbeResult(barrier.probeId);
     const speculation = chooseSpeculation(
@@ -116,6 +116,7 @@ export class SpeculativeReads {
     const maxRiskedMs = Math.max(MAX_RISKED_MS, MAX_RISKED_ROUND_TRIPS * prober.clock.roundTripMs);
     if (needsReport && (credit <= 0 || usualMs > maxRiskedMs || nowMs < this.#noReportsUntilMs)) return null;
     const id = ++this.#lastId;
+    recordChoice(replica, nowMs);
     return {
       replica,
       floor,
@@ -162,7 +163,7 @@ export class SpeculativeReads {
     const { primaryProber, probes, waiters } = this.#positions;
     if (isProbeAnswered(probes, probeId)) return null;
     primaryProber?.requestProbe(probeId);
-    return waiters.waitForProbeShared(probeId, MAX_PROBE_DELAY_MS + (primaryProber?.clock.roundTripMs ?? 0));
+    return waiters.waitForProbe(probeId, MAX_PROBE_DELAY_MS + (primaryProber?.clock.roundTripMs ?? 0));
   }
 
   /** Returns true if the replica is proven to have had everything that the read must see. Call this once. */

@@ -48,7 +48,7 @@ export function completeRequest(
   const [text] = request.texts;
   const isWrite = role === 'primary' && mayWrite(request);
   readCounter.count(completion);
-  freshness.onReadFinished(member, runMs);
+  freshness.onReadFinished(member, runMs, nowMs);
   stats.recordResponseTime(member, runMs);
   const move = request.progress.lastMove;
   if (move !== null && move.member !== member && !completion.failed && provesStall(move.waitedMs, runMs))

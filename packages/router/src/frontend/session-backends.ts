@@ -236,6 +236,7 @@ export class SessionBackends {
    */
   end(state: SessionState, runningAudit: Promise<void> | null): void {
     if (!this.#ended) this.#user.clientCount -= 1;
+    this.#user.endedClientCount += 1;
     this.#ended = true;
     this.cancelCheckout();
     const { primary, replica } = this;

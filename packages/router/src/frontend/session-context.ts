@@ -58,15 +58,15 @@ export type RouterPeerMessage =
 /** The services shared by all sessions of one router. */
 export interface SessionContext {
   readonly options: RouterOptions;
-  readonly topologyTracker: TopologyTracker;
+  readonly topologyTracker: Readonly<TopologyTracker>;
   readonly replayGate: ReplayGate;
-  readonly positions: PositionTracker;
+  readonly positions: Readonly<PositionTracker>;
   readonly freshness: FreshnessTracker;
   readonly speculativeReads: SpeculativeReads;
   readonly sessionFloors: SessionFloors;
   readonly commitVisibility: CommitVisibility;
   readonly stats: RouterCounters;
-  readonly statementSampler: StatementSampler;
+  readonly statementSampler: Readonly<StatementSampler>;
   readonly adminTables: AdminTableProvider;
   readonly onEvent: (event: RouterEvent) => void;
   /**

@@ -56,7 +56,11 @@ export class SessionSpeculation {
   /** Like {@link plan}, for a connection that the session already has. */
   planOn({ member }: BackendConnection, request: ClientRequest, level: ConsistencyLevel): SpeculativeRead | null {
     const placement = { role: '', isLong: false, avoidedReplicaId: null, batchReplicaId: null };
-    return this.plan(request, { ...placement, preference: 'auto', level, waitedMs: 0 }, member);
+    return this.plan(
+      request,
+      { ...placement, preference: 'auto', level, waitedMs: 0, nowMs: performance.now() },
+      member,
+    );
   }
 
   /** Returns true if whatever proves the pending read fresh also proves this autocommit read fresh. */

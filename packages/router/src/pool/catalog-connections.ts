@@ -2,7 +2,7 @@
 
 import { mayPollCatalog } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
-import { type Claimant, CountedLimit, type Demand, type ServerBudget } from './server-budget.ts';
+import { type Claimant, type CountedLimit, type Demand, type ServerBudget } from './server-budget.ts';
 import { Waiter, WaitQueue } from './wait-queue.ts';
 
 /** The catalog connections of all databases on one server. All but one wait for their turn like clients. */
@@ -15,7 +15,7 @@ export class CatalogConnections implements Claimant {
 
   constructor(budget: ServerBudget) {
     this.#budget = budget;
-    this.limits = [new CountedLimit('maxServerConnections', () => Math.ceil(budget.limit.max / 2)), budget.limit];
+    this.limits = [budget.catalogLimit, budget.limit];
   }
 
   get waitingCount(): number {

@@ -14,6 +14,7 @@ import type { RouterOptions } from '../options.ts';
 import { CatalogConnections } from './catalog-connections.ts';
 import { exchangeClaims } from './claim-exchange.ts';
 import type { ServerRole, WaitForReplicaReplay } from './open-connection.ts';
+import { type PoolKey } from './open-connection.ts';
 import { BackendPool } from './pool.ts';
 import type { PoolUser } from './pool-users.ts';
 import { ServerBudget } from './server-budget.ts';
@@ -54,6 +55,8 @@ const MAX_PREWARMED_POOLS = 16;
 export class PoolManager {
   readonly #options: RouterOptions;
   readonly #pools = new Map<string, BackendPool>();
+  /** Saves building the key for each checkout. It is discarded whenever a pool is removed. */
+  #poolCache = new WeakMap<RoutableServer, WeakMap<PoolUser, BackendPool>>();
   /** Both maps are keyed by {@link toAddressKey}. */
   readonly #servers = new Map<string, ServerConnections>();
   readonly #claimExchanges = new Map<string, AbortController>();
@@ -81,29 +84,38 @@ export class PoolManager {
   onOptionsChanged(): void {
     clearInterval(this.#idleSweepTimer);
     this.#idleSweepTimer = this.#startIdleSweep();
+    for (const { limits } of this.#pools.values()) limits[0].updateMax();
     for (const { budget } of this.#servers.values()) budget.onLimitsChanged();
   }
 
   getPool(server: RoutableServer, role: ServerRole, term: number, user: PoolUser): BackendPool {
+    const byUser = this.#poolCache.get(server);
+    const cached = byUser?.get(user);
+    if (cached?.key.role === role && (role === 'replica' || cached.key.term === term)) return cached;
     const key = `${server.id} ${server.host} ${server.port} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
       // A new pool often means that the settings of a database role have changed, so that new clients no longer use
       // that role's old pool. Close the idle connections that the existing pools no longer need.
       for (const other of this.#pools.values()) other.closeSurplusIdle();
-      pool = new BackendPool(
-        { server, role, term, user },
-        this.#options,
-        this.#getServer(server).budget,
-        this.#waitForReplay,
-        () => {
-          for (const other of this.#pools.values())
-            if (other.key.server.id === server.id) other.invalidateConnections();
-        },
-      );
+      pool = this.#createPool({ server, role, term, user });
       this.#pools.set(key, pool);
     }
+    this.#poolCache.set(server, (byUser ?? new WeakMap()).set(user, pool));
     return pool;
+  }
+
+  #createPool(key: PoolKey): BackendPool {
+    return new BackendPool(key, this.#options, this.#getServer(key.server).budget, this.#waitForReplay, () => {
+      for (const other of this.#pools.values())
+        if (other.key.server.id === key.server.id) other.invalidateConnections();
+    });
+  }
+
+  #remove(key: string, pool: BackendPool): void {
+    this.#pools.delete(key);
+    this.#poolCache = new WeakMap();
+    pool.close();
   }
 
   getCatalogConnections(address: ServerAddress): CatalogConnections {
@@ -152,8 +164,7 @@ export class PoolManager {
               replica => replica.id === server.id && replica.host === server.host && replica.port === server.port,
             );
       if (isCurrent) continue;
-      this.#pools.delete(key);
-      pool.close();
+      this.#remove(key, pool);
       if (role === 'primary' && user.connectionSharing === 'shared' && this.#usersToPrewarm.size < MAX_PREWARMED_POOLS)
         this.#usersToPrewarm.set(user.signature, user);
     }
@@ -232,8 +243,7 @@ export class PoolManager {
 
   stop(): void {
     clearInterval(this.#idleSweepTimer);
-    for (const pool of this.#pools.values()) pool.close();
-    this.#pools.clear();
+    for (const [key, pool] of this.#pools) this.#remove(key, pool);
     this.#shareBudgetsOf([]);
   }
 
@@ -241,9 +251,7 @@ export class PoolManager {
     const idleCutoffMs = performance.now() - this.#options.serverIdleMs;
     for (const [key, pool] of this.#pools) {
       pool.closeStaleIdleConnections(idleCutoffMs);
-      if (!pool.isUnused) continue;
-      this.#pools.delete(key);
-      pool.close();
+      if (pool.isUnused) this.#remove(key, pool);
     }
     const referenced = new Set([...this.#pools.values()].flatMap(({ limits }) => limits));
     for (const { budget } of this.#servers.values()) budget.forgetTenantsExcept(referenced);

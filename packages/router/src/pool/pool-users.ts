@@ -56,6 +56,8 @@ export interface PoolUser {
   isCurrent: boolean;
   /** Number of connected sessions. */
   clientCount: number;
+  /** Number of sessions that have ended. */
+  endedClientCount: number;
 }
 
 /**
@@ -117,6 +119,7 @@ export class PoolUserRegistry {
       defaults: new LoginDefaults(),
       isCurrent: true,
       clientCount: 0,
+      endedClientCount: 0,
     };
     if (profile.hasLoginTrigger) {
       this.#lastId += 1;

@@ -10,6 +10,7 @@ import { LoginRefused } from '../backend/login.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { poolQueueFullError, poolQueueTimeoutError } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
+import { hasNoSequenceOwner, IdleConnections } from './idle-connections.ts';
 import {
   CheckoutSuperseded,
   openPooledConnection,
@@ -17,7 +18,15 @@ import {
   type WaitForReplicaReplay,
 } from './open-connection.ts';
 import { ReservedConnectionSlots } from './reserved-slots.ts';
-import { type Claimant, CountedLimit, type Demand, getTenantValue, type ServerBudget } from './server-budget.ts';
+import {
+  type Claimant,
+  type CountedLimit,
+  createLimit,
+  type Demand,
+  getTenantValue,
+  isOverLimit,
+  type ServerBudget,
+} from './server-budget.ts';
 import { Waiter, WaitQueue } from './wait-queue.ts';
 
 /** The kind of connection that a checkout asks for. */
@@ -92,13 +101,6 @@ const LOGIN_REVOKED_CODES: ReadonlySet<string | null> = new Set(['28P01', '28000
 /** The field of an error that names the C function which raised it. Unlike the message, it is never translated. */
 const ROUTINE_FIELD = 0x52;
 
-const hasNoSequenceOwner = ({ leftovers: { sequenceOwner } }: BackendConnection): boolean =>
-  sequenceOwner === null || sequenceOwner.hasEnded;
-
-/** No command removes the name of a custom setting, so connections without it are spared for clients that need them. */
-const rankBySettings = ({ leftovers, appliedSettings }: BackendConnection, settings: SettingValueMap | null): number =>
-  leftovers.customSettingNames.size * 4 + Number(appliedSettings === settings);
-
 /**
  * The connections of one user to one database on one server. Sessions check them out for a request or transaction, and
  * waiters are served in FIFO order.
@@ -110,8 +112,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   readonly #budget: ServerBudget;
   readonly #onServerFailure: () => void;
   readonly #waitForReplay: WaitForReplicaReplay;
-  /** Idle connections, the most recently used last. */
-  readonly #idle: BackendConnection[] = [];
+  readonly #idle: IdleConnections<BackendConnection, CheckoutCriteria>;
   /** Fallback reads have the second queue, so that writes do not wait behind them. */
   readonly #queues = [new WaitQueue<PoolWaiter>(), new WaitQueue<PoolWaiter>()] as const;
   readonly #fallbackReads = new Set<BackendConnection>();
@@ -142,12 +143,13 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     onServerFailure: () => void,
   ) {
     this.key = key;
+    this.#idle = new IdleConnections(key.user, this.#satisfies.bind(this));
     this.#options = options;
     this.#budget = budget;
     this.#waitForReplay = waitForReplay;
     this.#onServerFailure = onServerFailure;
     this.limits = [
-      new CountedLimit('poolSize', () => options.poolSize + this.#setAside.size, true),
+      createLimit('poolSize', () => options.poolSize + this.#setAside.size, true),
       budget.getTenantLimit('roleConnections', key.user.identity.user),
       budget.getTenantLimit('databaseConnections', key.user.database),
       budget.limit,
@@ -160,12 +162,12 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   get idleCount(): number {
-    return this.#idle.length;
+    return this.#idle.all.length;
   }
 
   /** Number of checked-out connections, without those that are set aside. */
   get busyCount(): number {
-    return this.size - this.#idle.length - this.#pendingOpens.size - this.#setAside.size;
+    return this.size - this.#idle.all.length - this.#pendingOpens.size - this.#setAside.size;
   }
 
   get waitingCount(): number {
@@ -215,11 +217,12 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     const isCheap = this.#laneCount < CHEAP_LANES && !this.#budget.isCrowded;
     if (!isCheap && this.busyCount <= this.#laneCount * 2 + 1) return false;
     if (this.waitingCount > 0) return (this.#laneCount + 1) * LANE_SHARE_DIVISOR <= this.size;
-    return this.#idle.length > 0 || (this.size < this.#maxSize / 2 && !this.isExhausted);
+    return this.#idle.all.length > 0 || (this.size < this.#maxSize / 2 && !this.isExhausted);
   }
 
   get #maxSize(): number {
-    return Math.min(...this.limits.map(({ max }) => max));
+    const [pool, role, database, server] = this.limits;
+    return Math.min(pool.max, role.max, database.max, server.max);
   }
 
   /**
@@ -227,10 +230,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * caller must queue.
    */
   tryAcquire(settings: SettingValueMap, criteria: CheckoutCriteria): BackendConnection | null {
-    return this.#take(
-      this.#findBest(criteria, connection => rankBySettings(connection, settings)),
-      criteria,
-    );
+    return this.#mustQueue(criteria) ? null : this.#take(this.#idle.findBest(criteria, settings, 'newest'), criteria);
   }
 
   /**
@@ -244,18 +244,20 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     settings: SettingValueMap,
     criteria: CheckoutCriteria,
   ): BackendConnection | null {
-    const found = this.#findBest(criteria, connection => {
-      if (connection.leftovers.sequenceOwner === session) return Number.POSITIVE_INFINITY;
-      if (hasNoSequenceOwner(connection)) return rankBySettings(connection, settings) + 2;
-      // Sessions call currval() and lastval() soon after a write. If clients of this pool use them, the connection that
-      // has been idle the longest is therefore the safest to take.
-      return this.#hasSequenceAffinity
-        ? rankBySettings(connection, null) + 1 / (1 + connection.idleSinceMs)
-        : rankBySettings(connection, settings);
-    });
+    if (this.#mustQueue(criteria)) return null;
+    // Sessions call currval() and lastval() soon after a write. If clients of this pool use them, the connection that
+    // has been idle the longest is therefore the safest to take from another session.
+    const found =
+      this.#idle.findOwn(criteria, session) ??
+      this.#idle.findBest(criteria, settings, this.#hasSequenceAffinity ? 'oldest' : 'newest');
     const belongsToOther =
       found !== undefined && found.leftovers.sequenceOwner !== session && !hasNoSequenceOwner(found);
     return belongsToOther && this.#growsForAffinity ? null : this.#take(found, criteria);
+  }
+
+  #mustQueue({ isFallbackRead }: CheckoutCriteria): boolean {
+    if (!isFallbackRead) return this.#queues[0].size > 0;
+    return this.#queues[1].size > 0 || !this.limits.every(limit => hasRoomForRead(limit));
   }
 
   /** True if the pool is small enough to reserve each connection for the session that last wrote on it. */
@@ -277,31 +279,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     return this.key.user.defaults.hasCachedSequences && !this.#hasSequenceAffinity;
   }
 
-  /**
-   * Of the idle connections that a checkout may take without queueing, returns the newest one with the highest rank.
-   */
-  #findBest(
-    criteria: CheckoutCriteria,
-    rank: (connection: BackendConnection) => number,
-  ): BackendConnection | undefined {
-    if (this.#getQueue(criteria).size > 0) return undefined;
-    if (criteria.isFallbackRead && !this.limits.every(limit => hasRoomForRead(limit))) return undefined;
-    let best: BackendConnection | undefined;
-    let bestRank = -1;
-    for (let i = this.#idle.length - 1; i >= 0; i--) {
-      const connection = this.#idle[i]!;
-      const ownRank = rank(connection);
-      if (ownRank <= bestRank || !this.#satisfies(connection, criteria)) continue;
-      best = connection;
-      bestRank = ownRank;
-    }
-    return best;
-  }
-
   #satisfies(connection: BackendConnection, criteria: CheckoutCriteria): boolean {
-    const hasTransport = this.#onlyForLanes.has(connection)
-      ? criteria.isLane === true
-      : !this.#opensUnixSocket(criteria);
+    const hasTransport = this.#onlyForLanes.has(connection) ? criteria.isLane === true : !this.#opensUnixSocket(criteria);
     return hasTransport && this.#reusableConnections.has(connection) && (criteria.accepts?.(connection) ?? true);
   }
 
@@ -310,26 +289,15 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     return this.#onlyForLanes.size < CHEAP_LANES && this.size < this.#maxSize && !this.#budget.isCrowded;
   }
 
-  #getQueue({ isFallbackRead }: CheckoutCriteria): WaitQueue<PoolWaiter> {
-    return this.#queues[isFallbackRead ? 1 : 0];
-  }
-
   #take(connection: BackendConnection | undefined, criteria: CheckoutCriteria): BackendConnection | null {
     if (connection === undefined) return null;
-    this.#removeIdle(connection);
+    this.#idle.remove(connection);
+    this.#budget.remove(connection);
     if (criteria.isFallbackRead) {
       this.#fallbackReads.add(connection);
       this.#countFallbackRead(1);
     }
     return connection;
-  }
-
-  /** Returns false if the connection was not idle. */
-  #removeIdle(connection: BackendConnection): boolean {
-    const index = this.#idle.lastIndexOf(connection);
-    if (index >= 0) this.#idle.splice(index, 1);
-    this.#budget.remove(connection);
-    return index >= 0;
   }
 
   /**
@@ -340,7 +308,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     if (this.#closed) return { connection: Promise.reject(new CheckoutSuperseded()), cancel: () => undefined };
     if (this.waitingCount >= this.#options.maxWaiting)
       return { connection: Promise.reject(poolQueueFullError()), cancel: () => undefined };
-    const queue = this.#getQueue(criteria);
+    const queue = this.#queues[criteria.isFallbackRead ? 1 : 0];
     const fail = (error: Error): void => {
       waiter.settle(error);
       queue.remove(waiter);
@@ -397,6 +365,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     if (this.#endFallbackRead(connection)) this.#budget.allocate();
     if (session === null) return;
     this.#setAside.add(connection);
+    this.limits[0].updateMax();
     this.#budget.addSetAside(connection, session);
   }
 
@@ -419,31 +388,21 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       void Promise.all(connection.pendingCancels).then(() => this.release(connection));
       return;
     }
-    if (this.key.user.connectionSharing === 'dedicated') {
-      // No other client may use a dedicated connection, and its own client does not check it out again, so close it.
-      connection.end();
-      return;
-    }
+    // No other client may use a dedicated connection, and its own client does not check it out again.
+    if (this.key.user.connectionSharing === 'dedicated') return connection.end();
     // A replica connection is closed rather than reset if it ran code that may have changed its settings. Few
     // connections are closed for this reason, because the router normally sends such code to the primary.
     const isUnusable =
       !this.#reusableConnections.has(connection) ||
       !connection.isIdle ||
       (connection.role === 'replica' && connection.leftovers.mayHaveUntrackedSettings);
-    // The pool is over its limits if it uses reserved slots or a limit was lowered. Surplus connections are closed as
-    // soon as they are released.
-    const isOverLimit = this.limits.some(({ used, max }) => used > max);
-    if (this.#closed || isUnusable || isOverLimit) {
-      connection.destroy(new Error('the connection cannot be used again'));
-      return;
-    }
-    if (this.#isExpired(connection) || !this.#mayKeepIdle(this.#idle.length + 1)) {
-      connection.end();
-      return;
-    }
+    if (this.#closed || isUnusable || isOverLimit(this))
+      return connection.destroy(new Error('the connection cannot be used again'));
+    if (this.#isExpired(connection, connection.idleSinceMs) || !this.#mayKeepIdle(this.#idle.all.length + 1))
+      return connection.end();
     connection.socket.resume();
     this.#endFallbackRead(connection);
-    this.#idle.push(connection);
+    this.#idle.add(connection);
     this.#budget.addIdle(this, connection);
   }
 
@@ -459,10 +418,12 @@ export class BackendPool implements BackendConnectionPool, Claimant {
 
   /** Closes idle connections that no client can use. Those that hold a client's sequence values are closed last. */
   closeSurplusIdle(): void {
-    while (this.#idle.length > 0 && !this.#mayKeepIdle(this.#idle.length)) {
-      const index = Math.max(0, this.#idle.findIndex(hasNoSequenceOwner));
-      this.#idle.splice(index, 1)[0]?.end();
-    }
+    const { all } = this.#idle;
+    while (all.length > 0 && !this.#mayKeepIdle(all.length)) this.#closeIdle(all.find(hasNoSequenceOwner) ?? all[0]!);
+  }
+
+  #closeIdle(connection: BackendConnection): void {
+    if (this.#idle.remove(connection)) connection.end();
   }
 
   /**
@@ -470,8 +431,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * (`isCurrent` is false), connections never expire. A new connection would start with the changed role or database
    * defaults, which the remaining clients did not log in with.
    */
-  #isExpired({ openedAtMs }: BackendConnection): boolean {
-    return this.key.user.isCurrent && performance.now() - openedAtMs > this.#options.serverLifetimeMs;
+  #isExpired({ openedAtMs }: BackendConnection, nowMs: number): boolean {
+    return this.key.user.isCurrent && nowMs - openedAtMs > this.#options.serverLifetimeMs;
   }
 
   /**
@@ -479,10 +440,9 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * more than the remaining clients can use.
    */
   closeStaleIdleConnections(idleCutoffMs: number): void {
-    for (const connection of this.#idle.filter(idle => this.#isExpired(idle))) connection.end();
+    for (const idle of this.#idle.all.slice())
+      if (idle.idleSinceMs < idleCutoffMs || this.#isExpired(idle, performance.now())) this.#closeIdle(idle);
     this.closeSurplusIdle();
-    while (this.#idle.length > 0 && (this.#idle[0] as BackendConnection).idleSinceMs < idleCutoffMs)
-      this.#idle.shift()?.end();
   }
 
   /** Closes the pool and fails all waiters, typically because the server was promoted or demoted. */
@@ -490,7 +450,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     this.#closed = true;
     for (const waiter of this.#queues.flatMap(queue => queue.clear())) waiter.settle(new CheckoutSuperseded());
     for (const abort of this.#pendingOpens) abort.abort();
-    for (const connection of this.#idle.splice(0)) connection.end();
+    this.closeStaleIdleConnections(Number.POSITIVE_INFINITY);
   }
 
   async #open(waiter: PoolWaiter, hasRoom: Promise<unknown>): Promise<void> {
@@ -535,7 +495,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       LOGIN_REVOKED_CODES.has(code) &&
       this.size > this.#laneCount &&
       performance.now() - waiter.queuedAtMs < REVOKED_LOGIN_WAIT_MS;
-    const canUseIdle = this.#idle.some(idle => this.#satisfies(idle, waiter.criteria));
+    const canUseIdle = this.#idle.all.some(idle => this.#satisfies(idle, waiter.criteria));
     const full = code === TOO_MANY_CONNECTIONS && !canUseIdle ? this.#getScopeOfRefusal(error as LoginRefused) : null;
     if (!canUseIdle && !waitsForExisting && !full?.used) return waiter.settle(error);
     const endBackoff = (): void => {
@@ -544,7 +504,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     };
     const hasMadeRoom = full !== null && this.#budget.closeIdleUnder(full);
     this.#openBackoff ??= setTimeout(endBackoff, hasMadeRoom ? BACKEND_EXIT_WAIT_MS : OPEN_REFUSED_BACKOFF_MS).unref();
-    this.#getQueue(waiter.criteria).add(waiter, 'first');
+    this.#queues[waiter.criteria.isFallbackRead ? 1 : 0].add(waiter, 'first');
   }
 
   /** Returns the counter of the connections that PostgreSQL has found too many: the role's, the database's or all. */
@@ -565,9 +525,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   onConnectionClosed(connection: BackendConnection, isUnexpected: boolean): void {
-    const wasIdle = this.#removeIdle(connection);
+    const wasIdle = this.#idle.remove(connection);
+    this.#budget.remove(connection);
     this.#onlyForLanes.delete(connection);
-    this.#setAside.delete(connection);
+    if (this.#setAside.delete(connection)) this.limits[0].updateMax();
     this.#endFallbackRead(connection);
     this.#countConnection(-1);
     if (isUnexpected && !wasIdle) this.#onServerFailure();

@@ -21,40 +21,46 @@ const INTERNAL_CONNECTIONS = 4;
 /** How long a queue goes unserved before an idle session loses a connection that it has set aside. */
 const RECLAIM_AFTER_MS = 1_000;
 
-/** The counters of one {@link ConnectionLimit}. */
-export class CountedLimit implements ConnectionLimit {
+class Limit implements ConnectionLimit {
   /** The name of the setting, for error messages. */
   readonly setting: string;
   readonly hasReserve: boolean;
   readonly #getMax: () => number;
-  #used = 0;
-  #fallbackReads = 0;
+  max: number;
+  used = 0;
+  fallbackReads = 0;
 
-  constructor(setting: string, getMax: () => number, hasReserve = false) {
+  constructor(setting: string, getMax: () => number, hasReserve: boolean) {
     this.setting = setting;
     this.#getMax = getMax;
+    this.max = getMax();
     this.hasReserve = hasReserve;
   }
 
-  get max(): number {
-    return this.#getMax();
-  }
-
-  get used(): number {
-    return this.#used;
-  }
-
-  get fallbackReads(): number {
-    return this.#fallbackReads;
+  /** Must be called when an input of `getMax` has changed. */
+  updateMax(): void {
+    this.max = this.#getMax();
   }
 
   countConnection(change: 1 | -1): void {
-    this.#used += change;
+    this.used += change;
   }
 
   countFallbackRead(change: 1 | -1): void {
-    this.#fallbackReads += change;
+    this.fallbackReads += change;
   }
+}
+
+/** The counters of one {@link ConnectionLimit}. */
+export type CountedLimit = Readonly<Limit>;
+
+export const createLimit = (setting: string, getMax: () => number, hasReserve = false): CountedLimit =>
+  new Limit(setting, getMax, hasReserve);
+
+/** Returns true if a pool is above one of its limits, because it uses reserved slots or the limit was lowered. */
+export function isOverLimit({ limits }: AllocationPool): boolean {
+  for (const { used, max } of limits) if (used > max) return true;
+  return false;
 }
 
 /** A waiter, with the ways to serve it. Each takes the waiter out of its queue at once. */
@@ -77,11 +83,9 @@ export const getTenantValue = (values: Readonly<Record<string, number>>, name: s
 /** The budget that all pools, lanes and catalog connections of one router share on one server. */
 export class ServerBudget {
   /** The router's share of `maxServerConnections`, without the `INTERNAL_CONNECTIONS`. */
-  readonly limit: CountedLimit = new CountedLimit(
-    'maxServerConnections',
-    () => Math.max(1, this.#allowance - INTERNAL_CONNECTIONS),
-    true,
-  );
+  readonly limit: CountedLimit;
+  /** The part of {@link limit} that catalog connections may use. */
+  readonly catalogLimit: CountedLimit;
   readonly #options: RouterOptions;
   readonly #tenantLimits = new Map<string, CountedLimit>();
   readonly #waiting = new Set<Claimant>();
@@ -95,6 +99,8 @@ export class ServerBudget {
 
   constructor(options: RouterOptions) {
     this.#options = options;
+    this.limit = createLimit('maxServerConnections', () => Math.max(1, this.#allowance - INTERNAL_CONNECTIONS), true);
+    this.catalogLimit = createLimit('maxServerConnections', () => Math.ceil(this.limit.max / 2));
   }
 
   get #allowance(): number {
@@ -123,15 +129,15 @@ export class ServerBudget {
 
   /** Closes the idle connections above a lowered limit, and serves the waiters under a raised one. */
   onLimitsChanged(): void {
-    for (const { pool, connection } of this.#idle.values())
-      if (pool.limits.some(({ used, max }) => used > max)) connection.end();
+    for (const limit of [this.limit, this.catalogLimit, ...this.#tenantLimits.values()]) limit.updateMax();
+    for (const { pool, connection } of this.#idle.values()) if (isOverLimit(pool)) connection.end();
     this.allocate();
   }
 
   getTenantLimit(setting: 'roleConnections' | 'databaseConnections', name: string): CountedLimit {
     const key = `${setting} ${name}`;
     const limit =
-      this.#tenantLimits.get(key) ?? new CountedLimit(setting, () => getTenantValue(this.#options[setting], name));
+      this.#tenantLimits.get(key) ?? createLimit(setting, () => getTenantValue(this.#options[setting], name));
     this.#tenantLimits.set(key, limit);
     return limit;
   }
@@ -167,6 +173,7 @@ export class ServerBudget {
 
   /** Returns true if another pool has gone unserved for `minMs`, and a connection of `holder` would make room. */
   isWantedByOthers(holder: AllocationPool, minMs: number = OVERDUE_AFTER_MS): boolean {
+    if (this.#waiting.size === 0) return false;
     for (const other of this.#waiting) {
       if (other === holder) continue;
       const full = other.limits.filter(({ used, max }) => used >= max);

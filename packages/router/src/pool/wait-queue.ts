@@ -32,19 +32,14 @@ export class Waiter<Result, Criteria> {
   }
 }
 
+/** Only the queue assigns its fields. */
 export class WaitQueue<Entry extends { readonly queuedAtMs: number }> {
   /** May contain removed entries, but never as the first. */
   readonly #order = new Deque<Entry>();
   readonly #entries = new Set<Entry>();
   #servedAtMs = 0;
-
-  get size(): number {
-    return this.#entries.size;
-  }
-
-  get first(): Entry | undefined {
-    return this.#order.peek();
-  }
+  size = 0;
+  first: Entry | undefined;
 
   /** See `ConnectionDemand.unservedMs`. Returns 0 if the queue is empty. */
   getUnservedMs(nowMs: number): number {
@@ -55,6 +50,7 @@ export class WaitQueue<Entry extends { readonly queuedAtMs: number }> {
     this.#entries.add(entry);
     if (place === 'first') this.#order.unshiftAll([entry]);
     else this.#order.push(entry);
+    this.#update();
   }
 
   /** Removes the first entry because it is being served. */
@@ -65,11 +61,18 @@ export class WaitQueue<Entry extends { readonly queuedAtMs: number }> {
 
   remove(entry: Entry): void {
     this.#entries.delete(entry);
-    while (this.first !== undefined && !this.#entries.has(this.first)) this.#order.shift();
+    this.#update();
   }
 
   clear(): Entry[] {
+    const entries = this.#order.clear();
     this.#entries.clear();
-    return this.#order.clear();
+    this.#update();
+    return entries;
+  }
+
+  #update(): void {
+    this.size = this.#entries.size;
+    while ((this.first = this.#order.peek()) !== undefined && !this.#entries.has(this.first)) this.#order.shift();
   }
 }

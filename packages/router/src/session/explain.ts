@@ -130,16 +130,15 @@ async function explainRead(
   const consistencyState = createSessionConsistencyState();
   const wait = new ReadWait(barrier);
   const placement = { role, isLong: false, avoidedReplicaId: null };
-  const chooseServer = (): RouteDecision =>
+  const chooseServer = (nowMs = performance.now()): RouteDecision =>
     freshness.routeRead(
-      { ...placement, preference, level, batchReplicaId: null, waitedMs: freshness.countWaitMs(wait) },
+      { ...placement, preference, level, batchReplicaId: null, nowMs, waitedMs: freshness.countWaitMs(wait, nowMs) },
       barrier,
       consistencyState,
     );
   let choice = chooseServer();
   while (choice.kind === 'wait-probe' || choice.kind === 'wait-replay') {
-    if (choice.kind === 'wait-probe') wait.awaitProbe(choice.probeId);
-    await freshness.waitToRetry(choice);
+    await freshness.waitToRetry(choice, wait, performance.now());
     choice = chooseServer();
   }
   const reason = routeReason(choice.reason);

@@ -95,7 +95,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     if (result === null) return null;
     if (result instanceof Promise) return this.#awaitLane(request, server, role, result);
     this.#read = result;
-    context.freshness.onReadStarted(server.id);
+    context.freshness.onReadStarted(server.id, result.sentAtMs);
     request.progress.beginAttempt('lane');
     recordRoute(request, { member: server.id, reason }, result.connection);
     return 'dispatched';

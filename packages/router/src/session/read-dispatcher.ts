@@ -122,10 +122,12 @@ export class ReadDispatcher {
       preferredReplicaId ??
       this.#sharedReader.followersReplicaId ??
       (lane && context.lanes.getBatchServer(backends.user, lane));
+    const nowMs = performance.now();
     const routeQuery = {
+      nowMs,
       preference: routerSettings.route,
       level,
-      waitedMs: freshness.countWaitMs(wait),
+      waitedMs: freshness.countWaitMs(wait, nowMs),
       batchReplicaId,
       role: backends.user.identity.user,
       isLong: lane === null && snapshots.isLong(request),
@@ -144,7 +146,6 @@ export class ReadDispatcher {
     const reason = routeReason(decision.reason);
     switch (decision.kind) {
       case 'primary': {
-        freshness.onServerChosen(decision.server.id);
         // Otherwise the read would join a holder again after each wait for the primary.
         if (snapshots.isHolding) request.progress.recordAttempt({ kind: 'needs-primary', reason });
         // A read in a transaction opens that transaction, because the primary would commit any write that the
@@ -162,8 +163,7 @@ export class ReadDispatcher {
         );
       case 'wait-probe':
       case 'wait-replay':
-        if (decision.kind === 'wait-probe') wait.awaitProbe(decision.probeId);
-        return this.#waiter.blockOnCancellable(request, freshness.waitToRetry(decision));
+        return this.#waiter.blockOnCancellable(request, freshness.waitToRetry(decision, wait, nowMs));
       case 'hold':
       case 'error':
         return this.#dispatchWithoutReplica(request, decision);
@@ -203,7 +203,6 @@ export class ReadDispatcher {
     speculativeRead: SpeculativeRead | null,
   ): DispatchResult | null {
     const { context, state, backends } = this.#components;
-    context.freshness.onServerChosen(server.id);
     if (lane !== null) {
       const result = this.#multiplexedReader.send(request, lane, server, 'replica', reason, speculativeRead);
       if (result === null) request.progress.recordAttempt({ kind: 'no-lane' });

@@ -191,7 +191,7 @@ export class ReplicaTransactionDispatcher {
     const { freshness, topologyTracker } = this.#components.context;
     const wait = request.progress.readWait;
     if (isPrimary(topologyTracker.topology, connection.member)) return null;
-    if (wait === null || freshness.countWaitMs(wait) >= timeoutMs) return null;
+    if (wait === null || freshness.countWaitMs(wait, performance.now()) >= timeoutMs) return null;
     if (freshness.isBarrierPending(wait.barrier)) wait.awaitProbe(wait.barrier.probeId);
     return this.#waiter.blockOnCancellable(request, freshness.waitForProbeOrReplay(wait.barrier));
   }

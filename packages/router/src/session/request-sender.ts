@@ -169,7 +169,7 @@ export class RequestSender {
     };
     inFlight.push(createInFlightRequest(plan, performance.now()));
     if (newRead !== null) this.speculation.afterSend(newRead, inFlight.last!);
-    context.freshness.onReadStarted(connection.member);
+    context.freshness.onReadStarted(connection.member, inFlight.last!.sentAtMs);
     request.progress.beginAttempt('dedicated', statusBefore !== 'I');
     recordRoute(request, { member: connection.member, reason }, connection);
     makeWayForDatabaseCommands(this.#components, request);

@@ -453,7 +453,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { transaction } = state;
     if (transaction?.place.kind !== 'on-replica' || !state.isTransactionMovable) return;
     // Leaving ends a suspended portal, so such a transaction stays until reads find the replica's replay stalled.
-    const progress = context.positions.getServerState(transaction.place.connection.member)?.replayProgress;
+    const progress = context.positions.serverStates.get(transaction.place.connection.member)?.replayProgress;
     if (transaction.unnamedPortal === 'suspended' && progress?.bytesPerMs !== 0) return void this.#idleTimer?.refresh();
     transaction.becomeDetached();
     this.processQueue();

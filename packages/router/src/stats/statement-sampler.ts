@@ -29,7 +29,7 @@ export interface CompletedStatement {
  * `active` before they call `record`, so sampling costs almost nothing while it is off.
  */
 export class StatementSampler {
-  #active = false;
+  active = false;
   #reservoir: CompletedStatement[] = [];
   #seenCount = 0;
   readonly #random: () => number;
@@ -38,13 +38,9 @@ export class StatementSampler {
     this.#random = random;
   }
 
-  get active(): boolean {
-    return this.#active;
-  }
-
   /** Starts or stops sampling, and discards the current sample. */
   setActive(active: boolean): void {
-    this.#active = active;
+    this.active = active;
     this.#reservoir = [];
     this.#seenCount = 0;
   }

@@ -17,7 +17,7 @@ const LOCK_WAIT_POLL_MS = 200;
 
 /** Tracks the sessions whose transactions wait for a replay. A session is identified by any object. */
 export class ReplayGate {
-  readonly #topologyTracker: TopologyTracker;
+  readonly #topologyTracker: Readonly<TopologyTracker>;
   readonly #options: RouterOptions;
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #sessions = new Map<object, LostServerRun>();
@@ -31,7 +31,11 @@ export class ReplayGate {
    */
   readonly replays: Map<number, () => void> = new Map();
 
-  constructor(topologyTracker: TopologyTracker, options: RouterOptions, onEvent: (event: RouterEvent) => void) {
+  constructor(
+    topologyTracker: Readonly<TopologyTracker>,
+    options: RouterOptions,
+    onEvent: (event: RouterEvent) => void,
+  ) {
     this.#topologyTracker = topologyTracker;
     this.#options = options;
     this.#onEvent = onEvent;

@@ -18,7 +18,7 @@ export class TopologyTracker {
   readonly #onChange: (topology: Topology) => void;
   /** The first unused transaction ID at each recent promotion or restart. Needed to resolve in-doubt commits. */
   readonly xidBoundaries: XidBoundaryHistory = new XidBoundaryHistory();
-  #topology: Topology;
+  topology: Topology;
   #heldSinceMs: number | null = null;
   /**
    * The term of the last primary that accepted writes, or 0 if there has been none. A term is a number that increases
@@ -35,14 +35,10 @@ export class TopologyTracker {
     this.#options = options;
     this.#onChange = onChange;
     this.#onEvent = onEvent;
-    this.#topology = source.current();
-    this.xidBoundaries.record(this.#topology);
-    this.#emitIfPrimaryChanged(this.#topology);
+    this.topology = source.current();
+    this.xidBoundaries.record(this.topology);
+    this.#emitIfPrimaryChanged(this.topology);
     this.#unsubscribe = source.subscribe(topology => this.#onTopology(topology));
-  }
-
-  get topology(): Topology {
-    return this.#topology;
   }
 
   get heldCount(): number {
@@ -51,7 +47,7 @@ export class TopologyTracker {
 
   /** Explains why requests cannot be sent to a primary. */
   get noPrimaryReason(): string {
-    const { primary } = this.#topology;
+    const { primary } = this.topology;
     switch (primary.kind) {
       case 'absent':
         return primary.reason;
@@ -97,7 +93,7 @@ export class TopologyTracker {
   }
 
   #onTopology(topology: Topology): void {
-    this.#topology = topology;
+    this.topology = topology;
     this.xidBoundaries.record(topology);
     this.#emitIfPrimaryChanged(topology);
     if (topology.primary.kind === 'open' && this.#heldSinceMs !== null) {
