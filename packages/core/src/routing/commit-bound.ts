@@ -48,8 +48,9 @@ export function advanceCommitBound(
  */
 export function formatBinarySnapshot(bytes: Uint8Array): string {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-  const running = Array.from({ length: view.getInt32(0) }, (_, i) => view.getBigUint64(20 + 8 * i));
-  return `${view.getBigUint64(4)}:${view.getBigUint64(12)}:${running.join(',')}`;
+  let running = '';
+  for (let at = 20; at < bytes.length; at += 8) running += `${running && ','}${view.getBigUint64(at)}`;
+  return `${view.getBigUint64(4)}:${view.getBigUint64(12)}:${running}`;
 }
 
 /** Returns those of the transaction IDs (xid8, in decimal) that have not ended in the observation's snapshot. */

@@ -117,11 +117,11 @@ export function findUsableReplica({ candidates, policy }: RouterView, nowMs: num
 
 /** True if the measured replay rates say that no usable replica will reach the floor within `timeoutMs`. */
 export function areAllReplicasLate(view: RouterView, floor: LsnFloor, timeoutMs: number, nowMs: number): boolean {
-  return view.candidates.every(
-    candidate =>
-      isReplayLate(candidate.replayProgress, floor.lsn - candidate.position.lsn, timeoutMs) ||
-      !isReplicaUsable(candidate, STRONG_CONSISTENCY, nowMs, view.policy.balance),
-  );
+  for (const each of view.candidates) {
+    const isLate = each.replayProgress && isReplayLate(each.replayProgress, floor.lsn - each.position.lsn, timeoutMs);
+    if (!isLate && isReplicaUsable(each, STRONG_CONSISTENCY, nowMs, view.policy.balance)) return false;
+  }
+  return true;
 }
 
 /**
@@ -171,8 +171,10 @@ function pickByRandomDraw(context: PickContext): ReplicaState | null {
   const { candidates, localCandidateCount } = context.view;
   const first = drawWeighted(context, 0, localCandidateCount, null);
   const second = first && localCandidateCount > 1 ? drawWeighted(context, 0, localCandidateCount, first) : null;
-  const trial = pickForTrialRead(context, first, second);
-  if (trial !== null) return trial;
+  if (first !== null && second !== null) {
+    if (isTrialDue(first, context.nowMs)) return first;
+    if (isTrialDue(second, context.nowMs)) return second;
+  }
   const best = pickShorterWait(context, first, second);
   return localCandidateCount === candidates.length
     ? best
@@ -222,28 +224,12 @@ function drawWeighted(
   return null;
 }
 
-/**
- * Returns whichever of the two candidates has been silent long enough to be due for a trial read. Returns null if
- * neither is due, or if there is only one candidate.
- */
-function pickForTrialRead(
-  { nowMs }: PickContext,
-  first: ReplicaState | null,
-  second: ReplicaState | null,
-): ReplicaState | null {
-  if (first === null || second === null) return null;
-  return isTrialDue(first, nowMs) ? first : isTrialDue(second, nowMs) ? second : null;
-}
-
+/** Returns true if the replica has been silent for long enough to get a trial read. */
 function isTrialDue(replica: ReplicaState, nowMs: number): boolean {
-  const trialAfterMs = Math.min(
-    Math.max(
-      Math.max(replica.latencyMs, expectedLatencyMs(replica, nowMs)) * TRIAL_IDLE_LATENCY_MULTIPLE,
-      TRIAL_IDLE_LIMITS_MS.min,
-    ),
-    TRIAL_IDLE_LIMITS_MS.max,
-  );
-  return nowMs - Math.max(replica.lastResponseAtMs, replica.busySinceMs, replica.lastChosenAtMs) >= trialAfterMs;
+  const idleMs = nowMs - Math.max(replica.lastResponseAtMs, replica.busySinceMs, replica.lastChosenAtMs);
+  if (idleMs < TRIAL_IDLE_LIMITS_MS.min) return false;
+  const latencyMs = Math.max(replica.latencyMs, expectedLatencyMs(replica, nowMs));
+  return idleMs >= Math.min(latencyMs * TRIAL_IDLE_LATENCY_MULTIPLE, TRIAL_IDLE_LIMITS_MS.max);
 }
 
 function pickShorterWait(

@@ -4,6 +4,7 @@
 import { STRONG_CONSISTENCY } from './consistency-levels.ts';
 import { isReplicaUsable } from './load-balancer.ts';
 import type { ReadPlacement } from './read-barrier.ts';
+import { type ReadRoutingOptions } from './read-barrier.ts';
 import { isStalling, type ReplicaState } from './replica-state.ts';
 import type { RouterView } from './router-view.ts';
 
@@ -13,13 +14,22 @@ const REPORT_WAIT_MS = 1_000;
 /** Returns the view with only those candidates that may serve the read. */
 export function narrowView(
   view: RouterView,
+  placement: ReadPlacement,
+  preference: ReadRoutingOptions['preference'],
+  nowMs: number,
+): RouterView {
+  const isRestricted = placement.isLong || placement.avoidedReplicaId !== null || view.policy.roleReplicas.size > 0;
+  return isRestricted ? restrictCandidates(view, placement, preference, nowMs) : view;
+}
+
+function restrictCandidates(
+  view: RouterView,
   { role, isLong, avoidedReplicaId }: ReadPlacement,
-  preference: 'auto' | 'primary' | 'replica',
+  preference: ReadRoutingOptions['preference'],
   nowMs: number,
 ): RouterView {
   const { policy } = view;
   const { roleReplicas } = policy;
-  if (!isLong && avoidedReplicaId === null && roleReplicas.size === 0) return view;
   const mayUsePrimary =
     preference === 'auto' &&
     policy.readsOnPrimary !== 'never' &&

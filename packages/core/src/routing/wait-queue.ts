@@ -30,6 +30,10 @@ export class WaitQueue<K extends bigint | number, T> {
     return this.#waiters[0]?.key ?? null;
   }
 
+  get largestKey(): K | null {
+    return this.#waiters.at(-1)?.key ?? null;
+  }
+
   /** Adds a waiter. Returns false if the queue is full, in which case the caller must not wait. */
   add(waiter: WaitQueueEntry<K, T>): boolean {
     if (this.#waiters.length >= this.#capacity) return false;

@@ -47,9 +47,9 @@ export class PreparedInternalQuery {
  *
  * Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-FUNCTION-CALL
  */
-export async function callFunctions(connection: BackendConnection, ...calls: readonly Buffer[]): Promise<Buffer[]> {
+export async function callFunctions(connection: BackendConnection, calls: Buffer): Promise<Buffer[]> {
   const results: Buffer[] = [];
-  await connection.run(Buffer.concat(calls), (type, chunk, start, end) => {
+  await connection.run(calls, (type, chunk, start, end) => {
     if (type === BackendMessageType.functionCallResponse)
       results.push(backend.readFunctionCallResponse(chunk, start, end)!);
   });

@@ -169,15 +169,11 @@ export class FreshnessTracker {
     const decision = chooseServer(view, request, session, nowMs, Math.random);
     const chosen = decision.kind === 'replica' ? decision.replica : decision.kind === 'primary' ? view.primary : null;
     if (chosen !== null) recordChoice(chosen, nowMs);
-    if (decision.kind === 'wait-probe') this.#requestProbe(decision.probeId);
+    if (decision.kind === 'wait-probe') positions.requestProbeAndPolls(decision.probeId);
+    // The session may leave its last replica only after a poll of it.
+    else if (decision.kind === 'wait-replay' && session.replicaId !== null) positions.pollReplica(session.replicaId);
     else if (decision.reason === 'replicas-late') positions.recordSkippedWait();
     return decision;
-  }
-
-  /** If the read will need newer positions of the replicas too, they are polled at the same time. */
-  #requestProbe(probeId: number): void {
-    this.#positions.primaryProber?.requestProbe(probeId);
-    this.#positions.pollReplicasIfBehind();
   }
 
   /** Resolves when the caller should call {@link countWaitMs} and {@link routeRead} again. */
@@ -186,7 +182,8 @@ export class FreshnessTracker {
     let histogram = this.waitHistograms.get(decision.reason);
     if (histogram === undefined) this.waitHistograms.set(decision.reason, (histogram = createHistogram()));
     wait.measurePause(histogram, nowMs);
-    if (decision.kind === 'wait-replay') return this.#positions.waitForReplay(decision.floor.lsn, decision.timeoutMs);
+    if (decision.kind === 'wait-replay')
+      return this.#positions.waitForReplay(decision.floor.lsn, decision.timeoutMs, 'behind');
     wait.awaitProbe(decision.probeId);
     return this.#positions.waiters.waitForProbe(decision.probeId, this.#extendForProbe(decision.timeoutMs));
   }
@@ -256,7 +253,7 @@ export class FreshnessTracker {
       const leftMs = deadlineAtMs - performance.now();
       if (leftMs <= 0) return false;
       if (barrier.floor === null) {
-        this.#requestProbe(barrier.probeId);
+        this.#positions.requestProbeAndPolls(barrier.probeId);
         await this.#positions.waiters.waitForProbe(barrier.probeId, leftMs);
       } else await this.#positions.waitForReplay(barrier.floor.lsn, leftMs);
     }

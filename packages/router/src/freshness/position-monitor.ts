@@ -56,7 +56,8 @@ const CONFIGURED_SETTINGS_SQL = `SELECT name, reset_val FROM pg_settings WHERE n
   AND name NOT IN (SELECT split_part(unnest(setconfig), '=', 1) FROM (${ROLE_SETTINGS_SQL}) AS own)`;
 // These OIDs are from pg_proc.dat. PostgreSQL never changes the OID of a released function.
 const CURRENT_SNAPSHOT = frontend.encodeFunctionCall(5061);
-const CURRENT_WAL_INSERT_LSN = frontend.encodeFunctionCall(2852);
+/** Also calls pg_current_wal_insert_lsn(). The snapshot must be older than the position. */
+const SNAPSHOT_AND_POSITION = Buffer.concat([CURRENT_SNAPSHOT, frontend.encodeFunctionCall(2852)]);
 const REPLICA_POSITION_QUERY = positionQuery(
   `pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused', ${START_TIME_SQL}`,
 );
@@ -125,8 +126,7 @@ export class WalPositionMonitor {
     const [backend, timeline] = [this.#soleBackend, this.#timeline];
     if (backend === null || timeline === null || this.#isClockSampleDue) return this.#probeWithStatement();
     return this.#withTimeout(async connection => {
-      // The snapshot must be older than the position.
-      const [snapshot, lsn] = await callFunctions(connection, CURRENT_SNAPSHOT, CURRENT_WAL_INSERT_LSN);
+      const [snapshot, lsn] = await callFunctions(connection, SNAPSHOT_AND_POSITION);
       const position = { timeline, lsn: endOfLastRecord(lsn!.readBigUInt64BE()) };
       return { backend, snapshot: formatBinarySnapshot(snapshot!), position };
     });

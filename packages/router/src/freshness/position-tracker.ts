@@ -95,6 +95,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
    */
   schemaFloor: LsnFloor | null = null;
   #schemaProbeId = 1;
+  #lastProbeIdWithPolls = 0;
   #lastRefreshAtMs = Number.NEGATIVE_INFINITY;
   /** The highest position that a read has needed and found on no replica, since the topology last changed. */
   #neededLsn: Lsn = 0n;
@@ -235,12 +236,12 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     this.#commitsSinceLastRead = 0;
   }
 
-  /** Resolves when a replica has replayed up to `lsn`, or after `timeoutMs`. Polls the replicas in the meantime. */
-  waitForReplay(lsn: Lsn, timeoutMs: number): Promise<void> {
+  /** Resolves when an answer finds a replica at `lsn`, or after `timeoutMs`. Polls the replicas in the meantime. */
+  waitForReplay(lsn: Lsn, timeoutMs: number, polled: 'all' | 'behind' = 'all'): Promise<void> {
     // A client's token may name a position that the primary has not reached.
     this.#neededLsn = maxLsn(this.#neededLsn, minLsn(lsn, this.consistencyState.floor.lsn));
     const done = this.waiters.waitForReplay(lsn, timeoutMs);
-    this.pollReplicas();
+    this.pollReplicas(polled === 'behind' ? lsn : undefined);
     return done;
   }
 
@@ -262,14 +263,21 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     }, POST_COMMIT_PROBE_MS);
   }
 
-  /** Polls the replicas unless one of them is known to have every commit that the router knows of. */
-  pollReplicasIfBehind(): void {
-    if (hasUnprobedCommit(this.consistencyState) || this.#areAllBehind(this.consistencyState.floor.lsn))
-      this.pollReplicas();
+  /**
+   * Requests a probe for a read that waits for it. The replicas are polled at the same time, once for each probe, unless
+   * one of them is known to have every commit that the router knows of.
+   */
+  requestProbeAndPolls(probeId: number): void {
+    this.primaryProber?.requestProbe(probeId);
+    if (probeId <= this.#lastProbeIdWithPolls) return;
+    if (!hasUnprobedCommit(this.consistencyState) && !this.#areAllBehind(this.consistencyState.floor.lsn)) return;
+    this.#lastProbeIdWithPolls = probeId;
+    this.pollReplicas();
   }
 
   #areAllBehind(lsn: Lsn): boolean {
-    return lsn > 0n && this.view.candidates.every(({ position }) => position.lsn < lsn);
+    for (const { position } of this.view.candidates) if (position.lsn >= lsn) return false;
+    return lsn > 0n;
   }
 
   /**
@@ -291,10 +299,6 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
 
   get hasUnprobedCommit(): boolean {
     return hasUnprobedCommit(this.consistencyState);
-  }
-
-  get lowestAwaitedLsn(): Lsn | null {
-    return this.isStopped ? null : this.waiters.lowestAwaitedLsn;
   }
 
   get lsnToFlush(): Lsn | null {
@@ -340,8 +344,10 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     recordProbeResult(state, observation, now, this.#policy.balance);
     const intervalMs = replayRateIntervalMs(this.#policy.freshWaitMs);
     state.replayProgress = advanceReplayProgress(state.replayProgress, lsn, this.#neededLsn, now, intervalMs);
-    // Progress of an unusable replica does not help any waiting read.
-    if (isReplicaUsable(state, EVENTUAL_CONSISTENCY, now, this.#policy.balance)) this.waiters.onReplay(lsn);
+    // The answer also lets this replica's sessions read on one that is further ahead.
+    for (const { state: each } of this.#pollers.values())
+      if (isReplicaUsable(each, EVENTUAL_CONSISTENCY, now, this.#policy.balance))
+        this.waiters.onReplay(each.position.lsn);
   }
 
   /** Records a position that a replica has reported together with a read. */
@@ -361,10 +367,16 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     if (!this.isStopped) void this.primaryProber?.probe(purpose);
   }
 
-  pollReplicas(): void {
+  /** With `unlessAtLsn`, leaves out the replicas that are known to have that position. */
+  pollReplicas(unlessAtLsn?: Lsn): void {
     if (this.isStopped) return;
     this.primaryProber?.flushTrigger.schedule();
-    for (const poller of this.#pollers.values()) void poller.poll();
+    for (const poller of this.#pollers.values())
+      if (unlessAtLsn === undefined || !poller.hasReplayed(unlessAtLsn)) void poller.poll();
+  }
+
+  pollReplica(id: MemberId): void {
+    void this.#pollers.get(id)?.poll();
   }
 
   #slowPoll(): void {

@@ -40,6 +40,10 @@ export class ReadWaiters {
     return this.#replayWaiters.smallestKey;
   }
 
+  get highestAwaitedLsn(): Lsn | null {
+    return this.#replayWaiters.largestKey;
+  }
+
   /**
    * Resolves when probe `probeId` has completed, on {@link wakeAll}, or on timeout. Consecutive reads with the same
    * arguments share the first one's promise and deadline, so a read must check whether the probe has completed.

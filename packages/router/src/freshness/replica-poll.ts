@@ -4,6 +4,7 @@ import type { Lsn, MemberId } from '@understudy/core/cluster';
 import { type ReplicaState, recordProbeSent } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import { type ReplayStatus, WalPositionMonitor } from './position-monitor.ts';
+import { ReadWaiters } from './read-waiters.ts';
 
 /** Polling interval while a read is waiting. A replica that is paused or unresponsive is not polled at this rate. */
 const FAST_POLL_INTERVAL_MS = 1;
@@ -15,8 +16,7 @@ const WAIT_FOR_LSN_TIMEOUT_MS = 50;
  * `PositionTracker`.
  */
 export interface ReplicaPollerOwner {
-  /** The lowest position that a read is waiting for, or null. */
-  readonly lowestAwaitedLsn: Lsn | null;
+  readonly waiters: Pick<ReadWaiters, 'lowestAwaitedLsn' | 'highestAwaitedLsn'>;
   /** Reports a poll result. `timeline` is the replica's last known timeline at the time the poll was sent. */
   onReplayStatus(state: ReplicaState, probeId: number, timeline: number, replay: ReplayStatus): void;
 }
@@ -30,7 +30,7 @@ export interface ReplicaRun {
 }
 
 /**
- * Polls one replica, one query at a time: continuously while reads are waiting, otherwise only when `poll` is called.
+ * Polls one replica, one query at a time: continuously while reads wait for it, otherwise only when `poll` is called.
  */
 export class ReplicaPoller {
   readonly state: ReplicaState;
@@ -61,31 +61,38 @@ export class ReplicaPoller {
 
   async #poll(): Promise<void> {
     this.#isPolling = true;
-    const replay = await this.#fetchStatus().catch(() => null);
+    const { lowestAwaitedLsn } = this.#owner.waiters;
+    if (lowestAwaitedLsn !== null)
+      await this.monitor.waitForReplay(lowestAwaitedLsn, WAIT_FOR_LSN_TIMEOUT_MS).catch(() => null);
+    const probeId = recordProbeSent(this.state.probes);
+    // Read the timeline before the query. A replica only moves to newer timelines, so the returned LSN is never
+    // attributed to a timeline that the replica had not reached yet.
+    const { timeline } = this.state.server;
+    const replay = await this.monitor.fetchReplayStatus().catch(() => null);
     this.#isPolling = false;
     if (this.#ended) return;
     // The poll failed, so the replica may have restarted. A restart can move the replay position backwards, so the last
     // known position is no longer valid.
-    if (replay === null) this.state.observedAtMs = Number.NEGATIVE_INFINITY;
-    else if (!replay.paused && this.#owner.lowestAwaitedLsn !== null)
-      setTimeout(() => this.#owner.lowestAwaitedLsn !== null && this.poll(), FAST_POLL_INTERVAL_MS);
+    if (replay === null) return void (this.state.observedAtMs = Number.NEGATIVE_INFINITY);
+    this.#startTime = replay.startTime;
+    this.#owner.onReplayStatus(this.state, probeId, timeline, replay);
+    if (!replay.paused && this.#isAwaited) setTimeout(() => this.#isAwaited && this.poll(), FAST_POLL_INTERVAL_MS);
+  }
+
+  /** Returns true if a poll could tell nothing new to a read that needs `lsn`. This does not prove freshness. */
+  hasReplayed(lsn: Lsn): boolean {
+    const { position, server, observedAtMs, replayPaused, exceedsLagLimit } = this.state;
+    const isCurrent = position.timeline === server.timeline && Number.isFinite(observedAtMs);
+    return isCurrent && position.lsn >= lsn && !replayPaused && !exceedsLagLimit;
+  }
+
+  get #isAwaited(): boolean {
+    const lsn = this.#owner.waiters.highestAwaitedLsn;
+    return lsn !== null && !this.hasReplayed(lsn);
   }
 
   end(): void {
     this.#ended = true;
     this.monitor.end();
-  }
-
-  async #fetchStatus(): Promise<ReplayStatus | null> {
-    const { lowestAwaitedLsn } = this.#owner;
-    if (lowestAwaitedLsn !== null) await this.monitor.waitForReplay(lowestAwaitedLsn, WAIT_FOR_LSN_TIMEOUT_MS);
-    const probeId = recordProbeSent(this.state.probes);
-    // Read the timeline before the query. A replica only moves to newer timelines, so the returned LSN is never
-    // attributed to a timeline that the replica had not reached yet.
-    const { timeline } = this.state.server;
-    const replay = await this.monitor.fetchReplayStatus();
-    if (replay !== null) this.#startTime = replay.startTime;
-    if (replay !== null && !this.#ended) this.#owner.onReplayStatus(this.state, probeId, timeline, replay);
-    return replay;
   }
 }

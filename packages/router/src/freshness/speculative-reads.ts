@@ -93,6 +93,12 @@ export class SpeculativeReads {
     if (prober === null || prober.isFailing || minFloor === null || preference === 'primary') return null;
     const { barrier } = wait;
     barrier.floor ??= positions.getProbeResult(barrier.probeId);
+    const neededId = Math.max(level.kind === 'strong' ? barrier.probeId : 0, session.primaryProbeId);
+    const stage = isProbeAnswered(positions.probes, neededId) ? 'after-probe' : 'before-probe';
+    if (!wait.maySpeculate(stage)) return null;
+    const isBusy = prober.isLocal && this.#overlapShare >= MIN_OVERLAP_SHARE;
+    const credit = this.#addCredit(stage, isBusy ? WASTE_SHARE.busy : WASTE_SHARE.usual);
+    if (isBusy && credit <= 0) return null;
     const speculation = chooseSpeculation(
       onlyReplicaId === null ? narrowView(view, options, preference, nowMs) : view,
       { level, barrier, batchReplicaId, onlyReplicaId, minFloor },
@@ -102,11 +108,6 @@ export class SpeculativeReads {
     );
     if (speculation === null) return null;
     const { replica, floor, probeId } = speculation;
-    const stage = probeId === 0 ? 'after-probe' : 'before-probe';
-    if (!wait.maySpeculate(stage)) return null;
-    const isBusy = prober.isLocal && this.#overlapShare >= MIN_OVERLAP_SHARE;
-    const credit = this.#addCredit(stage, isBusy ? WASTE_SHARE.busy : WASTE_SHARE.usual);
-    if (isBusy && credit <= 0) return null;
     const knownPosition = replica.position;
     const knownFloor = view.consistencyState.floor;
     const needsReport =

@@ -47,3 +47,14 @@ test('a completed wait does not keep the process alive', async () => {
   await over;
   expect(keeping()).toBe(before);
 });
+
+test('reads share a wait for the same probe, but never one that has ended or is longer', async () => {
+  const waits = new ReadWaiters(1);
+  const first = waits.waitForProbe(2, LONG_MS);
+  expect(waits.waitForProbe(2, LONG_MS)).toBe(first);
+  waits.wakeAll();
+  expect(waits.waitForProbe(2, LONG_MS)).not.toBe(first);
+  const short = waits.waitForProbe(2, 1);
+  await short;
+  expect(waits.waitForProbe(2, 1)).not.toBe(short);
+});
