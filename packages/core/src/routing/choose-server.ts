@@ -93,16 +93,9 @@ export function chooseServer(
   }
   if (freshness.kind === 'impossible') return { kind: 'error', reason: 'standby-level' };
   if (freshness.kind === 'pending') return routeReadAwaitingProbe(view, request, freshness.probeId, nowMs);
-  const replica = pickReplica(
-    view,
-    request.level,
-    freshness.floor,
-    freshness.requiredReplicaId,
-    nowMs,
-    random,
-    request.batchReplicaId,
-  );
-  if (replica === null) return routeWithoutFreshReplica(view, request, freshness.floor, nowMs);
+  const { floor, requiredReplicaId } = freshness;
+  const replica = pickReplica(view, request.level, floor, requiredReplicaId, nowMs, random, request.batchReplicaId);
+  if (replica === null) return routeWithoutFreshReplica(view, request, floor, nowMs);
   if (replica === view.primary) return routeToPrimary(view, 'shared-read');
   return { kind: 'replica', replica, reason: 'fresh-replica' };
 }

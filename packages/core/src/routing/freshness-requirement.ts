@@ -13,20 +13,15 @@ import { getStandbyClusterSource } from './topology.ts';
 /** Raises the session's floor using the probe results that have arrived. */
 export function applyProbeResults(session: SessionConsistencyState, view: RouterView, nowMs: number): void {
   const { consistencyState, topology } = view;
-  if (session.replicaId !== null) applyReplicaProbeResult(session, session.replicaId, view, nowMs);
+  if (session.replicaId !== null) applyReplicaProbeResult(session, view, nowMs);
   if (session.primaryProbeId > 0 && isProbeAnswered(consistencyState.probes, session.primaryProbeId)) {
     session.floor = mergeLsnFloors(session.floor, consistencyState.floor, topology);
     session.primaryProbeId = 0;
   }
 }
 
-function applyReplicaProbeResult(
-  session: SessionConsistencyState,
-  id: MemberId,
-  view: RouterView,
-  nowMs: number,
-): void {
-  const replica = view.candidatesById.get(id);
+function applyReplicaProbeResult(session: SessionConsistencyState, view: RouterView, nowMs: number): void {
+  const replica = view.candidatesById.get(session.replicaId!);
   if (replica && isProbeAnswered(replica.probes, session.replicaProbeId)) {
     session.floor = mergeLsnFloors(session.floor, replica.position, view.topology);
     session.replicaId = null;

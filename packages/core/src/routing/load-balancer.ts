@@ -65,12 +65,14 @@ export function pickReplica(
   random: () => number,
   batchReplicaId: MemberId | null = null,
 ): ReplicaState | null {
-  if (requiredReplicaId !== null)
-    return pickById({ view, level, floor, nowMs, random, slowStartDraw: 0 }, requiredReplicaId);
-  const context: PickContext = { view, level, floor, nowMs, random, slowStartDraw: random() };
-  return (
-    pickById(context, batchReplicaId) ?? pickByRandomDraw(context) ?? pickByRandomDraw({ ...context, slowStartDraw: 0 })
-  );
+  const id = requiredReplicaId ?? batchReplicaId;
+  const slowStartDraw = requiredReplicaId === null ? random() : 0;
+  const named = id === null ? undefined : view.candidatesById.get(id);
+  if (named && view.candidates.includes(named) && canServe(named, view, level, floor, nowMs, slowStartDraw))
+    return named;
+  if (requiredReplicaId !== null) return null;
+  const context: PickContext = { view, level, floor, nowMs, random, slowStartDraw };
+  return pickByRandomDraw(context) ?? pickByRandomDraw({ ...context, slowStartDraw: 0 });
 }
 
 /** A session leaves its replica if that is this many times slower than another, and slower by this much as well. */
@@ -97,13 +99,6 @@ export function isWorthLeaving(view: RouterView, replica: ReplicaState, nowMs: n
     if ((isFaster || needsTrial) && isReplicaUsable(other, STRONG_CONSISTENCY, nowMs, policy.balance)) return true;
   }
   return false;
-}
-
-function pickById(context: PickContext, id: MemberId | null): ReplicaState | null {
-  const replica = id === null ? undefined : context.view.candidatesById.get(id);
-  return replica !== undefined && context.view.candidates.includes(replica) && canServe(context, replica)
-    ? replica
-    : null;
 }
 
 /**
@@ -181,12 +176,16 @@ function pickByRandomDraw(context: PickContext): ReplicaState | null {
     : pickShorterWait(context, best, drawWeighted(context, localCandidateCount, candidates.length, null));
 }
 
-function canServe({ view, level, floor, nowMs, slowStartDraw }: PickContext, replica: ReplicaState): boolean {
-  if (
-    !isReplicaUsable(replica, level, nowMs, view.policy.balance) ||
-    !hasReachedLsnFloor(replica.position, floor, view.topology)
-  )
-    return false;
+function canServe(
+  replica: ReplicaState,
+  view: RouterView,
+  level: ConsistencyLevel,
+  floor: LsnFloor,
+  nowMs: number,
+  slowStartDraw: number,
+): boolean {
+  if (!isReplicaUsable(replica, level, nowMs, view.policy.balance)) return false;
+  if (!hasReachedLsnFloor(replica.position, floor, view.topology)) return false;
   const sinceAdmissionMs = nowMs - replica.admittedAtMs;
   const { slowStartMs } = view.policy.balance;
   return (
@@ -204,13 +203,13 @@ function drawWeighted(
   to: number,
   excluded: ReplicaState | null,
 ): ReplicaState | null {
-  const { view, random } = context;
+  const { view, level, floor, nowMs, random, slowStartDraw } = context;
   const { candidates, maxWeight } = view;
   const count = to - from;
   if (count <= 0) return null;
   for (let i = 0; i < MAX_DRAWS; i++) {
     const candidate = candidates[from + Math.floor(random() * count)] as ReplicaState;
-    if (candidate === excluded || !canServe(context, candidate)) continue;
+    if (candidate === excluded || !canServe(candidate, view, level, floor, nowMs, slowStartDraw)) continue;
     const { weight } = candidate.server;
     // Rejection sampling. A replica with the maximum weight is always accepted, which saves a random number in the
     // usual case of equal weights.
@@ -219,7 +218,7 @@ function drawWeighted(
   const start = Math.floor(random() * count);
   for (let i = 0; i < count; i++) {
     const candidate = candidates[from + ((start + i) % count)] as ReplicaState;
-    if (candidate !== excluded && canServe(context, candidate)) return candidate;
+    if (candidate !== excluded && canServe(candidate, view, level, floor, nowMs, slowStartDraw)) return candidate;
   }
   return null;
 }

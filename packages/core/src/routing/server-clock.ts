@@ -30,16 +30,16 @@ export class ClockOffsetEstimator {
       this.roundTripMs = Math.min(previous.receivedAtMs - previous.sentAtMs, reading.receivedAtMs - reading.sentAtMs);
     this.#readings.push(reading);
     if (this.#readings.length > MAX_READINGS) this.#readings.shift();
-    this.#updateBounds();
+    let [minMs, maxMs] = [Number.NEGATIVE_INFINITY, Number.POSITIVE_INFINITY];
+    for (const { serverTimeMs, sentAtMs, receivedAtMs } of this.#readings) {
+      minMs = Math.max(minMs, serverTimeMs - receivedAtMs);
+      maxMs = Math.min(maxMs, serverTimeMs - sentAtMs);
+    }
     // Contradictory bounds mean that a clock was adjusted, so the earlier readings are no longer valid.
-    if (this.minOffsetMs <= this.maxOffsetMs) return;
-    this.#readings.splice(0, this.#readings.length - 1);
-    this.#updateBounds();
-  }
-
-  #updateBounds(): void {
-    this.minOffsetMs = Math.max(...this.#readings.map(({ serverTimeMs, receivedAtMs }) => serverTimeMs - receivedAtMs));
-    this.maxOffsetMs = Math.min(...this.#readings.map(({ serverTimeMs, sentAtMs }) => serverTimeMs - sentAtMs));
+    const wasAdjusted = minMs > maxMs;
+    if (wasAdjusted) this.#readings.splice(0, this.#readings.length - 1);
+    this.minOffsetMs = wasAdjusted ? reading.serverTimeMs - reading.receivedAtMs : minMs;
+    this.maxOffsetMs = wasAdjusted ? reading.serverTimeMs - reading.sentAtMs : maxMs;
   }
 }
 

@@ -297,10 +297,6 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
 
   // ---- Callbacks of the prober and the pollers
 
-  get hasUnprobedCommit(): boolean {
-    return hasUnprobedCommit(this.consistencyState);
-  }
-
   get lsnToFlush(): Lsn | null {
     if (this.isStopped || !this.mayFlushWal()) return null;
     return this.waiters.lowestAwaitedLsn ?? (this.#areAllBehind(this.#neededLsn) ? this.#neededLsn : null);
@@ -315,16 +311,12 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     this.waiters.onProbeResult(this.probes.lastAnsweredId);
   }
 
-  onConfiguredSettings(settings: ConfiguredSettings): void {
-    this.configuredSettings = settings;
-  }
-
-  onProbeFailure(): void {
-    this.waiters.wakeAll();
-  }
-
   onSystemIdentifier(systemIdentifier: string): void {
     this.systemIdentifier ??= systemIdentifier;
+  }
+
+  onConfiguredSettings(settings: ConfiguredSettings): void {
+    this.configuredSettings = settings;
   }
 
   onReplayStatus(state: ReplicaState, probeId: number, timeline: number, { lsn, paused }: ReplayStatus): void {

@@ -6,16 +6,18 @@ import type { Lsn } from '@understudy/core/cluster';
 import {
   advanceCommitBound,
   type ClockOffsetEstimator,
+  hasUnprobedCommit,
   type LagTracker,
   type PrimaryObservation,
   type PrimaryPositions,
-  type ProbeCounters,
   type RoutableServer,
+  type RouterConsistencyState,
   recordProbeSent,
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import { type ConfiguredSettings } from '../pool/login-defaults.ts';
 import { WalPositionMonitor } from './position-monitor.ts';
+import { ReadWaiters } from './read-waiters.ts';
 import { WalFlushTrigger } from './wal-flush-trigger.ts';
 
 /**
@@ -42,17 +44,13 @@ export type PrimaryProbePurpose = 'floor' | 'sample';
  * `PositionTracker`.
  */
 export interface PrimaryProberOwner {
-  /** The IDs of the last probe sent and the last probe answered. */
-  readonly probes: ProbeCounters;
+  readonly consistencyState: RouterConsistencyState;
+  readonly waiters: Pick<ReadWaiters, 'wakeAll'>;
   readonly lag: LagTracker;
-  /** True if the next probe must return the end of the WAL; see `recordPrimaryPosition`. */
-  readonly hasUnprobedCommit: boolean;
   /** The lowest position that reads need and no replica has. Null if there is none, or if no flush is allowed. */
   readonly lsnToFlush: Lsn | null;
   /** Called when probe `probeId` has completed. */
   onProbeResult(probeId: number, positions: PrimaryPositions): void;
-  /** Called when a probe has failed, unless the previous one failed too. */
-  onProbeFailure(): void;
   onConfiguredSettings(settings: ConfiguredSettings): void;
   onSystemIdentifier(systemIdentifier: string): void;
 }
@@ -100,7 +98,7 @@ export class PrimaryProber {
 
   /** True if the next probe will probably raise the floor. */
   get expectsCommits(): boolean {
-    return this.#probesUntilQuiet > 0 || this.#owner.hasUnprobedCommit;
+    return this.#probesUntilQuiet > 0 || hasUnprobedCommit(this.#owner.consistencyState);
   }
 
   /**
@@ -150,7 +148,7 @@ export class PrimaryProber {
       // Do not retry. Each waiting read has its own timeout and requests another probe.
       this.#needsAnotherProbe = false;
       this.#lastSentId = 0;
-      if (!wasFailing) this.#owner.onProbeFailure();
+      if (!wasFailing) this.#owner.waiters.wakeAll();
     } else if (this.#needsAnotherProbe) this.requestProbe(this.#lastSentId + 1);
   }
 
@@ -171,7 +169,7 @@ export class PrimaryProber {
    * replica yet, and a higher floor would make reads wait needlessly for those records.
    */
   async #sendProbe(purpose: PrimaryProbePurpose): Promise<boolean> {
-    const probeId = purpose === 'floor' ? recordProbeSent(this.#owner.probes) : null;
+    const probeId = purpose === 'floor' ? recordProbeSent(this.#owner.consistencyState.probes) : null;
     this.#lastSentId = probeId ?? this.#lastSentId;
     const bound = this.lastObservation;
 

@@ -33,9 +33,14 @@ const SWEEP_INTERVAL_MS = 25;
 /** Number of CPU cores that a server is assumed to have. Used by {@link estimateDurationOnIdleServerMs}. */
 const ASSUMED_CORES = 2;
 
-interface LaneGroup {
+/** The lanes that can run the same reads. */
+interface LaneGroup extends Pick<MultiplexedReadSubmission, 'role' | 'term' | 'user' | 'profile'> {
   readonly lanes: MultiplexedLane[];
   opening: PendingLane | null;
+  /** The lane that collects the group's reads in this turn of the event loop, for a single socket write. */
+  batchLane: MultiplexedLane | null;
+  /** The number of further reads that should join that write. */
+  batchRoom: number;
 }
 
 /** A read to multiplex, with the properties that select its lane. */
@@ -54,33 +59,12 @@ export interface MultiplexedReadSubmission {
   readonly sendContext: SendContext;
 }
 
-/** The lane group that served the last read sent to a server, with the properties that selected the group. */
-interface LastUsedLaneGroup extends Pick<MultiplexedReadSubmission, 'role' | 'term' | 'user' | 'profile'> {
-  readonly key: string;
-  readonly group: LaneGroup;
-}
-
-/**
- * Consecutive reads of the current event loop turn that go to the same lane. They are sent in a single socket write.
- */
-interface ReadBatch extends Pick<MultiplexedReadSubmission, 'user' | 'profile'> {
-  readonly lane: MultiplexedLane;
-  readCount: number;
-}
-
-const batchHasCapacity = ({ lane, readCount }: ReadBatch): boolean =>
-  readCount + 1 <= lane.maxBatchSize && lane.inFlightCount < READS_IN_FLIGHT_BEFORE_NEW_LANE;
-
 /** Returns the lane with the fewest reads among those with capacity, or null if none has capacity. */
 function findLeastLoadedLane({ lanes }: LaneGroup, nowMs: number): MultiplexedLane | null {
   let best: MultiplexedLane | null = null;
   for (const lane of lanes)
     if (lane.hasCapacity(nowMs) && (best === null || lane.inFlightCount < best.inFlightCount)) best = lane;
   return best;
-}
-
-function groupKey({ server: { id, host, port }, role, term, user, profile }: MultiplexedReadSubmission): string {
-  return `${id} ${host} ${port} ${role === 'primary' ? term : ''} ${user.signature} ${profile.signature}`;
 }
 
 /** A lane that is being opened. */
@@ -122,12 +106,12 @@ export class MultiplexedLaneManager {
   readonly #options: RouterOptions;
   readonly #getRoundTripMs: (member: MemberId) => number;
   readonly #groups = new Map<string, LaneGroup>();
-  readonly #lastGroup = new WeakMap<RoutableServer, LastUsedLaneGroup>();
-  /** The lanes with unsent reads. A flush is scheduled while there are any. */
-  #unflushedLanes: MultiplexedLane[] = [];
+  /** The group of the last read to each server. It is discarded whenever a group is removed. */
+  #lastGroups = new WeakMap<RoutableServer, LaneGroup>();
+  /** The groups with unsent reads, in the order in which their batches began. A flush is scheduled if there are any. */
+  readonly #batchGroups: LaneGroup[] = [];
   /** Null while there are no lane groups. */
   #sweepTimer: NodeJS.Timeout | null = null;
-  #batch: ReadBatch | null = null;
 
   constructor(pools: PoolManager, options: RouterOptions, getRoundTripMs: (member: MemberId) => number) {
     this.#getRoundTripMs = getRoundTripMs;
@@ -153,33 +137,27 @@ export class MultiplexedLaneManager {
   send(submission: MultiplexedReadSubmission): MultiplexedLaneRead | Promise<MultiplexedLaneOpenResult> | null {
     const group = this.#findGroup(submission);
     const now = performance.now();
-    const batchTarget = this.#batch !== null && batchHasCapacity(this.#batch) ? this.#batch.lane : null;
-    const best =
-      batchTarget !== null && group.lanes.includes(batchTarget) && batchTarget.hasCapacity(now)
-        ? batchTarget
-        : findLeastLoadedLane(group, now);
-    if (
-      best === null ||
-      (best.inFlightCount >= READS_IN_FLIGHT_BEFORE_NEW_LANE && group.lanes.length < PREFERRED_MAX_LANES)
-    ) {
+    const { batchLane } = group;
+    const best = group.batchRoom >= 1 && batchLane?.hasCapacity(now) ? batchLane : findLeastLoadedLane(group, now);
+    const room = best === null ? 0 : READS_IN_FLIGHT_BEFORE_NEW_LANE - best.inFlightCount;
+    if (best === null || (room <= 0 && group.lanes.length < PREFERRED_MAX_LANES))
       this.#startOpeningLane(group, submission);
-    }
     if (best === null) return group.opening?.result ?? null;
-    const read = best.send(submission.request, submission.listener, now);
-    if (this.#batch?.lane === best) this.#batch.readCount += 1;
-    else this.#batch = { lane: best, user: submission.user, profile: submission.profile, readCount: 1 };
-    this.#flushSoon(best);
-    return read;
+    if (batchLane === null && this.#batchGroups.push(group) === 1) setImmediate(this.#flush);
+    if (best !== batchLane) group.batchRoom = Math.min(room, best.maxBatchSize);
+    group.batchLane = best;
+    group.batchRoom -= 1;
+    return best.send(submission.request, submission.listener, now);
   }
 
   /**
-   * Returns the server that the current batch of reads goes to, if the batch is for this user and this profile and
+   * Returns the server that the newest batch of reads goes to, if the batch is for this user and this profile and
    * can take another read. Otherwise returns null.
    */
   getBatchServer(user: PoolUser, profile: LaneProfile): MemberId | null {
-    const batch = this.#batch;
-    if (batch === null || batch.user !== user || batch.profile !== profile) return null;
-    return batchHasCapacity(batch) ? batch.lane.connection.member : null;
+    const group = this.#batchGroups.at(-1);
+    if (group?.user !== user || group.profile.signature !== profile.signature || group.batchRoom < 1) return null;
+    return group.batchLane?.connection.member ?? null;
   }
 
   /**
@@ -202,55 +180,36 @@ export class MultiplexedLaneManager {
    * Returns the read's lane group. Most reads use the same group as the previous read to the same server, so the last
    * group is cached.
    */
-  #findGroup(submission: MultiplexedReadSubmission): LaneGroup {
-    const last = this.#lastGroup.get(submission.server);
-    if (
-      last !== undefined &&
-      last.user === submission.user &&
-      last.profile === submission.profile &&
-      last.term === submission.term
-    ) {
-      if (last.role === submission.role && this.#groups.get(last.key) === last.group) return last.group;
-    }
-    const { server, role, term, user, profile } = submission;
-    const key = groupKey(submission);
-    const group = this.#getOrCreateGroup(key);
-    this.#lastGroup.set(server, { role, term, user, profile, key, group });
-    return group;
-  }
-
-  #getOrCreateGroup(key: string): LaneGroup {
+  #findGroup({ server, role, term, user, profile }: MultiplexedReadSubmission): LaneGroup {
+    const last = this.#lastGroups.get(server);
+    const hasSameServer = last?.role === role && (role === 'replica' || last.term === term);
+    if (hasSameServer && last.user === user && last.profile.signature === profile.signature) return last;
+    const { id, host, port } = server;
+    const key = `${id} ${host} ${port} ${role === 'primary' ? term : ''} ${user.signature} ${profile.signature}`;
     let group = this.#groups.get(key);
     if (group === undefined) {
-      group = { lanes: [], opening: null };
+      group = { role, term, user, profile, lanes: [], opening: null, batchLane: null, batchRoom: 0 };
       this.#groups.set(key, group);
       // After a pause of this process, responses that are waiting in the sockets must be read first.
-      this.#sweepTimer ??= setInterval(() => setImmediate(() => this.#sweep()), SWEEP_INTERVAL_MS).unref();
+      this.#sweepTimer ??= setInterval(setImmediate, SWEEP_INTERVAL_MS, this.#sweep.bind(this)).unref();
     }
+    this.#lastGroups.set(server, group);
     return group;
-  }
-
-  /** Flushes at the end of this turn of the event loop, so that each lane needs only one write. */
-  #flushSoon(lane: MultiplexedLane): void {
-    if (this.#unflushedLanes.length === 0) setImmediate(this.#flush);
-    if (this.#unflushedLanes[this.#unflushedLanes.length - 1] !== lane) this.#unflushedLanes.push(lane);
   }
 
   readonly #flush = (): void => {
-    const lanes = this.#unflushedLanes;
-    this.#unflushedLanes = [];
-    this.#batch = null;
-    for (const lane of lanes) lane.connection.flush();
+    for (const group of this.#batchGroups.splice(0)) {
+      group.batchLane = null;
+      for (const lane of group.lanes) lane.connection.flush();
+    }
   };
 
   /**
    * Starts opening a lane on a connection from the pool. Does nothing if the group is already opening a lane, or if the
    * pool cannot spare a connection.
    */
-  #startOpeningLane(
-    group: LaneGroup,
-    { server, role, term, user, profile, sendContext }: MultiplexedReadSubmission,
-  ): void {
+  #startOpeningLane(group: LaneGroup, { server, term, sendContext }: MultiplexedReadSubmission): void {
+    const { role, user, profile } = group;
     if (group.opening !== null) return;
     const pool = this.#pools.getPool(server, role, term, user);
     this.releaseLittleUsedLane(pool);
@@ -294,6 +253,7 @@ export class MultiplexedLaneManager {
     const index = group.lanes.indexOf(lane);
     if (index < 0) return;
     group.lanes.splice(index, 1);
+    if (group.batchLane === lane) group.batchLane = null;
     lane.connection.pool?.adjustLaneCount(-1);
   }
 
@@ -309,22 +269,16 @@ export class MultiplexedLaneManager {
         lane.evictReadsIfStalled(now);
         if (lane.connection.isLost) continue;
         if (now - lane.connection.openedAtMs > this.#options.serverLifetimeMs) lane.isClosing = true;
-        if (lane.inFlightCount > 0 || (now - lane.emptySinceMs < LANE_IDLE_TIMEOUT_MS && !this.#isNeededByPool(lane)))
-          continue;
+        const isKept = now - lane.emptySinceMs < LANE_IDLE_TIMEOUT_MS && !lane.connection.pool?.isExhausted;
+        if (lane.inFlightCount > 0 || isKept) continue;
         this.#drop(lane, group);
         this.#pools.release(lane.connection);
       }
-      if (group.lanes.length === 0 && group.opening === null) this.#groups.delete(key);
+      if (group.lanes.length > 0 || group.opening !== null) continue;
+      this.#groups.delete(key);
+      this.#lastGroups = new WeakMap();
     }
     if (this.#groups.size === 0) this.#stopSweeper();
-  }
-
-  /**
-   * Returns true if clients are waiting for a connection from the lane's pool. Also true if the server's connection
-   * limit is reached and clients are waiting in another of its pools. Checking once per sweep is often enough.
-   */
-  #isNeededByPool({ connection }: MultiplexedLane): boolean {
-    return connection.pool?.isExhausted ?? false;
   }
 
   onTopology(topology: Topology): void {
@@ -350,5 +304,6 @@ export class MultiplexedLaneManager {
       for (const lane of group.lanes.slice()) lane.destroy(new Error('the proxy stops'));
     }
     this.#groups.clear();
+    this.#lastGroups = new WeakMap();
   }
 }

@@ -385,7 +385,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     if (connection.isLost) return;
     if (connection.pendingCancels.size > 0) {
       // A cancel request in flight must not hit the next client's statement.
-      void Promise.all(connection.pendingCancels).then(() => this.release(connection));
+      void Promise.all(connection.pendingCancels).then(this.release.bind(this, connection));
       return;
     }
     // No other client may use a dedicated connection, and its own client does not check it out again.

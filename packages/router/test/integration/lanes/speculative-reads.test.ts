@@ -69,7 +69,7 @@ async function settle(): Promise<void> {
     'the replica answers',
   );
   await eventually(
-    async () => positions.getServerState('n2')!.position.lsn >= positions.consistencyState.floor.lsn,
+    async () => positions.serverStates.get('n2')!.position.lsn >= positions.consistencyState.floor.lsn,
     'its position is known',
   );
 }
