@@ -33,7 +33,10 @@ export class IdleConnections<Connection extends Candidate, Criteria> {
   #maxRank = 0;
   #endedClientCount = 0;
 
-  constructor(user: Pick<PoolUser, 'endedClientCount'>, satisfies: (connection: Connection, criteria: Criteria) => boolean) {
+  constructor(
+    user: Pick<PoolUser, 'endedClientCount'>,
+    satisfies: (connection: Connection, criteria: Criteria) => boolean,
+  ) {
     this.#user = user;
     this.#satisfies = satisfies;
   }

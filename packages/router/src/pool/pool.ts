@@ -280,7 +280,9 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   #satisfies(connection: BackendConnection, criteria: CheckoutCriteria): boolean {
-    const hasTransport = this.#onlyForLanes.has(connection) ? criteria.isLane === true : !this.#opensUnixSocket(criteria);
+    const hasTransport = this.#onlyForLanes.has(connection)
+      ? criteria.isLane === true
+      : !this.#opensUnixSocket(criteria);
     return hasTransport && this.#reusableConnections.has(connection) && (criteria.accepts?.(connection) ?? true);
   }
 

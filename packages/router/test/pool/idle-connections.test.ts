@@ -9,11 +9,11 @@ const createConnection = (sequenceOwner: { hasEnded: boolean } | null, nameCount
   appliedSettings: SETTINGS[settings]!,
 });
 type Connection = ReturnType<typeof createConnection>;
-type Wish = (connection: Connection) => boolean;
+type Criteria = (connection: Connection) => boolean;
 
 const createIdle = (user = { endedClientCount: 0 }) =>
-  new IdleConnections<Connection, Wish>(user, (connection, wish) => wish(connection));
-const ANY: Wish = () => true;
+  new IdleConnections<Connection, Criteria>(user, (connection, criteria) => criteria(connection));
+const ANY: Criteria = () => true;
 
 test('a usual checkout looks at one of many connections', () => {
   const idle = createIdle();
@@ -59,7 +59,7 @@ test('the choice is that of a full ranking, while connections come and go and se
         sessions[session]!.hasEnded = true;
         user.endedClientCount += 1;
       } else {
-        const wish: Wish = ({ leftovers }) => leftovers.customSettingNames.size <= nameCount;
+        const criteria: Criteria = ({ leftovers }) => leftovers.customSettingNames.size <= nameCount;
         const rank = (each: Connection): number => {
           const isFree = each.leftovers.sequenceOwner!.hasEnded;
           const last =
@@ -69,10 +69,10 @@ test('the choice is that of a full ranking, while connections come and go and se
           return each.leftovers.customSettingNames.size * 1e6 + Number(isFree) * 1e3 + last;
         };
         const expected = idle.all
-          .filter(wish)
+          .filter(criteria)
           .sort((a, b) => rank(a) - rank(b))
           .at(-1);
-        expect(idle.findBest(wish, SETTINGS[settings]!, action)).toBe(expected);
+        expect(idle.findBest(criteria, SETTINGS[settings]!, action)).toBe(expected);
         if (expected !== undefined) idle.remove(expected);
       }
     }
