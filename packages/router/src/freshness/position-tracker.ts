@@ -264,7 +264,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   }
 
   /**
-   * Requests a probe for a read that waits for it. The replicas are polled at the same time, once for each probe, unless
+   * Requests a probe for a read that waits for it. The replicas are polled too, once for each probe, unless
    * one of them is known to have every commit that the router knows of.
    */
   requestProbeAndPolls(probeId: number): void {

@@ -63,7 +63,7 @@ export class IdleConnections<Connection extends Candidate, Criteria> {
   }
 
   /**
-   * Returns a connection of the highest rank that satisfies the criteria: the newest that has these settings, or else the
+   * Returns a connection of the highest rank that meets the criteria: the newest with these settings, or else the
    * newest. If those have sequence owners and `ofOwned` is `oldest`, returns the oldest instead.
    */
   findBest(criteria: Criteria, settings: object, ofOwned: 'newest' | 'oldest'): Connection | undefined {
