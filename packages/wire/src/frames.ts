@@ -15,6 +15,13 @@ export class ProtocolError extends Error {
   override readonly name = 'ProtocolError';
 }
 
+/** The bytes `chunk[start, end)`. Chunks are never modified, so a range needs no copy. */
+export interface ByteRange {
+  readonly chunk: Buffer;
+  readonly start: number;
+  readonly end: number;
+}
+
 /** Receives the frames that a scanner finds. Chunks are never modified, so a range stays valid after the call. */
 export interface FrameHandler {
   /** Called with a complete frame, including its header, in `chunk[start, end)`. */
@@ -31,8 +38,8 @@ export interface FrameHandler {
 }
 
 export interface FrameScannerLimits {
-  /** Message types that are delivered in parts if they are large: rows and COPY data. */
-  readonly streamedTypes: ReadonlySet<number>;
+  /** Message types that are delivered in parts if they are large: rows and COPY data. Asked once for each frame. */
+  readonly streamedTypes: Pick<ReadonlySet<number>, 'has'>;
   /**
    * Minimum size of a frame that is delivered in parts. Smaller frames are reassembled first, because forwarding parts
    * has a risk: if the sender disconnects midway, the receiver is left with an incomplete frame and cannot be sent any
@@ -171,9 +178,9 @@ export class FrameScanner {
   }
 }
 
-/** Returns the size of the frame that starts at `at`, including its header. */
-function readFrameSize(chunk: Buffer, at: number): number {
-  const length = chunk.readInt32BE(at + 1);
+/** Returns the size of the frame that starts at `at`, including its header. Throws ProtocolError. */
+export function readFrameSize(chunk: Buffer, at: number): number {
+  const length = (chunk[at + 1]! << 24) | (chunk[at + 2]! << 16) | (chunk[at + 3]! << 8) | chunk[at + 4]!;
   if (length < 4 || length > MAX_FRAME_BYTES) throw new ProtocolError(`invalid message length ${length}`);
   return 1 + length;
 }

@@ -48,22 +48,28 @@ export function readParse(frame: Buffer, start = 0, end: number = frame.length):
 }
 
 export function readBindNames(frame: Buffer, start = 0, end: number = frame.length): BindMessageNames {
-  const reader = bodyReader(frame, start, end);
-  return { portal: reader.cstring('latin1'), statement: reader.cstring('latin1') };
+  const portal = readName(frame, start + FRAME_HEADER_BYTES, end);
+  return { portal, statement: readName(frame, start + FRAME_HEADER_BYTES + portal.length + 1, end) };
+}
+
+/** Returns the name of a statement or portal at `at`, with one character for each byte. Throws ProtocolError. */
+export function readName(frame: Buffer, at: number, end: number): string {
+  return at < end && frame[at] === 0 ? '' : frame.toString('latin1', at, skipName(frame, at, end) - 1);
 }
 
 /** Returns the target of a Describe or Close message. */
 export function readDescribeOrCloseTarget(frame: Buffer, start = 0, end: number = frame.length): DescribeOrCloseTarget {
-  const reader = bodyReader(frame, start, end);
-  const kind = reader.byte();
+  const kind = frame[start + FRAME_HEADER_BYTES];
   if (kind !== 0x53 && kind !== 0x50)
     throw new ProtocolError(`a message names neither a statement nor a portal: ${kind}`);
-  return { kind: kind === 0x53 ? 'statement' : 'portal', name: reader.cstring('latin1') };
+  return { kind: kind === 0x53 ? 'statement' : 'portal', name: readName(frame, start + FRAME_HEADER_BYTES + 1, end) };
 }
 
 export function readExecute(frame: Buffer, start = 0, end: number = frame.length): ExecuteMessage {
-  const reader = bodyReader(frame, start, end);
-  return { portal: reader.cstring('latin1'), maxRows: reader.int32() };
+  const portal = readName(frame, start + FRAME_HEADER_BYTES, end);
+  const limitAt = start + FRAME_HEADER_BYTES + portal.length + 1;
+  if (limitAt + 4 > end) throw new ProtocolError('the message is shorter than its content');
+  return { portal, maxRows: frame.readInt32BE(limitAt) };
 }
 
 export function readSaslInitialResponse(

@@ -112,6 +112,10 @@ const ROUTE_REASONS = {
     description: 'a REPEATABLE READ transaction with the same first statement has needed the primary in the last hour',
     advice: 'Put the hint understudy:primary on the BEGIN of the transactions that need the primary.',
   },
+  'transaction-will-write': {
+    description: 'a write usually follows this quick read in its transaction',
+    advice: 'Nothing: a replica would save the primary little. The hint understudy:replica overrides this.',
+  },
   'transaction-reads-off': {
     description: 'reads in transactions are turned off',
     advice: 'Set routing.readsInTransactions to replicas, or begin the transaction with BEGIN READ ONLY.',

@@ -2,6 +2,7 @@
 
 import type { Socket } from 'node:net';
 import type { BackendCancelKey } from '@understudy/wire';
+import { type ScramSaltAndIterations } from '@understudy/wire';
 import type { BackendCredential } from './login.ts';
 import type { ServerAddress } from './socket.ts';
 import type { BackendTlsCredentials } from './tls.ts';
@@ -11,6 +12,8 @@ export interface AuthenticatedSocket {
   readonly socket: Socket;
   readonly parameters: ReadonlyMap<string, string>;
   readonly key: BackendCancelKey | null;
+  /** The salt of the role's stored SCRAM verifier, if the server has sent it. */
+  readonly salt?: ScramSaltAndIterations | null;
 }
 
 /**

@@ -1,5 +1,5 @@
-// One connection to a PostgreSQL backend. The connection logs in, splits the backend's output into messages, and
-// matches each message to the request that it answers.
+// One connection to a PostgreSQL backend. The connection splits the backend's output into messages, and matches each
+// message to the request that it answers.
 //
 // Responses to internal queries (the router's own) are handled here. All other messages go to the connection's current
 // owner, which is a client session or a lane. A lane multiplexes the reads of many clients on one connection.
@@ -17,40 +17,33 @@ import {
 import {
   type BackendCancelKey,
   BackendMessageType,
+  type ByteRange,
   backend,
   type ErrorFields,
-  encodeStartupMessage,
   FRAME_HEADER_BYTES,
   type FrameHandler,
   FrameScanner,
   frontend,
   ProtocolError,
   readErrorFields,
+  readFrameSize,
   type ScramSaltAndIterations,
   type TransactionStatus,
 } from '@understudy/wire';
 import { sendCancelRequest } from './cancel.ts';
 import { type BackendNetworkPath, CloseReason, classifyFatalError, isReadBufferDrained } from './close-reason.ts';
+import { logIn } from './connect.ts';
 import type { BackendConnectOptions } from './connect-options.ts';
+import { type AuthenticatedSocket } from './connect-options.ts';
 import { recordBackendCrashNotice, recordSilentClose, reportServerCrash } from './crash-detection.ts';
 import { SessionEnded, toQueryError } from './errors.ts';
-import { BackendLogin } from './login.ts';
 import { isCrashNotice, shouldForwardNotice } from './notices.ts';
-import {
-  FOR_CLIENT,
-  INTERNAL,
-  PendingResponses,
-  RESPONSE_KINDS,
-  type ResponseHandler,
-  type ResponseProgress,
-  type Rows,
-} from './pending-responses.ts';
+import { FOR_CLIENT, PendingResponses, RESPONSE_KINDS, type ResponseHandler, type Rows } from './pending-responses.ts';
 import { isServerStillRunning, START_TIME_SQL } from './ping.ts';
 import { BackendStatementCache } from './prepared-statements.ts';
 import { NO_REPORTED_PARAMETERS, updateReportedParameters } from './reported-parameters.ts';
 import { SettingValueMap } from './settings-set.ts';
-import { dialServer, type ServerAddress } from './socket.ts';
-import { startBackendTls } from './tls.ts';
+import { type ServerAddress } from './socket.ts';
 import { WriteBuffer } from './write-buffer.ts';
 
 /**
@@ -64,17 +57,10 @@ export interface BackendConnectionOwner {
    */
   readonly isSession?: true;
   /**
-   * Called for each backend message that responds to a client's message. A large row is delivered in several calls, one
-   * for each part.
+   * Called with the responses to a client's messages. Adjacent acknowledgements, row descriptions and rows come as one
+   * range, and `type` is that of its last message. Any other message comes alone, and a large row comes in parts.
    */
-  onResponse(
-    from: BackendConnection,
-    progress: ResponseProgress,
-    type: number,
-    chunk: Buffer,
-    start: number,
-    end: number,
-  ): void;
+  onResponse(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void;
   /** Called for asynchronous messages: notices, notifications and parameter changes. */
   onAsyncMessage?(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void;
   /**
@@ -89,13 +75,30 @@ export interface BackendConnectionOwner {
 
 const NO_OWNER: BackendConnectionOwner = { onResponse: () => undefined };
 
-/** A client's message, or a part of its CopyData, in the chunk in which it arrived. */
-interface MessageRange {
+/** A message, or adjacent ones, in the chunk in which they arrived. `type` is that of the last one. */
+export interface MessageRange extends ByteRange {
   readonly type: number;
-  readonly chunk: Buffer;
-  readonly start: number;
-  readonly end: number;
 }
+
+/** The server's output that waits for the end of `holdInput`. */
+interface HeldInput {
+  readonly kind: 'held';
+  readonly chunks: Buffer[];
+  bytes: number;
+  lastAtMs: number;
+  readonly release: () => void;
+}
+
+/** Says what the connection does with the server's output. */
+type InputState =
+  | { readonly kind: 'reading' }
+  | HeldInput
+  /** Output is discarded, because the connection is about to close. */
+  | { readonly kind: 'abandoned'; readonly onOutput?: () => void }
+  /** The socket has closed, and a ping will show whether the whole server is down. */
+  | { readonly kind: 'pinging' };
+
+const READING: InputState = { kind: 'reading' };
 
 /** A session that holds a connection because an extension may have state there. */
 export interface ReclaimableSession {
@@ -140,34 +143,27 @@ const MAX_CANCELS = 50;
 const CANCEL_BACKOFF_MS = 50;
 
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([BackendMessageType.dataRow, BackendMessageType.copyData]);
+const toTable = (...names: (keyof typeof BackendMessageType)[]): readonly boolean[] =>
+  Array.from({ length: 256 }, (_, type) => names.some(name => BackendMessageType[name] === type));
+/** The messages that no owner looks at one by one. */
+const JOINABLE_TYPES = toTable('parseComplete', 'bindComplete', 'rowDescription', 'noData', 'dataRow', 'copyData');
+const ASYNC_TYPES = toTable('parameterStatus', 'noticeResponse', 'notificationResponse');
 /**
  * A row of at least this size is forwarded in parts as they arrive. A smaller row that spans chunks is reassembled
  * first, with one copy.
  */
 const MIN_STREAMED_ROW_BYTES = 128 * 1024;
-/** Size limit for messages other than rows and COPY data. Real messages from PostgreSQL are far smaller. */
-const MAX_MESSAGE_BYTES = 64 * 1024 * 1024;
+/** Size limit for the rows of internal queries, and for messages other than rows and COPY data. */
+const MAX_MESSAGE_BYTES = 256 * 1024 * 1024;
 /** See {@link BackendConnection.holdInput}. */
 const MAX_HELD_BYTES = 256 * 1024;
-/** Limits for the result of an internal query. A larger result closes the connection, and the query fails. */
+/** Limit for the result of an internal query. A larger result closes the connection, and the query fails. */
 const MAX_INTERNAL_ROWS = 100_000;
-const MAX_INTERNAL_ROW_BYTES = 256 * 1024 * 1024;
-
-/**
- * Switches an internal query to READ COMMITTED. As the first statement of a multi-statement query, it applies to the
- * query's implicit transaction.
- */
-const READ_COMMITTED_SQL = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED';
-/** Matches the internal queries that take no snapshot, and therefore never wait for one. */
-const SNAPSHOT_FREE_SQL_PATTERN = /^(?:$|ROLLBACK|DISCARD ALL)/;
-
-/** Cache of the encoded messages of {@link BackendConnection.prependStatement}, by SQL text. */
-const prependedMessageCache = new Map<string, Buffer>();
 
 /**
  * A connection to a PostgreSQL backend, on which the router can interleave internal queries with a client's messages.
  */
-export class BackendConnection implements FrameHandler {
+class Connection implements FrameHandler {
   /** The ID of the server in the topology. */
   readonly member: string;
   readonly role: 'primary' | 'replica';
@@ -179,51 +175,58 @@ export class BackendConnection implements FrameHandler {
   readonly openedAtMs: number = performance.now();
   readonly closeReason: CloseReason;
   readonly #pendingResponses = new PendingResponses();
+  /** The state of the exchange. Only the connection adds and removes responses. */
+  readonly pendingResponses: Readonly<Pick<PendingResponses, 'size' | 'head' | 'isCopyingIn'>> = this.#pendingResponses;
   readonly #writeBuffer: WriteBuffer;
   readonly #loginSettingNames: Set<string>;
   readonly #pendingCancels = new Set<Promise<void>>();
-  #appliedSettings = SettingValueMap.EMPTY;
-  #leftovers = NO_LEFTOVERS;
-  #parameters = NO_REPORTED_PARAMETERS;
-  #pool: BackendConnectionPool | null = null;
+  /** Settings that have been changed on this connection since its login. */
+  appliedSettings: SettingValueMap = SettingValueMap.EMPTY;
+  /** The other state that clients have left on the backend. `decideCheckout` decides who may see it. */
+  leftovers: ConnectionLeftovers = NO_LEFTOVERS;
+  /** Current values of the parameters that the server reports. */
+  parameters: ReadonlyMap<string, string> = NO_REPORTED_PARAMETERS;
+  pool: BackendConnectionPool | null = null;
   #owner = NO_OWNER;
-  #idleSinceMs = 0;
-  #isAwaitingFirstResponse = true;
+  /** Time at which the connection was last returned to its pool. */
+  idleSinceMs = 0;
+  /** True from checkout until the session's first ReadyForQuery on this connection. */
+  isAwaitingFirstResponse = true;
   #hasSentLivenessCheck = false;
-  #serverRunId: ServerRunId | null = null;
-  #cancelKey: BackendCancelKey | null = null;
-  #salt: ScramSaltAndIterations | null = null;
-  #status: TransactionStatus = 'I';
+  /** Changes with every restart or crash recovery of the server. Null if it has not been queried yet. */
+  serverRunId: ServerRunId | null = null;
+  readonly cancelKey: BackendCancelKey | null;
+  /** The salt of the role's stored SCRAM verifier, or null if the server required no password. */
+  readonly salt: ScramSaltAndIterations | null;
+  /** Transaction status of the last ReadyForQuery. */
+  status: TransactionStatus = 'I';
   /** The reported parameters when the backend was last outside a transaction. */
   #parametersWhenIdle = NO_REPORTED_PARAMETERS;
-  #writeCount = 0;
+  /** Messages that are queued while this number stays the same are written together. */
+  writeCount = 0;
   #beforeFlush: (() => void) | null = null;
   readonly #scanner: FrameScanner;
-  #login: { exchange: BackendLogin; done: (error: Error | null) => void } | null = null;
   readonly #options: BackendConnectOptions;
   /**
    * The serialized startup parameters. They are part of {@link nameResolutionKey}, because they determine the default
    * settings and the user name (`$user` in a search path).
    */
   readonly #startupParametersKey: string;
-  #cachedNameResolutionKey: { readonly applied: SettingValueMap; readonly name: string } | null = null;
-  /**
-   * True while the router pings the server after the socket has closed, to find out whether the whole server is down.
-   */
-  #isPingingAfterClose = false;
-  #isMidRow = false;
-  /** The parts of an internal query's large row that have arrived so far. */
-  readonly #internalRowParts: Buffer[] = [];
-  #internalRowBytes = 0;
+  /** True if part of a row has been forwarded and the rest has not arrived. */
+  isMidRow = false;
   #lastResponse: ResponseHandler | undefined;
-  /**
-   * Once this is set, data from the server is discarded, and this function is called instead.
-   */
-  #abandonNow: (() => void) | null = null;
-  #heldInput: { readonly chunks: Buffer[]; bytes: number; lastAtMs: number; readonly release: () => void } | null =
-    null;
+  #input = READING;
+  /** The responses that the owner has not received yet, because the next message may extend them. */
+  readonly #range = { type: 0, chunk: null as Buffer | null, start: 0, end: 0 };
+  /** The number of the client's Binds that have succeeded since its last ReadyForQuery. */
+  bindCompleteCount = 0;
+  /** Equal for two connections if they interpret the names and constants in an SQL text in the same way. */
+  nameResolutionKey = '';
+  /** True until the connection is first returned to its pool. */
+  isNew = true;
+  isLost = false;
 
-  private constructor(options: BackendConnectOptions, socket: Socket) {
+  private constructor(options: BackendConnectOptions, { socket, parameters, key, salt = null }: AuthenticatedSocket) {
     this.member = options.member;
     this.role = options.role;
     this.term = options.term;
@@ -235,100 +238,35 @@ export class BackendConnection implements FrameHandler {
     this.#writeBuffer = new WriteBuffer(socket);
     this.closeReason = new CloseReason(options.address.socket === undefined || options.connect ? null : 'same-machine');
     this.#scanner = new FrameScanner(this, {
-      streamedTypes: STREAMED_MESSAGE_TYPES,
+      streamedTypes: { has: type => STREAMED_MESSAGE_TYPES.has(type) && !this.#pendingResponses.head?.rows },
       minStreamedBytes: MIN_STREAMED_ROW_BYTES,
       maxAssembledBytes: MAX_MESSAGE_BYTES,
     });
+    this.parameters = this.#parametersWhenIdle = updateReportedParameters(NO_REPORTED_PARAMETERS, parameters);
+    this.cancelKey = key;
+    this.salt = salt;
+    this.confirmSettings(SettingValueMap.EMPTY);
+    socket.on('data', chunk => this.#onData(chunk as Buffer));
+    socket.on('end', () => this.closeReason.recordEof());
+    socket.on('error', (error: NodeJS.ErrnoException) => {
+      this.closeReason.recordSocketError(error, socket);
+      this.#onClosed(error);
+    });
+    socket.on('close', () => this.#onClosed());
+    socket.on('drain', () => this.#owner.onDrain?.(this));
+    socket.resume();
   }
 
   /** Connects and logs in. Rejects with LoginRefused, ProtocolError or the socket's error. */
   static async open(options: BackendConnectOptions): Promise<BackendConnection> {
     const { host, port, socket } = options.address;
-    if (socket === undefined) return BackendConnection.#open(options);
     try {
-      return await BackendConnection.#open(options);
+      return new Connection(options, await (options.connect ?? logIn)(options));
     } catch (error) {
       // The server was started without a Unix socket, so fall back to TCP.
-      if ((error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
-      return BackendConnection.#open({ ...options, address: { host, port } });
+      if (socket === undefined || (error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
+      return Connection.open({ ...options, address: { host, port } });
     }
-  }
-
-  static async #open(options: BackendConnectOptions): Promise<BackendConnection> {
-    if (!options.connect) return BackendConnection.#logIn(options);
-    const { socket, parameters, key } = await options.connect(options);
-    const connection = new BackendConnection(options, socket);
-    connection.#listen();
-    connection.#parameters = connection.#parametersWhenIdle = updateReportedParameters(
-      NO_REPORTED_PARAMETERS,
-      parameters,
-    );
-    connection.#cancelKey = key;
-    return connection;
-  }
-
-  #listen(): void {
-    this.socket.on('data', chunk => this.#onData(chunk as Buffer));
-    this.socket.on('end', () => this.closeReason.recordEof());
-    this.socket.on('error', (error: NodeJS.ErrnoException) => {
-      this.closeReason.recordSocketError(error, this.socket);
-      this.#onClosed(error);
-    });
-    this.socket.on('close', () => this.#onClosed());
-    this.socket.on('drain', () => this.#owner.onDrain?.(this));
-  }
-
-  static async #logIn(options: BackendConnectOptions): Promise<BackendConnection> {
-    const plainSocket = dialServer(options.address);
-    const timer = setTimeout(
-      () => plainSocket.destroy(new Error('the server did not answer the login in time')),
-      options.timeoutMs,
-    );
-    const onAbort = (): void => void plainSocket.destroy(new Error('the topology has changed'));
-    options.signal?.addEventListener('abort', onAbort);
-    try {
-      const socket = options.tls === null ? plainSocket : await startBackendTls(plainSocket, options.tls);
-      const connection = new BackendConnection(options, socket);
-      const exchange = new BackendLogin(options.credential);
-      await new Promise<void>((resolve, reject) => {
-        connection.#login = { exchange, done: error => (error === null ? resolve() : reject(error)) };
-        connection.#listen();
-        socket.write(encodeStartupMessage(options.parameters));
-      });
-      connection.#parameters = connection.#parametersWhenIdle = updateReportedParameters(
-        NO_REPORTED_PARAMETERS,
-        exchange.parameters,
-      );
-      connection.#cancelKey = exchange.cancelKey;
-      connection.#salt = exchange.salt;
-      return connection;
-    } catch (error) {
-      plainSocket.destroy();
-      throw error;
-    } finally {
-      clearTimeout(timer);
-      options.signal?.removeEventListener('abort', onAbort);
-    }
-  }
-
-  /** Transaction status of the last ReadyForQuery. */
-  get status(): TransactionStatus {
-    return this.#status;
-  }
-
-  /** Current values of the parameters that the server reports. */
-  get parameters(): ReadonlyMap<string, string> {
-    return this.#parameters;
-  }
-
-  /** Settings that have been changed on this connection since its login. */
-  get appliedSettings(): SettingValueMap {
-    return this.#appliedSettings;
-  }
-
-  /** The other state that clients have left on the backend. `decideCheckout` decides who may see it. */
-  get leftovers(): ConnectionLeftovers {
-    return this.#leftovers;
   }
 
   /** The settings that got a default at login: from the startup message, the role or the database. */
@@ -336,56 +274,18 @@ export class BackendConnection implements FrameHandler {
     return this.#loginSettingNames;
   }
 
-  get pool(): BackendConnectionPool | null {
-    return this.#pool;
-  }
-
-  /** Time at which the connection was last returned to its pool. */
-  get idleSinceMs(): number {
-    return this.#idleSinceMs;
-  }
-
-  /** True from checkout until the session's first ReadyForQuery on this connection. */
-  get isAwaitingFirstResponse(): boolean {
-    return this.#isAwaitingFirstResponse;
-  }
-
-  /** Changes with every restart or crash recovery of the server. Null if it has not been queried yet. */
-  get serverRunId(): ServerRunId | null {
-    return this.#serverRunId;
-  }
-
-  get cancelKey(): BackendCancelKey | null {
-    return this.#cancelKey;
-  }
-
-  /** The salt of the role's stored SCRAM verifier, or null if the server required no password. */
-  get salt(): ScramSaltAndIterations | null {
-    return this.#salt;
-  }
-
   /** The cancel requests that the server may not have processed yet. */
   get pendingCancels(): ReadonlySet<Promise<void>> {
     return this.#pendingCancels;
   }
 
-  /** The state of the exchange. Only the connection adds and removes responses. */
-  get pendingResponses(): Omit<PendingResponses, 'expect' | 'consume' | 'takeSynthetic' | 'failAll'> {
-    return this.#pendingResponses;
-  }
-
-  /** True until the connection is first returned to its pool. */
-  get isNew(): boolean {
-    return this.#idleSinceMs === 0;
-  }
-
   joinPool(pool: BackendConnectionPool): void {
-    this.#pool = pool;
+    this.pool = pool;
   }
 
   checkOut(owner: BackendConnectionOwner): void {
     this.#owner = owner;
-    this.#isAwaitingFirstResponse = true;
+    this.isAwaitingFirstResponse = true;
     this.#hasSentLivenessCheck = false;
   }
 
@@ -402,18 +302,20 @@ export class BackendConnection implements FrameHandler {
   /** Ends the checkout. The former owner gets no more events, except the end of the current chunk. */
   checkIn(): void {
     this.#owner = NO_OWNER;
-    this.#idleSinceMs = performance.now();
+    this.idleSinceMs = performance.now();
+    this.isNew = false;
     this.statementCache.onRelease();
   }
 
   /** Updates {@link leftovers}. */
   record(event: LeftoverEvent): void {
-    this.#leftovers = applyLeftoverEvent(this.#leftovers, event);
+    this.leftovers = applyLeftoverEvent(this.leftovers, event);
   }
 
   /** Records the settings that the backend has accepted or reported. */
   confirmSettings(settings: SettingValueMap): void {
-    this.#appliedSettings = settings;
+    this.appliedSettings = settings;
+    this.nameResolutionKey = `${this.#startupParametersKey} ${settings.nameResolutionKey}`;
   }
 
   recordLoginDefault(name: string): void {
@@ -421,81 +323,47 @@ export class BackendConnection implements FrameHandler {
   }
 
   identifyServer(runId: ServerRunId, path: BackendNetworkPath): void {
-    this.#serverRunId = runId;
+    this.serverRunId = runId;
     this.closeReason.recordNetworkPath(path);
-  }
-
-  /**
-   * A key that is equal for two connections if they interpret the names and constants in an SQL text in the same way.
-   */
-  get nameResolutionKey(): string {
-    const { appliedSettings } = this;
-    if (this.#cachedNameResolutionKey?.applied !== appliedSettings)
-      this.#cachedNameResolutionKey = {
-        applied: appliedSettings,
-        name: `${this.#startupParametersKey} ${appliedSettings.nameResolutionKey}`,
-      };
-    return this.#cachedNameResolutionKey.name;
-  }
-
-  /** True if part of a row has been forwarded and the rest has not arrived. */
-  get isMidRow(): boolean {
-    return this.#isMidRow;
-  }
-
-  get isLost(): boolean {
-    return this.closeReason.error !== null;
   }
 
   /** True if no response is pending and no transaction is open, so that the connection can take any request. */
   get isIdle(): boolean {
-    return (
-      this.#pendingResponses.size === 0 &&
-      this.#status === 'I' &&
-      this.closeReason.error === null &&
-      !this.#isPingingAfterClose
-    );
+    return this.#pendingResponses.size === 0 && this.status === 'I' && !this.isLost && this.#input.kind !== 'pinging';
   }
 
   /**
-   * Queues messages for the backend, without copying them, and expects the response that each one's type calls for.
-   * Nothing is written until {@link flush}.
+   * Queues encoded messages for the backend, without copying them, and expects the response that each one's type calls
+   * for. Nothing is written until {@link flush}.
    *
-   * @param messages A client's message, or any number of encoded messages.
    * @param rest The remaining bytes of the last message, if `messages` has only its header and names.
    */
-  exchange(messages: Buffer | MessageRange, handler: ResponseHandler = FOR_CLIENT, ...rest: readonly Buffer[]): void {
-    if (!Buffer.isBuffer(messages)) {
-      const { type, chunk, start, end } = messages;
-      this.#writeBuffer.addRange(chunk, start, end);
-      return this.#expect(type, chunk, start, end, handler, true);
-    }
-    this.#writeBuffer.add(messages);
-    for (const part of rest) this.#writeBuffer.add(part);
-    for (let start = 0, end = 0; start < messages.length; start = end) {
-      end += 1 + messages.readInt32BE(start + 1);
-      this.#expect(messages[start]!, messages, start, end, handler, end >= messages.length);
+  exchange(messages: Buffer, handler: ResponseHandler = FOR_CLIENT, ...rest: readonly ByteRange[]): void {
+    const { length } = messages;
+    this.#writeBuffer.addRange(messages, 0, length);
+    for (const { chunk, start, end } of rest) this.#writeBuffer.addRange(chunk, start, end);
+    for (let start = 0, end = 0; start < length; start = end) {
+      end += readFrameSize(messages, start);
+      const kind = RESPONSE_KINDS[messages[start]!];
+      this.statementCache.onMessageSent(messages, start);
+      if (kind !== undefined) this.#pendingResponses.expect(kind, handler, end >= length);
     }
   }
 
-  #expect(type: number, chunk: Buffer, start: number, end: number, handler: ResponseHandler, isLast: boolean): void {
+  /** Like {@link exchange}, for one message of a client. */
+  forward({ type, chunk, start, end }: MessageRange, handler: ResponseHandler = FOR_CLIENT): void {
     const kind = RESPONSE_KINDS[type];
-    if (kind === undefined) return;
-    this.statementCache.onMessageSent(chunk, start, end, handler.isInternal);
-    this.#pendingResponses.expect(kind, handler, isLast);
+    this.#writeBuffer.addRange(chunk, start, end);
+    this.statementCache.onMessageSent(chunk, start);
+    if (kind !== undefined) this.#pendingResponses.expect(kind, handler);
   }
 
   flush(): void {
     const append = this.#beforeFlush;
     this.#beforeFlush = null;
     append?.();
-    this.#writeCount += 1;
+    this.writeCount += 1;
     this.#writeBuffer.flush();
-  }
-
-  /** Messages that are queued while this number stays the same are written together. */
-  get writeCount(): number {
-    return this.#writeCount;
   }
 
   /** Has `append` queue the last messages of the next write. A write can have only one such function. */
@@ -511,11 +379,11 @@ export class BackendConnection implements FrameHandler {
     const onError = ({ message }: ErrorFields): void => this.destroy(new Error(`${command} has failed: ${message}`));
     this.exchange(frontend.encodeQuery(command), { isInternal: true, isBackground: true, onError });
     this.statementCache.onTransactionEnd();
-    this.#status = 'I';
+    this.status = 'I';
     // Of the parameters that the command reverts, the next request needs only this one before its response.
     const encoding = this.#parametersWhenIdle.get('client_encoding')!;
-    if (encoding !== this.#parameters.get('client_encoding'))
-      this.#parameters = updateReportedParameters(this.#parameters, [['client_encoding', encoding]]);
+    if (encoding !== this.parameters.get('client_encoding'))
+      this.parameters = updateReportedParameters(this.parameters, [['client_encoding', encoding]]);
     setImmediate(() => this.flush());
   }
 
@@ -541,40 +409,7 @@ export class BackendConnection implements FrameHandler {
 
   /** Runs an internal query, as {@link run} does. */
   query(sql: string): Promise<Rows> {
-    return this.run(this.#encodeQuery(sql));
-  }
-
-  /**
-   * Queues a query behind a request that leaves no transaction open, and does not flush. Resolves to null if the query
-   * fails or is skipped.
-   */
-  queryInBackground(sql: string): Promise<Rows | null> {
-    const rows: Rows = [];
-    return new Promise(resolve =>
-      this.exchange(frontend.encodeQuery(`${READ_COMMITTED_SQL}; ${sql}`), {
-        isInternal: true,
-        isBackground: true,
-        rows,
-        onError: () => undefined,
-        onDone: ok => resolve(ok ? rows : null),
-      }),
-    );
-  }
-
-  /**
-   * Queues an internal query that runs in a transaction of its own, and is written together with the next messages.
-   * Those rely on it, so the connection is destroyed if it fails.
-   */
-  prependQuery(sql: string): void {
-    const onError = ({ severity, message }: ErrorFields): void => {
-      if (severity === 'ERROR') this.destroy(new Error(`${sql} has failed: ${message}`));
-    };
-    this.exchange(this.#encodeQuery(sql), { isInternal: true, onError });
-    queueMicrotask(() => this.flush());
-  }
-
-  #encodeQuery(sql: string): Buffer {
-    return frontend.encodeQuery(this.#mayWaitForSafeSnapshot(sql) ? `${READ_COMMITTED_SQL}; ${sql}` : sql);
+    return this.run(frontend.encodeQuery(avoidSnapshotWait(sql, this)));
   }
 
   /** Waits for an answer or the loss of the connection. Returns null if that was already done in this checkout. */
@@ -587,57 +422,15 @@ export class BackendConnection implements FrameHandler {
     );
   }
 
-  /**
-   * Returns true if the session's default settings might make an internal query SERIALIZABLE READ ONLY DEFERRABLE. Such
-   * a query would block until other serializable transactions have ended.
-   */
-  #mayWaitForSafeSnapshot(sql: string): boolean {
-    if (this.#status !== 'I' || this.#pendingResponses.size > 0 || SNAPSHOT_FREE_SQL_PATTERN.test(sql)) return false;
-    return this.#parameters.get('default_transaction_read_only') === 'on';
-  }
-
-  /**
-   * Queues an internal statement ahead of the next messages, with no Sync in between. If the statement fails, the
-   * server skips those messages, and the owner receives the statement's error as their response. `sql` must be one of a
-   * few fixed texts, because its encoded messages are cached forever.
-   */
-  prependStatement(sql: string, handler: ResponseHandler = INTERNAL): void {
-    let messages = prependedMessageCache.get(sql);
-    if (messages === undefined) {
-      const portal = frontend.encodeClose({ kind: 'portal', name: '' });
-      messages = Buffer.concat([
-        frontend.encodeParse('', sql),
-        frontend.encodeBind('', ''),
-        frontend.encodeExecute(),
-        portal,
-      ]);
-      prependedMessageCache.set(sql, messages);
-    }
-    this.exchange(messages, handler);
-  }
-
   /** Answers a Parse that is not sent, in its place among the backend's responses. */
   answerParse(handler: ResponseHandler): void {
     this.#pendingResponses.expect('synthetic', handler);
-    this.#sendSyntheticResponses();
+    if (this.#pendingResponses.isHeadSynthetic) this.#completeSyntheticParse();
+    this.#deliverRange();
   }
 
-  /**
-   * Delivers synthetic responses (a ParseComplete that the router generates itself) once all earlier responses have
-   * arrived. In a failed transaction they are dropped, because the server will report an error instead.
-   */
-  #sendSyntheticResponses(): void {
-    while (this.#pendingResponses.takeSynthetic()) {
-      if (this.#status !== 'E')
-        this.#owner.onResponse(
-          this,
-          'completed',
-          BackendMessageType.parseComplete,
-          backend.PARSE_COMPLETE,
-          0,
-          FRAME_HEADER_BYTES,
-        );
-    }
+  #completeSyntheticParse(): void {
+    this.onFrame(BackendMessageType.parseComplete, backend.PARSE_COMPLETE, 0, FRAME_HEADER_BYTES);
   }
 
   /**
@@ -646,14 +439,14 @@ export class BackendConnection implements FrameHandler {
    */
   holdInput(onRelease: (heldMs: number) => void): () => void {
     const release = (): void => {
-      if (this.#heldInput !== held) return;
-      this.#heldInput = null;
+      if (this.#input !== held) return;
+      this.#input = READING;
       onRelease(held.bytes === 0 ? 0 : performance.now() - held.lastAtMs);
       if (held.bytes > MAX_HELD_BYTES) this.socket.resume();
       for (const chunk of held.chunks) if (!this.isLost) this.#onData(chunk);
     };
-    const held = { chunks: [] as Buffer[], bytes: 0, lastAtMs: 0, release };
-    this.#heldInput = held;
+    const held: HeldInput = { kind: 'held', chunks: [], bytes: 0, lastAtMs: 0, release };
+    this.#input = held;
     return release;
   }
 
@@ -679,7 +472,7 @@ export class BackendConnection implements FrameHandler {
    *   output received so far then counts as complete.
    */
   destroyAfterGracePeriod(reason: Error, withinMs: number, isServerObsolete: () => boolean): void {
-    if (this.isLost || this.#abandonNow !== null) return;
+    if (this.isLost || this.#input.kind !== 'reading') return;
     const wasDrained = isReadBufferDrained(this.socket);
     const abandonConnection = (): void => {
       if (this.isLost || !wasDrained || !isServerObsolete()) return this.destroy(reason);
@@ -687,7 +480,7 @@ export class BackendConnection implements FrameHandler {
       this.socket.destroy();
       this.#markLost(reason);
     };
-    this.#abandonNow = abandonConnection;
+    this.#input = { kind: 'abandoned', onOutput: abandonConnection };
     const timer = setTimeout(abandonConnection, withinMs);
     this.socket.once('close', () => clearTimeout(timer));
   }
@@ -696,9 +489,8 @@ export class BackendConnection implements FrameHandler {
   end(): void {
     if (this.isLost) return;
     this.#owner = NO_OWNER;
-    this.closeReason.recordClose(new Error('the connection was ended'));
-    this.#pendingResponses.failAll();
-    this.#pool?.onConnectionClosed(this, false);
+    this.closeReason.recordDestroy();
+    this.#markLost(new Error('the connection was ended'));
     if (this.socket.writable) this.socket.end(frontend.TERMINATE);
     this.socket.resume();
     // Do not keep the socket open if the server never closes its side.
@@ -712,7 +504,7 @@ export class BackendConnection implements FrameHandler {
    */
   abort(): void {
     const isRunning = !this.isLost && this.#pendingResponses.size > 0;
-    this.#abandonNow = () => undefined;
+    this.#input = { kind: 'abandoned' };
     this.end();
     if (!isRunning) return;
     this.socket.unref().setTimeout(0);
@@ -728,7 +520,7 @@ export class BackendConnection implements FrameHandler {
 
   /** Asks the server to cancel the running statement. Resolves when the server has processed the request. */
   cancel(timeoutMs: number): Promise<void> {
-    const key = this.#cancelKey;
+    const key = this.cancelKey;
     if (key === null) return Promise.resolve();
     // After a timeout the server may still act on the request, so the connection must not be given to another client.
     const onCancelTimeout = (): void => this.destroy(new Error('the server did not take a cancel request in time'));
@@ -742,134 +534,110 @@ export class BackendConnection implements FrameHandler {
   }
 
   onFrame(type: number, chunk: Buffer, start: number, end: number): void {
-    if (this.#login !== null) return this.#onLoginFrame(type, chunk.subarray(start, end));
-    switch (type) {
-      case BackendMessageType.parameterStatus: {
-        const { name, value } = backend.readParameterStatus(chunk, start, end);
-        this.#parameters = updateReportedParameters(this.#parameters, [[name, value]]);
-        // Do not forward a change caused by an internal RESET or SET. Those statements switch the connection from one
-        // client's settings to another's, and no client must see the intermediate values.
-        if (this.#pendingResponses.head?.isInternal !== true)
-          this.#owner.onAsyncMessage?.(this, type, chunk, start, end);
-        return;
-      }
-      case BackendMessageType.noticeResponse:
-        if (isCrashNotice(chunk.subarray(start, end))) {
-          this.closeReason.recordCrashNotice();
-          recordBackendCrashNotice(this.address);
-        }
-        if (shouldForwardNotice(chunk.subarray(start, end), this.#pendingResponses.head, this.#lastResponse))
-          this.#owner.onAsyncMessage?.(this, type, chunk, start, end);
-        else this.#pendingResponses.head?.onMessage?.(type, chunk, start, end);
-        return;
-      case BackendMessageType.notificationResponse:
-        this.#owner.onAsyncMessage?.(this, type, chunk, start, end);
-        return;
-      case BackendMessageType.errorResponse:
-        this.closeReason.recordErrorResponse(chunk.subarray(start, end));
-        // If no response is pending, the error is the server's explanation of why it is about to close the connection.
-        if (this.#pendingResponses.head === undefined) {
-          this.#owner.onAsyncMessage?.(this, type, chunk, start, end);
-          return;
-        }
-        break;
-      case BackendMessageType.readyForQuery:
-        if (this.#pendingResponses.head?.isBackground) break;
-        this.#status = backend.readReadyForQuery(chunk, start);
-        if (this.#status === 'I') this.#parametersWhenIdle = this.#parameters;
-        break;
-    }
-    const head = this.#pendingResponses.head;
+    const pending = this.#pendingResponses;
+    const range = this.#range;
+    const { head } = pending;
+    const joinsRange = JOINABLE_TYPES[type] === true && !head?.isInternal && head?.rewrite === undefined;
+    if (range.chunk !== null && !(joinsRange && range.chunk === chunk && range.end === start)) this.#deliverRange();
+    if (type === BackendMessageType.errorResponse) this.closeReason.recordErrorResponse(chunk.subarray(start, end));
+    // If no response is pending, an error is the server's explanation of why it is about to close the connection.
+    if (ASYNC_TYPES[type] || (head === undefined && type === BackendMessageType.errorResponse))
+      return this.#onAsyncMessage(type, chunk, start, end);
+    if (type === BackendMessageType.readyForQuery && !head?.isBackground) this.#onReady(chunk, start);
     this.#lastResponse = head;
-    const progress = this.#pendingResponses.consume(type);
-    if (progress === 'ready' && !head?.isInternal && this.#owner.isSession) this.#isAwaitingFirstResponse = false;
-    if (head?.isInternal) this.#onInternalResponse(head, progress, type, chunk, start, end);
-    else if (head?.rewrite === undefined) this.#owner.onResponse(this, progress, type, chunk, start, end);
+    pending.consume(type);
+    if (joinsRange) {
+      if (range.chunk === null) range.start = start;
+      range.type = type;
+      range.chunk = chunk;
+      range.end = end;
+      if (type === BackendMessageType.bindComplete) this.bindCompleteCount += 1;
+    } else if (head?.isInternal) this.#onInternalResponse(head, type, chunk, start, end);
+    else if (head?.rewrite === undefined) this.#owner.onResponse(this, type, chunk, start, end);
     else {
       const frame = head.rewrite(chunk.subarray(start, end));
-      if (frame !== null) this.#owner.onResponse(this, progress, frame[0]!, frame, 0, frame.length);
+      if (frame !== null) this.#owner.onResponse(this, frame[0]!, frame, 0, frame.length);
     }
-    this.#sendSyntheticResponses();
+    if (pending.isHeadSynthetic) this.#completeSyntheticParse();
+  }
+
+  #deliverRange(): void {
+    const { type, chunk, start, end } = this.#range;
+    this.#range.chunk = null;
+    if (chunk !== null) this.#owner.onResponse(this, type, chunk, start, end);
+  }
+
+  #onReady(chunk: Buffer, start: number): void {
+    this.status = backend.readReadyForQuery(chunk, start);
+    if (this.status === 'I') this.#parametersWhenIdle = this.parameters;
+    if (this.#pendingResponses.head?.isInternal) return;
+    this.bindCompleteCount = 0;
+    if (this.#owner.isSession) this.isAwaitingFirstResponse = false;
+  }
+
+  #onAsyncMessage(type: number, chunk: Buffer, start: number, end: number): void {
+    const { head } = this.#pendingResponses;
+    if (type === BackendMessageType.parameterStatus) {
+      const { name, value } = backend.readParameterStatus(chunk, start, end);
+      this.parameters = updateReportedParameters(this.parameters, [[name, value]]);
+      // Do not forward a change caused by an internal RESET or SET. Those statements switch the connection from one
+      // client's settings to another's, and no client must see the intermediate values.
+      if (head?.isInternal) return;
+    } else if (type === BackendMessageType.noticeResponse) {
+      const notice = chunk.subarray(start, end);
+      if (isCrashNotice(notice)) {
+        this.closeReason.recordCrashNotice();
+        recordBackendCrashNotice(this.address);
+      }
+      if (!shouldForwardNotice(notice, head, this.#lastResponse)) return head?.onMessage?.(type, chunk, start, end);
+    }
+    this.#owner.onAsyncMessage?.(this, type, chunk, start, end);
   }
 
   onFramePart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void {
     // A large row arrives in several parts. It is one message, so the pending responses advance only on the last part.
     const head = this.#pendingResponses.head;
     if (head === undefined) throw new ProtocolError('a row that nothing was sent for');
-    if (head.isInternal && head.rows) return this.#assembleInternalRow(type, chunk.subarray(start, end), last);
-    this.#isMidRow = !last && !head.isInternal;
+    this.#deliverRange();
+    this.isMidRow = !last && !head.isInternal;
     if (last) this.#pendingResponses.consume(type);
     if (head.isInternal) head.onMessage?.(type, chunk, start, end);
-    else this.#owner.onResponse(this, 'partial', type, chunk, start, end);
-  }
-
-  #assembleInternalRow(type: number, part: Buffer, last: boolean): void {
-    this.#internalRowParts.push(part);
-    this.#internalRowBytes += part.length;
-    if (this.#internalRowBytes > MAX_INTERNAL_ROW_BYTES)
-      throw new RangeError(`an internal query returned a row of more than ${MAX_INTERNAL_ROW_BYTES} bytes`);
-    if (!last) return;
-    const frame = Buffer.concat(this.#internalRowParts.splice(0));
-    this.#internalRowBytes = 0;
-    this.onFrame(type, frame, 0, frame.length);
+    else this.#owner.onResponse(this, type, chunk, start, end);
   }
 
   /**
    * Handles the response to an internal message. An error goes to the message's `onError` handler if there is one.
    * Otherwise the error goes to the client, because the server will skip the client's statement as a result.
    */
-  #onInternalResponse(
-    head: ResponseHandler,
-    progress: ResponseProgress,
-    type: number,
-    chunk: Buffer,
-    start: number,
-    end: number,
-  ): void {
+  #onInternalResponse(head: ResponseHandler, type: number, chunk: Buffer, start: number, end: number): void {
     if (type === BackendMessageType.dataRow && head.rows) {
       if (head.rows.length === MAX_INTERNAL_ROWS)
         throw new RangeError(`an internal query returned more than ${MAX_INTERNAL_ROWS} rows`);
       head.rows.push(backend.readDataRow(chunk, start, end));
-    } else if (progress === 'failed') {
+    } else if (type === BackendMessageType.errorResponse) {
       if (head.onError !== undefined) head.onError(readErrorFields(chunk, start, end));
       else if (head.onRefused && this.closeReason.fatalError === null)
         head.onRefused(readErrorFields(chunk, start, end));
       else if (head.translateError && this.closeReason.fatalError === null)
         for (const frame of head.translateError(chunk.subarray(start, end)))
-          this.#owner.onResponse(this, frame[0] === type ? progress : 'partial', frame[0]!, frame, 0, frame.length);
-      else this.#owner.onResponse(this, progress, type, chunk, start, end);
+          this.#owner.onResponse(this, frame[0]!, frame, 0, frame.length);
+      else this.#owner.onResponse(this, type, chunk, start, end);
     } else head.onMessage?.(type, chunk, start, end);
   }
 
-  #onLoginFrame(type: number, frame: Buffer): void {
-    const login = this.#login;
-    if (login === null) return;
-    const step = login.exchange.handleMessage(type, frame);
-    switch (step.kind) {
-      case 'send':
-        this.socket.write(step.bytes);
-        return;
-      case 'ready':
-        this.#login = null;
-        login.done(null);
-        return;
-      case 'wait':
-        return;
-    }
-  }
-
   #onData(chunk: Buffer): void {
-    if (this.#abandonNow !== null) return this.#abandonNow();
-    const held = this.#heldInput;
-    if (held !== null) {
-      held.chunks.push(chunk);
-      held.lastAtMs = performance.now();
-      if ((held.bytes += chunk.length) > MAX_HELD_BYTES) this.socket.pause();
+    const input = this.#input;
+    if (input.kind === 'abandoned') return input.onOutput?.();
+    if (input.kind === 'held') {
+      input.chunks.push(chunk);
+      input.lastAtMs = performance.now();
+      if ((input.bytes += chunk.length) > MAX_HELD_BYTES) this.socket.pause();
       return;
     }
     const owner = this.#owner;
     try {
       this.#scanner.push(chunk);
+      this.#deliverRange();
     } catch (error) {
       this.destroy(error as Error);
       return;
@@ -881,16 +649,16 @@ export class BackendConnection implements FrameHandler {
 
   #onClosed(error = new Error('the server closed the connection')): void {
     // The owner may react to the held output with another request, and hold the rest again.
-    while (this.#heldInput !== null) this.#heldInput.release();
+    while (this.#input.kind === 'held') this.#input.release();
     const fatalError = this.closeReason.fatalError;
-    if (this.#isPingingAfterClose) return;
+    if (this.#input.kind === 'pinging') return;
     if (this.isLost || fatalError === null || this.#owner.isSession !== true) return this.#markLost(error, true);
     const terminationScope = classifyFatalError(fatalError);
     const ended = new SessionEnded(fatalError, performance.now());
     if (terminationScope === 'session') return this.#markLost(ended);
     if (terminationScope === 'server') return this.#markLost(error, true);
-    this.#isPingingAfterClose = true;
-    void isServerStillRunning(this.#options, this.#serverRunId?.startedAtMs ?? null, () => this.#readStartTime()).then(
+    this.#input = { kind: 'pinging' };
+    void isServerStillRunning(this.#options, this.serverRunId?.startedAtMs ?? null, () => this.#readStartTime()).then(
       isRunning => (isRunning ? this.#markLost(ended) : this.#markLost(error, true)),
     );
   }
@@ -907,16 +675,30 @@ export class BackendConnection implements FrameHandler {
 
   #markLost(reason: Error, isUnexpected = false): void {
     if (this.isLost) return;
+    this.isLost = true;
+    this.#range.chunk = null;
     this.closeReason.recordClose(reason);
     const isOneOfSeveral = this.closeReason.closedWithoutMessage && recordSilentClose(this.address);
-    // A failed login proves no crash, because connections are also refused after a clean shutdown.
-    if ((isOneOfSeveral && this.#login === null) || this.closeReason.reportedPostmasterDeath)
-      reportServerCrash(this.address);
-    const login = this.#login;
-    this.#login = null;
-    login?.done(reason);
+    if (isOneOfSeveral || this.closeReason.reportedPostmasterDeath) reportServerCrash(this.address);
     this.#pendingResponses.failAll();
     this.#owner.onLost?.(this, reason);
-    this.#pool?.onConnectionClosed(this, isUnexpected);
+    this.pool?.onConnectionClosed(this, isUnexpected);
   }
+}
+
+/** Only the connection's own methods change it. */
+export type BackendConnection = Readonly<Connection>;
+export const BackendConnection: typeof Connection = Connection;
+
+/** As the first statement of a multi-statement query, this applies to the query's implicit transaction. */
+export const READ_COMMITTED_SQL = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED';
+
+/**
+ * Switches an internal query to READ COMMITTED if it takes a snapshot, and the session's defaults might make it
+ * SERIALIZABLE READ ONLY DEFERRABLE. It would then block until other serializable transactions have ended.
+ */
+export function avoidSnapshotWait(sql: string, { status, pendingResponses, parameters }: BackendConnection): string {
+  const mayWait =
+    status === 'I' && pendingResponses.size === 0 && parameters.get('default_transaction_read_only') === 'on';
+  return mayWait && !/^(?:$|ROLLBACK|DISCARD ALL)/.test(sql) ? `${READ_COMMITTED_SQL}; ${sql}` : sql;
 }

@@ -1,8 +1,10 @@
-// Cheap ways to run the queries that the router needs frequently, such as those that read a server's WAL position.
+// Ways to run the router's own queries, besides `BackendConnection.query`.
 
-import { BackendMessageType, backend, frontend } from '@understudy/wire';
+import { BackendMessageType, backend, type ErrorFields, frontend } from '@understudy/wire';
 import type { BackendConnection } from './connection.ts';
+import { avoidSnapshotWait, READ_COMMITTED_SQL } from './connection.ts';
 import type { Rows } from './pending-responses.ts';
+import { INTERNAL, type ResponseHandler } from './pending-responses.ts';
 
 let lastQueryId = 0;
 
@@ -54,4 +56,62 @@ export async function callFunctions(connection: BackendConnection, calls: Buffer
       results.push(backend.readFunctionCallResponse(chunk, start, end)!);
   });
   return results;
+}
+
+/**
+ * Queues a query behind a request that leaves no transaction open, and does not flush. Resolves to null if the query
+ * fails or is skipped.
+ */
+export function queryInBackground(connection: BackendConnection, sql: string): Promise<Rows | null> {
+  const rows: Rows = [];
+  return new Promise(resolve =>
+    connection.exchange(frontend.encodeQuery(`${READ_COMMITTED_SQL}; ${sql}`), {
+      isInternal: true,
+      isBackground: true,
+      rows,
+      onError: () => undefined,
+      onDone: ok => resolve(ok ? rows : null),
+    }),
+  );
+}
+
+/** Returns a function that encodes each of a few fixed SQL texts only once. */
+function encodeOnce(encode: (sql: string) => Buffer): (sql: string) => Buffer {
+  const encoded = new Map<string, Buffer>();
+  return sql => encoded.get(sql) ?? encoded.set(sql, encode(sql)).get(sql)!;
+}
+
+const encodeFixedQuery = encodeOnce(frontend.encodeQuery);
+const encodeFixedStatement = encodeOnce(sql => {
+  const closePortal = frontend.encodeClose({ kind: 'portal', name: '' });
+  return Buffer.concat([
+    frontend.encodeParse('', sql),
+    frontend.encodeBind('', ''),
+    frontend.encodeExecute(),
+    closePortal,
+  ]);
+});
+
+/**
+ * Queues an internal query that runs in a transaction of its own, and is written with the next flush. The following
+ * messages rely on it, so the connection is destroyed if it fails. `sql` must be one of a few fixed texts.
+ */
+export function prependQuery(connection: BackendConnection, sql: string): void {
+  const onError = ({ severity, message }: ErrorFields): void => {
+    if (severity === 'ERROR') connection.destroy(new Error(`${sql} has failed: ${message}`));
+  };
+  connection.exchange(encodeFixedQuery(avoidSnapshotWait(sql, connection)), { isInternal: true, onError });
+}
+
+/**
+ * Queues an internal statement ahead of the next messages, with no Sync in between. If the statement fails, the
+ * server skips those messages, and the owner receives the statement's error as their response. `sql` must be one of a
+ * few fixed texts.
+ */
+export function prependStatement(
+  connection: BackendConnection,
+  sql: string,
+  handler: ResponseHandler = INTERNAL,
+): void {
+  connection.exchange(encodeFixedStatement(sql), handler);
 }

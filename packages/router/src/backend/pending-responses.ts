@@ -2,7 +2,6 @@
 // messages with the client's, so it must track which message each response belongs to.
 
 import { BackendMessageType, type ErrorFields, FrontendMessageType, ProtocolError } from '@understudy/wire';
-import { Deque } from './deque.ts';
 
 /**
  * The kind of message that a response belongs to.
@@ -93,7 +92,9 @@ export const INTERNAL: ResponseHandler = { isInternal: true };
 interface PendingResponse {
   readonly kind: ResponseKind;
   readonly handler: ResponseHandler;
-  readonly onDone: ResponseHandler['onDone'];
+  /** False if more messages with the same handler follow. */
+  readonly isLast: boolean;
+  next: PendingResponse | null;
 }
 
 /** The effect of one backend message on the queue of pending responses. */
@@ -110,6 +111,23 @@ export type ResponseProgress =
   /** The message is a ReadyForQuery. It completes a Sync, a simple Query or a function call. */
   | 'ready';
 
+/** For each type of backend message: the responses that it may belong to, and its effect on each. */
+const PROGRESS_BY_TYPE: ReadonlyMap<string, ResponseProgress>[] = [];
+for (const [types, progress] of [
+  [['dataRow', 'copyData', 'copyDone', 'copyOutResponse', 'copyInResponse'], { execute: 'partial', query: 'partial' }],
+  [['parseComplete'], { parse: 'completed', synthetic: 'completed' }],
+  [['bindComplete'], { bind: 'completed' }],
+  [['closeComplete'], { close: 'completed' }],
+  [['parameterDescription'], { describe: 'partial' }],
+  [['rowDescription'], { describe: 'completed', query: 'partial' }],
+  [['noData'], { describe: 'completed' }],
+  [['portalSuspended'], { execute: 'completed' }],
+  [['commandComplete', 'emptyQueryResponse'], { execute: 'completed', query: 'partial' }],
+  [['functionCallResponse'], { function: 'partial' }],
+  [['readyForQuery'], { sync: 'ready', query: 'ready', function: 'ready' }],
+] as const)
+  for (const type of types) PROGRESS_BY_TYPE[BackendMessageType[type]] = new Map(Object.entries(progress));
+
 /**
  * The queue of responses that one backend still has to send. An unexpected message throws ProtocolError. The connection
  * must not be used after that, because rows could be delivered to the wrong request.
@@ -117,9 +135,16 @@ export type ResponseProgress =
  * Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-EXT-QUERY
  */
 export class PendingResponses {
-  readonly #queue = new Deque<PendingResponse>();
+  /** The number of pending responses, without those in the background. */
+  size = 0;
+  /** The handler of the next response. */
+  head: ResponseHandler | undefined = undefined;
+  /** True if the next response is one that the router generates. */
+  isHeadSynthetic = false;
+  #first: PendingResponse | null = null;
+  #last: PendingResponse | null = null;
   /** True from CopyInResponse until the router sends a message that ends the COPY. */
-  #isCopyingIn = false;
+  isCopyingIn = false;
   /** True if the running simple Query or function call has failed and its ReadyForQuery is outstanding. */
   #hasQueryFailed = false;
   /** Number of completed statements of the running simple Query. */
@@ -130,175 +155,103 @@ export class PendingResponses {
    */
   #isSkippingUntilSync = false;
 
-  #backgroundCount = 0;
-
-  /** The number of pending responses, without those in the background. */
-  get size(): number {
-    return this.#queue.size - this.#backgroundCount;
-  }
-
-  get head(): ResponseHandler | undefined {
-    return this.#queue.peek()?.handler;
-  }
-
-  /**
-   * True from CopyInResponse until the end of the data is sent. During that time the server accepts only COPY messages,
-   * and ignores Sync.
-   */
-  get isCopyingIn(): boolean {
-    return this.#isCopyingIn;
-  }
-
   /** Records a sent message. `isLast` is false if more messages with the same handler follow. */
   expect(kind: ResponseKind, handler: ResponseHandler = FOR_CLIENT, isLast = true): void {
-    const response = { kind, handler, onDone: isLast ? handler.onDone : undefined };
-    if (kind === 'copy-end') return this.#endCopy(response);
-    if (this.#isCopyingIn && response.kind !== 'synthetic') {
-      // The server treats any other message as an error that ends the COPY.
-      this.#isCopyingIn = false;
-      return response.onDone?.(false);
+    const response = { kind, handler, isLast, next: null };
+    if (this.isCopyingIn && kind !== 'synthetic') {
+      // The server treats any other message than the end of the data as an error that ends the COPY.
+      this.isCopyingIn = false;
+      return kind === 'copy-end' || !isLast ? undefined : handler.onDone?.(false);
     }
-    if (response.kind === 'sync') this.#isSkippingUntilSync = false;
-    if (this.#isSkippingUntilSync) return notifySkipped(response);
-    this.#queue.push(response);
-    if (handler.isBackground) this.#backgroundCount += 1;
-  }
-
-  /** If the first pending response is synthetic, removes it and returns true. Otherwise returns false. */
-  takeSynthetic(): boolean {
-    if (this.#queue.peek()?.kind !== 'synthetic') return false;
-    this.#shift();
-    return true;
-  }
-
-  /** Records that CopyDone or CopyFail was sent. */
-  #endCopy(marker: PendingResponse): void {
     // Outside a COPY the server ignores CopyDone and CopyFail. But a pending statement may still turn out to be a COPY,
-    // so mark the place in the queue where the COPY data would end.
-    if (!this.#isCopyingIn && this.#queue.size > 0) this.#queue.push(marker);
-    this.#isCopyingIn = false;
+    // so the queue marks the place where the COPY data would end.
+    if (kind === 'copy-end' && this.#first === null) return;
+    if (kind === 'sync') this.#isSkippingUntilSync = false;
+    if (this.#isSkippingUntilSync) return notifySkipped(response);
+    if (!handler.isBackground && kind !== 'copy-end') this.size += 1;
+    if (this.#last === null) this.#setFirst(response);
+    else this.#last.next = response;
+    this.#last = response;
   }
 
   /** Advances the queue by one backend message. Throws ProtocolError if the message is unexpected. */
   consume(type: number): ResponseProgress {
-    const head = this.#queue.peek();
-    if (head === undefined) throw new ProtocolError(`message ${String.fromCharCode(type)} that nothing was sent for`);
-    switch (type) {
-      case BackendMessageType.dataRow:
-      case BackendMessageType.copyData:
-      case BackendMessageType.copyDone:
-      case BackendMessageType.copyOutResponse:
-        return checkPartialResponse(head, type, 'execute', 'query');
-      case BackendMessageType.copyInResponse:
-        checkPartialResponse(head, type, 'execute', 'query');
-        this.#beginCopy();
-        return 'partial';
-      case BackendMessageType.parseComplete:
-        return this.#completeHead(head, type, 'parse');
-      case BackendMessageType.bindComplete:
-        return this.#completeHead(head, type, 'bind');
-      case BackendMessageType.closeComplete:
-        return this.#completeHead(head, type, 'close');
-      case BackendMessageType.parameterDescription:
-        return checkPartialResponse(head, type, 'describe');
-      case BackendMessageType.rowDescription:
-        return head.kind === 'query' ? 'partial' : this.#completeHead(head, type, 'describe');
-      case BackendMessageType.noData:
-        return this.#completeHead(head, type, 'describe');
-      case BackendMessageType.portalSuspended:
-        return this.#completeHead(head, type, 'execute');
-      case BackendMessageType.commandComplete:
-      case BackendMessageType.emptyQueryResponse:
-        if (head.kind !== 'query') return this.#completeHead(head, type, 'execute');
-        this.#completedStatements += 1;
-        return 'partial';
-      case BackendMessageType.functionCallResponse:
-        return checkPartialResponse(head, type, 'function');
-      case BackendMessageType.errorResponse:
-        return this.#failHead(head);
-      case BackendMessageType.readyForQuery:
-        if (head.kind !== 'sync' && head.kind !== 'query' && head.kind !== 'function')
-          throw unexpectedMessage(type, head);
-        this.#shift();
-        head.onDone?.(!this.#hasQueryFailed, this.#completedStatements);
-        this.#hasQueryFailed = false;
-        this.#completedStatements = 0;
-        this.#isCopyingIn = false;
-        return 'ready';
-      default:
-        throw unexpectedMessage(type, head);
-    }
+    const first = this.#first;
+    if (first === null) throw new ProtocolError(`message ${String.fromCharCode(type)} that nothing was sent for`);
+    if (type === BackendMessageType.errorResponse) return this.#failHead(first);
+    const progress = PROGRESS_BY_TYPE[type]?.get(first.kind);
+    if (progress === undefined)
+      throw new ProtocolError(`message ${String.fromCharCode(type)} where the answer to ${first.kind} was due`);
+    if (progress !== 'partial') {
+      this.#shift(first);
+      if (first.isLast) first.handler.onDone?.(!this.#hasQueryFailed, this.#completedStatements);
+      this.#hasQueryFailed = false;
+      this.#completedStatements = 0;
+      if (progress === 'ready') this.isCopyingIn = false;
+    } else if (type === BackendMessageType.copyInResponse) this.#beginCopy(first);
+    else if (type === BackendMessageType.commandComplete || type === BackendMessageType.emptyQueryResponse)
+      this.#completedStatements += 1;
+    return progress;
   }
 
   /** Fails all pending responses after the connection was lost. */
   failAll(): void {
-    this.#backgroundCount = 0;
-    for (const response of this.#queue.clear()) notifySkipped(response);
-    this.#isCopyingIn = false;
+    const first = this.#first;
+    this.#setFirst(null);
+    this.size = 0;
+    this.isCopyingIn = false;
+    for (let response = first; response !== null; response = response.next) notifySkipped(response);
   }
 
   /** Handles CopyInResponse. Only a replay sends anything behind a COPY before this, and it sends the data first. */
-  #beginCopy(): void {
-    const [head, copyEnd, ...rest] = this.#queue;
-    this.#isCopyingIn = copyEnd === undefined;
-    if (!this.#isCopyingIn && copyEnd?.kind !== 'copy-end')
-      throw new ProtocolError('a COPY that the router did not expect');
-    this.#queue.clear();
-    this.#queue.unshiftAll([head!, ...rest]);
+  #beginCopy(copy: PendingResponse): void {
+    const end = copy.next;
+    this.isCopyingIn = end === null;
+    if (end === null) return;
+    if (end.kind !== 'copy-end') throw new ProtocolError('a COPY that the router did not expect');
+    copy.next = end.next;
+    if (this.#last === end) this.#last = copy;
   }
 
-  #shift(): void {
-    if (this.#queue.peek()?.handler.isBackground) this.#backgroundCount -= 1;
-    do this.#queue.shift();
-    while (this.#queue.peek()?.kind === 'copy-end');
+  #shift({ handler, next }: PendingResponse): void {
+    if (!handler.isBackground) this.size -= 1;
+    while (next?.kind === 'copy-end') next = next.next;
+    this.#setFirst(next);
   }
 
-  #completeHead(head: PendingResponse, type: number, kind: ResponseKind): ResponseProgress {
-    if (head.kind !== kind) throw unexpectedMessage(type, head);
-    this.#shift();
-    head.onDone?.(true);
-    return 'completed';
+  #setFirst(response: PendingResponse | null): void {
+    this.#first = response;
+    this.head = response?.handler;
+    this.isHeadSynthetic = response?.kind === 'synthetic';
+    if (response === null) this.#last = null;
   }
 
   #failHead(head: PendingResponse): ResponseProgress {
-    this.#isCopyingIn = false;
+    this.isCopyingIn = false;
     if (head.kind === 'query' || head.kind === 'function') {
       this.#hasQueryFailed = true;
       return 'failed';
     }
     let skipsClientQuery = false;
-    for (
-      let response = this.#queue.peek();
-      response !== undefined && response.kind !== 'sync';
-      response = this.#queue.peek()
-    ) {
-      this.#shift();
+    for (let response = this.#first; response !== null && response.kind !== 'sync'; response = this.#first) {
+      this.#shift(response);
       skipsClientQuery ||= response.kind === 'query' && !response.handler.isInternal;
-      if (response === head) response.onDone?.(false);
-      else notifySkipped(response);
+      if (response !== head) notifySkipped(response);
+      else if (head.isLast) head.handler.onDone?.(false);
     }
     // The skipped Query gets no ReadyForQuery of its own, so it takes that of the router's Sync.
-    const sync = this.#queue.peek();
+    const sync = this.#first;
     if (skipsClientQuery && sync?.handler.isBackground) {
-      this.#shift();
       notifySkipped(sync);
-      this.#queue.unshiftAll([{ kind: 'sync', handler: FOR_CLIENT, onDone: undefined }]);
+      this.#setFirst(Object.assign(sync, { handler: FOR_CLIENT }));
+      this.size += 1;
     }
-    this.#isSkippingUntilSync = this.#queue.peek() === undefined;
+    this.#isSkippingUntilSync = this.#first === null;
     return 'failed';
   }
 }
 
 function notifySkipped(response: PendingResponse): void {
   response.handler.onSkipped?.();
-  response.onDone?.(false);
-}
-
-function checkPartialResponse(head: PendingResponse, type: number, ...kinds: ResponseKind[]): ResponseProgress {
-  if (!kinds.includes(head.kind)) throw unexpectedMessage(type, head);
-  return 'partial';
-}
-
-function unexpectedMessage(type: number, head: PendingResponse): ProtocolError {
-  return new ProtocolError(`message ${String.fromCharCode(type)} where the answer to ${head.kind} was due`);
+  if (response.isLast) response.handler.onDone?.(false);
 }

@@ -12,6 +12,7 @@ import {
   FrontendMessageType,
   frontend,
 } from '@understudy/wire';
+import { EMPTY_LIST } from './deque.ts';
 import { isStatementLogMessage } from './notices.ts';
 import { type BackendPreparedStatement, type CachedQueryText, STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 import type { StatementDescription } from './statement-description.ts';
@@ -42,47 +43,46 @@ export interface ClientPreparedStatement {
   readonly deallocates: ClientPreparedStatement | null;
   /** The outcome of the client's Parse. `refused` means that the Parse failed or was skipped. */
   readonly state: 'pending' | 'accepted' | 'refused';
-  /** True if the Parse was not sent, because a backend had parsed the same text very recently. */
+  /** True if the statement relies on an earlier Parse of its text; see requests/key-lookups.ts. */
   readonly parsedFromCache: boolean;
   /** The client_encoding of the text. */
   readonly encoding?: string | undefined;
   /** The answer to the client's own Parse. That of `backendStatement` may name the tables of another client. */
-  readonly description?: StatementDescription;
+  readonly description?: StatementDescription | undefined;
   /** The number of Binds that were sent for the statement, to any backend. */
   readonly runCount?: number;
 }
 
 type WritableStatement = { -readonly [Field in keyof ClientPreparedStatement]: ClientPreparedStatement[Field] };
-const edit = (statement: ClientPreparedStatement): WritableStatement => statement;
 
 /** Records that the client's Parse is being answered, by a backend or from the cache. */
 export function beginParse(
-  statement: ClientPreparedStatement,
+  statement: WritableStatement,
   encoding: string | undefined,
   source: 'backend' | 'cache',
 ): void {
-  edit(statement).encoding ??= encoding;
-  edit(statement).parsedFromCache = source === 'cache';
-  edit(statement).state = source === 'cache' ? 'accepted' : 'pending';
+  statement.encoding ??= encoding;
+  statement.parsedFromCache = source === 'cache';
+  statement.state = source === 'cache' ? 'accepted' : 'pending';
 }
 
 /** `description` is the backend's answer to this client's own Parse. */
-export function acceptParse(statement: ClientPreparedStatement, description?: StatementDescription): void {
-  edit(statement).state = 'accepted';
-  if (description !== undefined) edit(statement).description = description;
+export function acceptParse(statement: WritableStatement, description?: StatementDescription): void {
+  statement.state = 'accepted';
+  if (description !== undefined) statement.description = description;
 }
 
 /** Records that the client's Parse has failed or was skipped. */
-export function refuseParse(statement: ClientPreparedStatement): void {
-  edit(statement).state = 'refused';
+export function refuseParse(statement: WritableStatement): void {
+  statement.state = 'refused';
 }
 
 /** Makes `target` the form in which backends prepare the statement, and returns it. */
 export function linkStatement<Target extends BackendPreparedStatement | null>(
-  statement: ClientPreparedStatement,
+  statement: WritableStatement,
   target: Target,
 ): Target {
-  edit(statement).backendStatement = target;
+  statement.backendStatement = target;
   return target;
 }
 
@@ -145,11 +145,6 @@ export class BackendStatementCache {
    * search path or the role.
    */
   #mayResolveNamesDifferently = false;
-  /**
-   * True after an Execute with a row limit. A suspended portal's changes to rows become visible only when the backend
-   * handles the next Parse (exec_parse_message in postgres.c), so the router must not answer that Parse itself.
-   */
-  #mustSendNextParse = false;
   /** True if the router has answered a statement that would have replaced the backend's unnamed portal. */
   #mustCloseUnnamedPortal = false;
   /** True if the session has temporary objects, which can shadow other objects. */
@@ -163,12 +158,7 @@ export class BackendStatementCache {
    * settings, so that the result can be shared.
    */
   get canShareStatements(): boolean {
-    return (
-      !this.#hasUnknownSettings &&
-      !this.#mayResolveNamesDifferently &&
-      !this.#hasTempObjects &&
-      !this.#mustSendNextParse
-    );
+    return !this.#hasUnknownSettings && !this.#mayResolveNamesDifferently && !this.#hasTempObjects;
   }
 
   get hasUnknownSettings(): boolean {
@@ -239,8 +229,8 @@ export class BackendStatementCache {
   }
 
   /** Records a Bind of the client's statement, which has this name on the backend. */
-  recordRun(statement: ClientPreparedStatement, name: string): void {
-    edit(statement).runCount = (statement.runCount ?? 0) + 1;
+  recordRun(statement: WritableStatement, name: string): void {
+    statement.runCount = (statement.runCount ?? 0) + 1;
     const entry = name === '' ? undefined : this.#entries.get(statement.backendStatement!.id);
     if (entry !== undefined) entry.runCount += 1;
   }
@@ -271,11 +261,11 @@ export class BackendStatementCache {
    * outcome. If the Parse failed or was skipped, the record is dropped, because the backend may still hold another
    * client's unnamed statement.
    */
-  setUnnamed(statement: ClientPreparedStatement): (ok: boolean) => void {
+  setUnnamed(statement: ClientPreparedStatement): (outcome: PrepareOutcome) => void {
     const unnamed = { statement, syncGroup: this.#syncGroup };
     this.#nextUnnamed = unnamed;
-    return ok => {
-      if (ok) unnamed.syncGroup = CONFIRMED;
+    return outcome => {
+      if (outcome === 'prepared') unnamed.syncGroup = CONFIRMED;
       else if (this.#unnamed === unnamed) this.#unnamed = null;
     };
   }
@@ -305,20 +295,17 @@ export class BackendStatementCache {
   }
 
   /** Records the effect of the message at `start`, which is being sent to the backend. */
-  onMessageSent(chunk: Buffer, start: number, end: number, isInternal = false): void {
+  onMessageSent(chunk: Buffer, start: number): void {
     const body = start + FRAME_HEADER_BYTES;
     switch (chunk[start]) {
       case FrontendMessageType.parse:
-        if (!isInternal) this.#mustSendNextParse = false;
         if (chunk[body] === 0) this.#unnamed = this.#nextUnnamed;
         this.#nextUnnamed = null;
         return;
       case FrontendMessageType.close:
         if (chunk[body] === CLOSE_STATEMENT && chunk[body + 1] === 0) this.dropUnnamed();
         return;
-      case FrontendMessageType.execute:
-        if (!isInternal) this.#mustSendNextParse = chunk.readInt32BE(end - 4) > 0;
-        return;
+
       case FrontendMessageType.query:
         this.dropUnnamed();
         this.#syncGroup += 1;
@@ -335,7 +322,7 @@ export class BackendStatementCache {
    */
   takeStatementsToClose(limit: number): readonly BackendPreparedStatement[] {
     if (this.#entries.size > limit) this.#evictLeastRecentlyUsed(this.#entries.size - Math.ceil(limit * 0.9));
-    if (this.#statementsToClose.length === 0) return NO_STATEMENTS;
+    if (this.#statementsToClose.length === 0) return EMPTY_LIST;
     const closable = this.#statementsToClose;
     this.#statementsToClose = [];
     return closable;
@@ -351,8 +338,6 @@ export class BackendStatementCache {
     }
   }
 }
-
-const NO_STATEMENTS: readonly BackendPreparedStatement[] = [];
 
 /** The name of a statement without text, which stands in for a client's statement; see requests/empty-statement.ts. */
 export const EMPTY_STATEMENT_NAME: string = `${STATEMENT_NAME_PREFIX}0`;

@@ -3,7 +3,12 @@
 
 import type { SqlClassifier, StatementCacheEntry } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
-import { isSameStatementDescription, type StatementDescription } from './statement-description.ts';
+import {
+  isSameStatementDescription,
+  listUserDefinedTypes,
+  type StatementDescription,
+  sameBytes,
+} from './statement-description.ts';
 
 /**
  * Prefix of the statement names that the router uses on backends. If a client refers to such a name, it gets the usual
@@ -86,6 +91,10 @@ export class BackendPreparedStatement {
 export interface CachedQueryText {
   /** The part of the Parse message after the name: the text, then the parameter types that the client specified. */
   readonly textAndParameterTypes: Buffer;
+  /** The Parse message that makes the text the unnamed statement. */
+  readonly unnamedParse: Buffer;
+  /** The OIDs of the user-defined types among the parameter types. */
+  readonly userDefinedTypes: readonly number[];
   /** Length of the text in `textAndParameterTypes`, including its terminating zero byte. */
   readonly textBytes: number;
   readonly hash: number;
@@ -116,6 +125,15 @@ export interface CachedQueryText {
    * connection).
    */
   readonly parseResults: Map<string, BackendPreparedStatement>;
+}
+
+type TextBytes = Pick<CachedQueryText, 'textAndParameterTypes' | 'textBytes' | 'unnamedParse' | 'userDefinedTypes'>;
+
+/** Returns the fields that follow from the part of a Parse message after the name. */
+export function copyText(bytes: Buffer, textBytes: number): TextBytes {
+  const unnamedParse = frontend.encodeParseWithName('', bytes);
+  const textAndParameterTypes = unnamedParse.subarray(-bytes.length);
+  return { textAndParameterTypes, textBytes, unnamedParse, userDefinedTypes: listUserDefinedTypes(bytes, textBytes) };
 }
 
 /** Counts of clients' Parse messages that were `sent` to a backend, or completed from the cache (`reused`). */
@@ -298,12 +316,10 @@ export class QueryTextCache {
     hash: number,
     classification: StatementCacheEntry = this.#classifier.classifyBytes(chunk, start, textEnd),
   ): CachedQueryText {
-    const textAndParameterTypes = Buffer.from(chunk.subarray(start, end));
     const { generation } = this.#classifier;
-    const hasTimeLiteral = TIME_LITERAL_PATTERN.test(textAndParameterTypes.toString('latin1', 0, textEnd - start));
+    const hasTimeLiteral = TIME_LITERAL_PATTERN.test(chunk.toString('latin1', start, textEnd));
     return {
-      textAndParameterTypes,
-      textBytes: textEnd + 1 - start,
+      ...copyText(chunk.subarray(start, end), textEnd + 1 - start),
       hash,
       classification,
       classifierGeneration: generation,
@@ -365,8 +381,4 @@ function fnv1a(bytes: Buffer, start: number, end: number): number {
   let hash = 0x811c9dc5;
   for (let i = start; i < end; i++) hash = Math.imul(hash ^ (bytes[i] as number), 0x01000193);
   return hash;
-}
-
-function sameBytes(a: Buffer, b: Buffer, start: number, end: number): boolean {
-  return a.length === end - start && b.compare(a, 0, a.length, start, end) === 0;
 }

@@ -33,45 +33,58 @@ export function listUserDefinedTypes(bytes: Buffer, start = 0): readonly number[
   return oids;
 }
 
-const NO_PARAMETERS: Buffer = Buffer.alloc(2);
 const BYTES_AFTER_COLUMN_NAME = 18;
 
 export const DESCRIBE_UNNAMED: Buffer = frontend.encodeDescribe({ kind: 'statement', name: '' });
 
-/**
- * Returns the ResponseHandler for a Describe that the router sends after a Parse. The first argument is the
- * ResponseHandler of that Parse. `onDescription` is called once, with null if the Describe failed or was skipped. It
- * receives `expected` itself if the response has the same bytes.
- */
-export function createDescribeHandler(
-  { onError, isInternal }: ResponseHandler,
-  onDescription: (description: StatementDescription | null) => void,
-  expected: StatementDescription | null = null,
-): ResponseHandler {
-  let parameterTypes = NO_PARAMETERS;
-  return {
-    isInternal: true,
-    onError,
-    followsClientMessage: !isInternal,
-    onDone: ok => {
-      if (!ok) onDescription(null);
-    },
-    onMessage: (type, chunk, start, end) => {
-      if (type === BackendMessageType.parameterDescription)
-        parameterTypes = copyUnlessEqual(expected?.parameterTypes, chunk, start + FRAME_HEADER_BYTES, end);
-      if (type !== BackendMessageType.rowDescription && type !== BackendMessageType.noData) return;
-      const response = copyUnlessEqual(expected?.response, chunk, start, end);
-      if (response === expected?.response && parameterTypes === expected.parameterTypes) return onDescription(expected);
-      const resultColumnsKey = type === BackendMessageType.noData ? '' : toResultColumnsKey(chunk, start, end);
-      onDescription({ parameterTypes, resultColumnsKey, response });
-    },
-  };
+/** Handles the response to a Describe that the router sends after a Parse. */
+export class DescribeHandler implements ResponseHandler {
+  readonly isInternal = true;
+  readonly onError: ResponseHandler['onError'];
+  readonly followsClientMessage: boolean;
+  readonly #onDescription: (description: StatementDescription | null) => void;
+  readonly #expected: StatementDescription | null;
+  #parameterTypes: Buffer | undefined;
+
+  /**
+   * @param onDescription Called once, with null if the Describe failed or was skipped. It receives `expected` itself if
+   *   the response has the same bytes.
+   */
+  constructor(
+    parseHandler: ResponseHandler,
+    onDescription: (description: StatementDescription | null) => void,
+    expected: StatementDescription | null = null,
+  ) {
+    this.onError = parseHandler.onError;
+    this.followsClientMessage = !parseHandler.isInternal;
+    this.#onDescription = onDescription;
+    this.#expected = expected;
+    this.#parameterTypes = expected?.parameterTypes;
+  }
+
+  onDone(ok: boolean): void {
+    if (!ok) this.#onDescription(null);
+  }
+
+  onMessage(type: number, chunk: Buffer, start: number, end: number): void {
+    const parameterTypes = this.#parameterTypes;
+    const body = start + FRAME_HEADER_BYTES;
+    if (type === BackendMessageType.parameterDescription && !sameBytes(parameterTypes, chunk, body, end))
+      this.#parameterTypes = Buffer.from(chunk.subarray(body, end));
+    if (type !== BackendMessageType.rowDescription && type !== BackendMessageType.noData) return;
+    if (parameterTypes === this.#expected?.parameterTypes && sameBytes(this.#expected?.response, chunk, start, end))
+      return this.#onDescription(this.#expected);
+    const resultColumnsKey = type === BackendMessageType.noData ? '' : toResultColumnsKey(chunk, start, end);
+    const response = Buffer.from(chunk.subarray(start, end));
+    this.#onDescription({ parameterTypes: parameterTypes!, resultColumnsKey, response });
+  }
 }
 
-function copyUnlessEqual(known: Buffer | undefined, chunk: Buffer, start: number, end: number): Buffer {
-  let at = start;
-  if (known?.length === end - start) while (at < end && chunk[at] === known[at - start]) at++;
-  return at === end ? known! : Buffer.from(chunk.subarray(start, end));
+/** For a short range, this is much faster than `Buffer.compare`. */
+export function sameBytes(known: Buffer | undefined, chunk: Buffer, start: number, end: number): boolean {
+  if (known?.length !== end - start) return false;
+  for (let at = start; at < end; at++) if (chunk[at] !== known[at - start]) return false;
+  return true;
 }
 
 /**

@@ -5,6 +5,7 @@
 import { canScanSqlBytes } from '@understudy/core/sql';
 import {
   BackendMessageType,
+  type ByteRange,
   backend,
   FRAME_HEADER_BYTES,
   readErrorFields,
@@ -20,6 +21,7 @@ import { type WritableSocket, WriteBuffer } from '../backend/write-buffer.ts';
 /** Matches a change of a custom setting whose name the router can decode only from UTF-8. */
 const SETS_NON_ASCII_NAME = /(?:\bset\s+(?:session\s+)?|set_config\s*\(\s*')(?=[^\s=']*\.)[^\s=']*[\x80-\xff]/i;
 const BACKSLASH = 92;
+const READY_FOR_QUERY_BYTES = backend.READY_FOR_QUERY.I.length;
 /**
  * Notifications are deferred until the client's transaction ends, but are sent early once their total size exceeds this
  * limit.
@@ -30,7 +32,6 @@ const MAX_DEFERRED_BYTES = 1024 * 1024;
 export interface ClientSocket extends WritableSocket {
   on(event: 'data', listener: (chunk: Buffer) => void): unknown;
   on(event: 'close' | 'drain' | 'error', listener: () => void): unknown;
-  isPaused(): boolean;
   pause(): unknown;
   resume(): unknown;
   end(): unknown;
@@ -66,13 +67,11 @@ export class ClientStream {
   }
 
   /** Adds the whole response to a read that ran in autocommit mode, with the client's status in its ReadyForQuery. */
-  addResponse(buffers: readonly Buffer[], status: TransactionStatus): void {
-    const ready = backend.READY_FOR_QUERY[status];
-    const last = buffers[buffers.length - 1]!;
-    for (let i = 0; i < buffers.length - 1; i++) this.add(buffers[i]!);
-    const readyAt = last.length - ready.length;
-    this.addRange(last, 0, readyAt);
-    if (last.at(-1) === ready.at(-1)) this.sendReadyForQuery(status, last, readyAt);
+  addResponse(ranges: readonly ByteRange[], status: TransactionStatus): void {
+    const last = ranges.at(-1)!;
+    const readyAt = last.end - READY_FOR_QUERY_BYTES;
+    for (const range of ranges) this.addRange(range.chunk, range.start, range === last ? readyAt : range.end);
+    if (last.chunk[last.end - 1] === status.charCodeAt(0)) this.sendReadyForQuery(status, last.chunk, readyAt);
     else this.sendReadyForQuery(status);
   }
 
@@ -90,15 +89,15 @@ export class ClientStream {
 
   /**
    * Discards the responses to the next `count` requests, and calls `onError` if one of them fails. ParameterStatus and
-   * FATAL errors still reach the client. Each message must be added whole.
+   * FATAL errors still reach the client. Those messages and ReadyForQuery must each be added alone.
    */
   discardResponses(count: number, onError: () => void): void {
     this.#discarding = { remaining: count + (this.#discarding?.remaining ?? 0), onError };
   }
 
   #mustDiscard(chunk: Buffer, start: number, end: number): boolean {
-    const discarding = this.#discarding;
-    if (discarding === null || chunk[start] === BackendMessageType.parameterStatus) return false;
+    const discarding = this.#discarding!;
+    if (chunk[start] === BackendMessageType.parameterStatus) return false;
     if (chunk[start] === BackendMessageType.errorResponse) {
       if (readErrorFields(chunk, start, end).severity === 'FATAL') return false;
       discarding.onError();
@@ -144,7 +143,7 @@ export class ClientStream {
   }
 
   addRange(chunk: Buffer, start: number, end: number): void {
-    if (this.#mustDiscard(chunk, start, end)) return;
+    if (this.#discarding !== null && this.#mustDiscard(chunk, start, end)) return;
     this.#out.addRange(chunk, start, end);
     const recording = this.#recording;
     if (recording === null) return;
@@ -215,7 +214,7 @@ export class ClientStream {
   sendReadyForQuery(status: TransactionStatus, chunk: Buffer = backend.READY_FOR_QUERY[status], start = 0): void {
     if (status === 'I') this.flushNotifications();
     this.#flushParameters();
-    this.addRange(chunk, start, start + backend.READY_FOR_QUERY.I.length);
+    this.addRange(chunk, start, start + READY_FOR_QUERY_BYTES);
   }
 
   #flushParameters(): void {

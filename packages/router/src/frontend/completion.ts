@@ -4,7 +4,7 @@
 import { performance } from 'node:perf_hooks';
 import { provesStall } from '@understudy/core/routing';
 import { recordStatementRunStats } from '../lanes/lane-manager.ts';
-import { isOnlySetOrShow, mayWrite } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { CountedResponse } from './read-counter.ts';
 import type { SessionComponents } from './session-components.ts';
 
@@ -39,14 +39,14 @@ export function completeRequest(
   const { request, reason, connection } = completion;
   const { member, role } = connection;
   if (role === 'replica') freshness.recordReplicaRead(member, state.consistencyState);
-  else if (!isOnlySetOrShow(request)) freshness.recordPrimaryRead(state.consistencyState);
+  else if (!describeRequest(request).isOnlySetOrShow) freshness.recordPrimaryRead(state.consistencyState);
   if (completion.isStandalone) state.applyStandaloneRead(request, completion.failed);
   if (execution === null) return void (stats.sharedReads += 1);
 
   const nowMs = performance.now();
   const runMs = nowMs - execution.sentAtMs;
-  const [text] = request.texts;
-  const isWrite = role === 'primary' && mayWrite(request);
+  const text = request.texts[0];
+  const isWrite = role === 'primary' && describeRequest(request).mayWrite;
   readCounter.count(completion);
   freshness.onReadFinished(member, runMs, nowMs);
   stats.recordResponseTime(member, runMs);

@@ -9,19 +9,21 @@ import {
   frontend,
   ProtocolError,
   readErrorFields,
+  readFrameSize,
   type TransactionStatus,
 } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
-import { Deque } from '../backend/deque.ts';
+import { type MessageRange } from '../backend/connection.ts';
+import { append, Deque } from '../backend/deque.ts';
 import { SessionEnded } from '../backend/errors.ts';
 import { isSentByRoutine } from '../backend/notices.ts';
-import { type ResponseProgress } from '../backend/pending-responses.ts';
 import {
   restoreClientStatementNamesInError,
   restoreClientStatementNamesInNotice,
 } from '../backend/prepared-statements.ts';
 import { commitNotReplicatedError } from '../errors.ts';
-import { type ClientRequest, mayCommitInternally, predictTransactionStatus } from '../requests/client-request.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import { RESULT_TYPE_CHANGED_FRAME } from '../requests/prepare.ts';
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
@@ -29,12 +31,11 @@ import {
   hasFailedInParseAnalysis,
   type InFlightRequest,
   isPreResultMessage,
-  mayHaveCommitted,
   wasConvertedToExtendedProtocol,
 } from '../state/in-flight-request.ts';
 import { MAX_DIGESTED_RESPONSE_BYTES, MAX_INSERT_RETURNING_BYTES } from '../state/open-transaction.ts';
 import type { StartupSettingResets } from '../state/resets.ts';
-import { addErrorToDigest } from '../state/response-digest.ts';
+import { addErrorToDigest, ResponseDigest } from '../state/response-digest.ts';
 import type { ClientStream } from './client-stream.ts';
 
 /**
@@ -56,15 +57,12 @@ const MAX_PAGED_READ_BYTES = 1024 * 1024;
 /** A notice may report the progress of a long statement, so it is not withheld for longer than this. */
 const MAX_NOTICE_DELAY_MS = 1_000;
 
-const isNotice = (message: Buffer): boolean => message[0] === BackendMessageType.noticeResponse;
+const isNotice = ({ type }: MessageRange): boolean => type === BackendMessageType.noticeResponse;
 
 /** Receives the events of a session's in-flight requests. */
 export interface InFlightObserver {
-  /**
-   * The primary has sent a CommandComplete that may reveal a commit. Called before that message is forwarded to the
-   * client.
-   */
-  onCommitSeen(): void;
+  /** A CommandComplete has arrived, and may reveal a commit. Called before it is forwarded to the client. */
+  onCommandComplete(entry: InFlightRequest): void;
   /**
    * A NOTIFY message has arrived, which implies that the notifying transaction has committed. Returns the name of the
    * `ClientStream` method that should deliver the notification.
@@ -115,49 +113,23 @@ export interface InFlightObserver {
 /** This file's view of an in-flight request. */
 type Entry = { -readonly [Field in keyof InFlightRequest]: InFlightRequest[Field] };
 
-/** Messages of the extended protocol that a client does not expect in response to a simple Query. */
-const EXTENDED_ONLY_MESSAGES: ReadonlySet<number> = new Set([
-  BackendMessageType.parseComplete,
-  BackendMessageType.bindComplete,
-  BackendMessageType.noData,
-]);
-
 /** A session's in-flight requests, in the order sent. At any time they are all on the same connection. */
-export class InFlightQueue implements BackendConnectionOwner {
+export class InFlightQueue extends Deque<InFlightRequest> implements BackendConnectionOwner {
   readonly isSession = true;
   /** Set before the session gets its first connection. */
   #observer!: InFlightObserver;
   readonly #client: ClientStream;
-  readonly #entries = new Deque<Entry>();
   /** Requests whose responses were discarded. They are retried together once no request is in flight. */
   #retrying: ClientRequest[] = [];
   #lastAttemptEndedAtMs = Number.NEGATIVE_INFINITY;
-  /** Returns true if the open transaction has written anything, not counting the requests now in flight. */
-  readonly #transactionHasWritten: () => boolean;
 
-  constructor(client: ClientStream, transactionHasWritten: () => boolean) {
+  constructor(client: ClientStream) {
+    super();
     this.#client = client;
-    this.#transactionHasWritten = transactionHasWritten;
   }
 
   setObserver(observer: InFlightObserver): void {
     this.#observer = observer;
-  }
-
-  get size(): number {
-    return this.#entries.size;
-  }
-
-  get head(): InFlightRequest | undefined {
-    return this.#entries.peek();
-  }
-
-  get last(): InFlightRequest | undefined {
-    return this.#entries.last();
-  }
-
-  [Symbol.iterator](): Iterator<InFlightRequest> {
-    return this.#entries[Symbol.iterator]();
   }
 
   /**
@@ -169,73 +141,46 @@ export class InFlightQueue implements BackendConnectionOwner {
     return Math.max(request.arrivedAtMs, this.#lastAttemptEndedAtMs) + holdTimeoutMs;
   }
 
-  push(entry: InFlightRequest): void {
-    this.#entries.push(entry);
-  }
-
   /** Keeps a time for which the router has held back the responses out of the requests' durations. */
   discountWait(ms: number): void {
-    for (const entry of this.#entries) entry.sentAtMs += ms;
+    for (const entry of this as Iterable<Entry>) entry.sentAtMs += ms;
   }
 
   /** Call this before further messages of the last request are sent. */
   extendLast(): void {
-    const entry = this.#entries.last()!;
-    entry.statusAfter = predictTransactionStatus(entry.request, entry.statusBefore);
+    const entry: Entry = this.last!;
+    entry.statusAfter = describeRequest(entry.request).statusAfter[entry.statusBefore];
   }
 
-  onResponse(
-    from: BackendConnection,
-    progress: ResponseProgress,
-    type: number,
-    chunk: Buffer,
-    start: number,
-    end: number,
-  ): void {
-    const entry = this.#entries.peek();
-    if (entry === undefined || entry.connection !== from) {
-      from.destroy(new ProtocolError('an answer that no statement waits for'));
-      return;
-    }
-    if (entry.request.progress.resultTypeChanged && progress !== 'ready') {
+  onResponse(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
+    const entry: Entry | undefined = this.head;
+    if (entry?.connection !== from) return from.destroy(new ProtocolError('an answer that no statement waits for'));
+    if (type === BackendMessageType.readyForQuery) return this.#onReady(entry, chunk, start);
+    if (entry.request.progress.resultTypeChanged) {
       // The backend would return a result whose columns differ from those described to the client. A server notices
       // that only after it has described the parameters.
       if (entry.failed) return;
-      if (type === BackendMessageType.parameterDescription) this.#forward(entry, type, chunk, start, end);
-      else this.#onError(entry, RESULT_TYPE_CHANGED_FRAME, 0, RESULT_TYPE_CHANGED_FRAME.length);
-      return;
+      if (type !== BackendMessageType.parameterDescription)
+        return this.#onError(entry, RESULT_TYPE_CHANGED_FRAME, 0, RESULT_TYPE_CHANGED_FRAME.length);
     }
-    switch (progress) {
-      case 'partial':
-      case 'completed':
-        // A CommandComplete may reveal a commit to the client. (The exception is the implicit commit at Sync, which
-        // happens after CommandComplete.) Record the commit before forwarding the message, so that any read that the
-        // client starts in reaction sees the committed data.
-        if (type === BackendMessageType.commandComplete) {
-          entry.hasCompletedStatement = true;
-          entry.commandCompleteCount += 1;
-          if (mayHaveCommitted(entry, this.#transactionHasWritten())) this.#observer.onCommitSeen();
-        }
-        if (type === BackendMessageType.bindComplete) entry.bindCompleteCount += 1;
-        if (type === BackendMessageType.portalSuspended) entry.wasSuspended = true;
-        if (!wasConvertedToExtendedProtocol(entry)) this.#forward(entry, type, chunk, start, end);
-        else if (type === BackendMessageType.commandComplete)
-          entry.withheldCommandComplete = chunk.subarray(start, end);
-        else if (!EXTENDED_ONLY_MESSAGES.has(type)) this.#forward(entry, type, chunk, start, end);
-        return;
-      case 'failed':
-        this.#onError(entry, chunk, start, end);
-        // The router sent an extended-protocol command of its own ahead of the request, and that command has failed.
-        // The backend now skips every message up to the next Sync, including the client's simple Query, so send a Sync.
-        if (from.pendingResponses.size === 0 && entry.request.kind !== 'extended' && !from.isLost) {
-          from.exchange(frontend.SYNC);
-          from.flush();
-        }
-        return;
-      case 'ready':
-        this.#onReady(entry, chunk, start);
-        return;
+    entry.bindCompleteCount = from.bindCompleteCount;
+    if (type === BackendMessageType.errorResponse) {
+      this.#onError(entry, chunk, start, end);
+      // The router sent an extended-protocol command of its own ahead of the request, and that command has failed.
+      // The backend now skips every message up to the next Sync, including the client's simple Query, so send a Sync.
+      if (from.pendingResponses.size > 0 || entry.request.kind === 'extended' || from.isLost) return;
+      from.exchange(frontend.SYNC);
+      return from.flush();
     }
+    if (type === BackendMessageType.commandComplete) {
+      entry.hasCompletedStatement = true;
+      entry.commandCompleteCount += 1;
+      this.#observer.onCommandComplete(entry);
+      if (wasConvertedToExtendedProtocol(entry))
+        return void (entry.withheldCommandComplete = { type, chunk, start, end });
+    }
+    entry.wasSuspended ||= type === BackendMessageType.portalSuspended;
+    this.#forward(entry, type, chunk, start, end);
   }
 
   #forward(entry: Entry, type: number, chunk: Buffer, start: number, end: number): void {
@@ -246,41 +191,49 @@ export class InFlightQueue implements BackendConnectionOwner {
       return this.markForRetry(this.#observer.onRowLimitExceeded(entry));
     if (entry.withheldMessages !== null) {
       if (isPreResultMessage(type) || isPaged || (entry.commit !== null && entry.bytes <= MAX_WITHHELD_BYTES)) {
-        // The parts of a large row are joined, so that each buffer begins with its message's type.
-        const [last, part] = [entry.withheldMessages.at(-1), chunk.subarray(start, end)];
-        const isContinuation = last !== undefined && last.length <= last.readInt32BE(1);
-        entry.withheldMessages.push(isContinuation ? Buffer.concat([entry.withheldMessages.pop()!, part]) : part);
+        entry.withheldMessages = append(entry.withheldMessages, { type, chunk, start, end });
         return;
       }
       this.#sendWithheld(entry);
     }
     entry.responseStarted = true;
-    this.#addToDigest(entry, chunk, start, end);
+    if (entry.digest !== null) this.#addToDigest(entry, entry.digest, chunk, start, end);
     this.#client.addRange(chunk, start, end);
   }
 
-  #addToDigest(entry: Entry, chunk: Buffer, start: number, end: number): void {
-    if (entry.digest === null) return;
-    entry.digest.add(chunk, start, end);
-    if (entry.digest.bytes > MAX_DIGESTED_RESPONSE_BYTES) entry.digest = null;
-    if (entry.returnedRows === null || chunk[start] !== BackendMessageType.dataRow) return;
-    if (entry.digest === null || entry.digest.bytes > MAX_INSERT_RETURNING_BYTES) entry.returnedRows = null;
-    else entry.returnedRows.push(Buffer.from(chunk.subarray(start, end)));
+  #addToDigest(entry: Entry, digest: ResponseDigest, chunk: Buffer, start: number, end: number): void {
+    digest.add(chunk, start, end);
+    if (digest.bytes > MAX_DIGESTED_RESPONSE_BYTES) entry.digest = null;
+    if (digest.bytes > MAX_INSERT_RETURNING_BYTES || entry.connection.isMidRow) entry.returnedRows = null;
+    for (let at = start, next = at; entry.returnedRows !== null && at < end; at = next) {
+      next += readFrameSize(chunk, at);
+      if (chunk[at] === BackendMessageType.dataRow) entry.returnedRows.push(Buffer.from(chunk.subarray(at, next)));
+    }
   }
 
   /** Sends the withheld messages to the client. After this the request cannot be retried. */
   #sendWithheld(entry: Entry): void {
     if (entry.withheldMessages === null) return;
-    for (const message of entry.withheldMessages) {
-      if (message[0] === BackendMessageType.parameterStatus) {
-        this.#forwardParameterStatus(entry, message, 0, message.length);
+    for (const { type, chunk, start, end } of entry.withheldMessages) {
+      if (type === BackendMessageType.parameterStatus) {
+        this.#forwardParameterStatus(entry, chunk, start, end);
         continue;
       }
-      if (!isNotice(message)) this.#addToDigest(entry, message, 0, message.length);
-      this.#client.add(message);
+      if (entry.digest !== null && type !== BackendMessageType.noticeResponse)
+        this.#addToDigest(entry, entry.digest, chunk, start, end);
+      this.#client.addRange(chunk, start, end);
     }
     entry.responseStarted ||= entry.withheldMessages.length > 0;
     entry.withheldMessages = null;
+  }
+
+  /** Call this once the server has committed a converted simple Query. */
+  #releaseCommandComplete(entry: Entry): void {
+    const message = entry.withheldCommandComplete;
+    if (message === null || entry.failed || entry.replacementError !== null) return;
+    entry.withheldCommandComplete = null;
+    if (entry.withheldMessages === null) this.#client.addRange(message.chunk, message.start, message.end);
+    else entry.withheldMessages = append(entry.withheldMessages, message);
   }
 
   #onError(entry: Entry, chunk: Buffer, start: number, end: number): void {
@@ -307,7 +260,8 @@ export class InFlightQueue implements BackendConnectionOwner {
       // The request counts as aborted only if nothing can have been committed. A commit is possible if a statement has
       // completed, or if the request can commit internally, as a procedure can.
       entry.abortedByFatal =
-        !entry.hasCompletedStatement && !(entry.statusBefore === 'I' && mayCommitInternally(entry.request));
+        !entry.hasCompletedStatement &&
+        !(entry.statusBefore === 'I' && describeRequest(entry.request).mayCommitInternally);
       // Do not forward a shutdown error (class 57P0, except the idle session timeout 57P05). The connection is about to
       // close, and `onLost` then decides whether to retry or fail.
       if (fields.code.startsWith('57P0') && fields.code !== '57P05') return;
@@ -342,7 +296,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       !responseStarted &&
       request.complete &&
       request.statements.length === 1 &&
-      this.#entries.size === 1
+      this.size === 1
     );
   }
 
@@ -351,8 +305,8 @@ export class InFlightQueue implements BackendConnectionOwner {
    * backend has responded to all of them.
    */
   markForRetry(outcome: AttemptOutcome): void {
-    this.#entries.peek()?.request.progress.recordAttempt(outcome);
-    for (const other of this.#entries) {
+    this.head?.request.progress.recordAttempt(outcome);
+    for (const other of this as Iterable<Entry>) {
       other.willRetry = true;
       other.withheldMessages = null;
     }
@@ -362,15 +316,14 @@ export class InFlightQueue implements BackendConnectionOwner {
     const { connection } = entry;
     this.#lastAttemptEndedAtMs = performance.now();
     if (entry.willRetry) {
-      this.#entries.shift();
+      this.shift();
       this.#retrying.push(entry.request);
-      if (this.#entries.size === 0) this.#observer.onRetry(this.#takeRetrying(), connection);
+      if (this.size === 0) this.#observer.onRetry(this.#takeRetrying(), connection);
       return;
     }
+    this.#releaseCommandComplete(entry);
     this.#sendWithheld(entry);
-    if (entry.withheldCommandComplete !== null && !entry.failed && entry.replacementError === null)
-      this.#client.add(entry.withheldCommandComplete);
-    this.#entries.shift();
+    this.shift();
     this.#observer.onResponseComplete(entry, connection.status);
     if (entry.replacementError !== null) this.#client.add(entry.replacementError.toErrorResponse());
     const resetSettings = this.#observer.getSettingsResetByRequest(entry);
@@ -405,10 +358,7 @@ export class InFlightQueue implements BackendConnectionOwner {
   retryAll(outcome: AttemptOutcome, from: BackendConnection): void {
     this.markForRetry(outcome);
     this.#lastAttemptEndedAtMs = performance.now();
-    this.#observer.onRetry(
-      [...this.#takeRetrying(), ...[...this.#entries.clear()].map(({ request }) => request)],
-      from,
-    );
+    this.#observer.onRetry([...this.#takeRetrying(), ...[...this.clear()].map(({ request }) => request)], from);
     this.#observer.flushClient();
   }
 
@@ -419,8 +369,8 @@ export class InFlightQueue implements BackendConnectionOwner {
   }
 
   onAsyncMessage(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
-    const entry = this.#entries.peek();
-    const activeEntry = entry?.connection === from ? entry : undefined;
+    const entry = this.head;
+    const activeEntry: Entry | undefined = entry?.connection === from ? entry : undefined;
     // If the client has received part of a row from another backend, no message can be inserted now. Defer a
     // notification, and drop any other message.
     if (entry?.connection.isMidRow && activeEntry === undefined) {
@@ -443,18 +393,9 @@ export class InFlightQueue implements BackendConnectionOwner {
         if (activeEntry === undefined && from.role === 'replica') return;
         // PostgreSQL sends ParameterStatus after the commit and after CommandComplete. To keep that order, pass on the
         // withheld CommandComplete first.
-        if (
-          activeEntry !== undefined &&
-          activeEntry.withheldCommandComplete !== null &&
-          !activeEntry.failed &&
-          activeEntry.replacementError === null
-        ) {
-          if (activeEntry.withheldMessages === null) this.#client.add(activeEntry.withheldCommandComplete);
-          else activeEntry.withheldMessages.push(activeEntry.withheldCommandComplete);
-          activeEntry.withheldCommandComplete = null;
-        }
-        if (activeEntry !== undefined && activeEntry.withheldMessages !== null)
-          activeEntry.withheldMessages.push(chunk.subarray(start, end));
+        if (activeEntry !== undefined) this.#releaseCommandComplete(activeEntry);
+        if (activeEntry?.withheldMessages)
+          activeEntry.withheldMessages = append(activeEntry.withheldMessages, { type, chunk, start, end });
         else if (activeEntry?.willRetry !== true) this.#forwardParameterStatus(activeEntry, chunk, start, end);
         return;
       case BackendMessageType.notificationResponse:
@@ -492,19 +433,23 @@ export class InFlightQueue implements BackendConnectionOwner {
     if (position === 0 && entry.connection.role === 'primary') return this.#client.add(notice);
     if (!entry.withheldMessages.some(isNotice))
       setTimeout(() => this.#sendWithheldNotices(entry), MAX_NOTICE_DELAY_MS).unref();
-    entry.withheldMessages.splice(position, 0, notice);
+    const range = { type: BackendMessageType.noticeResponse, chunk: notice, start: 0, end: notice.length };
+    entry.withheldMessages =
+      position === entry.withheldMessages.length
+        ? append(entry.withheldMessages, range)
+        : entry.withheldMessages.toSpliced(position, 0, range);
   }
 
   /** The other messages stay withheld, so the request can still be retried, and no result precedes its commit. */
   #sendWithheldNotices(entry: Entry): void {
-    if (entry !== this.#entries.peek() || entry.withheldMessages === null) return;
-    for (const notice of entry.withheldMessages.filter(isNotice)) this.#client.add(notice);
+    if (entry !== this.head || entry.withheldMessages === null) return;
+    for (const notice of entry.withheldMessages.filter(isNotice)) this.#client.add(notice.chunk);
     entry.withheldMessages = entry.withheldMessages.filter(message => !isNotice(message));
     this.#observer.flushClient();
   }
 
   onChunkEnd(): void {
-    const entry = this.#entries.peek();
+    const entry = this.head;
     // The request has no Sync yet, so the client may have sent Flush and be waiting for the withheld messages.
     if (entry !== undefined && !entry.request.complete) this.#sendWithheld(entry);
     this.#observer.flushClient();
@@ -521,7 +466,7 @@ export class InFlightQueue implements BackendConnectionOwner {
    * only if it has state on the connection.
    */
   #isTerminationMeantForOtherClient(from: BackendConnection, { closedAtMs }: SessionEnded): boolean {
-    const entry = this.#entries.peek();
+    const entry = this.head;
     const hasState = this.#observer.hasStateOn(from);
     if (entry === undefined) return !hasState;
     if (entry.responseStarted || entry.hasCompletedStatement || closedAtMs - entry.sentAtMs >= LONG_READ_THRESHOLD_MS)
@@ -541,9 +486,9 @@ export class InFlightQueue implements BackendConnectionOwner {
       return;
     }
     const lost: InFlightRequest[] = [];
-    for (const entry of this.#entries.clear()) {
+    for (const entry of this.clear()) {
       if (entry.connection === from) lost.push(entry);
-      else this.#entries.push(entry);
+      else this.push(entry);
     }
     if (lost.length > 0) this.#lastAttemptEndedAtMs = performance.now();
     this.#observer.onConnectionLost(from, lost, lost.length > 0 ? this.#takeRetrying() : [], cause);
@@ -558,7 +503,7 @@ export class InFlightQueue implements BackendConnectionOwner {
 function dropRowDescriptionOfFailedWrite(entry: Entry): void {
   if (entry.hasCompletedStatement || entry.withheldMessages === null || entry.request.statements[0]?.kind !== 'write')
     return;
-  entry.withheldMessages = entry.withheldMessages.filter(message => message[0] !== BackendMessageType.rowDescription);
+  entry.withheldMessages = entry.withheldMessages.filter(({ type }) => type !== BackendMessageType.rowDescription);
 }
 
 /**
@@ -571,7 +516,7 @@ function endsWithRowDescriptionOfRunningWrite(entry: InFlightRequest): boolean {
     wasConvertedToExtendedProtocol(entry) &&
     !entry.hasCompletedStatement &&
     entry.request.statements[0]?.kind === 'write' &&
-    entry.withheldMessages?.at(-1)?.[0] === BackendMessageType.rowDescription
+    entry.withheldMessages?.at(-1)?.type === BackendMessageType.rowDescription
   );
 }
 

@@ -24,7 +24,7 @@ type Components = SessionComponents<'context' | 'queue' | 'inFlight' | 'backends
 export class RequestWaiter {
   readonly #components: Components;
   readonly #onResume: () => void;
-  #isWaiting = false;
+  isWaiting = false;
   /** Aborts the current wait when the client cancels. Null if the wait cannot be cancelled. */
   #cancel: (() => void) | null = null;
 
@@ -34,30 +34,32 @@ export class RequestWaiter {
     this.#onResume = onResume;
   }
 
-  get isWaiting(): boolean {
-    return this.#isWaiting;
-  }
-
   /**
    * Blocks the queue until `work` resolves or rejects. If a server rejects the work, the request at the head of the
    * queue fails with that error. Any other failure, such as a lost server, leads to another attempt, up to
    * `MAX_REQUEST_ATTEMPTS`.
    */
   blockOn(work: Promise<void>): 'blocked' {
-    this.#isWaiting = true;
-    const onFailure = (error: unknown): void => {
-      const { head } = this.#components.queue;
-      if (head === undefined) return;
-      if (error instanceof StatementRefused) return this.failStatement(head, new RouterFailure(error.fields));
-      head.progress.recordAttempt({ kind: 'no-connection' });
-      if (head.progress.isOutOfConnectAttempts) this.fail(head, noServerAvailableError((error as Error).message));
-    };
-    void work.catch(onFailure).finally(() => {
-      this.#isWaiting = false;
-      this.#onResume();
-    });
+    this.isWaiting = true;
+    work.then(this.#resume, this.#onFailure);
     return 'blocked';
   }
+
+  readonly #resume = (): void => {
+    this.isWaiting = false;
+    this.#onResume();
+  };
+
+  readonly #onFailure = (error: Error): void => {
+    const { head } = this.#components.queue;
+    if (head !== undefined && error instanceof StatementRefused)
+      this.failStatement(head, new RouterFailure(error.fields));
+    else if (head !== undefined) {
+      head.progress.recordAttempt({ kind: 'no-connection' });
+      if (head.progress.isOutOfConnectAttempts) this.fail(head, noServerAvailableError(error.message));
+    }
+    this.#resume();
+  };
 
   /**
    * Blocks the queue until `condition` resolves, for example until a replica has replayed enough WAL.
@@ -67,17 +69,16 @@ export class RequestWaiter {
    */
   blockOnCancellable(request: ClientRequest, condition: Promise<void>): 'blocked' {
     if (this.#components.inFlight.size > 0) return this.blockOn(condition);
-    let abort = (): void => undefined;
-    const doneOrAborted = new Promise<void>((resolve, reject) => {
-      abort = resolve;
-      condition.then(resolve, reject);
-    });
-    let cancellation: Promise<void> | undefined;
-    const cancel = (): void => {
-      cancellation ??= this.abortStatement(request, queryCanceledError());
-      abort();
-    };
-    return this.blockOn(this.awaitOrInterruptOnCancel(doneOrAborted, cancel).then(() => cancellation));
+    return this.blockOn(
+      new Promise(resolve => {
+        const cancel = (this.#cancel = () => finish(this.abortStatement(request, queryCanceledError())));
+        const finish = (outcome: Promise<void> | void): void => {
+          if (this.#cancel === cancel) this.#cancel = null;
+          resolve(outcome);
+        };
+        condition.then(finish, () => finish(condition));
+      }),
+    );
   }
 
   /**

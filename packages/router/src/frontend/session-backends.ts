@@ -26,9 +26,9 @@ const CLEANUP_TIMEOUT_MS = 5_000;
 export class SessionBackends {
   readonly #context: SessionContext;
   readonly #owner: BackendConnectionOwner;
-  readonly #user: PoolUser;
+  readonly user: PoolUser;
   /**
-   * The credentials and login settings with which the session's connections log in. The same as `#user` until {@link
+   * The credentials and login settings with which the session's connections log in. The same as `user` until {@link
    * switchLoginSettings} is called.
    */
   #loginUser: PoolUser;
@@ -37,12 +37,12 @@ export class SessionBackends {
    * Null if the session uses the ordinary shared connections, which log in without client settings.
    */
   #loginSettings: SettingValueMap | null = null;
-  #primary: BackendConnection | null = null;
-  #replica: BackendConnection | null = null;
+  primary: BackendConnection | null = null;
+  replica: BackendConnection | null = null;
   #pendingCheckout: PendingCheckout | null = null;
   /** Number of requests sent since the last checkout. */
   #requestsSinceCheckout = 0;
-  #ended = false;
+  hasEnded = false;
   /**
    * The server role (primary or replica) for which the next checkout must open a new connection, because state that
    * other clients left on pooled connections would affect this session. Null if any connection will do.
@@ -54,7 +54,7 @@ export class SessionBackends {
   constructor(context: SessionContext, owner: BackendConnectionOwner, user: PoolUser) {
     this.#context = context;
     this.#owner = owner;
-    this.#user = user;
+    this.user = user;
     this.#loginUser = user;
     user.clientCount += 1;
   }
@@ -74,30 +74,14 @@ export class SessionBackends {
    */
   switchLoginSettings(settings: SettingValueMap): void {
     this.forEach(connection => this.release(connection));
-    this.#loginUser = derivePoolUserWithSettings(this.#user, settings.values);
+    this.#loginUser = derivePoolUserWithSettings(this.user, settings.values);
     this.#loginSettings = settings;
-  }
-
-  get hasEnded(): boolean {
-    return this.#ended;
-  }
-
-  get user(): PoolUser {
-    return this.#user;
-  }
-
-  get primary(): BackendConnection | null {
-    return this.#primary;
-  }
-
-  get replica(): BackendConnection | null {
-    return this.#replica;
   }
 
   /** Calls `action` for each checked-out connection. */
   forEach(action: (connection: BackendConnection) => void): void {
-    if (this.#primary !== null) action(this.#primary);
-    if (this.#replica !== null) action(this.#replica);
+    if (this.primary !== null) action(this.primary);
+    if (this.replica !== null) action(this.replica);
   }
 
   /** Checks out an idle connection. Returns null if the caller must wait for one. */
@@ -151,7 +135,7 @@ export class SessionBackends {
     this.#pendingCheckout = checkout;
     try {
       const connection = await checkout.connection;
-      if (!this.#ended && !connection.isLost) return this.#attach(connection);
+      if (!this.hasEnded && !connection.isLost) return this.#attach(connection);
       this.#context.pools.release(connection);
       throw new Error('the session has ended, or the connection was lost');
     } finally {
@@ -178,7 +162,8 @@ export class SessionBackends {
   }
 
   #disownOnce(connection: BackendConnection): void {
-    for (const [field, connections] of this.#disowned ?? []) {
+    if (this.#disowned === null) return;
+    for (const [field, connections] of this.#disowned) {
       if (!connections.has(connection)) connection.record({ kind: 'disowned', field, session: this });
       connections.add(connection);
     }
@@ -189,8 +174,8 @@ export class SessionBackends {
     connection.checkOut(this.#owner);
     this.#requestsSinceCheckout = 0;
     if (this.#roleNeedingNewConnection === connection.role) this.#roleNeedingNewConnection = null;
-    if (connection.role === 'primary') this.#primary = connection;
-    else this.#replica = connection;
+    if (connection.role === 'primary') this.primary = connection;
+    else this.replica = connection;
     return connection;
   }
 
@@ -220,8 +205,8 @@ export class SessionBackends {
 
   /** Removes the connection from the session without returning it to its pool. */
   detach(connection: BackendConnection): void {
-    if (this.#primary === connection) this.#primary = null;
-    if (this.#replica === connection) this.#replica = null;
+    if (this.primary === connection) this.primary = null;
+    if (this.replica === connection) this.replica = null;
   }
 
   /**
@@ -235,13 +220,13 @@ export class SessionBackends {
    * A client that connects for each request usually leaves during `runningAudit`, which may therefore finish first.
    */
   end(state: SessionState, runningAudit: Promise<void> | null): void {
-    if (!this.#ended) this.#user.clientCount -= 1;
-    this.#user.endedClientCount += 1;
-    this.#ended = true;
+    if (!this.hasEnded) this.user.clientCount -= 1;
+    this.user.endedClientCount += 1;
+    this.hasEnded = true;
     this.cancelCheckout();
     const { primary, replica } = this;
-    this.#primary = null;
-    this.#replica = null;
+    this.primary = null;
+    this.replica = null;
     if (runningAudit === null) return this.#dispose(primary, replica, state);
     const connections = [primary, replica].filter(connection => connection !== null);
     for (const connection of connections) connection.checkIn();

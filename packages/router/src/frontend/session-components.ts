@@ -3,6 +3,7 @@
 
 import type { SqlClassifier } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
+import { type DequeView } from '../backend/deque.ts';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
 import type { RouterFailure } from '../errors.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
@@ -11,6 +12,7 @@ import type { SendContext } from '../requests/send-request.ts';
 import type { LastRoute } from '../state/router-settings.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
+import { type ClientActivity } from './client-timeouts.ts';
 import type { InFlightQueue } from './in-flight-queue.ts';
 import type { LocalResponder } from './local-responder.ts';
 import type { SessionReadCounter } from './read-counter.ts';
@@ -31,10 +33,10 @@ export interface AllComponents {
   readonly client: ClientStream;
   readonly state: SessionState;
   /** Requests not yet sent to a backend, in order. */
-  readonly queue: RequestQueue;
+  readonly queue: DequeView<RequestQueue>;
   /** Requests that a backend is working on. */
-  readonly inFlight: InFlightQueue;
-  readonly backends: SessionBackends;
+  readonly inFlight: DequeView<InFlightQueue>;
+  readonly backends: Readonly<SessionBackends>;
   readonly responder: LocalResponder;
   readonly readCounter: SessionReadCounter;
   readonly snapshots: SnapshotProtection;
@@ -51,6 +53,7 @@ export type SessionComponents<Name extends keyof AllComponents> = Pick<AllCompon
  */
 export interface SessionLoop {
   readonly ended: boolean;
+  readonly activity: ClientActivity;
   /** Dispatches queued requests until the queue is empty or the first request must wait. */
   processQueue(): void;
   /** Flushes output to the client, and pauses the backends on backpressure. */

@@ -4,12 +4,10 @@
 
 import type { MemberId } from '@understudy/core/cluster';
 import type { ConsistencyLevel, ReadRoutingOptions } from '@understudy/core/routing';
-import { takesSnapshot } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
-import { type ClientRequest, getSideEffectsOfCalledCode } from '../requests/client-request.ts';
-import { isSetupRequest } from '../requests/leading-requests.ts';
-import { customSettingNamesDefinedBy } from '../state/checkout-facts.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { SessionComponents } from './session-components.ts';
 
@@ -49,7 +47,7 @@ export class SessionSpeculation {
     );
     // A report counts as a query, after which SET TRANSACTION would fail.
     const isBeforeFirstQuery =
-      state.hasBackendTransaction && !state.transaction?.hasRunQuery && !request.statements.some(takesSnapshot);
+      state.hasBackendTransaction && !state.transaction?.hasRunQuery && !describeRequest(request).takesSnapshot;
     return read?.needsReport && isBeforeFirstQuery ? null : read;
   }
 
@@ -80,13 +78,10 @@ export class SessionSpeculation {
   /** Returns true if the request can run again, and a run on a stale replica leaves nothing that a rollback keeps. */
   #canDiscard(request: ClientRequest): boolean {
     const { context, state } = this.#components;
-    const { complete, bytes, destination, effects, statements } = request;
-    if (!complete || bytes > context.options.maxRetryBytes || getSideEffectsOfCalledCode(request) !== 'nothing')
-      return false;
-    const onlyReads =
-      destination === 'replica' && effects.length === 0 && statements.every(({ kind }) => kind === 'read');
+    const { sideEffects, onlyReads, isSetup } = describeRequest(request);
+    if (!request.complete || request.bytes > context.options.maxRetryBytes || sideEffects !== 'nothing') return false;
     if (state.status !== 'T') return onlyReads && state.status === 'I';
-    if (state.isTransactionMovable) return onlyReads || isSetupRequest(request);
+    if (state.isTransactionMovable) return onlyReads || isSetup;
     // Once it is open, any other transaction may keep the stale snapshot, or be unable to start again.
     return onlyReads && state.transaction?.place.kind === 'deferred';
   }
@@ -120,7 +115,7 @@ export class SessionSpeculation {
     if (connection.isLost || context.speculativeReads.validate(read)) return;
     context.stats.countRetry('stale');
     // The names of custom settings survive a rollback.
-    connection.record({ kind: 'settings-defined', names: customSettingNamesDefinedBy(request.effects) });
+    connection.record({ kind: 'settings-defined', names: describeRequest(request).checkout.definedSettingNames });
     inFlight.markForRetry(STALE);
     const { last } = inFlight;
     const stop = (): void => {

@@ -40,7 +40,7 @@ export function encodeStartupError(error: Error): Buffer {
  */
 export async function getInitialParameterStatus(
   context: SessionContext,
-  backends: SessionBackends,
+  backends: Readonly<SessionBackends>,
   settings: SettingValueMap,
   isClientGone: () => boolean,
 ): Promise<ReportedParameters> {
@@ -56,7 +56,7 @@ export async function getInitialParameterStatus(
 
 async function fetchInitialParameterStatus(
   context: SessionContext,
-  backends: SessionBackends,
+  backends: Readonly<SessionBackends>,
   settings: SettingValueMap,
   isClientGone: () => boolean,
 ): Promise<ReportedParameters> {

@@ -14,12 +14,13 @@ import { routeReason } from '@understudy/core/routing';
 import { behavesAsReadCommitted, type StatementCacheEntry, takesSnapshot } from '@understudy/core/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
+import { type DequeView } from '../backend/deque.ts';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import type { SnapshotHolder } from '../pool/snapshot-holders.ts';
-import { type ClientRequest, mustRunBeforeFirstSnapshot, onlyFetchesFromPortals } from '../requests/client-request.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import { sendInternalExtendedCommand } from '../requests/internal-commands.ts';
-import { mayFetchFromPortalLater } from '../requests/portals.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { InFlightQueue } from './in-flight-queue.ts';
 import type { SessionContext } from './session-context.ts';
@@ -43,7 +44,7 @@ const parsesItsOnlyQuery = ({ messages, statements, texts }: ClientRequest): boo
 interface Dependencies {
   readonly context: SessionContext;
   readonly state: SessionState;
-  readonly inFlight: InFlightQueue;
+  readonly inFlight: DequeView<InFlightQueue>;
   readonly catalog: CatalogCache;
   readonly user: PoolUser;
 }
@@ -101,7 +102,7 @@ export class SnapshotProtection {
     if (primary.kind !== 'open' || state.status === 'E' || !this.#plansUnderOldSnapshot(request)) return null;
     const partitionedTables = this.#findPartitionedTables(request);
     const canLockPartitions =
-      partitionedTables.length <= (mustRunBeforeFirstSnapshot(request) ? 0 : MAX_PARTITIONED_TABLES);
+      partitionedTables.length <= (describeRequest(request).mustRunBeforeFirstSnapshot ? 0 : MAX_PARTITIONED_TABLES);
     const previous = this.#holder;
     if (canLockPartitions && previous?.state === 'open' && previous.term === term) return null;
     if (inFlight.size > 0) return 'blocked';
@@ -130,7 +131,7 @@ export class SnapshotProtection {
     const { transaction } = this.#dependencies.state;
     if (status === 'T' && this.#outlivesStatement(request))
       this.#first ??= { texts: request.texts, sentAtMs: performance.now() };
-    if (status === 'E' || !this.#runsQueries(request) || mustRunBeforeFirstSnapshot(request)) return;
+    if (status === 'E' || !this.#runsQueries(request) || describeRequest(request).mustRunBeforeFirstSnapshot) return;
     const tables = this.#plansUnderOldSnapshot(request) ? this.#findPartitionedTables(request) : [];
     // Unlike LOCK TABLE, the function needs no privilege. It takes all locks before it returns its first row.
     if (tables.length > 0)
@@ -177,21 +178,22 @@ export class SnapshotProtection {
 
   #runsQueries(request: ClientRequest): boolean {
     return (
-      request.texts.some(({ parsed }) => parsed.statements.some(takesSnapshot)) && !onlyFetchesFromPortals(request)
+      request.texts.some(({ parsed }) => parsed.statements.some(takesSnapshot)) &&
+      !describeRequest(request).onlyFetchesFromPortals
     );
   }
 
   #hasTransactionSnapshot(request: ClientRequest): boolean {
     const { transaction, isolation } = this.#dependencies.state;
     if (transaction === null && request.statements.length <= 1) return false;
-    return !behavesAsReadCommitted(isolation) || mustRunBeforeFirstSnapshot(request);
+    return !behavesAsReadCommitted(isolation) || describeRequest(request).mustRunBeforeFirstSnapshot;
   }
 
   #outlivesStatement(request: ClientRequest): boolean {
     return (
       this.#hasTransactionSnapshot(request) ||
       request.effects.some(({ kind }) => kind === 'declare-cursor') ||
-      (!this.#dependencies.state.isTransactionWritable && mayFetchFromPortalLater(request))
+      (!this.#dependencies.state.isTransactionWritable && describeRequest(request).mayFetchFromPortalLater)
     );
   }
 
@@ -203,7 +205,7 @@ export class SnapshotProtection {
     const { snapshot } = this.#dependencies.catalog.lookup;
     return (
       request.texts.some(({ parsed }) => snapshot?.getReach(parsed.referencedNames).plansWhileRunning) &&
-      !onlyFetchesFromPortals(request)
+      !describeRequest(request).onlyFetchesFromPortals
     );
   }
 

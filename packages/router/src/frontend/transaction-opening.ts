@@ -2,12 +2,12 @@
 // commits that replicas have shown it, and the savepoints and settings that it has had on another backend.
 
 import type { BackendConnection } from '../backend/connection.ts';
+import { prependStatement } from '../backend/internal-query.ts';
 import { INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
-import { type ClientRequest, mustRunBeforeFirstSnapshot } from '../requests/client-request.ts';
-import { beginsByEndingUnnamedPortal } from '../requests/portals.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import { repeatSetup } from '../requests/repeat-setup.ts';
 import { recordEffectsOnConnection } from '../requests/send-request.ts';
-import { customSettingNamesDefinedBy } from '../state/checkout-facts.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { SessionComponents } from './session-components.ts';
@@ -17,10 +17,11 @@ type Components = SessionComponents<'context' | 'state' | 'sendContext'>;
 /** Returns true if the transaction, which is on no server, needs no response before the request can follow. */
 export function canOpenInPreamble(state: SessionState, request: ClientRequest): boolean {
   const { transaction, status } = state;
-  if (status !== 'T' || transaction === null || mustRunBeforeFirstSnapshot(request)) return false;
+  if (status !== 'T' || transaction === null || describeRequest(request).mustRunBeforeFirstSnapshot) return false;
   if (transaction.place.kind === 'deferred') return true;
   return (
-    state.canRepeatSetupUnseen && (transaction.unnamedPortal !== 'recorded' || beginsByEndingUnnamedPortal(request))
+    state.canRepeatSetupUnseen &&
+    (transaction.unnamedPortal !== 'recorded' || describeRequest(request).beginsByEndingUnnamedPortal)
   );
 }
 
@@ -45,13 +46,13 @@ export function openTransaction(
     });
   for (const { request: setup } of recordedRequests) {
     recordEffectsOnConnection(setup, connection, sendContext);
-    connection.record({ kind: 'settings-defined', names: customSettingNamesDefinedBy(setup.effects) });
+    connection.record({ kind: 'settings-defined', names: describeRequest(setup).checkout.definedSettingNames });
     repeatSetup(setup, connection, handler);
     connection.statementCache.invalidateUnnamedPortal();
   }
   // After the transaction's standalone reads, SET TRANSACTION must fail as it does after any query.
   if (transaction.hasRunQuery && !SNAPSHOT_TAKING_REASONS.has(request.statements[0]?.reason.code ?? ''))
-    connection.prependStatement('SELECT WHERE false');
+    prependStatement(connection, 'SELECT WHERE false');
   transaction.becomeOpen(connection);
 }
 
@@ -62,5 +63,5 @@ export function prependBeginToNextRequest(
   handler?: ResponseHandler,
 ): void {
   for (const statement of transaction.getBeginStatements(connection.role))
-    connection.prependStatement(statement, handler);
+    prependStatement(connection, statement, handler);
 }

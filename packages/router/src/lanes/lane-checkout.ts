@@ -7,13 +7,13 @@ import {
   type CheckoutRequest,
   type CheckoutSession,
   decideCheckout,
+  findObstacle,
   NO_LEFTOVERS,
   SEVERAL,
   type SessionIdentity,
   withSettingNames,
 } from '@understudy/core/routing';
 import { type ErrorFields, frontend } from '@understudy/wire';
-import { LRUCache } from 'lru-cache';
 import { queueResetStep, runResetStep } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
@@ -52,20 +52,23 @@ export interface LaneProfile {
   readonly checkout: CheckoutConnection;
 }
 
-const profiles = new LRUCache<string, LaneProfile>({ max: 1_000 });
+/** The latest profile for a session's set of names, or for settings without such names. */
+const profiles = new WeakMap<object, LaneProfile>();
 
+/** A set that has been passed as `localNames` may grow, but must not change otherwise. */
 export function getLaneProfile(
   settings: SettingValueMap,
   localNames: ReadonlySet<string> = NO_LEFTOVERS.customSettingNames,
 ): LaneProfile {
-  const signature =
-    localNames.size === 0 ? settings.signature : `${settings.signature} ${[...localNames].sort().join('\0')}`;
-  let profile = profiles.get(signature);
-  if (profile === undefined) {
+  const key = localNames.size === 0 ? settings : localNames;
+  let profile = profiles.get(key);
+  if (profile?.settings !== settings || profile.localNames.size !== localNames.size) {
+    const signature =
+      key === settings ? settings.signature : `${settings.signature} ${[...localNames].sort().join('\0')}`;
     const used = { ...NO_LEFTOVERS, lastSession: OTHER_CLIENTS, onlySession: SEVERAL, searchPathKey: SEVERAL } as const;
     const leftovers = withSettingNames(used, [...settings.values.keys(), ...localNames]);
     const checkout = { role: 'replica', isNew: false, appliedSettings: settings, leftovers, pool: null } as const;
-    profiles.set(signature, (profile = { settings, localNames: new Set(localNames), signature, checkout }));
+    profiles.set(key, (profile = { settings, localNames: new Set(localNames), signature, checkout }));
   }
   return profile;
 }
@@ -90,7 +93,7 @@ export function getLaneCriteria(
   return {
     isLane: true,
     isFallbackRead: role === 'primary',
-    accepts: connection => decideCheckout(connection, session, ANY_LANE_READ, catalog).kind !== 'replace',
+    accepts: connection => findObstacle(connection, session, ANY_LANE_READ, catalog)?.kind !== 'replace',
   };
 }
 

@@ -13,9 +13,8 @@
 import { performance } from 'node:perf_hooks';
 import { BackendMessageType, type ErrorFields, ProtocolError, readErrorFields } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
-import { Deque } from '../backend/deque.ts';
+import { append, Deque, EMPTY_LIST } from '../backend/deque.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import type { ResponseProgress } from '../backend/pending-responses.ts';
 import { restoreClientStatementNamesInError } from '../backend/prepared-statements.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { RESULT_TYPE_CHANGED_ERROR, usedCachedParse } from '../requests/prepare.ts';
@@ -59,14 +58,8 @@ export interface MultiplexedLaneRead {
    */
   listener: MultiplexedReadListener | null;
   readonly sentAtMs: number;
-  /**
-   * The buffered response, except for the latest range of bytes. That range is kept in `chunk`, `start` and `end`, so
-   * that an adjacent message can extend it instead of adding a buffer.
-   */
-  readonly responseBuffers: Buffer[];
-  chunk: Buffer | null;
-  start: number;
-  end: number;
+  /** The response so far. */
+  response: readonly { readonly chunk: Buffer; readonly start: number; end: number }[];
   /** The total size of the response received so far. */
   bytes: number;
   /** True if the response contains an error. */
@@ -167,10 +160,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
       request,
       listener,
       sentAtMs: nowMs,
-      responseBuffers: [],
-      chunk: null,
-      start: 0,
-      end: 0,
+      response: EMPTY_LIST,
       bytes: 0,
       failed: false,
       refusal: null,
@@ -207,25 +197,12 @@ export class MultiplexedLane implements BackendConnectionOwner {
     this.connection.destroy(reason);
   }
 
-  onResponse(
-    _from: BackendConnection,
-    progress: ResponseProgress,
-    type: number,
-    chunk: Buffer,
-    start: number,
-    end: number,
-  ): void {
-    const read = this.#reads.peek();
-    if (read === undefined) return this.destroy(new ProtocolError('an answer that no read waits for'));
-    switch (progress) {
-      case 'partial':
-      case 'completed':
-        return this.#bufferResponse(read, chunk, start, end);
-      case 'failed':
-        return this.#onError(read, chunk, start, end);
-      case 'ready':
-        return this.#onReady(read, type, chunk, start, end);
-    }
+  onResponse(_from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
+    const read = this.#reads.head;
+    if (read === undefined) this.destroy(new ProtocolError('an answer that no read waits for'));
+    else if (type === BackendMessageType.errorResponse) this.#onError(read, chunk, start, end);
+    else if (type === BackendMessageType.readyForQuery) this.#onReady(read, chunk, start, end);
+    else this.#bufferResponse(read, chunk, start, end);
   }
 
   #bufferResponse(read: MultiplexedLaneRead, chunk: Buffer, start: number, end: number): void {
@@ -236,14 +213,9 @@ export class MultiplexedLane implements BackendConnectionOwner {
       this.destroy(new Error('an answer was too large for a lane'));
       return;
     }
-    if (read.chunk === chunk && read.end === start) {
-      read.end = end;
-      return;
-    }
-    moveLatestRangeToBuffers(read);
-    read.chunk = chunk;
-    read.start = start;
-    read.end = end;
+    const last = read.response.at(-1);
+    if (last?.chunk === chunk && last.end === start) last.end = end;
+    else read.response = append(read.response, { chunk, start, end });
   }
 
   #onError(read: MultiplexedLaneRead, chunk: Buffer, start: number, end: number): void {
@@ -261,16 +233,13 @@ export class MultiplexedLane implements BackendConnectionOwner {
     else this.#bufferResponse(read, withClientNames, 0, withClientNames.length);
   }
 
-  #onReady(read: MultiplexedLaneRead, type: number, chunk: Buffer, start: number, end: number): void {
-    if (type !== BackendMessageType.readyForQuery || this.connection.status !== 'I') {
-      return this.destroy(new ProtocolError('a read left a transaction open'));
-    }
+  #onReady(read: MultiplexedLaneRead, chunk: Buffer, start: number, end: number): void {
+    if (this.connection.status !== 'I') return this.destroy(new ProtocolError('a read left a transaction open'));
     const now = performance.now();
     const serviceMs = Math.max(0, now - this.#headSinceMs);
     this.#bufferResponse(read, chunk, start, end);
-    moveLatestRangeToBuffers(read);
     this.#reads.shift();
-    this.#headSinceMs = Math.max(now, (this.#reads.peek()?.sentAtMs ?? 0) + this.roundTripMs);
+    this.#headSinceMs = Math.max(now, (this.#reads.head?.sentAtMs ?? 0) + this.roundTripMs);
     this.#meanServiceMs += (serviceMs - this.#meanServiceMs) * SERVICE_TIME_WEIGHT;
     if (this.#reads.size === 0) this.emptySinceMs = now;
     const { listener } = read;
@@ -281,7 +250,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
   }
 
   onAsyncMessage(_from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
-    const read = this.#reads.peek();
+    const read = this.#reads.head;
     if (type === BackendMessageType.noticeResponse && read !== undefined) this.#bufferResponse(read, chunk, start, end);
   }
 
@@ -297,13 +266,6 @@ export class MultiplexedLane implements BackendConnectionOwner {
 /** Returns how many reads with this service time complete within the target latency. */
 function computeInFlightLimit(serviceMs: number, roundTripMs: number): number {
   return Math.min(MAX_IN_FLIGHT_LIMIT, Math.max(MIN_IN_FLIGHT_LIMIT, (TARGET_LATENCY_MS + roundTripMs) / serviceMs));
-}
-
-function moveLatestRangeToBuffers(read: MultiplexedLaneRead): void {
-  const { chunk, start, end } = read;
-  if (chunk === null) return;
-  read.responseBuffers.push(start === 0 && end === chunk.length ? chunk : chunk.subarray(start, end));
-  read.chunk = null;
 }
 
 function evict(read: MultiplexedLaneRead, from: BackendConnection, reason: ReadEvictionReason): void {

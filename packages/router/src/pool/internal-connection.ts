@@ -2,6 +2,7 @@
 
 import { getInternalSessionSettings } from '@understudy/core/cluster';
 import { BackendConnection } from '../backend/connection.ts';
+import { prependQuery } from '../backend/internal-query.ts';
 import { type BackendCredential, LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import type { RouterOptions } from '../options.ts';
@@ -109,6 +110,7 @@ async function openInternalConnection(
   const statements = Object.entries({ ...getInternalSessionSettings(major), search_path: 'pg_catalog' }).map(
     ([name, value]) => `SET ${name} = '${value}'`,
   );
-  connection.prependQuery(statements.join('; '));
+  prependQuery(connection, statements.join('; '));
+  connection.flush();
   return connection;
 }

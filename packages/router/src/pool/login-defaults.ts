@@ -96,6 +96,11 @@ export class LoginDefaults {
     this.#parent = parent;
   }
 
+  /** False until a connection has read the defaults. */
+  get areKnown(): boolean {
+    return this.#original !== null;
+  }
+
   /** True if the newest connection found a sequence with a CACHE in the database. */
   get hasCachedSequences(): boolean {
     return this.#hasCachedSequences;

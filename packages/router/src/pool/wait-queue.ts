@@ -73,6 +73,6 @@ export class WaitQueue<Entry extends { readonly queuedAtMs: number }> {
 
   #update(): void {
     this.size = this.#entries.size;
-    while ((this.first = this.#order.peek()) !== undefined && !this.#entries.has(this.first)) this.#order.shift();
+    while ((this.first = this.#order.head) !== undefined && !this.#entries.has(this.first)) this.#order.shift();
   }
 }

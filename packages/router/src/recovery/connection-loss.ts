@@ -12,7 +12,8 @@ import {
 import type { BackendConnection } from '../backend/connection.ts';
 import { SessionEnded } from '../backend/errors.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
-import { type ClientRequest, isCommit } from '../requests/client-request.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { describeLostRequests } from './describe-requests.ts';
@@ -78,7 +79,7 @@ export function recoverFromConnectionLoss(components: Components, loop: SessionL
 }
 
 const hasLostCommit = ({ lost }: ConnectionLoss): boolean =>
-  lost.some(({ request }) => request.statements.some(isCommit));
+  lost.some(({ request }) => describeRequest(request).hasCommit);
 
 function describeLoss(
   { state }: SessionComponents<'state'>,
@@ -160,7 +161,9 @@ function toLostCommit({ connection, commit, withheldMessages, withheldCommandCom
   if (commit?.xid === undefined) throw new Error('the status of a commit without a transaction ID cannot be checked');
   const response =
     commit.idQueryTiming === 'after-statement'
-      ? [...(withheldMessages ?? []), ...(withheldCommandComplete === null ? [] : [withheldCommandComplete])]
+      ? [...(withheldMessages ?? []), ...(withheldCommandComplete === null ? [] : [withheldCommandComplete])].map(
+          ({ chunk, start, end }) => chunk.subarray(start, end),
+        )
       : null;
   return { ...commit, xid: commit.xid, response, serverRun: connection.serverRunId };
 }

@@ -1,21 +1,9 @@
 // Reduces the requests that were in flight on a lost connection to the plain facts that `decideRecovery` needs.
 
 import type { LostRequestFacts } from '@understudy/core/recovery';
-import { isEndOfTransaction } from '@understudy/core/sql';
-import {
-  type ClientRequest,
-  findSessionSetupServer,
-  getUnresolvedCatalogNames,
-  isPlainCommit,
-  isReplayable,
-  isSyntacticallyRead,
-  mayCommit,
-  mayCommitInternally,
-  mayHaveExternalEffects,
-  mayWrite,
-  mayWriteDespiteClassification,
-  opensTransaction,
-} from '../requests/client-request.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { isReplayable, mayCommit, mayHaveExternalEffects, opensTransaction } from '../requests/description/outcomes.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 
 /** `transactionMayHaveWritten` refers to the requests of the open transaction that had completed. */
@@ -28,8 +16,8 @@ export function describeLostRequests(
     const { request, statusBefore, statusAfter, responseStarted, commit } = entry;
     // PREPARE TRANSACTION has a lasting effect even if the transaction has written nothing.
     mayHaveWritten ||=
-      mayWrite(request) ||
-      mayWriteDespiteClassification(request) ||
+      describeRequest(request).mayWrite ||
+      describeRequest(request).mayWriteDespiteClassification ||
       request.statements.some(({ reason }) => reason.code === 'two-phase-commit');
     return {
       statusBefore,
@@ -39,7 +27,7 @@ export function describeLostRequests(
       isOutOfAttempts: request.progress.isOutOfAttempts,
       isReplicaRead:
         (request.kind !== 'function' && request.destination === 'replica' && request.complete) ||
-        findSessionSetupServer(request) !== null,
+        describeRequest(request).setupServer !== null,
       doubtfulRead: describeDoubtfulRead(request),
       mayCommit: mayCommit(request, statusBefore, statusBefore !== 'I' && mayHaveWritten),
       mayHaveExternalEffects: mayHaveExternalEffects(request),
@@ -52,19 +40,19 @@ export function describeLostRequests(
 }
 
 function describeControl(request: ClientRequest): LostRequestFacts['control'] {
-  if (isPlainCommit(request)) return 'commit';
-  if (request.statements.some(isEndOfTransaction)) return 'end';
+  if (describeRequest(request).isPlainCommit) return 'commit';
+  if (describeRequest(request).endsTransaction) return 'end';
   return opensTransaction(request) ? 'begin' : 'none';
 }
 
 function describeDoubtfulRead(request: ClientRequest): LostRequestFacts['doubtfulRead'] {
-  if (!isSyntacticallyRead(request)) return null;
-  if (getUnresolvedCatalogNames(request).length > 0) return 'unknown-names';
-  return request.progress.usedStaleCatalog ? 'stale-catalog' : null;
+  if (!describeRequest(request).isSyntacticallyRead) return null;
+  if (describeRequest(request).unresolvedNames.length > 0) return 'unknown-names';
+  return request.usedStaleCatalog ? 'stale-catalog' : null;
 }
 
 const isUndoneByAbort = ({ request, hasCompletedStatement }: InFlightRequest): boolean =>
   !hasCompletedStatement &&
-  !mayCommitInternally(request) &&
+  !describeRequest(request).mayCommitInternally &&
   request.statements.every(({ kind }) => kind === 'read' || kind === 'write' || kind === 'transaction') &&
   isReplayable(request);

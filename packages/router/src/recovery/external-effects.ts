@@ -3,15 +3,9 @@
 
 import { performance } from 'node:perf_hooks';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import {
-  type ClientRequest,
-  getSideEffectsOfCalledCode,
-  getUnresolvedCatalogNames,
-  isReplayable,
-  mayWrite,
-  mayWriteDespiteClassification,
-  reclassifyRequest,
-} from '../requests/client-request.ts';
+import { type ClientRequest, reclassifyRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { isReplayable } from '../requests/description/outcomes.ts';
 
 type Components = SessionComponents<'context' | 'classifier' | 'catalog' | 'state' | 'queue'>;
 
@@ -33,8 +27,7 @@ export async function findExternalEffect(
     if (queued.progress.attempts > 0) requests.push(queued);
   }
   // The cached catalog may lack DDL that the server had already applied when the requests ran.
-  const usedStaleCatalog =
-    catalog.lookup.snapshot !== null && requests.some(request => request.progress.usedStaleCatalog);
+  const usedStaleCatalog = catalog.lookup.snapshot !== null && requests.some(request => request.usedStaleCatalog);
   const obstacles = await filterWithCurrentCatalog(
     requests,
     request => !isReplayable(request) || (usedStaleCatalog && catalog.isStale),
@@ -50,11 +43,15 @@ export const mayHaveChangedSessionState = (
   requests: readonly ClientRequest[],
   components: Components,
 ): Promise<boolean> =>
-  mayMatch(requests, request => ['state', 'unknown'].includes(getSideEffectsOfCalledCode(request)), components);
+  mayMatch(requests, request => ['state', 'unknown'].includes(describeRequest(request).sideEffects), components);
 
 /** Resolves to true if the request may have written data on its server before that server was lost. */
 export const lostRequestMayHaveWritten = (request: ClientRequest, components: Components): Promise<boolean> =>
-  mayMatch([request], () => mayWrite(request) || mayWriteDespiteClassification(request), components);
+  mayMatch(
+    [request],
+    () => describeRequest(request).mayWrite || describeRequest(request).mayWriteDespiteClassification,
+    components,
+  );
 
 type Predicate = (request: ClientRequest) => boolean;
 
@@ -65,7 +62,7 @@ async function mayMatch(
   components: Components,
 ): Promise<boolean> {
   const matchesNow: Predicate = request => {
-    request.progress.recordCatalogState(components.catalog);
+    recordCatalogState(request, components.catalog.isStale);
     return predicate(request);
   };
   const deadlineAtMs = performance.now() + components.context.options.holdTimeoutMs;
@@ -85,7 +82,7 @@ async function filterWithCurrentCatalog(
   for (;;) {
     for (const request of requests) reclassifyRequest(request, classifier);
     const matches = requests.filter(predicate);
-    const unknownNames = matches.flatMap(getUnresolvedCatalogNames);
+    const unknownNames = matches.flatMap(request => describeRequest(request).unresolvedNames);
     if (matches.length === 0 || (catalog.areKnownMissing(unknownNames) && !catalog.isStale)) return matches;
     if (performance.now() > deadlineAtMs) return null;
     catalog.recordUse(unknownNames);
@@ -94,7 +91,7 @@ async function filterWithCurrentCatalog(
 }
 
 function describeObstacle(requests: readonly ClientRequest[]): string {
-  const [unknownName] = requests.flatMap(getUnresolvedCatalogNames);
+  const [unknownName] = requests.flatMap(request => describeRequest(request).unresolvedNames);
   if (requests.some(({ isTruncated }) => isTruncated)) return 'it has sent more data than the router keeps';
   if (requests.some(request => request.runsUnknownSql)) return 'it has run SQL whose text the router lacks';
   return unknownName === undefined

@@ -28,7 +28,7 @@ type Check = Extract<RequestRecoveryDecision, { kind: 'check' }>;
 /** Recovers the request at the head of the session's queue. Call this only while nothing is in flight. */
 export async function recoverLostRequest(
   components: Components,
-  waiter: RequestWaiter,
+  waiter: Readonly<RequestWaiter>,
   request: ClientRequest,
   recovery: RequestInDoubt,
 ): Promise<void> {

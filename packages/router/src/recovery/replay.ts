@@ -14,10 +14,9 @@
 import { behavesAsReadCommitted, isTransactionIndependentRead, type Statement } from '@understudy/core/sql';
 import { BackendMessageType } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
-import type { ResponseProgress } from '../backend/pending-responses.ts';
 import { prependBeginToNextRequest } from '../frontend/transaction-opening.ts';
-import { type ClientRequest, mayWrite } from '../requests/client-request.ts';
-import { mayFetchFromPortalLater } from '../requests/portals.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import { type SendContext, sendRequest } from '../requests/send-request.ts';
 import type { OpenTransaction, RecordedRequest } from '../state/open-transaction.ts';
 import { addErrorToDigest, ResponseDigest } from '../state/response-digest.ts';
@@ -151,12 +150,12 @@ function setsTransactionModes(statement: Statement): boolean {
  * COMMITTED, the dropped results were correct when they were returned, and no later statement shares their snapshot.
  */
 function dropLeadingReads(recorded: readonly RecordedRequest[]): readonly RecordedRequest[] {
-  const firstWriteIndex = recorded.findIndex(({ request }) => mayWrite(request));
+  const firstWriteIndex = recorded.findIndex(({ request }) => describeRequest(request).mayWrite);
   return recorded.filter(
     ({ request }, i) =>
       (firstWriteIndex >= 0 && i >= firstWriteIndex) ||
       !request.texts.every(text => isTransactionIndependentRead(text.parsed)) ||
-      mayFetchFromPortalLater(request),
+      describeRequest(request).mayFetchFromPortalLater,
   );
 }
 
@@ -204,13 +203,13 @@ class ReplayVerifier implements BackendConnectionOwner {
 
   onResponse(
     _from: BackendConnection,
-    progress: ResponseProgress,
+
     type: number,
     chunk: Buffer,
     start: number,
     end: number,
   ): void {
-    if (progress === 'failed') addErrorToDigest(this.#digest, chunk, start, end);
+    if (type === BackendMessageType.errorResponse) addErrorToDigest(this.#digest, chunk, start, end);
     else if (type !== BackendMessageType.readyForQuery) this.#digest.add(chunk, start, end);
     else this.#finishRequest();
   }

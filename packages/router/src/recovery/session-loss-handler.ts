@@ -6,12 +6,9 @@ import { decideOnLostSessionState, type LostSessionFacts } from '@understudy/cor
 import { sessionStateLostError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
-import {
-  type ClientRequest,
-  mayCommit,
-  mayWriteDespiteClassification,
-  predictTransactionStatus,
-} from '../requests/client-request.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { mayCommit } from '../requests/description/outcomes.ts';
 import type { SessionLoss } from '../state/session-loss.ts';
 import { CATALOG_POLL_MS, mayHaveChangedSessionState } from './external-effects.ts';
 
@@ -22,11 +19,11 @@ type Components = SessionComponents<
 /** Acts on the {@link SessionLoss} of one session. */
 export class SessionLossHandler {
   readonly #components: Components;
-  readonly #waiter: RequestWaiter;
+  readonly #waiter: Readonly<RequestWaiter>;
   readonly #loop: SessionLoop;
   #isVerifying = false;
 
-  constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop) {
+  constructor(components: Components, waiter: Readonly<RequestWaiter>, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
@@ -115,10 +112,10 @@ export class SessionLossHandler {
       unreadSettings: loss.settingRequests?.length === 0 ? 'none' : canRepeatSettings ? 'repeatable' : 'unrepeatable',
       hasCommitInDoubt: unanswered.some(request => {
         const statusBefore = status;
-        status = predictTransactionStatus(request, statusBefore);
+        status = describeRequest(request).statusAfter[statusBefore];
         return (
           mayCommit(request, statusBefore, statusBefore !== 'I') ||
-          (status === 'I' && mayWriteDespiteClassification(request))
+          (status === 'I' && describeRequest(request).mayWriteDespiteClassification)
         );
       }),
     };

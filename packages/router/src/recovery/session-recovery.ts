@@ -15,13 +15,9 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { serverLostRollbackError, transactionReplayFailedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import {
-  type ClientRequest,
-  getCommitOrRollback,
-  isPlainCommit,
-  referencedStatements,
-} from '../requests/client-request.ts';
-import { customSettingNamesDefinedBy } from '../state/checkout-facts.ts';
+import { type ClientRequest, getCommitOrRollback, referencedStatements } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { customSettingNamesDefinedBy } from '../requests/description/statements.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
@@ -54,9 +50,9 @@ type Findings = TransactionRecoveryFacts['findings'];
 /** Recovers the request at the head of one session's queue, and the session's open transaction. */
 export class SessionRecovery {
   readonly #components: Components;
-  readonly #waiter: RequestWaiter;
+  readonly #waiter: Readonly<RequestWaiter>;
 
-  constructor(components: Components, waiter: RequestWaiter) {
+  constructor(components: Components, waiter: Readonly<RequestWaiter>) {
     this.#components = components;
     this.#waiter = waiter;
   }
@@ -94,9 +90,13 @@ export class SessionRecovery {
     if (!hadWritten) joinReplayGateIfLocked(components);
     const isOverdue = performance.now() > getRecoveryDeadlineMs(components, request);
     const isRollback = request.complete && getCommitOrRollback(request) === 'rollback';
-    const decision = this.#decide(transaction, isRollback ? 'rollback' : isPlainCommit(request) ? 'commit' : 'other', {
-      reads: reads === 'verified' ? reads : isOverdue ? 'unverifiable' : undefined,
-    });
+    const decision = this.#decide(
+      transaction,
+      isRollback ? 'rollback' : describeRequest(request).isPlainCommit ? 'commit' : 'other',
+      {
+        reads: reads === 'verified' ? reads : isOverdue ? 'unverifiable' : undefined,
+      },
+    );
     if (decision.kind === 'check' && decision.subject === 'reads') {
       const nextPoll = catalog.waitForLoad(CATALOG_POLL_MS);
       return this.#waiter.blockOn(this.#waiter.awaitOrFailOnCancel(request, nextPoll, () => undefined));

@@ -3,15 +3,15 @@
 // must first confirm their classification with a catalog that is newer than those reads.
 
 import { performance } from 'node:perf_hooks';
-import { takesSnapshot } from '@understudy/core/sql';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import { type ClientRequest, mayWrite, reclassifyRequest } from '../requests/client-request.ts';
+import { type ClientRequest, reclassifyRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 
 /** Call this after a request has completed on the primary. A replica rejects writes, so its reads need no record. */
 export function recordLeadingPrimaryRead(state: SessionState, request: ClientRequest): void {
   const { transaction } = state;
-  if (transaction === null || state.transactionHasWritten || !request.statements.some(takesSnapshot)) return;
+  if (transaction === null || state.transactionHasWritten || !describeRequest(request).takesSnapshot) return;
   transaction.recordLeadingPrimaryRead(request.classifierGeneration, performance.now());
 }
 
@@ -31,7 +31,7 @@ export function findUnnoticedWrites({
   if (transaction.replayDisabledReason !== null && generation !== classifier.generation) state.recordUnnoticedWrite();
   for (const { request } of transaction.recordedRequests) {
     reclassifyRequest(request, classifier);
-    if (mayWrite(request)) state.recordUnnoticedWrite();
+    if (describeRequest(request).mayWrite) state.recordUnnoticedWrite();
   }
   return catalog.confirmChangesUntil(lastAtMs) ? 'verified' : 'unverified';
 }

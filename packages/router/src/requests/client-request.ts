@@ -1,41 +1,30 @@
-// Defines `ClientRequest`, the unit in which the router queues, routes and retries a client's work, and the predicates
-// that describe what a request may do.
+// Defines `ClientRequest`, the unit in which the router queues, routes and retries a client's work. `describeRequest`
+// says what a request may do.
 
 import {
   continuesAfterFailedTransaction,
-  findSetupServer,
-  getSoleTransactionControl,
   getTransactionEndCommand,
-  isQueryReplayable,
-  isStatelessDdl,
   mayChangeSearchPath,
   mayDependOnSearchPath,
   NO_HINTS,
-  predictStatusAfterStatements,
   type QueryDestination,
   type RoutingHints,
   type SessionEffect,
-  type SetupServer,
-  type SideEffectLevel,
   type SqlClassifier,
   type Statement,
   type StatementCacheEntry,
-  statementsMayCommitWrite,
-  statementsMayWrite,
 } from '@understudy/core/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
+import { type MessageRange } from '../backend/connection.ts';
+import { append, EMPTY_LIST } from '../backend/deque.ts';
 import { type ClientPreparedStatement, refuseParse } from '../backend/prepared-statements.ts';
-import { isLargeObjectCall } from './large-objects.ts';
+import { type RequestDescription } from './description/request-description.ts';
 import { createRequestProgress, type RequestProgress } from './request-progress.ts';
 import { type RequestState } from './request-state.ts';
 import type { StatementNameChange } from './statement-names.ts';
 
 /** One client message, as a range of the chunk in which it arrived. */
-export interface ClientMessage {
-  readonly type: number;
-  readonly chunk: Buffer;
-  readonly start: number;
-  readonly end: number;
+export interface ClientMessage extends MessageRange {
   /**
    * The statement that a Parse, Bind, Describe, Close or Execute refers to. Null if the client prepared no such
    * statement.
@@ -54,20 +43,18 @@ export interface ClientMessage {
  * An extended-protocol request is incomplete until its Sync arrives, but a client may ask for responses earlier with
  * Flush. The router may end a request before that; see protocol-state.ts.
  */
-export interface ClientRequest extends Immutable<RequestContent> {
-  readonly progress: RequestProgress;
-}
+export type ClientRequest = Readonly<RequestContent>;
 
-/** Only the functions of this file can change a request's content. */
-const edit = (request: ClientRequest): RequestContent => request as Immutable<RequestContent> as RequestContent;
-
-type Immutable<T> = { readonly [K in keyof T]: T[K] extends (infer E)[] ? readonly E[] : T[K] };
-
-/** The messages that the client has sent, and their classification. */
+/** The messages that the client has sent, and their classification. Only the functions of this file change them. */
 interface RequestContent {
+  readonly progress: RequestProgress;
+  /** Null if the request has changed since it was described. Use `describeRequest` to read it. */
+  description: RequestDescription | null;
+  /** The request was routed while the catalog cache was stale, so it may have any effect. */
+  usedStaleCatalog: boolean;
   /** Follows from the first message. */
   kind: 'query' | 'extended' | 'function';
-  readonly messages: ClientMessage[];
+  messages: readonly ClientMessage[];
   /** The size of the request's messages in bytes, including COPY data. */
   bytes: number;
   /** The Sync has arrived, or this kind of request needs none. */
@@ -81,9 +68,9 @@ interface RequestContent {
    * The classified SQL texts that the request refers to, in order, whether it executes them or only prepares them. One
    * text may contain several statements. Consecutive messages with the same text add it once.
    */
-  readonly texts: StatementCacheEntry[];
+  texts: readonly StatementCacheEntry[];
   /** The texts that the request executes, once for each execution. */
-  readonly executedTexts: StatementCacheEntry[];
+  executedTexts: readonly StatementCacheEntry[];
   /**
    * The classifier's `generation` (a counter of catalog changes) when the first text was classified. If the generation
    * has changed since, the request must be classified again.
@@ -92,9 +79,9 @@ interface RequestContent {
   /** The search path for which the texts were classified, or null for any path. */
   searchPath: string | null;
   /** The individual SQL statements in `executedTexts`. */
-  readonly statements: Statement[];
+  statements: readonly Statement[];
   /** The effects that the executed statements have on the session. */
-  readonly effects: SessionEffect[];
+  effects: readonly SessionEffect[];
   /** The kind of server that the request needs. */
   destination: QueryDestination;
   /** The request executes a portal whose SQL text the router does not know, or is a fast-path function call. */
@@ -108,20 +95,22 @@ interface RequestContent {
 export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number, state?: RequestState): ClientRequest {
   return {
     kind,
-    messages: [],
+    messages: EMPTY_LIST,
     bytes: 0,
     complete: kind !== 'extended',
     hasNextPart: false,
-    texts: [],
-    executedTexts: [],
+    texts: EMPTY_LIST,
+    executedTexts: EMPTY_LIST,
     classifierGeneration: -1,
     searchPath: null,
-    statements: [],
-    effects: [],
+    statements: EMPTY_LIST,
+    effects: EMPTY_LIST,
     destination: 'session',
     runsUnknownSql: false,
     arrivedAtMs,
     isTruncated: false,
+    usedStaleCatalog: false,
+    description: null,
     progress: createRequestProgress(state),
   };
 }
@@ -153,26 +142,37 @@ export function stricterDestination(a: QueryDestination, b: QueryDestination): Q
  * Adds a classified SQL text to the request, and updates the request's destination. `isExecuted` is false if the text
  * is only prepared. In a large batch, a text that was executed recently is not added again.
  */
-export function addSqlTextToRequest(
-  clientRequest: ClientRequest,
-  text: StatementCacheEntry,
-  isExecuted: boolean,
-): void {
-  const request = edit(clientRequest);
+export function addSqlTextToRequest(request: RequestContent, text: StatementCacheEntry, isExecuted: boolean): void {
   const parsed = text.parsed;
+  request.description = null;
   if (request.executedTexts.length >= BATCH_THRESHOLD && wasRecentlyExecuted(request, text)) return;
   if (!request.runsUnknownSql)
     request.destination =
       request.texts.length === 0 ? parsed.destination : mergeDestinations(request.destination, parsed.destination);
   if (request.texts.length === 0) request.classifierGeneration = text.catalogGeneration;
-  if (request.texts.length === 0 || request.texts[request.texts.length - 1] !== text) request.texts.push(text);
+  if (request.texts.length === 0 || request.texts[request.texts.length - 1] !== text)
+    request.texts = append(request.texts, text);
   if (isExecuted) addExecution(request, text);
 }
 
+/** A request with one execution shares the lists of the classification. The second execution copies them. */
 function addExecution(request: RequestContent, text: StatementCacheEntry): void {
-  request.executedTexts.push(text);
-  for (const statement of text.parsed.statements) request.statements.push(statement);
-  for (const effect of text.parsed.effects) request.effects.push(effect);
+  const count = request.executedTexts.length;
+  request.executedTexts = append(request.executedTexts, text);
+  request.statements = count === 0 ? text.parsed.statements : extend(request.statements, text.parsed.statements, count);
+  request.effects = count === 0 ? text.parsed.effects : extend(request.effects, text.parsed.effects, count);
+}
+
+const extend = <T>(list: readonly T[], items: readonly T[], executionCount: number): readonly T[] =>
+  items.reduce(append<T>, executionCount === 1 ? [...list] : list);
+
+/** Records the description of the request as it is now, and returns it. */
+export const keepDescription = (request: RequestContent, description: RequestDescription): RequestDescription =>
+  (request.description = description);
+
+export function recordCatalogState(request: RequestContent, isStale: boolean): void {
+  if (isStale !== request.usedStaleCatalog) request.description = null;
+  request.usedStaleCatalog = isStale;
 }
 
 /**
@@ -198,25 +198,28 @@ function wasRecentlyExecuted({ executedTexts }: RequestContent, text: StatementC
  * Frees the sent messages, except the first, of a batch that is too large to keep for replay. Call this only after the
  * client has seen part of the response, when a retry is impossible anyway. Returns the freed messages.
  */
-export function freeSentMessagesOfOversizedBatch(request: ClientRequest): readonly ClientMessage[] {
+export function freeSentMessagesOfOversizedBatch(request: RequestContent): readonly ClientMessage[] {
   if (request.bytes <= MAX_RETAINED_BYTES) return [];
-  const freed = edit(request).messages.splice(1, request.progress.sentMessageCount - 1);
-  edit(request).isTruncated = true;
+  const freed = request.messages.slice(1, request.progress.sentMessageCount);
+  request.messages = request.messages.toSpliced(1, freed.length);
+  request.isTruncated = true;
   request.progress.markSent(1);
   return freed;
 }
 
 /** Completes the request, as the `last` or only part of what the client sent, or as an earlier `part`. */
-export function endRequest(request: ClientRequest, as: 'part' | 'last'): ClientRequest {
-  edit(request).complete = true;
-  edit(request).hasNextPart = as === 'part';
+export function endRequest(request: RequestContent, as: 'part' | 'last'): ClientRequest {
+  request.description = null;
+  request.complete = true;
+  request.hasNextPart = as === 'part';
   return request;
 }
 
 /** Marks a request as running something whose text the router has not seen, and routes the request to the primary. */
-export function markRunsUnknownSql(request: ClientRequest): void {
-  edit(request).runsUnknownSql = true;
-  edit(request).destination = 'primary';
+export function markRunsUnknownSql(request: RequestContent): void {
+  request.description = null;
+  request.runsUnknownSql = true;
+  request.destination = 'primary';
 }
 
 /** Empties a request whose messages the router has answered, so that its remaining messages are routed afresh. */
@@ -232,41 +235,41 @@ const KINDS_BY_FIRST_MESSAGE: Readonly<Record<number, ClientRequest['kind']>> = 
 };
 
 /** Appends a message that the client has sent, and returns the request. */
-export function appendMessage(request: ClientRequest, message: ClientMessage): ClientRequest {
-  if (request.messages.length === 0) edit(request).kind = KINDS_BY_FIRST_MESSAGE[message.type] ?? 'extended';
-  edit(request).messages.push(message);
-  edit(request).bytes += message.end - message.start;
+export function appendMessage(request: RequestContent, message: ClientMessage): ClientRequest {
+  if (request.messages.length === 0) request.kind = KINDS_BY_FIRST_MESSAGE[message.type] ?? 'extended';
+  request.description = null;
+  request.messages = append(request.messages, message);
+  request.bytes += message.end - message.start;
   return request;
 }
 
 /** Makes the next {@link reclassifyRequest} classify the request again, because more is known about its texts. */
-export function invalidateClassification(request: ClientRequest): void {
-  edit(request).classifierGeneration = -1;
+export function invalidateClassification(request: RequestContent): void {
+  request.description = null;
+  request.classifierGeneration = -1;
 }
 
 /** Records that a replica refused the request as a write. */
-export function classifyAsWrite(request: ClientRequest): void {
-  edit(request).destination = 'primary';
+export function classifyAsWrite(request: RequestContent): void {
+  request.destination = 'primary';
   invalidateClassification(request);
 }
 
 /** Classifies the request again if the catalog or the search path has changed since its SQL texts were classified. */
 export function reclassifyRequest(
-  clientRequest: ClientRequest,
+  request: RequestContent,
   classifier: SqlClassifier,
-  searchPath: string | null = clientRequest.searchPath,
+  searchPath: string | null = request.searchPath,
 ): void {
-  const request = edit(clientRequest);
   const hasNewPath = searchPath !== request.searchPath && request.texts.some(mayDependOnSearchPath);
   request.searchPath = searchPath;
   if ((request.classifierGeneration === classifier.generation && !hasNewPath) || request.texts.length === 0) return;
-  const [texts, executedTexts] = [request.texts.splice(0), request.executedTexts.splice(0)];
-  request.statements.length = 0;
-  request.effects.length = 0;
+  const { texts, executedTexts } = request;
+  request.texts = request.executedTexts = request.statements = request.effects = EMPTY_LIST;
   const isInDoubt =
     request.runsUnknownSql || texts.some(text => mayChangeSearchPath(classifier.forSearchPath(text, searchPath)));
   const path = isInDoubt ? null : searchPath;
-  for (const text of texts) addSqlTextToRequest(clientRequest, classifier.forSearchPath(text, path), false);
+  for (const text of texts) addSqlTextToRequest(request, classifier.forSearchPath(text, path), false);
   for (const text of executedTexts) addExecution(request, classifier.forSearchPath(text, path));
 }
 
@@ -287,49 +290,6 @@ export const isDeallocateAllEffect = (effect: SessionEffect): boolean =>
   (effect.kind === 'deallocate' && effect.name === null) || (effect.kind === 'discard' && effect.target === 'all');
 
 /**
- * Returns true if the request may write although it is not classified as a write: it ran with a stale catalog, uses
- * cursors, or counts as a read only because of a routing hint. Later reads must treat such a request as a write and
- * wait for it.
- */
-export function mayWriteDespiteClassification(request: ClientRequest): boolean {
-  if (request.progress.usedStaleCatalog) return true;
-  return request.texts.some(
-    text =>
-      text.parsed.reason.code === 'hint-replica' ||
-      text.parsed.effects.some(effect => effect.kind === 'fetch-cursor' || effect.kind === 'declare-cursor'),
-  );
-}
-
-/**
- * Returns true if the request's SQL contains only read statements. The request may still write through the functions
- * and views that it uses.
- */
-export function isSyntacticallyRead({ complete, texts }: ClientRequest): boolean {
-  const isRead = ({ kind, reason }: Statement): boolean =>
-    kind === 'read' || (kind === 'copy' && reason.code !== 'copy-in');
-  return (
-    complete &&
-    texts.length > 0 &&
-    texts.every(text => text.parsed.statements.length > 0 && text.parsed.statements.every(isRead))
-  );
-}
-
-/**
- * Returns the names of the functions and relations that the request uses and that the catalog cache has not resolved
- * yet.
- */
-export function getUnresolvedCatalogNames(request: ClientRequest): readonly string[] {
-  if (request.texts.every(({ parsed }) => parsed.unknownRelations.length === 0 && parsed.unknownFunctions.length === 0))
-    return NO_NAMES;
-  return request.texts.flatMap(({ parsed }) => [
-    ...parsed.unknownRelations,
-    ...parsed.unknownFunctions.map(({ schema, name }) => `${schema ?? ''}.${name}()`),
-  ]);
-}
-
-const NO_NAMES: readonly string[] = [];
-
-/**
  * Returns true if the statement is a DO block or a CALL, or if the catalog shows that it reaches user code through a
  * function or relation (its classification `reason.code` then ends in `-leads`). Apart from triggers, only such
  * statements can have arbitrary effects.
@@ -337,102 +297,6 @@ const NO_NAMES: readonly string[] = [];
 export function runsUserCode({ reason }: Statement): boolean {
   return reason.code === 'do-block' || reason.code === 'call' || reason.code.endsWith('-leads');
 }
-
-/**
- * Returns the effects that the request may have on session state through functions and other code that is not visible
- * in its SQL. The result is `unknown` for permanent state too.
- */
-export function getSideEffectsOfCalledCode(request: ClientRequest): SideEffectLevel {
-  if (isLargeObjectCall(request.messages)) return 'nothing';
-  if (request.texts.some(({ parsed }) => parsed.sideEffects === 'unknown' || parsed.sideEffects === 'permanent'))
-    return 'unknown';
-  const runsUnseenCode = request.kind === 'function' || request.runsUnknownSql || request.progress.usedStaleCatalog;
-  return runsUnseenCode || request.texts.some(text => text.parsed.sideEffects === 'state') ? 'state' : 'nothing';
-}
-
-/**
- * Returns true if the request may change data. Returns false only if all its statements are known to be reads, session
- * commands or transaction control.
- */
-export function mayWrite(request: ClientRequest): boolean {
-  return request.kind === 'function' || request.runsUnknownSql || statementsMayWrite(request);
-}
-
-const SET_OR_RESET_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set(['set', 'reset', 'reset-all']);
-
-/** Returns true if the request consists only of SET, RESET, SHOW and empty texts. */
-export function isOnlySetOrShow({ complete, texts }: ClientRequest): boolean {
-  const isSetOrShow = (statement: Statement): boolean =>
-    statement.kind === 'session'
-      ? SET_OR_RESET_EFFECTS.has(statement.effect.kind)
-      : statement.kind === 'utility' && statement.reason.code === 'show';
-  return complete && texts.length > 0 && texts.every(text => text.parsed.statements.every(isSetOrShow));
-}
-
-/** Returns true if the request consists only of transaction control and of DDL that involves no stateful code. */
-export function isOnlyStatelessDdlOrControl({ complete, runsUnknownSql, texts }: ClientRequest): boolean {
-  const matches = (statement: Statement): boolean => statement.kind === 'transaction' || isStatelessDdl(statement);
-  return complete && !runsUnknownSql && texts.length > 0 && texts.every(text => text.parsed.statements.every(matches));
-}
-
-/** Returns the replicas that can run the request, or null unless it only sets up or cleans a session. */
-export function findSessionSetupServer({ complete, runsUnknownSql, texts }: ClientRequest): SetupServer | null {
-  return complete && !runsUnknownSql ? findSetupServer(texts.map(({ parsed }) => parsed)) : null;
-}
-
-/**
- * Returns true if the request may commit a write. If the connection is lost after such a request was sent, the outcome
- * is in doubt. `wroteBefore` is true if the open transaction may already have written.
- */
-export function mayCommit(request: ClientRequest, statusBefore: TransactionStatus, wroteBefore: boolean): boolean {
-  // A routing hint makes a statement count as a read, but the statement can still write if it runs on the primary.
-  const hasReplicaHint = request.texts.some(text => text.parsed.reason.code === 'hint-replica');
-  if (
-    statementsMayCommitWrite(
-      hasReplicaHint ? { statements: request.statements, destination: 'primary' } : request,
-      statusBefore,
-      wroteBefore,
-    )
-  )
-    return true;
-  return (
-    (request.kind === 'function' || request.runsUnknownSql) && predictTransactionStatus(request, statusBefore) === 'I'
-  );
-}
-
-/**
- * Returns true if the request may commit part of its work and fail later. Outside a transaction, DO blocks, procedures
- * and CONCURRENTLY commands can do that.
- */
-export function mayCommitInternally({ statements }: ClientRequest): boolean {
-  return statements.some(
-    ({ kind, reason: { code, detail } }) =>
-      code === 'do-block' || code === 'call' || kind === 'unknown' || (code === 'ddl' && detail === 'concurrently'),
-  );
-}
-
-/** Returns the transaction status after the request, if nothing in it fails. */
-export function predictTransactionStatus(request: ClientRequest, statusBefore: TransactionStatus): TransactionStatus {
-  return predictStatusAfterStatements(request.statements, statusBefore);
-}
-
-/**
- * Returns true if the request only fetches from existing portals. Such a request takes no new snapshot, because each
- * portal took its own when it was bound.
- */
-export function onlyFetchesFromPortals({ kind, messages }: ClientRequest): boolean {
-  return (
-    kind === 'extended' &&
-    messages.every(({ type, targetsPortal }) => targetsPortal || MESSAGES_WITHOUT_STATEMENT.has(type))
-  );
-}
-
-const MESSAGES_WITHOUT_STATEMENT: ReadonlySet<number> = new Set([
-  FrontendMessageType.execute,
-  FrontendMessageType.close,
-  FrontendMessageType.sync,
-  FrontendMessageType.flush,
-]);
 
 /**
  * Returns the statements that the request parses, describes or executes, in order. A statement may appear several
@@ -446,54 +310,11 @@ export function referencedStatements({ texts }: ClientRequest): readonly Stateme
 export const isConfinedToFailedTransaction = (request: ClientRequest, statusBefore: TransactionStatus): boolean =>
   statusBefore === 'E' && !continuesAfterFailedTransaction(referencedStatements(request));
 
-/** Returns true if the request can be run again after its effects were rolled back. */
-export function isReplayable(request: ClientRequest): boolean {
-  if (isLargeObjectCall(request.messages)) return true;
-  return (
-    request.kind !== 'function' &&
-    !request.runsUnknownSql &&
-    !request.isTruncated &&
-    request.texts.every(text => isQueryReplayable(text.parsed))
-  );
-}
-
-/** Returns true if the request may have effects that a rollback does not undo. */
-export function mayHaveExternalEffects(request: ClientRequest): boolean {
-  return mayWrite(request) && !isReplayable(request);
-}
-
-/**
- * Returns true if the request starts with BEGIN, sets transaction modes or imports a snapshot. PostgreSQL rejects new
- * modes and snapshot imports once the transaction has taken a snapshot, and even a DISCARD or a Parse takes one.
- */
-export const mustRunBeforeFirstSnapshot = ({ effects, statements: [first] }: ClientRequest): boolean =>
-  (first?.kind === 'transaction' && first.control.kind === 'begin') ||
-  effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
-
-/** Returns true if the request starts with BEGIN and leaves a transaction open. */
-export function opensTransaction(request: ClientRequest): boolean {
-  const [first] = request.statements;
-  return (
-    first?.kind === 'transaction' && first.control.kind === 'begin' && predictTransactionStatus(request, 'I') !== 'I'
-  );
-}
-
-/** Returns true for COMMIT, with or without AND CHAIN. */
-export function isCommit(statement: Statement): boolean {
-  return statement.kind === 'transaction' && statement.control.kind === 'commit';
-}
-
-/** Returns true if the request is complete and consists of just a COMMIT without AND CHAIN. */
-export function isPlainCommit(request: ClientRequest): boolean {
-  const control = getSoleTransactionControl(request);
-  return request.complete && !request.runsUnknownSql && control?.kind === 'commit' && !control.chain;
-}
-
 /** Retains a message of a running COPY for replay, or marks the request as truncated if it is too large for that. */
-export function retainCopyDataForReplay(request: ClientRequest, message: ClientMessage): void {
-  appendMessage(request, message);
-  edit(request).isTruncated ||= request.bytes > MAX_RETAINED_BYTES;
-  if (request.isTruncated) edit(request).messages.pop();
+export function retainCopyDataForReplay(request: RequestContent, message: ClientMessage): void {
+  request.bytes += message.end - message.start;
+  request.isTruncated ||= request.bytes > MAX_RETAINED_BYTES;
+  if (!request.isTruncated) request.messages = append(request.messages, message);
   request.progress.markSent(request.messages.length);
 }
 
@@ -511,13 +332,17 @@ export function getCommitOrRollback(request: ClientRequest): 'commit' | 'rollbac
 export const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
 
 /**
- * Returns false if the message may fail because of a missing or duplicate statement name, or if it is a DEALLOCATE.
- * Such a message must go to a backend, which produces the right response.
+ * Returns false if a message may fail because of a missing or duplicate statement name, or is a DEALLOCATE. Such a
+ * message must go to a backend, which produces the right response.
  */
-export function hasValidStatementName({ type, statement, targetsPortal }: ClientMessage): boolean {
-  if (statement === null)
-    return type !== FrontendMessageType.bind && (type !== FrontendMessageType.describe || targetsPortal);
-  return statement.state !== 'refused' && statement.conflictsWith === null && statement.deallocates === null;
+export function hasValidStatementNames({ messages }: ClientRequest): boolean {
+  for (const { type, statement, targetsPortal } of messages) {
+    const isInvalid = statement
+      ? statement.state === 'refused' || statement.conflictsWith !== null || statement.deallocates !== null
+      : type === FrontendMessageType.bind || (type === FrontendMessageType.describe && !targetsPortal);
+    if (isInvalid) return false;
+  }
+  return true;
 }
 
 /** Returns the type bytes of the request's messages. `d` stands for the Describe of a portal. */

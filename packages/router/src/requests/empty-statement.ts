@@ -10,6 +10,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import { EMPTY_STATEMENT_NAME } from '../backend/prepared-statements.ts';
 import type { CachedQueryText } from '../backend/query-text-cache.ts';
+import { copyText } from '../backend/query-text-cache.ts';
 import { listUserDefinedTypes, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage } from './client-request.ts';
 
@@ -22,7 +23,7 @@ export function sendRenamedBind(
   connection: BackendConnection,
   handler?: ResponseHandler,
 ): void {
-  const parameters = chunk.subarray(frontend.findBindParametersOffset(chunk, start, end), end);
+  const parameters = { chunk, start: frontend.findBindParametersOffset(chunk, start, end), end };
   connection.exchange(frontend.encodeRenamedBindPrefix(chunk, start, end, name), handler, parameters);
 }
 
@@ -62,7 +63,7 @@ const DEALLOCATE_SQL: string = `DEALLOCATE "${EMPTY_STATEMENT_NAME}"`;
 /** Returns a copy of a DEALLOCATE's text that has `DEALLOCATE_SQL` and no parameters. */
 export function withDeallocateSql(text: CachedQueryText): CachedQueryText {
   const sql = Buffer.from(`${DEALLOCATE_SQL}\0`);
-  return { ...text, textAndParameterTypes: Buffer.concat([sql, Buffer.alloc(2)]), textBytes: sql.length };
+  return { ...text, ...copyText(Buffer.concat([sql, Buffer.alloc(2)]), sql.length) };
 }
 
 /** Returns the client's Query with `DEALLOCATE_SQL` in place of its DEALLOCATE. Its other statements are savepoints. */

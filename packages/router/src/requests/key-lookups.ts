@@ -15,7 +15,7 @@ import {
   refuseParse,
 } from '../backend/prepared-statements.ts';
 import type { BackendPreparedStatement, CachedQueryText, QueryTextCache } from '../backend/query-text-cache.ts';
-import { createDescribeHandler, DESCRIBE_UNNAMED } from '../backend/statement-description.ts';
+import { DESCRIBE_UNNAMED, DescribeHandler } from '../backend/statement-description.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
 
 interface Plan {
@@ -76,7 +76,7 @@ function prepare(statement: ClientPreparedStatement, connection: BackendConnecti
   connection.exchange(prepared.parseMessage);
   connection.exchange(
     prepared.describeMessage,
-    createDescribeHandler(FOR_CLIENT, description => {
+    new DescribeHandler(FOR_CLIENT, description => {
       prepared.description = description;
       recordOutcome(description === null ? 'absent' : 'prepared');
       if (description === null) plans.delete(statement.text);
@@ -91,10 +91,10 @@ function sendCheck(parse: ClientMessage, plan: Plan, connection: BackendConnecti
   const expected = plan.statement.description!;
   plan.check = { writeCount: connection.writeCount, reads: [] };
   const { reads } = plan.check;
-  connection.exchange(parse);
+  connection.forward(parse);
   connection.exchange(
     DESCRIBE_UNNAMED,
-    createDescribeHandler(
+    new DescribeHandler(
       FOR_CLIENT,
       description => {
         const checked = reads.splice(0);

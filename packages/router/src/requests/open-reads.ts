@@ -4,7 +4,7 @@
 import { isPlainRead, type StatementCacheEntry } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { ClientRequest } from './client-request.ts';
-import { mayUseTransactionTime } from './leading-requests.ts';
+import { describeRequest } from './description/describe-request.ts';
 import { getPortalName, getRowLimit } from './portals.ts';
 
 const MAX_OPEN_READS = 100;
@@ -24,7 +24,11 @@ export function updateOpenReads(
   request: ClientRequest,
   wasSuspended: boolean,
 ): ReadonlySet<string> | null {
-  if (request.runsUnknownSql || !request.texts.every(isReadOrCursorCommand) || mayUseTransactionTime(request))
+  if (
+    request.runsUnknownSql ||
+    !request.texts.every(isReadOrCursorCommand) ||
+    describeRequest(request).mayUseTransactionTime
+  )
     return null;
   const open = new Set(before);
   for (const effect of request.effects) {

@@ -9,7 +9,7 @@ export interface PendingCommit {
    * The transaction ID (xid8, in decimal). Null if the transaction wrote nothing, and undefined until the backend has
    * responded.
    */
-  readonly xid: string | null | undefined;
+  xid: string | null | undefined;
   /**
    * Says when the router queries the transaction ID: `before-commit` in an explicit transaction, and `after-statement`
    * for an autocommit statement. With `after-statement`, the statement's result arrives before the ID.

@@ -6,17 +6,7 @@
 import type { Statement } from '@understudy/core/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
-
-/**
- * The portals that a request binds and leaves open. A fetch from the portal of an earlier request does not count.
- *
- * - `none`: none, or the unnamed one without a row limit.
- * - `unnamed`: the unnamed one, with a row limit, at a Sync. That is how drivers ask for only the first rows, as
- *   asyncpg's `fetchrow` does. The next statement ends that portal.
- * - `paged`: a named one with a row limit, or the unnamed one at a Flush. That is how drivers read a result in parts.
- * - `other`: one that has not been executed, a named one without a row limit, or one that the router does not know.
- */
-export type OpenPortals = 'none' | 'unnamed' | 'paged' | 'other';
+import { type OpenPortals } from './description/request-description.ts';
 
 /** Returns the portal that the message names, or null. Cursors and portals share one namespace. */
 export function getPortalName({ type, chunk, start, end, targetsPortal }: ClientMessage): string | null {

@@ -13,7 +13,9 @@ import { isAscii } from 'node:buffer';
 import type { Statement } from '@understudy/core/sql';
 import { type ErrorFields, encodeErrorResponse, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
+import { append, EMPTY_LIST } from '../backend/deque.ts';
 import { toQueryError } from '../backend/errors.ts';
+import { prependStatement } from '../backend/internal-query.ts';
 import { FOR_CLIENT, INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import {
   acceptParse,
@@ -31,16 +33,13 @@ import {
   type QueryTextCache,
   STATEMENT_NAME_PREFIX,
 } from '../backend/query-text-cache.ts';
-import {
-  createDescribeHandler,
-  DESCRIBE_UNNAMED,
-  type StatementDescription,
-} from '../backend/statement-description.ts';
+import { DESCRIBE_UNNAMED, DescribeHandler, type StatementDescription } from '../backend/statement-description.ts';
 import { cannotPrepareError } from '../errors.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
+import { describeRequest } from './description/describe-request.ts';
 import { sendParameterCheck, withDeallocateSql } from './empty-statement.ts';
 import { sendKeyLookupParse } from './key-lookups.ts';
-import { beginsByEndingUnnamedPortal, getRowLimit } from './portals.ts';
+import { getRowLimit } from './portals.ts';
 import type { InvalidStatement } from './request-progress.ts';
 import { listMessagesBeforeError, toRevalidationError, toRevalidationResponse } from './revalidation-error.ts';
 
@@ -94,7 +93,6 @@ export function sendParse(
   const { statementCache } = connection;
   const { nameChange } = message;
   nameChange?.reportOutcome(true, 0);
-  const encoding = connection.parameters.get('client_encoding');
   // After an error, the backend skips the remaining messages of a request, so any message but the first may be skipped.
   const mayBeSkipped = nameChange !== null && request.messages[0] !== message;
   const handler = mayBeSkipped ? { onSkipped: () => nameChange.reportOutcome(false, 0) } : FOR_CLIENT;
@@ -105,43 +103,42 @@ export function sendParse(
   if (isKeyLookup && target.isLane && canUseSharedCache && sendKeyLookupParse(message, request, connection, textCache))
     return;
   textCache.counts.sent += 1;
-  beginParse(statement, encoding, 'backend');
-  const parserSettingsKey = connection.appliedSettings.parserSettingsKey;
-  const nameResolutionKey = canUseSharedCache ? connection.nameResolutionKey : null;
-  const recordDescription = (description: StatementDescription): BackendPreparedStatement => {
+  beginParse(statement, connection.parameters.get('client_encoding'), 'backend');
+  parseOnBackend(statement, handler, target, canUseSharedCache ? connection.nameResolutionKey : null);
+}
+
+/**
+ * Sends a client's Parse under the name of a shared statement, or else as the unnamed statement. `nameResolutionKey` is
+ * null if the result must not be shared.
+ */
+function parseOnBackend(
+  statement: ClientPreparedStatement,
+  handler: ResponseHandler,
+  { connection, textCache }: RequestOnConnection,
+  nameResolutionKey: string | null,
+): void {
+  const { text, clientName } = statement;
+  const { statementCache } = connection;
+  const { parserSettingsKey } = connection.appliedSettings;
+  const predicted =
+    nameResolutionKey !== null &&
+    clientName !== '' &&
+    textCache.predictStatement(text, parserSettingsKey, nameResolutionKey);
+  const shared = linkStatement(statement, predicted && !statementCache.has(predicted) ? predicted : null);
+  const recordOutcome = shared ? statementCache.add(shared) : statementCache.setUnnamed(statement);
+  if (shared) connection.exchange(shared.closeMessage, INTERNAL);
+  const parse = shared
+    ? frontend.encodeParseWithName(shared.backendStatementName, text.textAndParameterTypes)
+    : text.unnamedParse;
+  parseAndDescribe(text, parse, handler, shared?.describeMessage ?? DESCRIBE_UNNAMED, connection, description => {
+    if (description === null && statement.state === 'pending') refuseParse(statement);
+    if (description === null) return recordOutcome('absent');
     acceptParse(statement, description);
-    return linkStatement(statement, textCache.recordParse(text, description, parserSettingsKey, nameResolutionKey));
-  };
-  const usesSharedStatement = canUseSharedCache && statement.clientName !== '';
-  const predicted = usesSharedStatement
-    ? textCache.predictStatement(text, parserSettingsKey, connection.nameResolutionKey)
-    : null;
-  if (predicted !== null && !statementCache.has(predicted)) {
-    const recordOutcome = statementCache.add(predicted);
-    linkStatement(statement, predicted);
-    connection.exchange(predicted.closeMessage, INTERNAL);
-    parseAndDescribe(
-      text,
-      frontend.encodeParseWithName(predicted.backendStatementName, text.textAndParameterTypes),
-      handler,
-      predicted.describeMessage,
-      connection,
-      description => {
-        if (description === null) markRejected(statement);
-        recordOutcome(
-          description === null ? 'absent' : recordDescription(description) === predicted ? 'prepared' : 'mismatched',
-        );
-      },
+    const found = linkStatement(
+      statement,
+      textCache.recordParse(text, description, parserSettingsKey, nameResolutionKey),
     );
-    return;
-  }
-  const recordOutcome = statementCache.setUnnamed(statement);
-  linkStatement(statement, null);
-  const parse = statement.clientName === '' ? message : frontend.encodeParseWithName('', text.textAndParameterTypes);
-  parseAndDescribe(text, parse, handler, DESCRIBE_UNNAMED, connection, description => {
-    if (description === null) markRejected(statement);
-    else recordDescription(description);
-    recordOutcome(description !== null);
+    recordOutcome(shared === null || found === shared ? 'prepared' : 'mismatched');
   });
 }
 
@@ -149,26 +146,22 @@ export function sendParse(
 export const usedCachedParse = ({ messages }: ClientRequest): boolean =>
   messages.some(({ type, statement }) => type === FrontendMessageType.parse && statement?.parsedFromCache === true);
 
-function markRejected(statement: ClientPreparedStatement): void {
-  if (statement.state === 'pending') refuseParse(statement);
-}
-
 /**
  * Sends a Parse, and a hidden Describe where needed. `onDescription` receives the statement's description,
  * or null if the Parse failed.
  */
 function parseAndDescribe(
   { classification, statements }: CachedQueryText,
-  parse: Buffer | ClientMessage,
+  parse: Buffer,
   handler: ResponseHandler,
   describe: Buffer,
   connection: BackendConnection,
   onDescription: (description: StatementDescription | null) => void,
 ): void {
   if (!classification.parsed.statements.some(needsParseAnalysis))
-    return connection.exchange(parse, { ...handler, onDone: ok => onDescription(ok ? EMPTY_DESCRIPTION : null) });
+    return connection.exchange(parse, { onDone: ok => onDescription(ok ? EMPTY_DESCRIPTION : null), ...handler });
   connection.exchange(parse, handler);
-  connection.exchange(describe, createDescribeHandler(handler, onDescription, statements.at(-1)?.description));
+  connection.exchange(describe, new DescribeHandler(handler, onDescription, statements.at(-1)?.description));
 }
 
 /** Returns true if the backend has the statement, under a name or as its unnamed statement. */
@@ -248,10 +241,9 @@ export function ensurePrepared(
   if (backendStatement !== null) return prepareWithName(message, statement, target).backendStatementName;
   // The client parsed this statement earlier in the request, as the backend's unnamed statement. A later Parse has
   // replaced the unnamed statement, so parse the text again.
-  connection.exchange(frontend.encodeParseWithName('', statement.text.textAndParameterTypes), {
-    isInternal: true,
-    onDone: connection.statementCache.setUnnamed(statement),
-  });
+  const recordOutcome = connection.statementCache.setUnnamed(statement);
+  const onDone = (ok: boolean): void => recordOutcome(ok ? 'prepared' : 'absent');
+  connection.exchange(statement.text.unnamedParse, { isInternal: true, onDone });
   return '';
 }
 
@@ -351,14 +343,15 @@ export function sendParseForDeallocate(
 export function findStatementsNeedingColumnCheck(
   request: ClientRequest,
   connection: BackendConnection,
+  losesUnnamedStatement: boolean,
 ): readonly ClientPreparedStatement[] {
   const { messages, progress } = request;
-  if (progress.invalidStatement?.connection === connection) return NO_STATEMENTS;
-  let found: ClientPreparedStatement[] | null = null;
+  if (progress.invalidStatement?.connection === connection) return EMPTY_LIST;
+  let found: readonly ClientPreparedStatement[] = EMPTY_LIST;
   let followsLimitedWrite = false;
   for (const message of messages) {
     const { type, statement, targetsPortal } = message;
-    followsLimitedWrite ||= maySuspendWrite(message);
+    followsLimitedWrite ||= type === FrontendMessageType.execute && maySuspendWrite(message);
     if (
       statement === null ||
       targetsPortal ||
@@ -369,14 +362,15 @@ export function findStatementsNeedingColumnCheck(
     if (statement.state !== 'accepted' || backendStatement === null) continue;
     if (!backendStatement.description?.resultColumnsKey && !followsLimitedWrite) continue;
     const mustReplan = type === FrontendMessageType.bind && needsNewPlan(statement, connection);
-    if (mustReplan ? connection.statementCache.hasUnnamed(statement) : isPrepared(statement, connection)) continue;
-    if (!messages.some(other => other.type === FrontendMessageType.parse && other.statement === statement))
-      (found ??= []).push(statement);
+    if (!mustReplan && connection.statementCache.has(backendStatement)) continue;
+    if (!losesUnnamedStatement && connection.statementCache.hasUnnamed(statement)) continue;
+    if (!parses(request, statement)) found = append(found, statement);
   }
-  return found ?? NO_STATEMENTS;
+  return found;
 }
 
-const NO_STATEMENTS: readonly ClientPreparedStatement[] = [];
+const parses = ({ messages }: ClientRequest, wanted: ClientPreparedStatement): boolean =>
+  messages.some(({ type, statement }) => type === FrontendMessageType.parse && statement === wanted);
 
 /**
  * Prepares the statements on an idle connection. Returns the first statement that PostgreSQL would refuse to run, or
@@ -394,8 +388,8 @@ export async function prepareAndFindInvalidStatement(
   const [first] = request.messages;
   // The commands for a savepoint end the unnamed portal, so the request must not need that.
   const usesSavepoint =
-    isInTransaction && runsStatementBefore(request, statements) && beginsByEndingUnnamedPortal(request);
-  if (usesSavepoint) connection.prependStatement(`SAVEPOINT ${SAVEPOINT_NAME}`);
+    isInTransaction && runsStatementBefore(request, statements) && describeRequest(request).beginsByEndingUnnamedPortal;
+  if (usesSavepoint) prependStatement(connection, `SAVEPOINT ${SAVEPOINT_NAME}`);
   let rejection = null as ErrorFields | null;
   let firstInvalid = null as { readonly statement: ClientPreparedStatement; readonly outcome: PrepareOutcome } | null;
   const onError = (fields: ErrorFields) => (rejection = toRevalidationError(fields));

@@ -96,7 +96,7 @@ export function decideProtocolStep(state: ProtocolState, message: MessageClass, 
     // A query string may contain another COPY.
     return ['forward', message === 'copy-data' || state === 'query-copy' ? state : 'flushed'];
   }
-  if (message === 'sync') return ['add', 'idle'];
+  if (message === 'sync') return ADD_LAST;
   if (state === 'skipping' || message === 'copy-data' || message === 'copy-end') return ['drop', state];
   if (state === 'open' && message !== 'portal' && facts.isLoneBegin()) return END_PART;
   if (message === 'flush') return decideAtFlush(state, facts, 'queue');
@@ -117,9 +117,12 @@ export function decideProtocolStep(state: ProtocolState, message: MessageClass, 
     if (standing === (message === 'query-parts' ? 'T' : 'I')) return ['add-parts', state];
   }
   if (message === 'execute-copy' || message === 'query-copy') return ['add', message];
-  return ['add', isQuery ? 'idle' : state === 'idle' ? 'open' : state];
+  return isQuery ? ADD_LAST : state === 'flushed' ? ADD_TO_FLUSHED : ADD_TO_OPEN;
 }
 
+const ADD_LAST: Step = ['add', 'idle'];
+const ADD_TO_OPEN: Step = ['add', 'open'];
+const ADD_TO_FLUSHED: Step = ['add', 'flushed'];
 const END_PART: Step = ['end-part', 'after-part'];
 
 /** The Flush itself is dropped, because whatever is sent of an open request is followed by one. */

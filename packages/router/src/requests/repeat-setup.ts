@@ -4,32 +4,19 @@ import { findStatementEnds } from '@understudy/core/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { ResponseHandler } from '../backend/pending-responses.ts';
-import { type ClientMessage, type ClientRequest, listMessageTypes } from './client-request.ts';
+import { type ClientMessage, type ClientRequest } from './client-request.ts';
+import { describeRequest } from './description/describe-request.ts';
 import { sendRenamedBind } from './empty-statement.ts';
-import { getPortalName, getRowLimit } from './portals.ts';
 /** Returns true if the setup request has the same response wherever it succeeds, so that it needs no comparison. */
-export function isRepeatableUnseen({ kind, messages, texts, statements, progress }: ClientRequest): boolean {
+export function isRepeatableUnseen(request: ClientRequest): boolean {
+  const { kind, messages, statements, progress } = request;
+  if (!describeRequest(request).isRepeatableSetup) return false;
   if (statements.some(statement => progress.internalCommands?.(statement).length)) return false;
-  if (
-    texts.some(({ parsed }) => parsed.functions.some(({ name }) => name === 'current_setting')) ||
-    statements.some(({ reason }) => reason.code === 'show')
-  )
-    return false;
-  if (kind === 'extended')
-    return (
-      EXECUTIONS.test(listMessageTypes({ messages })) &&
-      messages.every(message => !getPortalName(message)) &&
-      texts.every(({ parsed }) => parsed.onlySetsConstants || messages.every(hasNoRowLimit))
-    );
+  if (kind === 'extended') return true;
   // A server reads a whole query string under the settings from before it.
   const { chunk, start, end } = messages[0]!;
   return statements.length === 1 || !/[\\\x80-\xff]/.test(chunk.toString('latin1', start + FRAME_HEADER_BYTES, end));
 }
-
-/** Matches a request in which each Bind is followed by its only Execute. */
-const EXECUTIONS = /^(?:[CPD]|Bd?E)*[SH]$/;
-const hasNoRowLimit = (message: ClientMessage): boolean =>
-  message.type !== FrontendMessageType.execute || getRowLimit(message) <= 0;
 
 /** Queues a request for which {@link isRepeatableUnseen} is true, without a Sync. */
 export function repeatSetup(
@@ -48,8 +35,9 @@ const EXECUTE: Buffer = frontend.encodeExecute();
 function repeatMessage(message: ClientMessage, connection: BackendConnection, handler: ResponseHandler): void {
   const { type, chunk, start, end, statement } = message;
   if (type === FrontendMessageType.bind) {
-    connection.exchange(frontend.encodeParseWithName('', statement!.text.textAndParameterTypes), handler);
-    sendRenamedBind(message, '', connection, handler);
+    connection.exchange(statement!.text.unnamedParse, handler);
+    if (statement!.clientName === '') connection.forward(message, handler);
+    else sendRenamedBind(message, '', connection, handler);
     connection.exchange(EXECUTE, handler);
   } else if (type === FrontendMessageType.query) {
     const text = chunk.subarray(start + FRAME_HEADER_BYTES, end - 1);

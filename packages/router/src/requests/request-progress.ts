@@ -52,14 +52,15 @@ export interface InvalidStatement {
 /** Returns the SQL commands that the router itself runs right after one of the request's statements. */
 export type InternalCommands = (statement: Statement) => readonly string[];
 
+type BarrierScope = 'everybody' | 'this-router';
+type BarrierSource = { createBarrier(scope?: BarrierScope): ReadBarrier };
+
 const READY: RequestState = { kind: 'ready' };
 
 class Progress {
   state: RequestState;
   /** Number of messages that were sent to a backend or answered by the router. */
   sentMessageCount = 0;
-  /** The request was routed while the catalog cache was stale, so it may have any effect. */
-  usedStaleCatalog = false;
   /** Null until the request is routed as a read. */
   readWait: ReadWait | null = null;
   #readWaitBytes = 0;
@@ -217,10 +218,6 @@ class Progress {
 
   // ---- Sending
 
-  recordCatalogState({ isStale }: { readonly isStale: boolean }): void {
-    this.usedStaleCatalog = isStale;
-  }
-
   addInternalCommands(commands: InternalCommands | null): void {
     this.internalCommands = commands;
   }
@@ -258,10 +255,10 @@ class Progress {
    * Returns the wait for a replica that has every commit from before the request's first `bytes` arrived. Messages that
    * arrive later get a new barrier.
    */
-  beginRead(bytes: number, createBarrier: () => ReadBarrier): ReadWait {
+  beginRead(bytes: number, freshness: BarrierSource, scope?: BarrierScope): ReadWait {
     if (bytes !== this.#readWaitBytes) this.restartRead();
     this.#readWaitBytes = bytes;
-    return (this.readWait ??= new ReadWait(createBarrier()));
+    return (this.readWait ??= new ReadWait(freshness.createBarrier(scope)));
   }
 
   /** Makes the read see the commits until now as well. */

@@ -9,37 +9,16 @@ import type { ClientRequest } from './client-request.ts';
  * Holds a session's unsent requests in order, and counts the bytes that they occupy in the router. Messages already
  * sent to a backend are not counted.
  */
-export class RequestQueue {
-  readonly #requests = new Deque<ClientRequest>();
-  #bytes = 0;
-
-  get size(): number {
-    return this.#requests.size;
-  }
-
-  get bytes(): number {
-    return this.#bytes;
-  }
-
-  get head(): ClientRequest | undefined {
-    return this.#requests.peek();
-  }
-
-  get last(): ClientRequest | undefined {
-    return this.#requests.last();
-  }
-
-  [Symbol.iterator](): Iterator<ClientRequest> {
-    return this.#requests[Symbol.iterator]();
-  }
+export class RequestQueue extends Deque<ClientRequest> {
+  bytes = 0;
 
   /**
    * Appends the request and counts its bytes. If the request is already last in the queue, only updates the byte count
    * for its newly received messages.
    */
   enqueue(request: ClientRequest): void {
-    if (this.#requests.last() !== request) this.#requests.push(request);
-    this.#bytes += request.progress.countQueuedBytes(request.bytes);
+    if (this.last !== request) this.push(request);
+    this.bytes += request.progress.countQueuedBytes(request.bytes);
   }
 
   /**
@@ -47,8 +26,8 @@ export class RequestQueue {
    * complete request leaves the queue.
    */
   markDispatched(request: ClientRequest): void {
-    this.#bytes += request.progress.countQueuedBytes(0);
-    if (request.complete && this.#requests.peek() === request) this.#requests.shift();
+    this.bytes += request.progress.countQueuedBytes(0);
+    if (request.complete && this.head === request) this.shift();
   }
 
   /**
@@ -56,7 +35,7 @@ export class RequestQueue {
    * COMMIT or ROLLBACK is left to run, as it would be after a cancel that comes too late.
    */
   cancelQueryParts(): void {
-    for (const request of this.#requests) {
+    for (const request of this) {
       const { kind, progress, statements, hasNextPart } = request;
       if (kind === 'query' && !statements.some(isEndOfTransaction)) progress.cancelAfterPart();
       if (!hasNextPart) return;
@@ -67,8 +46,8 @@ export class RequestQueue {
   requeue(requests: readonly ClientRequest[]): void {
     for (const request of requests) {
       request.progress.markSent(0);
-      this.#bytes += request.progress.countQueuedBytes(request.bytes);
+      this.bytes += request.progress.countQueuedBytes(request.bytes);
     }
-    this.#requests.unshiftAll(requests);
+    this.unshiftAll(requests);
   }
 }

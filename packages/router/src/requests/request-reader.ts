@@ -18,9 +18,9 @@ import {
   MessageWriter,
   ProtocolError,
 } from '@understudy/wire';
+import { EMPTY_LIST } from '../backend/deque.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { QueryTextCache } from '../backend/query-text-cache.ts';
-import { listUserDefinedTypes } from '../backend/statement-description.ts';
 import { messageTooLargeError, tooManyPreparedStatementsError } from '../errors.ts';
 import {
   addSqlTextToRequest,
@@ -105,25 +105,22 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   #state: ProtocolState = 'idle';
   /** The latest request, for as long as later messages depend on it. */
   #request: ClientRequest | null = null;
+  /** The same request, until it is complete. */
+  #openRequest: ClientRequest | null = null;
   /** The SQL of the message that is being decided. */
   #sql: StatementCacheEntry | null = null;
   readonly #deferredMessages: ClientMessage[] = [];
   /** Tells whether the first deferred message can be handled now. */
   #isUnblocked = (): boolean => true;
   #isInsideCopyData = false;
+  /** While this is true, the caller must not read from the client; see {@link resume}. */
+  hasDeferredMessages = false;
 
   constructor(receiver: RequestReceiver, classifier: SqlClassifier, textCache: QueryTextCache, maxPartBytes: number) {
     this.#receiver = receiver;
     this.#classifier = classifier;
     this.#textCache = textCache;
     this.#maxPartBytes = maxPartBytes;
-  }
-
-  /**
-   * True while messages are deferred. The caller must not read from the client until {@link resume} has processed them.
-   */
-  get hasDeferredMessages(): boolean {
-    return this.#deferredMessages.length > 0;
   }
 
   /** True if the deferred messages can be processed now. */
@@ -133,16 +130,17 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
 
   /** Processes the deferred messages. Throws as {@link onFrame} does. */
   resume(): void {
+    this.hasDeferredMessages = false;
     for (const { type, chunk, start, end } of this.#deferredMessages.splice(0)) this.onFrame(type, chunk, start, end);
   }
 
   onFrame(type: number, chunk: Buffer, start: number, end: number): void {
     const message: MessageDraft = { type, chunk, start, end, statement: null, targetsPortal: false, nameChange: null };
-    if (this.hasDeferredMessages || !this.#tryHandle(message)) this.#deferredMessages.push(message);
+    if (!this.hasDeferredMessages) this.#handle(message);
+    if (this.hasDeferredMessages) this.#deferredMessages.push(message);
   }
 
-  /** Handles one message. Returns false if the message must be deferred, as each of the handlers does. */
-  #tryHandle(message: MessageDraft): boolean {
+  #handle(message: MessageDraft): void {
     switch (message.type) {
       case FrontendMessageType.query:
         return this.#handleQuery(message);
@@ -156,68 +154,88 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
       case FrontendMessageType.execute:
         return this.#handleExecute(message);
       case FrontendMessageType.sync:
-        return this.#advance(message, 'sync');
+        return this.#add(this.#advance(message, 'sync'), message);
       case FrontendMessageType.flush:
-        return this.#advance(message, 'flush');
+        return void this.#advance(message, 'flush');
       case FrontendMessageType.functionCall:
-        return this.#advance(message, 'query', null, markRunsUnknownSql);
+        return this.#addUnknownSql(this.#advance(message, 'query'), message);
       case FrontendMessageType.copyData:
-        return this.#advance(message, 'copy-data');
+        return void this.#advance(message, 'copy-data');
       case FrontendMessageType.copyDone:
       case FrontendMessageType.copyFail:
-        return this.#advance(message, 'copy-end');
+        return void this.#advance(message, 'copy-end');
       case FrontendMessageType.terminate:
-        this.#receiver.onTerminate();
-        return true;
-      case REFUSED_MESSAGE_TYPE:
-        return this.#advance(message, 'statement', null, request => {
-          // A later Bind must not run the unnamed statement that the refused message may have been meant to replace.
-          this.#removeUnnamedStatement(request);
-          markRunsUnknownSql(request);
-        });
+        return this.#receiver.onTerminate();
+      case REFUSED_MESSAGE_TYPE: {
+        const request = this.#advance(message, 'statement');
+        // A later Bind must not run the unnamed statement that the refused message may have been meant to replace.
+        if (request !== null) this.#removeUnnamedStatement(request);
+        return this.#addUnknownSql(request, message);
+      }
       default:
         throw new ProtocolError(`invalid frontend message type ${message.type}`);
     }
   }
 
+  /** Defers the message that is being handled, and all later ones, until `isUnblocked` returns true. */
+  #defer(isUnblocked: () => boolean): void {
+    this.hasDeferredMessages = true;
+    this.#isUnblocked = isUnblocked;
+  }
+
+  #deferStep(messageClass: MessageClass): void {
+    this.#defer(() => decideProtocolStep(this.#state, messageClass, this)[0] !== 'wait');
+  }
+
+  /** Adds a message to the request that {@link #advance} has returned, if any. */
+  #add(request: ClientRequest | null, message: ClientMessage): void {
+    if (request === null) return;
+    appendMessage(request, message);
+    if (this.#state === 'idle') this.#request = null;
+    if (this.#state === 'idle' || this.#state === 'query-copy') this.#complete(request, 'last');
+    else if (this.#state !== 'open') this.#receiver.onRequest(request);
+  }
+
+  #addUnknownSql(request: ClientRequest | null, message: ClientMessage): void {
+    if (request !== null) markRunsUnknownSql(request);
+    this.#add(request, message);
+  }
+
+  #complete(request: ClientRequest, as: 'part' | 'last'): void {
+    this.#openRequest = null;
+    this.#receiver.onRequest(endRequest(request, as));
+  }
+
   /**
-   * Performs the state machine's steps for a message. `apply` records the message's effects on the request and the
-   * names. It is called only if the message joins a request.
+   * Performs the state machine's steps for a message. Returns the request that the message joins, or null. The caller
+   * then records the message's effects on the request and the names, and adds it.
    */
   #advance(
     message: ClientMessage,
     messageClass: MessageClass,
     sql: StatementCacheEntry | null = null,
-    apply?: (request: ClientRequest) => void,
     parts: readonly string[] | null = null,
-  ): boolean {
+  ): ClientRequest | null {
     this.#sql = sql;
     for (;;) {
-      const [action, next] = decideProtocolStep(this.#state, messageClass, this);
+      const { 0: action, 1: next } = decideProtocolStep(this.#state, messageClass, this);
       this.#state = next;
       switch (action) {
-        case 'add': {
-          const request = this.#getOrCreateOpenRequest();
-          apply?.(request);
-          appendMessage(request, message);
-          if (next === 'idle' || next === 'query-copy') endRequest(request, 'last');
-          if (next === 'idle') this.#request = null;
-          if (next !== 'open') this.#receiver.onRequest(request);
-          return true;
-        }
+        case 'add':
+          return this.#openRequest ?? this.#beginRequest();
         case 'add-parts':
           this.#addQueryParts(parts!);
-          return true;
+          return null;
         case 'forward':
           this.#receiver.onCopy(message);
-          return true;
+          return null;
         case 'drop':
-          return true;
+          return null;
         case 'wait':
-          this.#isUnblocked = () => decideProtocolStep(next, messageClass, this)[0] !== 'wait';
-          return false;
+          this.#deferStep(messageClass);
+          return null;
         case 'end-part':
-          this.#receiver.onRequest(endRequest(appendMessage(this.#request!, END_OF_PART), 'part'));
+          this.#complete(appendMessage(this.#request!, END_OF_PART), 'part');
           break;
         case 'queue':
         case 'queue-for-primary':
@@ -295,12 +313,12 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     this.onFrame(type, frame, 0, frame.length);
   }
 
-  /** Returns true while earlier requests are unfinished. Otherwise confirms their changes to statement names. */
+  /** Defers the message while earlier requests are unfinished. Otherwise confirms their changes to statement names. */
   #mustWaitForEarlierRequests(): boolean {
-    this.#isUnblocked = () => this.#receiver.areEarlierRequestsDone(this.#openRequest);
-    if (!this.#isUnblocked()) return true;
-    this.#statementNames.confirmPending(this.#openRequest);
-    return false;
+    const areDone = (): boolean => this.#receiver.areEarlierRequestsDone(this.#openRequest);
+    if (areDone()) this.#statementNames.confirmPending(this.#openRequest);
+    else this.#defer(areDone);
+    return this.hasDeferredMessages;
   }
 
   /** Returns true if an unfinished earlier request defines or removes the prepared statement with this name. */
@@ -316,7 +334,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
    */
   #mustWaitForParser({ parsed }: StatementCacheEntry, replacement: Promise<void> | null): boolean {
     if (replacement === null || parsed.reason.code !== 'parser-failed') return false;
-    this.#isUnblocked = () => false;
+    this.#defer(() => false);
     void replacement.then(() => {
       this.#isUnblocked = () => true;
       this.#receiver.resume();
@@ -324,7 +342,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     return true;
   }
 
-  #handleQuery(message: MessageDraft): boolean {
+  #handleQuery(message: MessageDraft): void {
     const { chunk, start, end } = message;
     if (chunk[end - 1] !== 0 || end - start <= FRAME_HEADER_BYTES)
       throw new ProtocolError('a Query message has no end');
@@ -333,25 +351,32 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     const sql = isScannable
       ? this.#classifier.classifyBytes(chunk, start + FRAME_HEADER_BYTES, end - 1)
       : this.#classifier.classifyUnscannable(chunk, start + FRAME_HEADER_BYTES, end - 1);
-    if (this.#mustWaitForParser(sql, parserReplacement)) return false;
-    if (this.#mustWaitForName(getNameDeallocatedByQuery(sql))) return false;
-    const apply = (request: ClientRequest): void => this.#applyQuery(request, message, sql);
-    if (mayCopyIn(sql, chunk, start, end)) return this.#advance(message, 'query-copy', null, apply);
-    const [first, second] = sql.parsed.statements;
-    if (second === undefined) return this.#advance(message, 'query', null, apply);
+    if (this.#mustWaitForParser(sql, parserReplacement)) return;
+    if (this.#mustWaitForName(getNameDeallocatedByQuery(sql))) return;
+    const request = mayCopyIn(sql, chunk, start, end)
+      ? this.#advance(message, 'query-copy')
+      : sql.parsed.statements.length < 2
+        ? this.#advance(message, 'query')
+        : this.#advanceByParts(message, sql.parsed);
+    if (request !== null) this.#applyQuery(request, message, sql);
+    this.#add(request, message);
+  }
+
+  #advanceByParts(message: ClientMessage, query: ParsedQuery): ClientRequest | null {
+    const [first] = query.statements;
     const begins = first?.kind === 'transaction' && first.control.kind === 'begin';
-    const text = chunk.toString('latin1', start + FRAME_HEADER_BYTES, end - 1);
-    const parts = splitTransactionQuery(text, sql.parsed, !begins, each => this.#classifier.classifyText(each).parsed);
+    const text = message.chunk.toString('latin1', message.start + FRAME_HEADER_BYTES, message.end - 1);
+    const parts = splitTransactionQuery(text, query, !begins, each => this.#classifier.classifyText(each).parsed);
     const messageClass = parts === null ? 'query' : begins ? 'begin-and-query-parts' : 'query-parts';
-    return this.#advance(message, messageClass, null, apply, parts);
+    return this.#advance(message, messageClass, null, parts);
   }
 
   #addQueryParts(parts: readonly string[]): void {
     for (const [i, text] of parts.entries()) {
-      const request = this.#getOrCreateOpenRequest();
+      const request = this.#beginRequest();
       const message = createMessage(FrontendMessageType.query, frontend.encodeQuery(text));
       this.#applyQuery(request, message, this.#classifier.classifyText(text));
-      this.#receiver.onRequest(endRequest(appendMessage(request, message), i < parts.length - 1 ? 'part' : 'last'));
+      this.#complete(appendMessage(request, message), i < parts.length - 1 ? 'part' : 'last');
     }
   }
 
@@ -394,101 +419,105 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     };
   }
 
-  #handleParse(message: MessageDraft): boolean {
+  #handleParse(message: MessageDraft): void {
     const { chunk, start, end } = message;
-    const nameEnd =
-      chunk[start + FRAME_HEADER_BYTES] === 0
-        ? start + FRAME_HEADER_BYTES
-        : chunk.indexOf(0, start + FRAME_HEADER_BYTES);
-    const textEnd = nameEnd < 0 ? -1 : chunk.indexOf(0, nameEnd + 1);
+    const name = frontend.readName(chunk, start + FRAME_HEADER_BYTES, end);
+    const nameEnd = start + FRAME_HEADER_BYTES + name.length;
+    const textEnd = Uint8Array.prototype.indexOf.call(chunk, 0, nameEnd + 1);
     if (textEnd < 0 || textEnd >= end) throw new ProtocolError('a Parse message has no end');
-    const name = chunk.toString('latin1', start + FRAME_HEADER_BYTES, nameEnd);
     if (name !== '') {
       // Earlier requests may close statements. Waiting also slows down a client that reads no responses.
       const isAtLimit = this.#statementNames.pendingCount >= MAX_PENDING_NAMES || this.#exceedsStatementLimit(name);
-      if (this.#mustWaitForName(name) || (isAtLimit && this.#mustWaitForEarlierRequests())) return false;
+      if (this.#mustWaitForName(name) || (isAtLimit && this.#mustWaitForEarlierRequests())) return;
       if (this.#exceedsStatementLimit(name)) {
         const error = tooManyPreparedStatementsError(MAX_STATEMENTS).toErrorResponse();
-        return this.#advance(createMessage(REFUSED_MESSAGE_TYPE, error), 'statement', null, markRunsUnknownSql);
+        const refusal = createMessage(REFUSED_MESSAGE_TYPE, error);
+        return this.#addUnknownSql(this.#advance(refusal, 'statement'), refusal);
       }
     }
     const { parserReplacement } = this.#classifier;
-    const cacheMethod = this.#receiver.canScanSql(chunk, nameEnd + 1, textEnd)
-      ? 'getOrCreate'
-      : 'createUndecodableEntry';
-    const text = this.#textCache[cacheMethod](chunk, nameEnd + 1, textEnd, end);
-    if (this.#mustWaitForParser(text.classification, parserReplacement)) return false;
+    const text = this.#receiver.canScanSql(chunk, nameEnd + 1, textEnd)
+      ? this.#textCache.getOrCreate(chunk, nameEnd + 1, textEnd, end)
+      : this.#textCache.createUndecodableEntry(chunk, nameEnd + 1, textEnd, end);
+    if (this.#mustWaitForParser(text.classification, parserReplacement)) return;
     const deallocatedStatementName = getDeallocatedName(text.classification);
-    if (this.#mustWaitForName(deallocatedStatementName)) return false;
-    return this.#advance(message, 'statement', text.classification, request => {
-      const conflictsWith = name === '' ? null : this.#findExistingStatement(name);
-      message.statement = {
-        clientName: name,
-        text,
-        backendStatement: null,
-        classification: text.classification,
-        conflictsWith,
-        deallocates: this.#findExistingStatement(deallocatedStatementName),
-        state: 'pending',
-        parsedFromCache: false,
-      };
-      if (conflictsWith === null) message.nameChange = this.#statementNames.define(name, message.statement, request);
-      addSqlTextToRequest(request, text.classification, false);
-    });
+    if (this.#mustWaitForName(deallocatedStatementName)) return;
+    const request = this.#advance(message, 'statement', text.classification);
+    if (request === null) return;
+    const conflictsWith = name === '' ? null : this.#findExistingStatement(name);
+    message.statement = {
+      clientName: name,
+      text,
+      backendStatement: null,
+      classification: text.classification,
+      conflictsWith,
+      deallocates: this.#findExistingStatement(deallocatedStatementName),
+      state: 'pending',
+      parsedFromCache: false,
+      encoding: undefined,
+      description: undefined,
+      runCount: 0,
+    };
+    if (conflictsWith === null) message.nameChange = this.#statementNames.define(name, message.statement, request);
+    addSqlTextToRequest(request, text.classification, false);
+    this.#add(request, message);
   }
 
   #exceedsStatementLimit(name: string): boolean {
     return this.#statementNames.namedCount >= MAX_STATEMENTS && this.#statementNames.get(name) === null;
   }
 
-  #handleBind(message: MessageDraft): boolean {
+  #handleBind(message: MessageDraft): void {
     const { chunk, start, end } = message;
     const target = frontend.readBindNames(chunk, start, end);
-    if (this.#mustWaitForName(target.statement)) return false;
+    if (this.#mustWaitForName(target.statement)) return;
     let statement = this.#statementNames.get(target.statement);
     const deallocatedName = statement && getDeallocatedName(statement.classification);
     if (statement !== null && deallocatedName !== null) {
-      if (this.#mustWaitForName(deallocatedName)) return false;
+      if (this.#mustWaitForName(deallocatedName)) return;
       statement = retargetDeallocate(statement, this.#findExistingStatement(deallocatedName));
     }
     const sql = this.#resolve(message, statement);
     // Bind runs the checks of a parameter's domain, which the text does not show if the client gave only its OID.
-    const runsUnknownSql = statement !== null && mayParameterTypesAddEffects(statement, this.#receiver);
-    return this.#advance(message, 'statement', runsUnknownSql ? null : sql, request => {
-      this.#portals.set(target.portal, statement);
-      // A portal ends with its transaction, but this class does not see transactions end. To bound the map, evict the
-      // oldest portal. Eviction is safe, because an Execute of an unknown portal goes to the primary.
-      if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
-      if (sql !== null) addSqlTextToRequest(request, sql, false);
-      if (runsUnknownSql) markRunsUnknownSql(request);
-    });
+    let runsUnknownSql = false;
+    for (const oid of statement?.text.userDefinedTypes ?? EMPTY_LIST)
+      runsUnknownSql ||= this.#receiver.mayParameterTypeAddEffects(oid, sql!.parsed);
+    const request = this.#advance(message, 'statement', runsUnknownSql ? null : sql);
+    if (request === null) return;
+    this.#portals.set(target.portal, statement);
+    // A portal ends with its transaction, but this class does not see transactions end. To bound the map, evict the
+    // oldest portal. Eviction is safe, because an Execute of an unknown portal goes to the primary.
+    if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
+    if (sql !== null) addSqlTextToRequest(request, sql, false);
+    if (runsUnknownSql) markRunsUnknownSql(request);
+    this.#add(request, message);
   }
 
-  #handleDescribeOrClose(message: MessageDraft): boolean {
+  #handleDescribeOrClose(message: MessageDraft): void {
     const { kind, name } = frontend.readDescribeOrCloseTarget(message.chunk, message.start, message.end);
     const targetsPortal = (message.targetsPortal = kind === 'portal');
-    if (!targetsPortal && this.#mustWaitForName(name)) return false;
+    if (!targetsPortal && this.#mustWaitForName(name)) return;
     const sql = this.#resolve(message, (targetsPortal ? this.#portals : this.#statementNames).get(name));
-    if (message.type === FrontendMessageType.describe)
-      return this.#advance(message, targetsPortal && sql !== null ? 'portal' : 'statement', sql, request => {
-        if (sql !== null) addSqlTextToRequest(request, sql, false);
-      });
-    return this.#advance(message, 'portal', sql, request => {
-      if (targetsPortal) this.#portals.delete(name);
-      else if (sql !== null) message.nameChange = this.#statementNames.remove([name], request);
-    });
+    const isClose = message.type === FrontendMessageType.close;
+    const request = this.#advance(message, isClose || (targetsPortal && sql !== null) ? 'portal' : 'statement', sql);
+    if (request === null) return;
+    if (isClose && targetsPortal) this.#portals.delete(name);
+    else if (isClose && sql !== null) message.nameChange = this.#statementNames.remove([name], request);
+    else if (sql !== null) addSqlTextToRequest(request, sql, false);
+    this.#add(request, message);
   }
 
-  #handleExecute(message: MessageDraft): boolean {
+  #handleExecute(message: MessageDraft): void {
     const statement = this.#portals.get(frontend.readExecute(message.chunk, message.start, message.end).portal);
     const sql = this.#resolve(message, statement);
-    if (!statement || sql === null) return this.#advance(message, 'statement', null, markRunsUnknownSql);
+    if (!statement || sql === null) return this.#addUnknownSql(this.#advance(message, 'statement'), message);
     const messageClass = mayCopyIn(sql, statement.text.textAndParameterTypes) ? 'execute-copy' : 'portal';
-    return this.#advance(message, messageClass, sql, request => {
-      addSqlTextToRequest(request, sql, true);
-      const deallocated = this.#findExistingStatement(statement.deallocates?.clientName ?? null);
-      message.nameChange = this.#applyDeallocations(sql, deallocated, request);
-    });
+    const request = this.#advance(message, messageClass, sql);
+    if (request === null) return;
+    addSqlTextToRequest(request, sql, true);
+    const deallocated = this.#findExistingStatement(statement.deallocates?.clientName ?? null);
+    message.nameChange = this.#applyDeallocations(sql, deallocated, request);
+    this.#add(request, message);
   }
 
   /** Sets the statement that the message refers to. Returns its text, classified with the current catalog. */
@@ -499,27 +528,22 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     return statement.classification;
   }
 
-  get #openRequest(): ClientRequest | null {
-    return this.#request?.complete ? null : this.#request;
-  }
-
-  #getOrCreateOpenRequest(): ClientRequest {
+  #beginRequest(): ClientRequest {
     const latest = this.#request;
-    if (latest?.complete === false) return latest;
     if (this.#statementNames.pendingCount > 0 && this.#receiver.areEarlierRequestsDone(null))
       this.#statementNames.confirmPending(null);
     const state = latest?.hasNextPart ? ({ kind: 'after-part', previousPart: latest.progress } as const) : undefined;
-    return (this.#request = createRequest('extended', this.#receiver.nowMs(), state));
+    return (this.#request = this.#openRequest = createRequest('extended', this.#receiver.nowMs(), state));
   }
 }
 
 /** Returns false if the SQL cannot start COPY FROM STDIN. A text that the router cannot parse is searched instead. */
 function mayCopyIn({ parsed }: StatementCacheEntry, text: Buffer, start?: number, end?: number): boolean {
-  return parsed.statements.some(
-    ({ kind, reason }) =>
-      reason.code === 'copy-in' ||
-      (kind === 'unknown' && /\bstd(?:in|out)\b/i.test(text.toString('latin1', start, end))),
-  );
+  for (const { kind, reason } of parsed.statements) {
+    if (reason.code === 'copy-in') return true;
+    if (kind === 'unknown' && /\bstd(?:in|out)\b/i.test(text.toString('latin1', start, end))) return true;
+  }
+  return false;
 }
 
 /**
@@ -558,15 +582,6 @@ function retargetDeallocate(
   if ((target === null) === (statement.deallocates === null)) return statement;
   const text = target === null ? statement.text : withDeallocateSql(statement.text);
   return { ...statement, text, backendStatement: null, deallocates: target };
-}
-
-function mayParameterTypesAddEffects(
-  { text, classification }: ClientPreparedStatement,
-  receiver: RequestReceiver,
-): boolean {
-  return listUserDefinedTypes(text.textAndParameterTypes, text.textBytes).some(oid =>
-    receiver.mayParameterTypeAddEffects(oid, classification.parsed),
-  );
 }
 
 function createMessage(type: number, chunk: Buffer): MessageDraft {

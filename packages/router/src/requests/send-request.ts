@@ -5,11 +5,10 @@ import {
   isParserSetting,
   isRoleSetting,
   type LatestCatalogLookup,
-  type SessionEffect,
+  type ParsedQuery,
   type Statement,
-  type StatementCacheEntry,
 } from '@understudy/core/sql';
-import { backend, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
+import { type ByteRange, backend, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { FOR_CLIENT, INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import {
@@ -20,13 +19,11 @@ import {
   refuseParse,
 } from '../backend/prepared-statements.ts';
 import type { QueryTextCache } from '../backend/query-text-cache.ts';
-import { affectsNameResolution } from '../backend/settings-set.ts';
-import {
-  type ClientMessage,
-  type ClientRequest,
-  containsDeallocateAll,
-  getSideEffectsOfCalledCode,
-} from './client-request.ts';
+import { requestTransactionId } from '../backend/transaction-id.ts';
+import { type ClientMessage, type ClientRequest, containsDeallocateAll } from './client-request.ts';
+import { describeRequest } from './description/describe-request.ts';
+import { type RequestDescription } from './description/request-description.ts';
+import { changesNameResolution, mayChangeSetting } from './description/statements.ts';
 import {
   encodeQueryWithDeallocateSql,
   prepareForDeallocate,
@@ -35,6 +32,7 @@ import {
   sendRenamedBind,
 } from './empty-statement.ts';
 import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
+import { type PendingCommit } from './pending-commit.ts';
 import { returnsNoRows } from './portals.ts';
 import {
   analyzesQuery,
@@ -61,15 +59,15 @@ export interface SendContext {
  * Writes the request's unsent messages to a backend, using the backend's names for prepared statements.
  * Statements that the backend lacks are prepared first.
  *
- * `beforeSync` may add internal messages just before the Sync. If `beforeSync` is given, a simple Query is converted to
- * the extended protocol, because the Query would otherwise commit before the internal messages run. Such a Query must
+ * With `commit`, the query for the transaction's ID precedes the Sync. In that case, a simple Query is converted to
+ * the extended protocol, because the Query would otherwise commit before that query runs. Such a Query must
  * be a single statement without parameters.
  */
 export function sendRequest(
   request: ClientRequest,
   connection: BackendConnection,
   context: SendContext,
-  beforeSync: (() => void) | null = null,
+  commit: PendingCommit | null = null,
 ): void {
   for (const { closeMessage } of connection.statementCache.takeStatementsToClose(context.maxServerStatements))
     connection.exchange(closeMessage, INTERNAL);
@@ -82,13 +80,13 @@ export function sendRequest(
     textCache: context.textCache,
     isLane: context.isLane === true,
   };
-  if (beforeSync !== null && request.kind === 'query') {
-    sendAsExtended(request.messages[0] as ClientMessage, connection, beforeSync);
+  if (commit !== null && request.kind === 'query') {
+    sendAsExtended(request.messages[0] as ClientMessage, connection, commit);
     request.progress.markSent(1);
     return;
   }
   for (let i = request.progress.sentMessageCount; i < request.messages.length; i++) {
-    if (beforeSync !== null && i === request.messages.length - 1) beforeSync();
+    if (commit !== null && i === request.messages.length - 1) requestCommitId(commit, connection);
     sendMessage(request.messages[i] as ClientMessage, target);
   }
   if (!request.complete) connection.exchange(frontend.FLUSH);
@@ -103,16 +101,13 @@ export function sendRequest(
  * under a different role. A DO block with side effects always counts, because its body is not in the catalog and may
  * change the role or other settings.
  */
-export function mayCacheClientSpecificPlans({ texts }: ClientRequest, { snapshot }: LatestCatalogLookup): boolean {
-  return texts.some(
-    ({ parsed }) =>
-      parsed.sideEffects !== 'nothing' &&
-      (snapshot?.mayCacheUnshareablePlans === true || parsed.statements.some(isDoBlock)),
-  );
-}
+export const mayCacheClientSpecificPlans = (
+  { callsStatefulCode, queries }: RequestDescription,
+  { snapshot }: LatestCatalogLookup,
+): boolean => callsStatefulCode && (snapshot?.mayCacheUnshareablePlans || queries.some(isStatefulDoBlock));
 
-/** Returns true if the text calls code that may change the state of the session or the transaction. */
-export const hasSideEffects = ({ parsed }: StatementCacheEntry): boolean => parsed.sideEffects !== 'nothing';
+const isStatefulDoBlock = ({ sideEffects, statements }: ParsedQuery): boolean =>
+  sideEffects !== 'nothing' && statements.some(isDoBlock);
 
 /** True if the statement is a DO block. */
 export const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
@@ -123,11 +118,13 @@ export function recordEffectsOnConnection(
   connection: BackendConnection,
   { catalogLookup }: SendContext,
 ): void {
-  const { effects, statements, texts } = request;
+  const { effects, statements } = request;
+  const description = describeRequest(request);
   const { statementCache } = connection;
-  if (mayCacheClientSpecificPlans(request, catalogLookup)) connection.record({ kind: 'plans-became-stale' });
-  if (catalogLookup.snapshot !== null && texts.some(hasSideEffects)) connection.record({ kind: 'search-path-changed' });
-  if (getSideEffectsOfCalledCode(request) !== 'nothing') statementCache.forgetInternalStatements();
+  if (mayCacheClientSpecificPlans(description, catalogLookup)) connection.record({ kind: 'plans-became-stale' });
+  if (catalogLookup.snapshot !== null && description.callsStatefulCode)
+    connection.record({ kind: 'search-path-changed' });
+  if (description.sideEffects !== 'nothing') statementCache.forgetInternalStatements();
   for (const effect of effects) {
     if (mayChangeSetting(effect, isParserSetting) || (effect.kind === 'discard' && effect.target === 'all')) {
       statementCache.recordChange('parser-settings');
@@ -142,16 +139,6 @@ export function recordEffectsOnConnection(
   }
   for (const { reason } of statements) if (reason.code === 'ddl') statementCache.recordChange('name-resolution');
 }
-
-/** Returns true if the effect may set or reset a setting whose name matches. */
-const mayChangeSetting = (effect: SessionEffect, matches: (name: string) => boolean): boolean =>
-  effect.kind === 'reset-all' ||
-  ((effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config') &&
-    (effect.name === null || matches(effect.name)));
-
-/** Returns true if names in SQL may resolve to other objects after this effect. */
-export const changesNameResolution = (effect: SessionEffect): boolean =>
-  mayChangeSetting(effect, affectsNameResolution);
 
 function sendMessage(message: ClientMessage, target: RequestOnConnection): void {
   const { connection } = target;
@@ -173,7 +160,7 @@ function sendMessage(message: ClientMessage, target: RequestOnConnection): void 
     case REFUSED_MESSAGE_TYPE:
       return sendFailingParse([message.chunk], connection);
     default:
-      return connection.exchange(message);
+      return connection.forward(message);
   }
 }
 
@@ -182,7 +169,7 @@ function sendExecute(message: ClientMessage, target: RequestOnConnection): void 
   const { request, connection } = target;
   if (statement !== null && statement.deallocates !== null)
     prepareForDeallocate(message.nameChange !== null, connection);
-  connection.exchange(message, createNameChangeHandler(message));
+  connection.forward(message, createNameChangeHandler(message));
   // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare their statements
   // again.
   if (statement !== null && containsDeallocateAll(statement.classification)) connection.statementCache.forgetAll();
@@ -204,7 +191,7 @@ function createNameChangeHandler({ nameChange }: ClientMessage): ResponseHandler
 function sendParseMessage(message: ClientMessage, target: RequestOnConnection): void {
   const { statement } = message;
   const { connection } = target;
-  if (statement === null) return connection.exchange(message);
+  if (statement === null) return connection.forward(message);
   const { conflictsWith, deallocates } = statement;
   if (conflictsWith === null || conflictsWith.state === 'refused') {
     if (deallocates === null) sendParse(message, statement, target);
@@ -230,27 +217,36 @@ function sendParseMessage(message: ClientMessage, target: RequestOnConnection): 
 }
 
 /**
- * Sends a simple Query as Parse, Bind, Describe, Execute and Sync. The response is the same, apart from
- * acknowledgements such as ParseComplete.
+ * Sends a simple Query as Parse, Bind, Describe, Execute and Sync. The client gets the same response.
  */
 function sendAsExtended(
   { chunk, start, end }: ClientMessage,
   connection: BackendConnection,
-  beforeSync: () => void,
+  commit: PendingCommit,
 ): void {
-  const text = chunk.subarray(start + FRAME_HEADER_BYTES, end);
-  connection.exchange(frontend.encodeUnnamedParsePrefix(text.length), FOR_CLIENT, text, NO_PARAMETER_TYPES);
-  connection.exchange(RUN_UNNAMED_STATEMENT);
-  beforeSync();
+  const text = { chunk, start: start + FRAME_HEADER_BYTES, end };
+  connection.exchange(frontend.encodeUnnamedParsePrefix(end - text.start), WITHOUT_ACKNOWLEDGEMENT, text, NO_TYPES);
+  connection.exchange(BIND_AND_DESCRIBE, WITHOUT_ACKNOWLEDGEMENT);
+  connection.exchange(EXECUTE);
+  requestCommitId(commit, connection);
   connection.exchange(frontend.SYNC);
 }
 
-const NO_PARAMETER_TYPES = Buffer.alloc(2);
-const RUN_UNNAMED_STATEMENT = Buffer.concat([
+const NO_TYPES: ByteRange = { chunk: Buffer.alloc(2), start: 0, end: 2 };
+const BIND_AND_DESCRIBE = Buffer.concat([
   frontend.encodeBind('', ''),
   frontend.encodeDescribe({ kind: 'portal', name: '' }),
-  frontend.encodeExecute(),
 ]);
+const EXECUTE = frontend.encodeExecute();
+/** Drops ParseComplete, BindComplete and NoData, which have no body. */
+const WITHOUT_ACKNOWLEDGEMENT: ResponseHandler = {
+  rewrite: frame => (frame.length > FRAME_HEADER_BYTES ? frame : null),
+};
+
+/** Has the backend send the transaction's ID before it starts to commit. */
+export function requestCommitId(commit: PendingCommit, connection: BackendConnection): void {
+  requestTransactionId(connection, 'flush-immediately', xid => void (commit.xid = xid));
+}
 
 /**
  * Sends a simple Query. `message.statement` is set only if the Query deallocates a prepared statement. Such a Query
@@ -270,7 +266,7 @@ function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
     if (commands.some(({ length }) => length > 0) && !isLoneDiscard)
       return sendQueryWithInternalCommands(message, commands, handler, connection);
   }
-  if (deallocatedStatement === null) return connection.exchange(message, handler);
+  if (deallocatedStatement === null) return connection.forward(message, handler);
   prepareForDeallocate(true, connection);
   connection.exchange(encodeQueryWithDeallocateSql(message, statements), handler);
 }
@@ -288,7 +284,7 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
   if (isMissingStatement(statement)) {
     const { statement: name } = frontend.readBindNames(message.chunk, message.start, message.end);
     if (name === '') connection.exchange(CLOSE_UNNAMED, INTERNAL);
-    if (name === '' || escapeReservedStatementName(name) === name) return connection.exchange(message);
+    if (name === '' || escapeReservedStatementName(name) === name) return connection.forward(message);
     sendRenamedBind(message, escapeReservedStatementName(name), connection);
     return;
   }
@@ -297,14 +293,14 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
   if (refusal !== null) return sendFailingParse(refusal, connection);
   const name = ensurePrepared(message, statement, target);
   connection.statementCache.recordRun(statement, name);
-  if (name === statement.clientName) connection.exchange(message);
+  if (name === statement.clientName) connection.forward(message);
   else sendRenamedBind(message, name, connection);
 }
 
 function sendDescribe(message: ClientMessage, target: RequestOnConnection): void {
   const { statement } = message;
   const { connection } = target;
-  if (message.targetsPortal) return connection.exchange(message);
+  if (message.targetsPortal) return connection.forward(message);
   if (isMissingStatement(statement)) return sendDescribeOrCloseOfMissingStatement(message, connection);
   const refusal = findRefusal(message, statement, target);
   if (refusal !== null) return sendFailingParse(refusal, connection);
@@ -345,7 +341,7 @@ function sendDescribeOrCloseOfMissingStatement(message: ClientMessage, connectio
  * backend gets a no-op Close instead, and keeps the statement until the statement cache evicts it.
  */
 function sendClose(message: ClientMessage, connection: BackendConnection): void {
-  if (message.targetsPortal) return connection.exchange(message);
+  if (message.targetsPortal) return connection.forward(message);
   if (message.statement === null) return sendDescribeOrCloseOfMissingStatement(message, connection);
   connection.exchange(NOOP_CLOSE_MESSAGE, createNameChangeHandler(message));
 }

@@ -11,7 +11,8 @@ import { auditSessionSettings, auditSessionState, readBackSessionSettings } from
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { ConnectionLoss } from '../recovery/connection-loss.ts';
-import { type ClientRequest, getUnresolvedCatalogNames } from '../requests/client-request.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
 
 type Components = SessionComponents<'context' | 'catalog' | 'state' | 'backends'>;
@@ -22,7 +23,7 @@ const MAX_UNKNOWN_FUNCTIONS = 1_000;
 /** Tracks which of a session's requests still need an audit, and runs the audits. */
 export class SessionAuditor {
   readonly #components: Components;
-  readonly #waiter: RequestWaiter;
+  readonly #waiter: Readonly<RequestWaiter>;
   readonly #loop: SessionLoop;
   /** True while the primary is being queried for the session state that a finished transaction left. */
   isAuditingPrimary = false;
@@ -44,7 +45,7 @@ export class SessionAuditor {
   readonly #unknownFunctionNames = new Set<string>();
   #runningAudit: Promise<void> | null = null;
 
-  constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop) {
+  constructor(components: Components, waiter: Readonly<RequestWaiter>, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
@@ -225,4 +226,4 @@ export class SessionAuditor {
 
 /** Returns true if the request was classified with an up-to-date catalog cache that had every name in the request. */
 const hasReliableClassification = (request: ClientRequest): boolean =>
-  !request.progress.usedStaleCatalog && getUnresolvedCatalogNames(request).length === 0;
+  !request.usedStaleCatalog && describeRequest(request).unresolvedNames.length === 0;

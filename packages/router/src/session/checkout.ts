@@ -1,16 +1,11 @@
 // Performs the decisions of `decideCheckout` for a session's dedicated connections, on the primary and on replicas.
 
-import {
-  type CheckoutDecision,
-  type CheckoutRequest,
-  decideCheckout,
-  type ResetStep,
-  routeReason,
-} from '@understudy/core/routing';
+import { decideCheckout, findObstacle, type ResetStep, routeReason } from '@understudy/core/routing';
 import type { TransactionStatus } from '@understudy/wire';
 import { queueResetStep, reapplySettings, runResetStep } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
+import { prependQuery } from '../backend/internal-query.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import { leftoverOfOtherClientError } from '../errors.ts';
 import { RESERVED_NAME_SQLSTATE } from '../frontend/in-flight-queue.ts';
@@ -18,9 +13,10 @@ import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import type { CheckoutCriteria } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
 import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
-import { getSetTransactionBeforeFirstQuery } from './transaction-modes.ts';
+import { describeRequestForCheckout, describeSessionForCheckout } from './plan/checkout-facts.ts';
+import { type RequestPlan } from './plan/plan-request.ts';
+import { getSetTransactionBeforeFirstQuery } from './plan/transaction-modes.ts';
 
 type Components = SessionComponents<'catalog' | 'state' | 'responder' | 'backends'>;
 
@@ -40,19 +36,13 @@ export class SessionCheckout {
   }
 
   /** Describes the connection that the request needs: one that {@link prepare} would not replace. */
-  getCriteria(request: ClientRequest, role: BackendConnection['role']): CheckoutCriteria {
-    const { state, backends, catalog } = this.#components;
-    const session = describeSessionForCheckout(state, backends);
-    const facts = describeRequestForCheckout(request, state, true);
-    const mayWriteLater = state.status !== 'I' && state.isTransactionWritable;
+  getCriteria({ request, session, needs }: RequestPlan, role: BackendConnection['role']): CheckoutCriteria {
+    const { state, catalog } = this.#components;
+    const isRead = role === 'primary' && request.destination === 'replica' && !state.isTransactionWritable;
     return {
-      accepts: connection => decideCheckout(connection, session, facts, catalog.lookup.snapshot).kind !== 'replace',
+      accepts: connection => findObstacle(connection, session, needs, catalog.lookup.snapshot)?.kind !== 'replace',
       prefersNew: role === 'primary',
-      isFallbackRead:
-        role === 'primary' &&
-        request.destination === 'replica' &&
-        !mayWriteLater &&
-        state.routerSettings.route !== 'primary',
+      isFallbackRead: isRead && state.routerSettings.route !== 'primary',
     };
   }
 
@@ -65,7 +55,7 @@ export class SessionCheckout {
     if (status === 'I' && this.#needsLoginSettings(request)) return false;
     const session = { ...describeSessionForCheckout(state, backends), status, hasBackendTransaction: status !== 'I' };
     // The in-flight requests may make it impossible to restart the transaction.
-    const facts = { ...describeRequestForCheckout(request, state, true), isSetup: false };
+    const facts = { ...describeRequestForCheckout(request, state), isSetup: false };
     return decideCheckout(connection, session, facts, catalog.lookup.snapshot).kind === 'use';
   }
 
@@ -74,27 +64,34 @@ export class SessionCheckout {
    * ready. Otherwise the caller must dispatch the request again afterwards, because the session may then have another
    * connection or none. Rejects with `StatementRefused` if the server refuses the step.
    */
-  prepare(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
-    const { state, backends, responder } = this.#components;
+  prepare(plan: RequestPlan, connection: BackendConnection): Promise<void> | null {
+    const { state, backends, catalog } = this.#components;
+    const { request, session, needs } = plan;
     const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
-    const decision = this.#decide(connection, describeRequestForCheckout(request, state, setTransactionSql !== null));
+    const isBesideTransaction = connection.role === 'primary' && state.isTransactionOnReplica;
+    const decision = decideCheckout(
+      connection,
+      isBesideTransaction ? { ...session, status: 'I', hasBackendTransaction: false } : session,
+      setTransactionSql === null ? { ...needs, allowsEarlierStatement: false } : needs,
+      catalog.lookup.snapshot,
+    );
     if (decision.kind === 'use') return null;
     if (decision.kind === 'replace') return this.#giveBack(connection);
     if (decision.kind === 'refuse')
-      return responder.abortBackendTransaction(request).then(() => {
+      return this.#components.responder.abortBackendTransaction(request).then(() => {
         throw new StatementRefused(leftoverOfOtherClientError(decision.leftover).fields);
       });
     if (decision.step.kind === 'discard-sequences') {
       if (decision.step.isRead) connection.pool?.recordCurrvalUse();
       if (!state.hasBackendTransaction) {
-        connection.prependQuery('DISCARD SEQUENCES');
+        prependQuery(connection, 'DISCARD SEQUENCES');
         connection.record({ kind: 'discard-sequences', session: backends });
         return null;
       }
     }
     if (this.#preamble.isAllowed(request, connection)) {
       queueResetStep(connection, decision.step, backends, state.settings.current, this.#preamble.extend(connection));
-      return this.prepare(request, connection);
+      return this.prepare(plan, connection);
     }
     return this.#reset(connection, decision.step, setTransactionSql).catch((error: Error) => {
       // The request has not been sent yet, so another connection or the next primary can run it.
@@ -121,18 +118,6 @@ export class SessionCheckout {
       else await connection.query('ROLLBACK').catch((error: Error) => connection.destroy(error));
     }
     backends.release(connection);
-  }
-
-  #decide(connection: BackendConnection, request: CheckoutRequest): CheckoutDecision {
-    const { state, backends, catalog } = this.#components;
-    const session = describeSessionForCheckout(state, backends);
-    const isBesideTransaction = connection.role === 'primary' && state.isTransactionOnReplica;
-    return decideCheckout(
-      connection,
-      isBesideTransaction ? { ...session, status: 'I', hasBackendTransaction: false } : session,
-      request,
-      catalog.lookup.snapshot,
-    );
   }
 
   async #reset(connection: BackendConnection, step: ResetStep, setTransactionSql: string | null): Promise<void> {

@@ -1,5 +1,5 @@
-// Takes the request at the head of a session's queue, gets its route from `decideRoute`, and hands the request to the
-// part that serves that route. The dispatcher makes no routing decision of its own.
+// Takes the request at the head of a session's queue, gets its plan from `planRequest`, and hands the request to the
+// part that serves the plan's route. The dispatcher makes no routing decision of its own.
 //
 // A step that must wait returns `blocked`. The session later calls `dispatch` again, which starts over from the current
 // state, so no decision is carried across a wait.
@@ -10,55 +10,36 @@ import { getStandbyClusterSource } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { diskFullError, queryCanceledError, RouterFailure } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+import type { SessionLoop } from '../frontend/session-components.ts';
+import { type AllComponents } from '../frontend/session-components.ts';
 import { SessionPreamble } from '../frontend/session-preamble.ts';
 import { SessionRecovery } from '../recovery/session-recovery.ts';
-import {
-  type ClientRequest,
-  getUnresolvedCatalogNames,
-  isOnlySetOrShow,
-  isOnlyStatelessDdlOrControl,
-  isSyntacticallyRead,
-  reclassifyRequest,
-} from '../requests/client-request.ts';
+import { type ClientRequest, reclassifyRequest, recordCatalogState } from '../requests/client-request.ts';
+import { describeRequest, VERIFIES_PLANS } from '../requests/description/describe-request.ts';
+import { type RequestDescription } from '../requests/description/request-description.ts';
+import { type LastRoute } from '../state/router-settings.ts';
 import { SearchPathTracker } from '../state/search-path.ts';
 import type { SessionAuditor } from './auditor.ts';
 import { SessionCheckout } from './checkout.ts';
 import { BackendKeepalive } from './keepalive.ts';
 import { runLocalCommands } from './local-commands.ts';
-import type { MultiplexedReader } from './multiplexed-read.ts';
+import { MultiplexedReader } from './multiplexed-read.ts';
 import { PipelineGate } from './pipelining.ts';
+import { type PlanContext, planRequest, type RequestPlan } from './plan/plan-request.ts';
+import { WritePredictor } from './plan/write-prediction.ts';
 import { PrimaryDispatcher } from './primary-dispatcher.ts';
 import { ReadDispatcher } from './read-dispatcher.ts';
 import { ReplicaTransactionDispatcher } from './replica-transaction.ts';
 import { type DispatchResult, RequestSender } from './request-sender.ts';
-import { decideRoute, type RouteContext } from './route.ts';
-import type { SharedReader } from './shared-read.ts';
-
-type Components = SessionComponents<
-  | 'context'
-  | 'database'
-  | 'classifier'
-  | 'catalog'
-  | 'sendContext'
-  | 'client'
-  | 'state'
-  | 'queue'
-  | 'inFlight'
-  | 'backends'
-  | 'responder'
-  | 'readCounter'
-  | 'snapshots'
-  | 'recordRoute'
->;
+import { SharedReader } from './shared-read.ts';
 
 /** How long a read waits for the catalog if going to the primary instead would probably fail its transaction. */
 const SNAPSHOT_CATALOG_WAIT_MS = 2_000;
 
 /** Dispatches the request at the head of a session's queue. */
 export class RequestDispatcher {
-  readonly #components: Components;
-  readonly #waiter: RequestWaiter;
+  readonly #components: AllComponents;
+  readonly #waiter: Readonly<RequestWaiter>;
   readonly #recovery: SessionRecovery;
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
@@ -66,19 +47,17 @@ export class RequestDispatcher {
   readonly #reads: ReadDispatcher;
   readonly #replicaTransaction: ReplicaTransactionDispatcher;
   readonly #keepalive: BackendKeepalive;
+  readonly #multiplexedReader: MultiplexedReader;
+  readonly #sharedReader: SharedReader;
+  readonly #writePredictor = new WritePredictor();
   readonly #searchPath = new SearchPathTracker();
   readonly #pipelineGate = new PipelineGate();
 
-  constructor(
-    components: Components,
-    waiter: RequestWaiter,
-    multiplexedReader: MultiplexedReader,
-    sharedReader: SharedReader,
-    auditor: SessionAuditor,
-    loop: SessionLoop,
-  ) {
+  constructor(components: AllComponents, waiter: Readonly<RequestWaiter>, auditor: SessionAuditor, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
+    const multiplexedReader = (this.#multiplexedReader = new MultiplexedReader(components, waiter, loop));
+    const sharedReader = (this.#sharedReader = new SharedReader(components, loop));
     this.#recovery = new SessionRecovery(components, waiter);
     this.#keepalive = new BackendKeepalive(components, loop, () => multiplexedReader.isInFlight);
     const preamble = new SessionPreamble(components);
@@ -103,6 +82,47 @@ export class RequestDispatcher {
     );
   }
 
+  /** True if a server is working on a request of this session, on whichever connection. */
+  get hasRequestInFlight(): boolean {
+    return this.#components.inFlight.size > 0 || this.#multiplexedReader.isInFlight;
+  }
+
+  onRequestArrived(): void {
+    this.#multiplexedReader.recordRequestArrival(this.hasRequestInFlight);
+  }
+
+  /** Call this whenever a request is sent to a server. */
+  onSent(request: ClientRequest, route: LastRoute): void {
+    this.#sharedReader.onSent(request, route);
+  }
+
+  /** Lets other sessions have the response to a read that has ended. Returns true if a request can be dispatched. */
+  settle(): boolean {
+    if (this.#multiplexedReader.isInFlight) return false;
+    this.#sharedReader.finishIfEnded();
+    return !this.#sharedReader.isWaiting;
+  }
+
+  /** Call this if the request cannot be dispatched for now, so that no other session waits for it. */
+  postpone(request: ClientRequest): void {
+    if (request === this.#sharedReader.leadingRequest) this.#sharedReader.abandon();
+  }
+
+  /** Fails a read that runs on none of the session's own connections. Returns false if there is none. */
+  cancelRead(): boolean {
+    if (this.#sharedReader.cancel()) return true;
+    const { responder, state } = this.#components;
+    // The lane may be running another client's read by now. It stops this one by itself if it is slow.
+    const request = this.#multiplexedReader.abandon();
+    if (request !== null) responder.sendError(request, queryCanceledError(), state.markStatementFailed());
+    return request !== null;
+  }
+
+  end(): void {
+    this.#multiplexedReader.abandon();
+    this.#sharedReader.abandon();
+  }
+
   /** The path of a request. Each step either passes the request on, finishes it, or makes it wait. */
   dispatch(request: ClientRequest): DispatchResult {
     const { context, classifier, state, inFlight, backends, responder } = this.#components;
@@ -116,7 +136,9 @@ export class RequestDispatcher {
 
     // 2. The catalog and the session's defaults may have changed since the request arrived.
     if (progress.sentMessageCount === 0) {
-      state.settings.preserveLoginDefaults(backends.user.defaults.overrides);
+      const { defaults } = backends.user;
+      state.settings.followDefaults(defaults.overrides, defaults.areKnown && context.positions.configuredSettings);
+      if (VERIFIES_PLANS) state.verifySummary();
       reclassifyRequest(request, classifier, this.#searchPath.getPath(request, state, previous !== undefined));
     }
 
@@ -127,65 +149,68 @@ export class RequestDispatcher {
     // 4. A new request waits for the earlier responses and the definitions that its route depends on.
     if (progress.sentMessageCount === 0) {
       if (this.#pipelineGate.mustWait(request, previous, state.settings)) return 'blocked';
-      const catalogWait = progress.isSkipped ? null : this.#loadCatalogNamesAndWaitIfRead(request);
+      const description = describeRequest(request);
+      this.#writePredictor.observe(request, description, state);
+      const catalogWait = progress.isSkipped ? null : this.#loadCatalogNamesAndWaitIfRead(request, description);
       if (catalogWait !== null) return this.#waiter.blockOnCancellable(request, catalogWait);
       if (previous === undefined) this.#checkout.switchLoginSettingsIfRequestMayReset(request);
       else if (!this.#checkout.canPipeline(request, previous.connection, previous.statusAfter)) return 'blocked';
     }
 
     // 5. The router answers the request, or sends it. A server's response ends in `completeRequest`.
-    const route = decideRoute(request, state, this.#getRouteContext(request));
-    if (route.kind !== 'primary' && route.kind !== 'continue') this.#keepalive.onRequestElsewhere();
-    switch (route.kind) {
+    const plan = planRequest(request, state, this.#getPlanContext(request));
+    if (plan.kind === 'server') return this.#send(plan);
+    if (plan.kind !== 'continue') this.#keepalive.onRequestElsewhere();
+    switch (plan.kind) {
       case 'await':
         return 'blocked';
       case 'delay':
         // The read must see only the commits from before it arrived, so its barrier precedes the delay.
-        progress.beginRead(request.bytes, () => context.freshness.createBarrier());
-        return this.#waiter.blockOnCancellable(request, sleep(route.ms));
+        progress.beginRead(request.bytes, context.freshness);
+        return this.#waiter.blockOnCancellable(request, sleep(plan.ms));
       case 'continue':
         return this.#replicaTransaction.dispatchContinuation(request);
       case 'router':
         return this.#respondLocally(request);
       case 'local':
-        runLocalCommands(this.#components, request, route.commands);
+        runLocalCommands(this.#components, request, plan.commands);
         return 'dispatched';
       case 'disk-full':
-        responder.fail(request, diskFullError(route.member));
+        responder.fail(request, diskFullError(plan.member));
         return 'dispatched';
-      case 'transaction-replica': {
-        const connection = this.#transactionConnection!;
-        const preparation = previous === undefined ? this.#checkout.prepare(request, connection) : null;
-        return preparation === null
-          ? this.#replicaTransaction.dispatchInTransaction(request, connection)
-          : this.#waiter.blockOn(preparation);
-      }
       case 'move':
-        return this.#replicaTransaction.moveToPrimary(request, this.#transactionConnection!, route.reason);
-      case 'primary':
-        return this.#primary.dispatch(request, route.reason);
-      case 'read':
-        return this.#reads.dispatch(request, route.level);
+        return this.#replicaTransaction.moveToPrimary(request, this.#transactionConnection!, plan.reason);
       default:
-        return route satisfies never;
+        return plan satisfies never;
     }
+  }
+
+  #send(plan: RequestPlan): DispatchResult {
+    const { route } = plan;
+    if (route.kind === 'primary') return this.#primary.dispatch(plan, route.reason);
+    this.#keepalive.onRequestElsewhere();
+    if (route.kind === 'read') return this.#reads.dispatch(plan, route.level);
+    const connection = this.#transactionConnection!;
+    const preparation = this.#components.inFlight.size === 0 ? this.#checkout.prepare(plan, connection) : null;
+    return preparation
+      ? this.#waiter.blockOn(preparation)
+      : this.#replicaTransaction.dispatchInTransaction(plan, connection);
   }
 
   /** The connection on which a transaction will be open after the in-flight requests, or null. */
   get #transactionConnection(): BackendConnection | null {
     const { state, inFlight } = this.#components;
-    if (this.#sender.predictedStatus === 'I') return null;
+    if ((inFlight.last?.statusAfter ?? state.status) === 'I') return null;
     return inFlight.last?.connection ?? state.transaction?.connection ?? null;
   }
 
-  #getRouteContext(request: ClientRequest): RouteContext {
-    const { context, catalog, inFlight, backends } = this.#components;
-    const unresolvedNames = getUnresolvedCatalogNames(request);
+  #getPlanContext(request: ClientRequest): PlanContext {
+    const { context, catalog, state, sendContext, inFlight, backends } = this.#components;
+    const { unresolvedNames, dependsOnTime } = describeRequest(request);
     const { topology } = context.topologyTracker;
-    const dependsOnTime = request.texts.some(text => text.parsed.dependsOnTime);
     return {
       hasInFlight: inFlight.size > 0,
-      status: this.#sender.predictedStatus,
+      status: inFlight.last?.statusAfter ?? state.status,
       transactionServerRole: this.#transactionConnection?.role ?? null,
       hasDedicatedBackend: backends.user.connectionSharing === 'dedicated' || context.options.poolMode === 'session',
       namesMissingObjects: unresolvedNames.length > 0 && !catalog.isStale && catalog.areKnownMissing(unresolvedNames),
@@ -194,6 +219,11 @@ export class RequestDispatcher {
       clockWaitMs: dependsOnTime ? request.arrivedAtMs + context.positions.maxReplicaClockLagMs - performance.now() : 0,
       maxWaitMs: context.options.freshWaitMs,
       readsInTransactions: context.options.readsInTransactions,
+      allowsLanes: inFlight.size === 0 && context.options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining,
+      hasSharedLogin: backends.user.connectionSharing === 'shared',
+      identity: backends,
+      sendContext,
+      maxRetryBytes: context.options.maxRetryBytes,
     };
   }
 
@@ -202,22 +232,22 @@ export class RequestDispatcher {
    * DECLARE waits up to `freshWaitMs` for that lookup, or for a catalog refresh after DDL. If the catalog is still not
    * ready by then, the request goes to the primary. Returns null if there is nothing to wait for.
    */
-  #loadCatalogNamesAndWaitIfRead(request: ClientRequest): Promise<void> | null {
+  #loadCatalogNamesAndWaitIfRead(request: ClientRequest, description: RequestDescription): Promise<void> | null {
     const { context, catalog, state, inFlight } = this.#components;
-    if (isOnlySetOrShow(request) || isOnlyStatelessDdlOrControl(request)) {
+    if (description.isOnlySetOrShow || description.isOnlyStatelessDdlOrControl) {
       catalog.keepPolling();
-      request.progress.recordCatalogState({ isStale: catalog.mayLackStatefulCode && !isOnlySetOrShow(request) });
+      recordCatalogState(request, !description.isOnlySetOrShow && catalog.mayLackStatefulCode);
       return null;
     }
-    const names = getUnresolvedCatalogNames(request);
+    const names = description.unresolvedNames;
     const isLoading = catalog.recordUse(names);
-    request.progress.recordCatalogState({ isStale: catalog.isStale });
+    recordCatalogState(request, catalog.isStale);
     const mayLoseSnapshot = names.length > 0 && state.hasSnapshotOnReplica;
     if (
       !isLoading ||
       inFlight.size > 0 ||
       (this.#transactionConnection !== null && !mayLoseSnapshot) ||
-      !(isSyntacticallyRead(request) || request.effects.some(({ kind }) => kind === 'declare-cursor')) ||
+      !(description.isSyntacticallyRead || request.effects.some(({ kind }) => kind === 'declare-cursor')) ||
       !request.progress.claimCatalogWait()
     )
       return null;

@@ -21,13 +21,14 @@ import {
   addSqlTextToRequest,
   type ClientRequest,
   createRequest,
-  getUnresolvedCatalogNames,
   reclassifyRequest,
+  recordCatalogState,
 } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { RouterSettings } from '../state/router-settings.ts';
 import { SessionSettings } from '../state/session-settings.ts';
 import { createSessionState } from '../state/session-state.ts';
-import { decideRoute, getDestinationReason, IDLE_ROUTE_CONTEXT } from './route.ts';
+import { decideRoute, IDLE_ROUTE_CONTEXT } from './plan/route.ts';
 
 /** How long an explanation waits for the catalog. It then gives the route that applies until the catalog is read. */
 const CATALOG_TIMEOUT_MS = 2_000;
@@ -65,7 +66,7 @@ export async function explainRoute(
   );
   if (scope === 'transaction') state.applyDeferredControl(await classify(caches, 'BEGIN'));
   const request = await classify(caches, sql);
-  reclassifyRequest(request, caches.classifier, state.settings.getEffectiveValue('search_path'));
+  reclassifyRequest(request, caches.classifier, state.settings.searchPath);
   const { parsed } = request.texts[0]!;
   const { topology } = context.topologyTracker;
   const primary = topology.primary.kind === 'open' ? topology.primary.server.id : null;
@@ -95,7 +96,7 @@ export async function explainRoute(
         : { destination: 'primary', servers: [primary], reason: route.reason, parsed };
     case 'router':
     case 'local':
-      return { destination: 'router', servers: [], reason: getDestinationReason(request), parsed };
+      return { destination: 'router', servers: [], reason: describeRequest(request).reason, parsed };
     case 'await':
     case 'delay':
     case 'disk-full':
@@ -112,11 +113,11 @@ async function classify({ classifier, catalog }: DatabaseCaches, sql: string): P
   const request = createRequest('query', 0);
   addSqlTextToRequest(request, classifier.classifyText(sql), true);
   const deadlineMs = performance.now() + CATALOG_TIMEOUT_MS;
-  while (catalog.recordUse(getUnresolvedCatalogNames(request)) && performance.now() < deadlineMs) {
+  while (catalog.recordUse(describeRequest(request).unresolvedNames) && performance.now() < deadlineMs) {
     await catalog.waitForLoad(deadlineMs - performance.now());
     reclassifyRequest(request, classifier);
   }
-  request.progress.recordCatalogState({ isStale: catalog.isStale });
+  recordCatalogState(request, catalog.isStale);
   return request;
 }
 

@@ -6,6 +6,7 @@
 import { performance } from 'node:perf_hooks';
 import { type RoutableServer, type RouteReason } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
+import { EMPTY_LIST } from '../backend/deque.ts';
 import { INTERNAL } from '../backend/pending-responses.ts';
 import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
 import { completeRequest } from '../frontend/completion.ts';
@@ -16,9 +17,9 @@ import type { LaneProfile } from '../lanes/lane-checkout.ts';
 import { type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import { repeatSetup } from '../requests/repeat-setup.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
-import { customSettingNamesDefinedBy } from '../state/checkout-facts.ts';
 import { digestResponse } from '../state/response-digest.ts';
 import { learnFromReplicaRefusal } from './replica-refusal.ts';
 import type { DispatchResult } from './request-sender.ts';
@@ -35,14 +36,14 @@ const ASSUMED_OVERSIZED_RESPONSE_BYTES = 1024 * 1024;
 /** Sends a session's quick reads on lanes, one at a time. */
 export class MultiplexedReader implements MultiplexedReadListener {
   readonly #components: Components;
-  readonly #waiter: RequestWaiter;
+  readonly #waiter: Readonly<RequestWaiter>;
   readonly #loop: SessionLoop;
   #read: MultiplexedLaneRead | null = null;
   #speculativeRead: SpeculativeRead | null = null;
   /** The number of further requests for which the client counts as pipelining. */
   #pipeliningCountdown = 0;
 
-  constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop) {
+  constructor(components: Components, waiter: Readonly<RequestWaiter>, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
@@ -140,7 +141,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
   beforeLaneSend(connection: BackendConnection): void {
     const read = this.#speculativeRead;
     if (read?.needsReport) this.#components.context.speculativeReads.shareReport(read, connection);
-    for (const { request } of this.#components.state.transaction?.recordedRequests ?? [])
+    for (const { request } of this.#components.state.transaction?.recordedRequests ?? EMPTY_LIST)
       repeatSetup(request, connection, INTERNAL);
   }
 
@@ -169,8 +170,8 @@ export class MultiplexedReader implements MultiplexedReadListener {
     this.#read = null;
     context.stats.laneReads += 1;
     if (request.effects.length > 0) {
-      for (const name of customSettingNamesDefinedBy(request.effects)) state.customSettingNames.add(name);
-      state.transaction?.recordStandaloneSetup(request, digestResponse(read.responseBuffers));
+      for (const name of describeRequest(request).checkout.definedSettingNames) state.customSettingNames.add(name);
+      state.transaction?.recordStandaloneSetup(request, digestResponse(read.response));
     }
     const completion = {
       request,
@@ -180,7 +181,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
       isStandalone: state.status !== 'I',
     };
     completeRequest(this.#components, completion, { sentAtMs, bytes, serviceMs });
-    client.addResponse(read.responseBuffers, state.status);
+    client.addResponse(read.response, state.status);
     this.#loop.resume();
   }
 

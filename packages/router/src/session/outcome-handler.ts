@@ -4,7 +4,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { routeReason } from '@understudy/core/routing';
-import { isEndOfTransaction, type SessionEffect, type SideEffectLevel } from '@understudy/core/sql';
+import { type SessionEffect, type SideEffectLevel } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
@@ -15,19 +15,12 @@ import type { SessionComponents, SessionLoop } from '../frontend/session-compone
 import { estimateDurationOnIdleServerMs } from '../lanes/lane-manager.ts';
 import { recoverFromConnectionLoss } from '../recovery/connection-loss.ts';
 import { recordLeadingPrimaryRead } from '../recovery/unnoticed-writes.ts';
-import {
-  type ClientRequest,
-  findSessionSetupServer,
-  getSideEffectsOfCalledCode,
-  invalidateClassification,
-  isCommit,
-  isOnlySetOrShow,
-  onlyFetchesFromPortals,
-} from '../requests/client-request.ts';
+import { type ClientRequest, invalidateClassification } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { customSettingNamesDefinedBy, readsSequenceState } from '../requests/description/statements.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
 import { getAttemptedSessionEffects, getCommittedDiscardEffects } from '../state/applied-effects.ts';
-import { customSettingNamesDefinedBy, readsBackendPid, readsSequenceState } from '../state/checkout-facts.ts';
-import { type InFlightRequest } from '../state/in-flight-request.ts';
+import { type InFlightRequest, mayHaveCommitted } from '../state/in-flight-request.ts';
 import {
   findSettingResetsStillInEffect,
   findStartupSettingResets,
@@ -69,15 +62,17 @@ export class RequestOutcomeHandler implements InFlightObserver {
   lostConnectionCount = 0;
   readonly #schemaChanges: SchemaChangeTracker;
 
-  constructor(components: Components, waiter: RequestWaiter, loop: SessionLoop) {
+  constructor(components: Components, waiter: Readonly<RequestWaiter>, loop: SessionLoop) {
     this.#components = components;
     this.auditor = new SessionAuditor(components, waiter, loop);
     this.#loop = loop;
     this.#schemaChanges = new SchemaChangeTracker(components);
   }
 
-  onCommitSeen(): void {
-    this.#components.context.freshness.recordCommit(this.#components.state.consistencyState);
+  onCommandComplete(entry: InFlightRequest): void {
+    const { context, state } = this.#components;
+    // Any read that the client starts in reaction must see the commit. The implicit commit at Sync comes later.
+    if (mayHaveCommitted(entry, state.transactionHasWritten)) context.freshness.recordCommit(state.consistencyState);
   }
 
   onNotification(): 'forwardNotification' | 'deferNotification' {
@@ -92,11 +87,15 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const onServerMs = Math.max(0, performance.now() - sentAtMs - context.positions.getRoundTripMs(connection.member));
     const serviceMs = estimateDurationOnIdleServerMs(onServerMs, connection.pool?.busyCount ?? 1);
     completeRequest(this.#components, entry, { sentAtMs, bytes, serviceMs });
-    for (const name of customSettingNamesDefinedBy(getAttemptedSessionEffects(entry))) {
+    const description = describeRequest(request);
+    const names = entry.failed
+      ? customSettingNamesDefinedBy(getAttemptedSessionEffects(entry))
+      : description.checkout.definedSettingNames;
+    for (const name of names) {
       connection.record({ kind: 'settings-defined', names: [name] });
       state.customSettingNames.add(name);
     }
-    const sideEffects = entry.hasRunNothing ? 'nothing' : getSideEffectsOfCalledCode(request);
+    const sideEffects = entry.hasRunNothing ? 'nothing' : description.sideEffects;
     if (sideEffects !== 'nothing') connection.record({ kind: 'untracked-code-ran' });
     if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, sideEffects);
     else if (!entry.isStandalone) this.#onCompletedOnPrimary(entry, status, sideEffects);
@@ -113,7 +112,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const inTransaction =
       entry.statusBefore !== 'I' ||
       status !== 'I' ||
-      (request.effects.length > 0 && (isOnlySetOrShow(request) || findSessionSetupServer(request) !== null));
+      (request.effects.length > 0 &&
+        (describeRequest(request).isOnlySetOrShow || describeRequest(request).setupServer !== null));
     // The transaction may run DDL on the primary later, and then roll back to a savepoint that it has set here.
     if (inTransaction) this.#schemaChanges.onCompleted(entry, status);
     if (inTransaction && state.applyReplicaCompletion(entry, status) === 'dirty')
@@ -131,11 +131,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
   ): void {
     const { context, state } = this.#components;
     const { request } = entry;
-    if (!entry.wasSuspended && !entry.failed && !onlyFetchesFromPortals(request))
+    if (!entry.wasSuspended && !entry.failed && !describeRequest(request).onlyFetchesFromPortals)
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
     this.#schemaChanges.onCompleted(entry, status);
     this.#trackSequenceValues(entry);
-    if (request.executedTexts.some(readsBackendPid)) entry.connection.pool?.recordBackendPidUse();
+    if (describeRequest(request).readsBackendPid) entry.connection.pool?.recordBackendPidUse();
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary');
     if (state.applyPrimaryCompletion(entry, status, sideEffects))
       context.freshness.recordCommit(state.consistencyState);
@@ -152,13 +152,13 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
   onReadyForQueryForwarded({ connection, request }: InFlightRequest, status: TransactionStatus): void {
     if (status === 'I' && this.#components.inFlight.size === 0) this.auditor.afterTransaction(connection);
-    else if (status === 'I' || request.statements.some(isCommit)) this.auditor.postponeAudit();
+    else if (status === 'I' || describeRequest(request).hasCommit) this.auditor.postponeAudit();
     this.#loop.processQueue();
   }
 
   onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): AttemptOutcome | null {
     const { state, snapshots } = this.#components;
-    if (state.hasSnapshotOnReplica && !request.statements.some(isEndOfTransaction)) {
+    if (state.hasSnapshotOnReplica && !describeRequest(request).endsTransaction) {
       if (isErrorOfReadOnlyTransaction(cause)) return null;
       // Hot standby lacks a feature, so a retry on a replica would fail too.
       if (['0A000', '25006', '55000'].includes(cause.code)) snapshots.recordNeedForPrimary();

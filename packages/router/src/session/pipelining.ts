@@ -3,7 +3,7 @@
 
 import type { SessionEffect } from '@understudy/core/sql';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { mayFetchFromPortalLater } from '../requests/portals.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { findStartupSettingResets } from '../state/resets.ts';
 import type { SessionSettings } from '../state/session-settings.ts';
@@ -17,7 +17,11 @@ export class PipelineGate {
    * Returns true if the request must wait. Call this before sending each request. `previous` is the preceding request,
    * or undefined if no request is in flight.
    */
-  mustWait(request: ClientRequest, previous: InFlightRequest | undefined, settings: SessionSettings): boolean {
+  mustWait(
+    request: ClientRequest,
+    previous: InFlightRequest | undefined,
+    settings: Readonly<SessionSettings>,
+  ): boolean {
     this.#hasPendingSet =
       previous !== undefined && (this.#hasPendingSet || previous.request.effects.some(changesSessionSetting));
     if (previous === undefined) return false;
@@ -27,7 +31,10 @@ export class PipelineGate {
     if (previous.hasPreamble) return true;
     // Whether a read with a row limit may stay on a replica depends on the transaction's state before and after it.
     const isInReplicaTransaction = previous.connection.role === 'replica' && previous.statusAfter !== 'I';
-    if (isInReplicaTransaction && (mayFetchFromPortalLater(previous.request) || mayFetchFromPortalLater(request)))
+    if (
+      isInReplicaTransaction &&
+      (describeRequest(previous.request).mayFetchFromPortalLater || describeRequest(request).mayFetchFromPortalLater)
+    )
       return true;
     // Wait if the previous request will be retried, so that responses stay in order. Also wait if the previous request
     // is a replica read and this request's Sync has not arrived yet. If the read had to be retried on the primary, this

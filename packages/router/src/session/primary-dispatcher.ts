@@ -11,10 +11,12 @@ import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import { isPermanentLoginError, RECONNECT_DELAY_MS } from '../frontend/session-startup.ts';
 import { DatabaseReplacedError } from '../pool/login-defaults.ts';
 import { CheckoutSuperseded } from '../pool/open-connection.ts';
-import { type ClientRequest, mayCommit, mayCommitInternally } from '../requests/client-request.ts';
-import { isPlainEndRequest, isPlainReadRequest } from '../requests/leading-requests.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { mayCommit } from '../requests/description/outcomes.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionCheckout } from './checkout.ts';
+import { type RequestPlan } from './plan/plan-request.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 
 type Components = SessionComponents<
@@ -24,7 +26,7 @@ type Components = SessionComponents<
 /** Gets the session a connection to the primary, and sends requests on it. */
 export class PrimaryDispatcher {
   readonly #components: Components;
-  readonly #waiter: RequestWaiter;
+  readonly #waiter: Readonly<RequestWaiter>;
   readonly #loop: SessionLoop;
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
@@ -32,7 +34,7 @@ export class PrimaryDispatcher {
 
   constructor(
     components: Components,
-    waiter: RequestWaiter,
+    waiter: Readonly<RequestWaiter>,
     loop: SessionLoop,
     checkout: SessionCheckout,
     sender: RequestSender,
@@ -47,7 +49,8 @@ export class PrimaryDispatcher {
   }
 
   /** `reason` says why the request goes to the primary. It is shown in `understudy.last_route`. */
-  dispatch(request: ClientRequest, reason: RouteReason): DispatchResult {
+  dispatch(plan: RequestPlan, reason: RouteReason): DispatchResult {
+    const { request, description } = plan;
     const { context, state, backends, inFlight, responder } = this.#components;
     const last = inFlight.last;
     if (last !== undefined && last.connection.role !== 'primary') return 'blocked';
@@ -63,7 +66,7 @@ export class PrimaryDispatcher {
       if (hidden instanceof Promise) return this.#waiter.blockOnCancellable(request, hidden);
       if (hidden.length === 0) transaction.confirmReplicaReads();
     }
-    if (transaction?.reasonToRefuseWrites && !isPlainReadRequest(request) && !isPlainEndRequest(request))
+    if (transaction?.reasonToRefuseWrites && !description.isPlainRead && !description.isPlainEnd)
       return last === undefined
         ? this.#waiter.blockOn(
             this.#waiter.abortStatement(request, transactionReplayFailedError(transaction.reasonToRefuseWrites)),
@@ -75,17 +78,17 @@ export class PrimaryDispatcher {
         primary.server,
         term,
         state.settings.current,
-        this.#checkout.getCriteria(request, 'primary'),
+        this.#checkout.getCriteria(plan, 'primary'),
       );
     const hasOpenTransaction = last === undefined ? state.hasBackendTransaction : last.statusAfter !== 'I';
     const acceptsRequest = primary.kind === 'open' || (primary.kind === 'draining' && hasOpenTransaction);
     if (acceptsRequest && connection !== null && !connection.isLost && connection.term === term)
       return last === undefined
-        ? this.#prepareAndSend(request, connection, reason)
-        : this.#sender.send(request, connection, reason);
+        ? this.#prepareAndSend(plan, connection, reason)
+        : this.#sender.send(plan, connection, reason);
     if (last !== undefined) return 'blocked';
     if (primary.kind === 'open' && connection === null)
-      return this.#waiter.blockOn(this.#acquire(request, primary.server, term));
+      return this.#waiter.blockOn(this.#acquire(plan, primary.server, term));
     if (connection !== null && connection.isIdle && !state.pins.isPinned) backends.release(connection);
     const sourceCluster = getStandbyClusterSource(topology);
     if (sourceCluster === null) return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
@@ -104,7 +107,8 @@ export class PrimaryDispatcher {
     }
   }
 
-  #prepareAndSend(request: ClientRequest, connection: BackendConnection, reason: RouteReason): DispatchResult {
+  #prepareAndSend(plan: RequestPlan, connection: BackendConnection, reason: RouteReason): DispatchResult {
+    const { request } = plan;
     const { context, state, client, backends } = this.#components;
     // Otherwise the preamble waits for the remaining commits.
     if (
@@ -117,10 +121,13 @@ export class PrimaryDispatcher {
         ? this.#waiter.blockOnCancellable(request, this.#confirmReplicaReads(request, state.transaction))
         : this.#waiter.blockOn(this.#waiter.waitForTopology(request));
     }
-    const preparation = this.#checkout.prepare(request, connection) ?? this.#checkLiveness(request, connection);
+    const preparation = this.#checkout.prepare(plan, connection) ?? this.#checkLiveness(request, connection);
     if (preparation !== null) return this.#waiter.blockOn(preparation);
     if (!state.needsReplay && !this.#preamble.isQueuedOn(connection)) client.syncParameters(connection.parameters);
-    return this.#sender.send(request, connection, reason);
+    const result = this.#sender.send(plan, connection, reason);
+    // The checkout may have queued a command, and the connection is not idle until that has been answered.
+    if (result === 'blocked') connection.flush();
+    return result;
   }
 
   /**
@@ -133,14 +140,15 @@ export class PrimaryDispatcher {
     return isNeeded ? connection.checkLiveness() : null;
   }
 
-  async #acquire(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {
+  async #acquire(plan: RequestPlan, server: RoutableServer, term: number): Promise<void> {
+    const { request } = plan;
     try {
       await this.#waiter.waitForConnection(
         request,
         server,
         'primary',
         term,
-        this.#checkout.getCriteria(request, 'primary'),
+        this.#checkout.getCriteria(plan, 'primary'),
       );
     } catch (error) {
       if (error instanceof CheckoutSuperseded) return;
@@ -155,5 +163,5 @@ export class PrimaryDispatcher {
 }
 
 const mayCommitWithUnknownXid = (request: ClientRequest): boolean =>
-  mayCommitInternally(request) ||
+  describeRequest(request).mayCommitInternally ||
   (request.kind === 'query' && request.statements.length > 1 && mayCommit(request, 'I', false));

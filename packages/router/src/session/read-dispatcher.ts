@@ -23,29 +23,23 @@ import {
 import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import type { LaneProfile } from '../lanes/lane-checkout.ts';
 import { CheckoutSuperseded, ReplicaLacksRoleChangesError } from '../pool/open-connection.ts';
-import { type ClientRequest, findSessionSetupServer } from '../requests/client-request.ts';
-import { chooseTransport } from '../state/transport.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { SessionCheckout } from './checkout.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
+import { type RequestPlan } from './plan/plan-request.ts';
 import type { PrimaryDispatcher } from './primary-dispatcher.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 import type { SharedReader } from './shared-read.ts';
 
-type Components = SessionComponents<
-  'context' | 'sendContext' | 'state' | 'inFlight' | 'backends' | 'responder' | 'snapshots'
->;
+type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'backends' | 'responder' | 'snapshots'>;
 
 const FRESH_REPLICA = routeReason('fresh-replica');
-
-const isOnlyLiterals = ({ complete, texts }: ClientRequest): boolean =>
-  complete && texts.every(({ parsed }) => parsed.onlySelectsLiterals);
 
 /** Dispatches the reads that may run on any server that is fresh enough. */
 export class ReadDispatcher {
   readonly #components: Components;
-  readonly #waiter: RequestWaiter;
+  readonly #waiter: Readonly<RequestWaiter>;
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
   readonly #multiplexedReader: MultiplexedReader;
@@ -54,7 +48,7 @@ export class ReadDispatcher {
 
   constructor(
     components: Components,
-    waiter: RequestWaiter,
+    waiter: Readonly<RequestWaiter>,
     checkout: SessionCheckout,
     sender: RequestSender,
     multiplexedReader: MultiplexedReader,
@@ -70,28 +64,23 @@ export class ReadDispatcher {
     this.#primary = primary;
   }
 
-  dispatch(request: ClientRequest, requestedLevel: ConsistencyLevel): DispatchResult {
-    const { context, state, backends, inFlight, sendContext, snapshots } = this.#components;
+  dispatch(plan: RequestPlan, requestedLevel: ConsistencyLevel): DispatchResult {
+    const { request, lane } = plan;
+    const { context, state, backends, inFlight, snapshots } = this.#components;
     const { freshness } = context;
     const { routerSettings, consistencyState, settings } = state;
     const last = inFlight.last;
-    const transport = chooseTransport(request, state, {
-      allowsLanes: last === undefined && context.options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining,
-      hasSharedLogin: backends.user.connectionSharing === 'shared',
-      identity: backends,
-      sendContext,
-    });
+
     // No read stays on a lane for long enough to need protection.
-    const protection = transport.lane !== null ? null : snapshots.prepare(request);
+    const protection = lane !== null ? null : snapshots.prepare(request);
     if (protection !== null)
       return protection === 'blocked' ? protection : this.#waiter.blockOnCancellable(request, protection);
     const level = snapshots.isHolding ? STRONG_CONSISTENCY : requestedLevel;
     // No commit can change the answer to a pool's ping, so a ping causes no probe. In a transaction it may take the
     // snapshot for later reads.
-    const isPing = state.status === 'I' && last === undefined && isOnlyLiterals(request);
-    const wait = request.progress.beginRead(request.bytes, () =>
-      freshness.createBarrier(snapshots.isHolding ? 'everybody' : isPing ? 'this-router' : undefined),
-    );
+    const isPing = state.status === 'I' && last === undefined && plan.description.onlySelectsLiterals;
+    const scope = snapshots.isHolding ? 'everybody' : isPing ? 'this-router' : undefined;
+    const wait = request.progress.beginRead(request.bytes, freshness, scope);
     const { barrier } = wait;
     const { speculation } = this.#sender;
     if (last !== undefined) {
@@ -101,22 +90,21 @@ export class ReadDispatcher {
         (speculation.pendingRead === null
           ? freshness.canPipelineOn(last.connection.member, level, barrier, consistencyState)
           : speculation.covers(request, level));
-      if (canPipeline) return this.#sender.send(request, last.connection, FRESH_REPLICA, speculation.pendingRead);
+      if (canPipeline) return this.#sender.send(plan, last.connection, FRESH_REPLICA, speculation.pendingRead);
       const isBarrierPending =
         level.kind === 'strong' && last.connection.role === 'replica' && freshness.isBarrierPending(barrier);
       return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(barrier)) : 'blocked';
     }
 
-    if (transport.mayShare && this.#sharedReader.enter(request, level) === 'wait') return 'blocked';
+    if (plan.mayShare && this.#sharedReader.enter(request, level) === 'wait') return 'blocked';
     const { replica } = backends;
     if (replica !== null) {
       const isFresh = freshness.canPipelineOn(replica.member, level, barrier, consistencyState);
       const speculativeRead = isFresh ? null : speculation.planOn(replica, request, level);
       if (isFresh || speculativeRead !== null)
-        return this.#sendOnReplicaConnection(request, replica, FRESH_REPLICA, speculativeRead);
+        return this.#sendOnReplicaConnection(plan, replica, FRESH_REPLICA, speculativeRead);
       backends.release(replica);
     }
-    const { lane } = transport;
     const { lastMove, preferredReplicaId } = request.progress;
     const batchReplicaId =
       preferredReplicaId ??
@@ -136,10 +124,10 @@ export class ReadDispatcher {
     const speculativeRead = speculation.plan(request, routeQuery);
     if (speculativeRead !== null) {
       const { server } = speculativeRead.replica;
-      const result = this.#sendToReplica(request, server, FRESH_REPLICA, lane, speculativeRead);
+      const result = this.#sendToReplica(plan, server, FRESH_REPLICA, speculativeRead);
       // The read takes longer than the probe, so it is written first.
       context.speculativeReads.requestProbe(speculativeRead);
-      return result ?? this.dispatch(request, requestedLevel);
+      return result ?? this.dispatch({ ...plan, lane: null, mayShare: false }, requestedLevel);
     }
 
     const decision = freshness.routeRead(routeQuery, barrier, consistencyState);
@@ -153,33 +141,34 @@ export class ReadDispatcher {
         const mayUseLane = backends.primary === null && state.status === 'I';
         return (
           (mayUseLane && lane && this.#multiplexedReader.send(request, lane, decision.server, 'primary', reason)) ||
-          this.#primary.dispatch(request, reason)
+          this.#primary.dispatch(plan, reason)
         );
       }
       case 'replica':
         return (
-          this.#sendToReplica(request, decision.replica.server, reason, lane, null) ??
-          this.dispatch(request, requestedLevel)
+          this.#sendToReplica(plan, decision.replica.server, reason, null) ??
+          this.dispatch({ ...plan, lane: null, mayShare: false }, requestedLevel)
         );
       case 'wait-probe':
       case 'wait-replay':
         return this.#waiter.blockOnCancellable(request, freshness.waitToRetry(decision, wait, nowMs));
       case 'hold':
       case 'error':
-        return this.#dispatchWithoutReplica(request, decision);
+        return this.#dispatchWithoutReplica(plan, decision);
       default:
         return decision satisfies never;
     }
   }
 
   /** The options that keep reads off the primary apply neither to SET nor to a transaction that may write. */
-  #dispatchWithoutReplica(request: ClientRequest, { kind, reason }: RouteDecision): DispatchResult {
+  #dispatchWithoutReplica(plan: RequestPlan, { kind, reason }: RouteDecision): DispatchResult {
+    const { request } = plan;
     const { context, state, responder } = this.#components;
-    const mayUsePrimary = state.isTransactionWritable || findSessionSetupServer(request) !== null;
+    const mayUsePrimary = state.isTransactionWritable || describeRequest(request).setupServer !== null;
     const { topology } = context.topologyTracker;
     // A read that is held anyway may still find a replica afterwards.
     const hasPrimary = kind === 'hold' ? topology.primary.kind === 'open' : getStandbyClusterSource(topology) === null;
-    if (mayUsePrimary && hasPrimary) return this.#primary.dispatch(request, routeReason(reason));
+    if (mayUsePrimary && hasPrimary) return this.#primary.dispatch(plan, routeReason(reason));
     if (kind === 'hold') return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
     responder.fail(request, this.#createRouteError(reason));
     return 'dispatched';
@@ -196,12 +185,12 @@ export class ReadDispatcher {
 
   /** Returns null if no lane can take the read. Its next dispatch then uses a dedicated connection. */
   #sendToReplica(
-    request: ClientRequest,
+    plan: RequestPlan,
     server: RoutableServer,
     reason: RouteReason,
-    lane: LaneProfile | null,
     speculativeRead: SpeculativeRead | null,
   ): DispatchResult | null {
+    const { request, lane } = plan;
     const { context, state, backends } = this.#components;
     if (lane !== null) {
       const result = this.#multiplexedReader.send(request, lane, server, 'replica', reason, speculativeRead);
@@ -215,35 +204,36 @@ export class ReadDispatcher {
       'replica',
       term,
       state.settings.current,
-      this.#checkout.getCriteria(request, 'replica'),
+      this.#checkout.getCriteria(plan, 'replica'),
     );
     return connection === null
-      ? this.#waiter.blockOnReplica(request, server.id, 'checkout', this.#acquireReplica(request, server, term), () =>
+      ? this.#waiter.blockOnReplica(request, server.id, 'checkout', this.#acquireReplica(plan, server, term), () =>
           backends.cancelCheckout(),
         )
-      : this.#sendOnReplicaConnection(request, connection, reason, speculativeRead);
+      : this.#sendOnReplicaConnection(plan, connection, reason, speculativeRead);
   }
 
   #sendOnReplicaConnection(
-    request: ClientRequest,
+    plan: RequestPlan,
     connection: BackendConnection,
     reason: RouteReason,
     speculativeRead: SpeculativeRead | null,
   ): DispatchResult {
-    const preparation = this.#checkout.prepare(request, connection);
-    if (preparation === null) return this.#sender.send(request, connection, reason, speculativeRead);
+    const preparation = this.#checkout.prepare(plan, connection);
+    if (preparation === null) return this.#sender.send(plan, connection, reason, speculativeRead);
     const close = (): void => connection.destroy(new Error('the replica did not answer in time'));
-    return this.#waiter.blockOnReplica(request, connection.member, 'setup', preparation, close);
+    return this.#waiter.blockOnReplica(plan.request, connection.member, 'setup', preparation, close);
   }
 
-  async #acquireReplica(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {
+  async #acquireReplica(plan: RequestPlan, server: RoutableServer, term: number): Promise<void> {
+    const { request } = plan;
     try {
       await this.#waiter.waitForConnection(
         request,
         server,
         'replica',
         term,
-        this.#checkout.getCriteria(request, 'replica'),
+        this.#checkout.getCriteria(plan, 'replica'),
       );
     } catch (error) {
       if (error instanceof ReplicaLacksRoleChangesError)

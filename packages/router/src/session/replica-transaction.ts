@@ -18,13 +18,13 @@ import { transactionReplayFailedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { fetchSnapshot, forceTransactionIntoFailedState } from '../recovery/replay.ts';
-import { type ClientRequest, onlyFetchesFromPortals, referencedStatements } from '../requests/client-request.ts';
-import { isPlainReadRequest } from '../requests/leading-requests.ts';
-import { mayFetchFromPortalLater } from '../requests/portals.ts';
+import { type ClientRequest, referencedStatements } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { SessionAuditor } from './auditor.ts';
+import { type RequestPlan } from './plan/plan-request.ts';
+import { getConsistencyLevel } from './plan/route.ts';
 import type { PrimaryDispatcher } from './primary-dispatcher.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
-import { getConsistencyLevel } from './route.ts';
 import { isPrimary } from './unlisted-replica.ts';
 
 type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'responder' | 'snapshots'>;
@@ -35,14 +35,14 @@ const OPEN_CURSOR_WAIT_MS = 500;
 /** Dispatches requests whose transaction, or whose earlier messages, are already on a backend. */
 export class ReplicaTransactionDispatcher {
   readonly #components: Components;
-  readonly #waiter: RequestWaiter;
+  readonly #waiter: Readonly<RequestWaiter>;
   readonly #sender: RequestSender;
   readonly #auditor: SessionAuditor;
   readonly #primary: PrimaryDispatcher;
 
   constructor(
     components: Components,
-    waiter: RequestWaiter,
+    waiter: Readonly<RequestWaiter>,
     sender: RequestSender,
     auditor: SessionAuditor,
     primary: PrimaryDispatcher,
@@ -58,25 +58,26 @@ export class ReplicaTransactionDispatcher {
    * Dispatches a request of the transaction that is open on the replica `connection`. Freshness is checked per request,
    * because at READ COMMITTED each statement must see everything that was committed before the statement began.
    */
-  dispatchInTransaction(request: ClientRequest, connection: BackendConnection): DispatchResult {
+  dispatchInTransaction(plan: RequestPlan, connection: BackendConnection): DispatchResult {
+    const { request } = plan;
     const { context, state, inFlight, snapshots } = this.#components;
     if (state.status === 'E' && connection.status === 'T' && inFlight.size === 0)
       return this.#waiter.blockOn(forceTransactionIntoFailedState(connection));
     const protection = snapshots.prepare(request);
     if (protection !== null)
       return protection === 'blocked' ? protection : this.#waiter.blockOnCancellable(request, protection);
-    if (!this.#takesNewSnapshot(request) || this.#isReplicaFreshEnough(request, connection))
-      return this.#sender.send(request, connection, routeReason('read-only-transaction'));
+    if (!this.#takesNewSnapshot(plan) || this.#isReplicaFreshEnough(request, connection))
+      return this.#sender.send(plan, connection, routeReason('read-only-transaction'));
     if (inFlight.size > 0) return 'blocked';
     const speculativeRead = this.#sender.speculation.planOn(connection, request, this.#getLevel(request));
     if (speculativeRead !== null)
-      return this.#sender.send(request, connection, routeReason('read-only-transaction'), speculativeRead);
+      return this.#sender.send(plan, connection, routeReason('read-only-transaction'), speculativeRead);
     // Wait briefly for the replica to catch up, and then move the transaction to the primary. Wait longer if the
     // transaction's statements cannot be run again on the primary, because the move would then fail the transaction.
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const reason = routeReason('replica-behind', connection.member);
     if (this.#canReadBesideTransaction(request))
-      return this.#waitForWalReplay(request, connection, freshWaitMs) ?? this.#primary.dispatch(request, reason);
+      return this.#waitForWalReplay(request, connection, freshWaitMs) ?? this.#primary.dispatch(plan, reason);
     if (state.status === 'T' && state.isTransactionReadCommitted) state.transaction?.forgetFinishedReads();
     const moveAfterMs = state.transaction?.hasOpenReads ? Math.max(freshWaitMs, OPEN_CURSOR_WAIT_MS) : freshWaitMs;
     const timeoutMs = state.transaction?.replayDisabledReason === null ? moveAfterMs : holdTimeoutMs;
@@ -94,8 +95,8 @@ export class ReplicaTransactionDispatcher {
       isTransactionReadCommitted &&
       !transaction?.hasOnlySetup &&
       !transaction?.mayHaveChangedSettings &&
-      isPlainReadRequest(request) &&
-      !mayFetchFromPortalLater(request)
+      describeRequest(request).isPlainRead &&
+      !describeRequest(request).mayFetchFromPortalLater
     );
   }
 
@@ -154,12 +155,12 @@ export class ReplicaTransactionDispatcher {
   }
 
   /** Returns true if a statement of the request takes a new snapshot. */
-  #takesNewSnapshot(request: ClientRequest): boolean {
+  #takesNewSnapshot({ request, status }: RequestPlan): boolean {
     const statements = referencedStatements(request);
-    if (onlyFetchesFromPortals(request)) return false;
-    if (this.#sender.predictedStatus === 'E' && !continuesAfterFailedTransaction(statements)) return false;
+    if (describeRequest(request).onlyFetchesFromPortals) return false;
+    if (status === 'E' && !continuesAfterFailedTransaction(statements)) return false;
     const { state, inFlight } = this.#components;
-    const isSameTransaction = [...inFlight].every(entry => !entry.request.statements.some(isEndOfTransaction));
+    const isSameTransaction = [...inFlight].every(entry => !describeRequest(entry.request).endsTransaction);
     // SET may look up a role or another object in the catalog.
     if (!state.hasRepeatableReadSnapshot || !isSameTransaction)
       return statements.some(takesSnapshot) || request.effects.some(({ kind }) => kind === 'set');
@@ -176,8 +177,10 @@ export class ReplicaTransactionDispatcher {
     const { context, state } = this.#components;
     if (getStandbyClusterSource(context.topologyTracker.topology) !== null) return true;
     const { isHolding } = this.#components.snapshots;
-    const { barrier } = request.progress.beginRead(request.bytes, () =>
-      context.freshness.createBarrier(isHolding ? 'everybody' : undefined),
+    const { barrier } = request.progress.beginRead(
+      request.bytes,
+      context.freshness,
+      isHolding ? 'everybody' : undefined,
     );
     return context.freshness.canPipelineOn(connection.member, this.#getLevel(request), barrier, state.consistencyState);
   }

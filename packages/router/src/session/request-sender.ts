@@ -1,14 +1,13 @@
-// The last step of dispatch: writes a request to the chosen connection. Where necessary, the sender first begins or
-// replays the transaction and validates prepared statements. Before a commit, the sender adds a query for the
-// transaction ID.
+// The last step of dispatch: performs what `planSend` decides, and writes a request to the chosen connection.
 
 import { performance } from 'node:perf_hooks';
-import { getStandbyClusterSource, type RouteReason } from '@understudy/core/routing';
-import { FrontendMessageType, frontend, type TransactionStatus } from '@understudy/wire';
+import { type RouteReason } from '@understudy/core/routing';
+import { FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
+import { prependStatement, queryInBackground } from '../backend/internal-query.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
-import { requestAddressAndServerRunId } from '../backend/transaction-id.ts';
+import { requestAddressAndServerRunId, requestTransactionId } from '../backend/transaction-id.ts';
 import { RouterFailure } from '../errors.ts';
 import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -17,30 +16,18 @@ import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import { SessionSpeculation } from '../frontend/session-speculation.ts';
 import { openTransaction } from '../frontend/transaction-opening.ts';
 import type { SessionRecovery } from '../recovery/session-recovery.ts';
-import {
-  type ClientRequest,
-  freeSentMessagesOfOversizedBatch,
-  isPlainCommit,
-  mayWrite,
-  mayWriteDespiteClassification,
-  mustRunBeforeFirstSnapshot,
-} from '../requests/client-request.ts';
+import { type ClientRequest, freeSentMessagesOfOversizedBatch } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import { sendInternalExtendedCommand } from '../requests/internal-commands.ts';
-import type { PendingCommit } from '../requests/pending-commit.ts';
-import { describeOpenPortals } from '../requests/portals.ts';
-import {
-  analyzesQuery,
-  findStatementsNeedingColumnCheck,
-  prepareAndFindInvalidStatement,
-} from '../requests/prepare.ts';
-import { sendRequest } from '../requests/send-request.ts';
-import { describeRequestForCheckout } from '../state/checkout-facts.ts';
-import { createInFlightRequest } from '../state/in-flight-request.ts';
+import { prepareAndFindInvalidStatement } from '../requests/prepare.ts';
+import { requestCommitId, sendRequest } from '../requests/send-request.ts';
+import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
-import { createPendingCommit, requestCommitId, requestTransactionIdIfNeeded } from './commit-tracking.ts';
 import { makeWayForDatabaseCommands } from './database-commands.ts';
+import { type RequestPlan } from './plan/plan-request.ts';
+import { planSend, type SendStep } from './plan/plan-send.ts';
+import { getSetTransactionBeforeFirstQuery } from './plan/transaction-modes.ts';
 import { noticeStatisticsOfOneServer } from './statistics-notice.ts';
-import { getSetTransactionBeforeFirstQuery, takeSkippedSnapshot } from './transaction-modes.ts';
 
 type Components = SessionComponents<
   | 'context'
@@ -68,12 +55,17 @@ export type DispatchResult = 'dispatched' | 'blocked';
 /** Sends requests on their chosen connections, together with any internal commands that must precede them. */
 export class RequestSender {
   readonly #components: Components;
-  readonly #waiter: RequestWaiter;
+  readonly #waiter: Readonly<RequestWaiter>;
   readonly #recovery: SessionRecovery;
   readonly #preamble: SessionPreamble;
   readonly speculation: SessionSpeculation;
 
-  constructor(components: Components, waiter: RequestWaiter, recovery: SessionRecovery, preamble: SessionPreamble) {
+  constructor(
+    components: Components,
+    waiter: Readonly<RequestWaiter>,
+    recovery: SessionRecovery,
+    preamble: SessionPreamble,
+  ) {
     this.#preamble = preamble;
     this.#components = components;
     this.#waiter = waiter;
@@ -81,99 +73,64 @@ export class RequestSender {
     this.speculation = new SessionSpeculation(components);
   }
 
-  /** The transaction status after all in-flight requests, if they succeed. */
-  get predictedStatus(): TransactionStatus {
-    return this.#components.inFlight.last?.statusAfter ?? this.#components.state.status;
-  }
-
   /**
    * Sends the messages that have arrived of a new request. Returns `blocked` if other work must finish first. With
    * `speculativeRead`, the replica may be stale, so nothing may rely on its answers before that read is validated.
    */
   send(
-    request: ClientRequest,
+    plan: RequestPlan,
     connection: BackendConnection,
     reason: RouteReason,
     speculativeRead: SpeculativeRead | null = null,
   ): DispatchResult {
     const { context, recordRoute, state, inFlight } = this.#components;
+    const { request } = plan;
     const { pendingRead } = this.speculation;
-    if (pendingRead !== null && pendingRead !== speculativeRead) return 'blocked';
+    const step = planSend(plan, connection, state, {
+      previous: inFlight.last,
+      awaitsValidation: pendingRead !== null && pendingRead !== speculativeRead,
+      mustReplay: state.needsReplay && !this.#preamble.isAllowed(request, connection),
+      topology: context.topologyTracker.topology,
+    });
     const newRead = pendingRead === null ? speculativeRead : null;
-    const { transaction } = state;
-    if (transaction !== null && state.needsReplay && !this.#preamble.isAllowed(request, connection))
-      return newRead
-        ? this.#forgo(newRead, connection)
-        : this.#waiter.blockOn(this.#recovery.replayOnConnection(request, transaction, connection));
+    if (step.kind === 'await') return 'blocked';
+    if (step.kind !== 'send')
+      return this.#waiter.blockOn(
+        newRead ? this.#forgo(newRead, connection) : this.#prepare(step, request, connection),
+      );
 
-    const leadingRead = connection.role === 'replica' ? state.classifyRead(request) : null;
-    const isStandalone =
-      leadingRead === 'standalone' || (connection.role === 'primary' && state.isTransactionOnReplica);
-    const mustBegin = !isStandalone && transaction?.connection === null;
-    const statusBefore = isStandalone ? 'I' : this.predictedStatus;
-    // A plain read that a replica refuses runs again on the primary.
-    const mayFailUnseen =
-      statusBefore === 'I' ||
-      (leadingRead === 'plain' &&
-        inFlight.size === 0 &&
-        request.statements.length === 1 &&
-        request.progress.attempts === 0 &&
-        request.bytes <= context.options.maxRetryBytes);
-    if (connection.status !== 'E' && (!mayFailUnseen || !isReadWithoutPrepareOrClose(request))) {
-      // The BEGIN that precedes the request replaces the backend's unnamed statement.
-      if (mustBegin) connection.statementCache.dropUnnamed();
-      const toValidate = findStatementsNeedingColumnCheck(request, connection);
-      const mustNotTakeSnapshot = transaction?.hasRunQuery === false && state.usesOneSnapshot;
-      if (toValidate.length > 0 && (!mustNotTakeSnapshot || analyzesQuery(request))) {
-        if (inFlight.size > 0) return 'blocked';
-        if (newRead !== null) return this.#forgo(newRead, connection);
-        // If validation rejects a statement, the error must abort the client's transaction, so open the transaction
-        // first. The exception is a request that sets transaction modes: validation takes a snapshot, after which
-        // PostgreSQL would reject the new modes.
-        if (mustBegin && !mustRunBeforeFirstSnapshot(request)) this.#openTransaction(request, connection);
-        return this.#waiter.blockOn(this.#validateStatements(request, toValidate, connection));
-      }
-    }
+    const { commit } = step;
     if (newRead !== null) this.speculation.beforeSend(newRead, connection);
-    if (mustBegin) this.#openTransaction(request, connection);
-    else if (inFlight.size === 0 && !isStandalone) takeSkippedSnapshot(request, state, connection);
-
-    const commit = createPendingCommit(this.#components, request, connection, statusBefore);
+    if (step.opening === 'begin') this.#openTransaction(request, connection);
+    if (step.opening === 'snapshot') prependStatement(connection, 'SELECT');
     if (commit !== null) requestAddressAndServerRunId(connection);
-    if (statusBefore === 'T' && connection.role === 'primary')
-      requestTransactionIdIfNeeded(this.#components, request, connection, commit);
-    if (connection.role === 'primary') noticeStatisticsOfOneServer(this.#components, request, connection.member);
-
-    const isRetryable =
-      statusBefore === 'I'
-        ? connection.role === 'replica' || request.kind === 'extended'
-        : transaction?.replayDisabledReason === null;
-    const mayRetry = isRetryable && request.complete && request.bytes <= context.options.maxRetryBytes;
-    // The transactions of a standby cluster never move to a primary.
-    const mayLeavePortal =
-      leadingRead === 'limited' &&
-      statusBefore !== 'I' &&
-      getStandbyClusterSource(context.topologyTracker.topology) === null;
-    const leadingPortal = mayLeavePortal ? describeOpenPortals(request) : null;
-    const hasPreamble = this.#preamble.finish(connection);
-    const plan = {
-      request,
-      connection,
-      statusBefore,
-      reason,
-      commit,
-      isStandalone,
-      leadingPortal,
-      mayRetry,
-      hasPreamble,
-    };
-    inFlight.push(createInFlightRequest(plan, performance.now()));
+    if (step.queriesId && commit !== null) requestCommitId(commit, connection);
+    else if (step.queriesId) requestTransactionId(connection, 'with-next-response', state.transaction!.awaitId());
+    if (plan.description.readsStatementStatistics) noticeStatisticsOfOneServer(this.#components, request, connection);
+    inFlight.push(
+      createInFlightRequest(request, connection, reason, step, this.#preamble.finish(connection), performance.now()),
+    );
     if (newRead !== null) this.speculation.afterSend(newRead, inFlight.last!);
     context.freshness.onReadStarted(connection.member, inFlight.last!.sentAtMs);
-    request.progress.beginAttempt('dedicated', statusBefore !== 'I');
+    request.progress.beginAttempt('dedicated', step.statusBefore !== 'I');
     recordRoute(request, { member: connection.member, reason }, connection);
     makeWayForDatabaseCommands(this.#components, request);
-    return this.#write(request, connection, commit);
+    this.#queueMessages(inFlight.last!);
+    if (step.readsSettingsBack)
+      state.settings.prefetchReadBack(request.effects, queryInBackground.bind(null, connection));
+    connection.flush();
+    return 'dispatched';
+  }
+
+  #prepare(
+    step: Extract<SendStep, { kind: 'replay' | 'validate' }>,
+    request: ClientRequest,
+    connection: BackendConnection,
+  ): Promise<void> {
+    if (step.kind === 'replay')
+      return this.#recovery.replayOnConnection(request, this.#components.state.transaction!, connection);
+    if (step.begins) this.#openTransaction(request, connection);
+    return this.#validateStatements(request, step.statements, connection);
   }
 
   #openTransaction(request: ClientRequest, connection: BackendConnection): void {
@@ -181,39 +138,29 @@ export class RequestSender {
   }
 
   /** Has the read dispatched again, without speculation. */
-  #forgo({ wait }: SpeculativeRead, connection: BackendConnection): DispatchResult {
+  async #forgo({ wait }: SpeculativeRead, connection: BackendConnection): Promise<void> {
     wait.recordMiss('after-probe', 0);
-    const preamble = this.#preamble.finish(connection) ? connection.run(frontend.SYNC) : Promise.resolve();
-    return this.#waiter.blockOn(preamble.then(() => undefined));
+    if (this.#preamble.finish(connection)) await connection.run(frontend.SYNC);
   }
 
-  /** Writes the request's unsent messages. */
-  #write(request: ClientRequest, connection: BackendConnection, commit: PendingCommit | null): DispatchResult {
-    const { sendContext, state, backends, inFlight, classifier, catalog } = this.#components;
-    state.settings.dropPrefetchedReadBack();
-    connection.record({ kind: 'used', session: backends, searchPathKey: state.settings.current.searchPathKey });
-    if (connection.role === 'primary' && (mayWrite(request) || mayWriteDespiteClassification(request)))
-      connection.record({ kind: 'sequences-used', session: backends });
-    if (connection.role === 'primary')
-      state.unloggedData.record(request, classifier, catalog, state.transactionHasWritten);
+  /** Queues the request's unsent messages on its connection. */
+  #queueMessages({ request, connection, commit, statusBefore, statusAfter }: InFlightRequest): void {
+    const { sendContext, state, backends, classifier, catalog, client, snapshots } = this.#components;
+    const { settings } = state;
+    settings.dropPrefetchedReadBack();
+    connection.record({ kind: 'used', session: backends, searchPathKey: settings.current.searchPathKey });
     backends.countRequest();
-    if (request.hasNextPart) this.#components.client.deferParameters();
-    if (!backends.usesLoginSettings(state.settings.startupSettings))
+    if (request.hasNextPart) client.deferParameters();
+    if (!backends.usesLoginSettings(settings.startupSettings))
       request.progress.addInternalCommands(
-        createStartupSettingsRestorer(request, this.predictedStatus, state.settings.startupSettings),
+        createStartupSettingsRestorer(request, statusAfter, settings.startupSettings),
       );
-    if (connection.role === 'replica')
-      this.#components.snapshots.beforeSend(request, connection, inFlight.last!.statusBefore);
-    const beforeSync = commit?.idQueryTiming === 'after-statement' ? () => requestCommitId(commit, connection) : null;
-    sendRequest(request, connection, sendContext, beforeSync);
-    const onlyChangesSettings =
-      request.effects.length > 0
-        ? request.texts.every(({ parsed }) => parsed.onlySetsConstants)
-        : state.settings.needsReadBack && isPlainCommit(request);
-    if (onlyChangesSettings && request.complete && inFlight.size === 1 && this.predictedStatus === 'I')
-      state.settings.prefetchReadBack(request.effects, sql => connection.queryInBackground(sql));
-    connection.flush();
-    return 'dispatched';
+    if (connection.role === 'replica') snapshots.beforeSend(request, connection, statusBefore);
+    else {
+      if (describeRequest(request).checkout.mayWrite) connection.record({ kind: 'sequences-used', session: backends });
+      state.unloggedData.record(request, classifier, catalog, state.transactionHasWritten);
+    }
+    sendRequest(request, connection, sendContext, commit?.idQueryTiming === 'after-statement' ? commit : null);
   }
 
   /**
@@ -273,23 +220,18 @@ export class RequestSender {
       }
       sendInternalExtendedCommand('DISCARD SEQUENCES', entry.connection);
     }
-    return this.#write(request, entry.connection, null);
+    this.#queueMessages(entry);
+    entry.connection.flush();
+    return 'dispatched';
   }
 
   /** The checkout discards the values before an incomplete request, except where no command can precede it. */
   #mayReadOtherSequenceValues(request: ClientRequest, { role, leftovers }: BackendConnection): boolean {
-    const { state, backends, catalog } = this.#components;
+    const { backends, catalog } = this.#components;
     if (role !== 'primary' || (leftovers.sequenceOwner ?? backends) === backends) return false;
-    const { runsQueries, readsSequenceState, runsUnknownSql } = describeRequestForCheckout(request, state, false);
+    const { runsQueries, readsSequenceState, runsUnknownSql } = describeRequest(request).checkout;
     return (
       runsQueries && (readsSequenceState || runsUnknownSql || catalog.lookup.snapshot?.readsSequenceState === true)
     );
   }
 }
-
-/**
- * Returns true if the request only reads, and neither prepares nor closes a statement. Such a request needs no
- * validation in advance: if a result type has changed, its response can be replaced with an error.
- */
-const isReadWithoutPrepareOrClose = ({ destination, messages }: ClientRequest): boolean =>
-  destination === 'replica' && messages.every(({ nameChange }) => nameChange === null);

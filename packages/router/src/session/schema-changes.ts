@@ -5,7 +5,7 @@ import { type DdlOutcome, mayChangeCatalog, PendingDdl, type Statement } from '@
 import type { TransactionStatus } from '@understudy/wire';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { BATCH_THRESHOLD, type ClientRequest } from '../requests/client-request.ts';
-import { mayFetchFromPortalLater } from '../requests/portals.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { afterDatabaseCommand } from './database-commands.ts';
 
@@ -77,7 +77,7 @@ const hasOneResultPerStatement = (request: ClientRequest): boolean =>
   (request.executedTexts.length < BATCH_THRESHOLD &&
     !request.runsUnknownSql &&
     !request.isTruncated &&
-    !mayFetchFromPortalLater(request));
+    !describeRequest(request).mayFetchFromPortalLater);
 
 /** Returns true if the request has a DO block that may have committed part of its work before it failed. */
 const mayHaveCommittedInDoBlock = ({ executedTexts }: ClientRequest): boolean =>

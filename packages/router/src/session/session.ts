@@ -7,13 +7,7 @@ import type { ParsedQuery, StatementCacheEntry } from '@understudy/core/sql';
 import { backend, FrameScanner, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
-import {
-  connectionReclaimedError,
-  internalError,
-  protocolViolationError,
-  queryCanceledError,
-  RouterFailure,
-} from '../errors.ts';
+import { internalError, protocolViolationError, RouterFailure } from '../errors.ts';
 import { type ClientSocket, ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
 import { InFlightQueue } from '../frontend/in-flight-queue.ts';
@@ -29,15 +23,10 @@ import { SnapshotProtection } from '../frontend/snapshot-protection.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../recovery/replay-trigger.ts';
 import { SessionLossHandler } from '../recovery/session-loss-handler.ts';
-import {
-  type ClientMessage,
-  type ClientRequest,
-  mayCommit,
-  mayCommitInternally,
-  mayWriteDespiteClassification,
-  retainCopyDataForReplay,
-} from '../requests/client-request.ts';
-import { mayUseTransactionTime } from '../requests/leading-requests.ts';
+import { type ClientMessage, type ClientRequest, retainCopyDataForReplay } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { mayCommit } from '../requests/description/outcomes.ts';
+import { mayUseTransactionTime } from '../requests/description/transaction-time.ts';
 import { mayFetchFromPortalLater } from '../requests/portals.ts';
 import type { RequestOutcome, SessionStanding } from '../requests/protocol-state.ts';
 import { RequestQueue } from '../requests/request-queue.ts';
@@ -46,9 +35,8 @@ import type { RouterSettings } from '../state/router-settings.ts';
 import { SessionSettings } from '../state/session-settings.ts';
 import { createSessionState } from '../state/session-state.ts';
 import { RequestDispatcher } from './dispatcher.ts';
-import { MultiplexedReader } from './multiplexed-read.ts';
+import { IdleConnections } from './idle-connections.ts';
 import { RequestOutcomeHandler } from './outcome-handler.ts';
-import { SharedReader } from './shared-read.ts';
 import { UnlistedReplicaHandler } from './unlisted-replica.ts';
 
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([FrontendMessageType.copyData]);
@@ -61,15 +49,6 @@ const LINGER_MS = 5_000;
 const TRANSACTION_ID_TIMEOUT_MS = 5_000;
 /** Output from a server on the same machine arrives within this time, even under load. */
 const MAX_LOCAL_DELIVERY_MS = 200;
-
-/**
- * An idle transaction leaves its replica after this time if it can. It holds locks on the tables that it has read, and
- * those stall the replica's replay when the primary alters or truncates such a table.
- */
-const REPLICA_IDLE_TIMEOUT_MS = 100;
-
-const hasBackpressure = (connection: BackendConnection | null): boolean =>
-  connection !== null && connection.socket.writableNeedDrain;
 
 export interface SessionOptions {
   readonly context: SessionContext;
@@ -100,22 +79,20 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * primary writable.
    */
   #writablePrimarySince = { term: 0, atMs: 0 };
-  readonly #waiter: RequestWaiter;
-  readonly #multiplexedReader: MultiplexedReader;
-  readonly #sharedReader: SharedReader;
+  readonly #waiter: Readonly<RequestWaiter>;
   readonly #outcomeHandler: RequestOutcomeHandler;
   readonly #lossHandler: SessionLossHandler;
   readonly #dispatcher: RequestDispatcher;
   readonly #unlistedReplica: UnlistedReplicaHandler;
+  readonly #idleConnections: IdleConnections;
   readonly #onEnd: () => void;
+  #isPaused = false;
   /** The client waits for its first ReadyForQuery, so it is not idle. */
   #isStarting = true;
   readonly #token: string | null;
   #isProcessingQueue = false;
   #ended = false;
   #requestCount = 0;
-  #idleTimer: NodeJS.Timeout | null = null;
-  #sequenceHoldTimer: NodeJS.Timeout | undefined;
 
   constructor({ context, socket, user, settings, routerSettings, token, onRoute, onEnd }: SessionOptions) {
     const { options, databases } = context;
@@ -129,7 +106,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
         user.defaults.getValue(name, context.positions.configuredSettings),
       ),
     );
-    const inFlight = new InFlightQueue(client, () => state.transactionHasWritten);
+    const inFlight = new InFlightQueue(client);
     this.#socket = socket;
     this.#token = token;
     caches.sessionCount += 1;
@@ -171,12 +148,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
             );
         }
         onRoute?.(request, route);
-        this.#sharedReader.onSent(request, route);
+        this.#dispatcher.onSent(request, route);
       },
     };
     this.#waiter = new RequestWaiter(this.#components, () => this.resume());
-    this.#multiplexedReader = new MultiplexedReader(this.#components, this.#waiter, this);
-    this.#sharedReader = new SharedReader(this.#components, this);
     this.#outcomeHandler = new RequestOutcomeHandler(this.#components, this.#waiter, this);
     this.#lossHandler = new SessionLossHandler(this.#components, this.#waiter, this);
     inFlight.setObserver(this.#outcomeHandler);
@@ -184,11 +159,11 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#dispatcher = new RequestDispatcher(
       this.#components,
       this.#waiter,
-      this.#multiplexedReader,
-      this.#sharedReader,
+
       this.#outcomeHandler.auditor,
       this,
     );
+    this.#idleConnections = new IdleConnections(this.#components, this.#waiter, this.#outcomeHandler.auditor, this);
     this.#reader = new RequestReader(
       this,
       this.#components.classifier,
@@ -221,31 +196,28 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     client.sendBackendKey(backendKey);
     client.add(backend.READY_FOR_QUERY.I);
     client.flush();
-    this.#socket.on('data', (chunk: Buffer) => this.#onData(chunk));
+    this.#socket.on('data', this.#processInput);
     this.#socket.on('drain', () => this.#onClientDrained());
-    if (earlyData.length > 0) this.#onData(earlyData);
-    this.#socket.resume();
+    if (earlyData.length > 0) this.#processInput(earlyData);
+    if (!this.#isPaused) this.#socket.resume();
   }
 
   // ---- Client messages
 
-  #onData(chunk: Buffer): void {
-    if (!this.#ended) this.#processInput(() => this.#scanner.push(chunk));
-  }
-
-  /** Runs `consume` to process client messages, then flushes the output in both directions. */
-  #processInput(consume: () => void): void {
+  /** Processes a chunk from the client, or else the deferred messages, and flushes the output in both directions. */
+  readonly #processInput = (chunk: Buffer | null): void => {
+    if (this.#ended) return;
     try {
-      consume();
+      if (chunk === null) this.#reader.resume();
+      else this.#scanner.push(chunk);
       if (this.#components.queue.last?.complete === false) this.processQueue();
     } catch (error) {
-      this.#failOnUnexpectedError(error);
-      return;
+      return this.#failOnUnexpectedError(error);
     }
-    this.#components.backends.forEach(connection => connection.flush());
+    this.#components.inFlight.last?.connection.flush();
     this.flushClient();
     this.#updateBackpressure();
-  }
+  };
 
   /**
    * Ends this session with a protocol violation or an internal error. The error is not rethrown, so that a bug in the
@@ -261,9 +233,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   onRequest(request: ClientRequest): void {
-    this.#multiplexedReader.recordRequestArrival(
-      this.#multiplexedReader.isInFlight || this.#components.inFlight.size > 0,
-    );
+    this.#dispatcher.onRequestArrived();
     this.#requestCount += 1;
     this.#components.queue.enqueue(request);
     if (isRollbackWaitingForReplay(this.#components)) this.#waiter.cancel();
@@ -277,7 +247,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   onCopy(message: ClientMessage): void {
     const { connection, request } = this.#components.inFlight.last!;
-    connection.exchange(message);
+    connection.forward(message);
     if (message.type !== FrontendMessageType.copyData) connection.exchange(frontend.FLUSH);
     retainCopyDataForReplay(request, message);
   }
@@ -288,15 +258,12 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   areEarlierRequestsDone(request: ClientRequest | null): boolean {
     const { queue, inFlight } = this.#components;
-    if (this.#multiplexedReader.isInFlight || queue.size > (queue.last === request ? 1 : 0)) return false;
+    if (queue.size > (queue.last === request ? 1 : 0)) return false;
     const { last } = inFlight;
+    if (last === undefined) return !this.#dispatcher.hasRequestInFlight;
     // A backend in COPY FROM STDIN is waiting for the client's next message, so that message must not wait for the COPY
     // to complete.
-    return (
-      last === undefined ||
-      (last.request === request && inFlight.size === 1) ||
-      last.connection.pendingResponses.isCopyingIn
-    );
+    return (last.request === request && inFlight.size === 1) || last.connection.pendingResponses.isCopyingIn;
   }
 
   getOutcome(request: ClientRequest): RequestOutcome {
@@ -348,9 +315,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (this.#isProcessingQueue) return;
     this.#isProcessingQueue = true;
     try {
-      do this.#finishSharedRead();
-      while (!this.#ended && this.#lossHandler.handleLoss() && !this.#waiter.isWaiting && this.#dispatchHead());
-      this.#finishSharedRead();
+      while (this.#dispatchHead());
     } catch (error) {
       this.#failOnUnexpectedError(error);
     }
@@ -358,17 +323,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { context, state, inFlight } = this.#components;
     if (!mustRetakeLocks(state)) context.replayGate.leave(state);
     if (!this.#waiter.isWaiting) this.#components.snapshots.releaseIfUnused();
-    this.#releaseIdleConnections();
+    this.#idleConnections.release();
     if (inFlight.size === 0 && !this.#waiter.isWaiting) this.#unlistedReplica.onIdle();
     this.#updateBackpressure();
-  }
-
-  /** Hands the response to the followers of this session's read, once that read is neither queued nor in flight. */
-  #finishSharedRead(): void {
-    const request = this.#sharedReader.leadingRequest;
-    if (request === null || this.#multiplexedReader.isInFlight) return;
-    const { queue, inFlight } = this.#components;
-    if (queue.head !== request && inFlight.head?.request !== request) this.#sharedReader.finish();
   }
 
   resume(): void {
@@ -379,117 +336,22 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   /** Dispatches the first queued request. Returns true if the loop in {@link processQueue} should continue. */
   #dispatchHead(): boolean {
     const { queue } = this.#components;
+    const canDispatch = this.#dispatcher.settle();
+    if (this.#ended || !this.#lossHandler.handleLoss() || this.#waiter.isWaiting) return false;
     const request = queue.head ?? queueReplayTrigger(this.#components);
-    if (request === undefined || this.#multiplexedReader.isInFlight || this.#sharedReader.isWaiting) return false;
+    if (request === undefined || !canDispatch) return false;
     // Start no new request while the client is not reading its responses. Other clients must not wait for that.
     if (request.progress.sentMessageCount === 0 && this.#socket.writableNeedDrain) {
-      if (request === this.#sharedReader.leadingRequest) this.#sharedReader.abandon();
+      this.#dispatcher.postpone(request);
       return false;
     }
-    if (request.messages.length === 0 || (request.progress.sentMessageCount === 0 && this.#mustYieldConnection()))
+    if (request.messages.length === 0 || (request.progress.sentMessageCount === 0 && this.#idleConnections.mustYield()))
       return false;
     const { lostConnectionCount } = this.#outcomeHandler;
     if (this.#dispatcher.dispatch(request) === 'blocked')
       return lostConnectionCount !== this.#outcomeHandler.lostConnectionCount;
     queue.markDispatched(request);
     return request.complete;
-  }
-
-  /**
-   * Returns true if the pipeline must pause, so that the in-flight requests can complete and the connection can go to a
-   * waiting client. If nothing is in flight, returns false, but first releases the idle connections if it is another
-   * client's turn to use one.
-   */
-  #mustYieldConnection(): boolean {
-    const { inFlight, backends } = this.#components;
-    const last = inFlight.last;
-    if (last !== undefined) return last.statusAfter === 'I' && backends.mustYieldConnection(last.connection);
-    if (backends.primary === null && backends.replica === null) return false;
-    backends.forEach(connection => {
-      if (backends.mustYieldConnection(connection)) this.#releaseIdleConnections();
-    });
-    return false;
-  }
-
-  /**
-   * Releases the connections that have nothing in flight and hold no session state. If a connection is in a transaction
-   * that the session no longer uses, starts a rollback on that connection instead.
-   */
-  #releaseIdleConnections(): void {
-    const { inFlight, backends, state, snapshots } = this.#components;
-    // Sessions that kept one connection while they wait for another could deadlock.
-    const isBusy = (): boolean =>
-      inFlight.size > 0 || this.#ended || (this.#waiter.isWaiting && !backends.isQueued && !snapshots.awaitsHolder);
-    if (isBusy() || (backends.primary === null && backends.replica === null)) return;
-    this.flushClient();
-    // The reader may have resumed, and dispatched another request.
-    if (isBusy()) return;
-    const { primary, replica } = backends;
-    const connectionToRollBack = [replica, primary].find(
-      connection => connection !== null && connection.status !== 'I' && state.transaction?.connection !== connection,
-    );
-    if (connectionToRollBack && !this.#waiter.isWaiting)
-      return this.#outcomeHandler.auditor.rollBackAbandonedTransaction(connectionToRollBack);
-    if (replica !== null && replica.isIdle) backends.release(replica);
-    else if (state.isTransactionOnReplica && state.isTransactionMovable)
-      (this.#idleTimer ??= setTimeout(() => this.#leaveReplica(), REPLICA_IDLE_TIMEOUT_MS).unref()).refresh();
-    if (primary === null || !primary.isIdle || (state.hasBackendTransaction && !state.isTransactionOnReplica)) return;
-    if (!this.#keepOrDiscardPrimary(primary)) backends.release(primary);
-    else if (!primary.isLost) primary.pool?.keep(primary, state.pins.hasOnlyExtensionState ? this : null);
-  }
-
-  /** See `ReclaimableSession`. */
-  reclaim(): boolean {
-    const mayEnd =
-      this.activity === 'idle' && !this.#waiter.isWaiting && this.#components.state.pins.hasOnlyExtensionState;
-    if (mayEnd) this.fail(connectionReclaimedError());
-    return mayEnd;
-  }
-
-  /** Rolls back the transaction of an idle client on its replica. The client's next request replays it. */
-  #leaveReplica(): void {
-    const { context, state } = this.#components;
-    if (this.#ended || this.activity === 'active' || this.#waiter.isWaiting) return;
-    const { transaction } = state;
-    if (transaction?.place.kind !== 'on-replica' || !state.isTransactionMovable) return;
-    // Leaving ends a suspended portal, so such a transaction stays until reads find the replica's replay stalled.
-    const progress = context.positions.serverStates.get(transaction.place.connection.member)?.replayProgress;
-    if (transaction.unnamedPortal === 'suspended' && progress?.bytesPerMs !== 0) return void this.#idleTimer?.refresh();
-    transaction.becomeDetached();
-    this.processQueue();
-  }
-
-  /**
-   * Returns false if the caller may return the idle primary connection to its pool. Returns true in two cases: the
-   * session keeps the connection, or this method closed the connection because it held session state that the pool mode
-   * does not preserve.
-   */
-  #keepOrDiscardPrimary(primary: BackendConnection): boolean {
-    const { context, backends, state } = this.#components;
-    if (backends.user.connectionSharing === 'dedicated') return true;
-    switch (context.options.poolMode) {
-      case 'session':
-        return true;
-      case 'auto':
-        return state.pins.isPinned || this.#holdsSequenceValues();
-      case 'transaction':
-        if (!state.pins.isPinned) return false;
-        // Transaction mode does not preserve session state. Close the connection, so that no other client sees that
-        // state.
-        state.pins.clear();
-        backends.detach(primary);
-        primary.discard(new Error('the session left state on its connection'));
-        return true;
-    }
-  }
-
-  /** Returns true while the session's `SequenceHold` lasts, and makes the loop run again when it ends. */
-  #holdsSequenceValues(): boolean {
-    const remainingMs = this.#components.state.sequenceHold.getRemainingMs(performance.now());
-    if (remainingMs === 0) return false;
-    clearTimeout(this.#sequenceHoldTimer);
-    this.#sequenceHoldTimer = setTimeout(() => this.resume(), remainingMs).unref();
-    return true;
   }
 
   // ---- External events
@@ -581,8 +443,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   get activity(): ClientActivity {
-    const { state, queue, inFlight } = this.#components;
-    if (this.#isStarting || inFlight.size > 0 || queue.size > 0 || this.#multiplexedReader.isInFlight) return 'active';
+    const { state, queue } = this.#components;
+    if (this.#isStarting || queue.size > 0 || this.#dispatcher.hasRequestInFlight) return 'active';
     return state.status === 'I' ? 'idle' : 'in-transaction';
   }
 
@@ -621,17 +483,12 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * received the cancel.
    */
   async cancel(): Promise<void> {
-    const { context, responder, inFlight, queue, state } = this.#components;
+    const { context, inFlight, queue } = this.#components;
     context.stats.cancels += 1;
     queue.cancelQueryParts();
     (inFlight.head?.request ?? queue.head)?.progress.recordCancel();
-    if (this.#sharedReader.cancel()) return this.resume();
-    const multiplexedRequest = this.#multiplexedReader.abandon();
-    if (multiplexedRequest !== null) {
-      // The lane may be running another client's read by now. It stops this one by itself if it is slow.
-      responder.sendError(multiplexedRequest, queryCanceledError(), state.markStatementFailed());
-      this.resume();
-    } else if (this.#waiter.cancel()) this.flushClient();
+    if (this.#dispatcher.cancelRead()) this.resume();
+    else if (this.#waiter.cancel()) this.flushClient();
     else await inFlight.head?.connection.cancel(context.options.connectTimeoutMs);
   }
 
@@ -650,16 +507,15 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (this.#ended) return;
     this.#ended = true;
     this.#waiter.cancel();
-    this.#multiplexedReader.abandon();
-    this.#sharedReader.abandon();
+    this.#dispatcher.end();
     this.#components.snapshots.release();
     // A server lets a commit finish after its client has gone. Any other work is of no use now.
     const mayBeCommitting = [...this.#components.inFlight].some(
       ({ request, connection, statusBefore }) =>
         connection.role === 'primary' &&
         (mayCommit(request, statusBefore, statusBefore !== 'I') ||
-          mayCommitInternally(request) ||
-          mayWriteDespiteClassification(request)),
+          describeRequest(request).mayCommitInternally ||
+          describeRequest(request).mayWriteDespiteClassification),
     );
 
     for (const { connection } of this.#components.inFlight) {
@@ -683,8 +539,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   // ---- Backpressure
 
   flushClient(): void {
-    if (!this.#ended && !this.#isProcessingQueue && this.#reader.canResume)
-      this.#processInput(() => this.#reader.resume());
+    if (!this.#isProcessingQueue && this.#reader.canResume) this.#processInput(null);
     if (!this.#components.client.flush()) this.#components.backends.forEach(connection => connection.socket.pause());
   }
 
@@ -698,13 +553,13 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * backpressure. Resumes reading otherwise.
    */
   #updateBackpressure(): void {
-    const { context, queue, backends } = this.#components;
+    const { context, queue, inFlight } = this.#components;
     const shouldPause =
       queue.bytes > context.options.maxQueuedBytes ||
       this.#reader.hasDeferredMessages ||
-      hasBackpressure(backends.primary) ||
-      hasBackpressure(backends.replica);
-    if (shouldPause === this.#socket.isPaused()) return;
+      inFlight.last?.connection.socket.writableNeedDrain === true;
+    if (shouldPause === this.#isPaused || this.#ended) return;
+    this.#isPaused = shouldPause;
     if (shouldPause) this.#socket.pause();
     else this.#socket.resume();
   }

@@ -1,21 +1,18 @@
 // Tells a client that reads pg_stat_statements that most of its application's reads are not in there.
 
-import type { MemberId } from '@understudy/core/cluster';
 import { encodeNoticeResponse } from '@understudy/wire';
+import { type BackendConnection } from '../backend/connection.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 
-/** Sends the notice if the request, which is about to go to the primary for the first time, reads the statistics. */
+/** Sends the notice if the request, which reads the statistics, is about to go to the primary for the first time. */
 export function noticeStatisticsOfOneServer(
   { context, client, state, inFlight }: SessionComponents<'context' | 'client' | 'state' | 'inFlight'>,
-  { statements, progress }: ClientRequest,
-  member: MemberId,
+  { progress }: ClientRequest,
+  { member, role }: BackendConnection,
 ): void {
-  const readsStatistics = statements.some(
-    ({ kind, reason }) => kind === 'read' && reason.detail.includes('pg_stat_statements'),
-  );
   // A notice in the middle of an earlier response would be attributed to that request.
-  if (!readsStatistics || progress.attempts > 0 || inFlight.size > 0) return;
+  if (role !== 'primary' || progress.attempts > 0 || inFlight.size > 0) return;
   const minimumLevel = state.settings.getEffectiveValue('client_min_messages');
   if (context.topologyTracker.topology.replicas.length === 0 || minimumLevel === 'warning' || minimumLevel === 'error')
     return;

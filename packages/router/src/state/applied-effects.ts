@@ -1,8 +1,8 @@
 // Works out which of a request's session effects (such as SET, PREPARE or taking an advisory lock) actually took place
 // when one of the request's statements failed.
 
-import type { SessionEffect, Statement } from '@understudy/core/sql';
-import { mayCommitInternally } from '../requests/client-request.ts';
+import type { SessionEffect } from '@understudy/core/sql';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 
 /** Effects that an error does not roll back, whether they come from an earlier statement or from the failing one. */
@@ -27,7 +27,7 @@ export function getAppliedSessionEffects(entry: InFlightRequest): readonly Sessi
   if (!entry.failed || effects.length === 0) return effects;
   // A request that controls transactions or commits internally may have committed some effects before the error. Assume
   // that all effects were committed. The router later queries the backend for the actual session state.
-  if (statements.some(({ kind }) => kind === 'transaction') || mayCommitInternally(entry.request)) {
+  if (statements.some(({ kind }) => kind === 'transaction') || describeRequest(entry.request).mayCommitInternally) {
     // Leave out any DISCARD that did not run. If the router treated that DISCARD as applied, the router would forget
     // session state that it cannot rediscover by querying the backend.
     const notExecuted = new Set(
@@ -56,14 +56,6 @@ export function getCommittedDiscardEffects({
     first.effect.target === 'all'
     ? [first.effect]
     : [];
-}
-
-/** Returns true for ROLLBACK and ROLLBACK TO SAVEPOINT. */
-export function isRollbackOrRollbackTo(statement: Statement): boolean {
-  return (
-    statement.kind === 'transaction' &&
-    (statement.control.kind === 'rollback' || statement.control.kind === 'rollback-to')
-  );
 }
 
 /** Returns the request's effects, except those of statements that the backend certainly did not reach. */

@@ -4,10 +4,13 @@
 import type { RouteReason } from '@understudy/core/routing';
 import { BackendMessageType, type ErrorFields, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
+import { type MessageRange } from '../backend/connection.ts';
+import { EMPTY_LIST } from '../backend/deque.ts';
 import type { RouterFailure } from '../errors.ts';
-import { type ClientRequest, isCommit, mayWrite, predictTransactionStatus } from '../requests/client-request.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { type OpenPortals } from '../requests/description/request-description.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
-import type { OpenPortals } from '../requests/portals.ts';
 import { ResponseDigest } from './response-digest.ts';
 import { mayReturnSequenceValues } from './sequence-values.ts';
 
@@ -26,7 +29,7 @@ export interface InFlightRequest {
    * Response messages withheld from the client while the request could still be retried. Null when messages are no
    * longer withheld.
    */
-  readonly withheldMessages: Buffer[] | null;
+  readonly withheldMessages: readonly MessageRange[] | null;
   /** An error that the client receives instead of the rest of the response. */
   readonly replacementError: RouterFailure | null;
   /** True if the request will be retried. The response to this attempt is then discarded. */
@@ -59,7 +62,7 @@ export interface InFlightRequest {
    * The CommandComplete of a simple Query that was converted to the extended protocol. The router withholds this
    * message until the commit, because the sender of a simple Query treats CommandComplete as proof of the commit.
    */
-  readonly withheldCommandComplete: Buffer | null;
+  readonly withheldCommandComplete: MessageRange | null;
   /** True if the backend sent a FATAL error before any statement of the request could have committed. */
   readonly abortedByFatal: boolean;
   /**
@@ -83,17 +86,20 @@ export interface InFlightRequest {
   readonly commit: PendingCommit | null;
 }
 
-/** What the sender has decided about a request. */
-type SendPlan = Pick<
+/** What `planSend` has decided about a request. */
+export type SendPlan = Pick<
   InFlightRequest,
-  'request' | 'connection' | 'statusBefore' | 'reason' | 'commit' | 'isStandalone' | 'leadingPortal' | 'hasPreamble'
+  'statusBefore' | 'statusAfter' | 'commit' | 'isStandalone' | 'leadingPortal'
 > & { readonly mayRetry: boolean };
 
 export function createInFlightRequest(
-  { request, connection, statusBefore, reason, commit, isStandalone, leadingPortal, mayRetry, hasPreamble }: SendPlan,
+  request: ClientRequest,
+  connection: BackendConnection,
+  reason: RouteReason,
+  { statusBefore, statusAfter, commit, isStandalone, leadingPortal, mayRetry }: SendPlan,
+  hasPreamble: boolean,
   sentAtMs: number,
 ): InFlightRequest {
-  const statusAfter = predictTransactionStatus(request, statusBefore);
   const isAutocommit = statusBefore === 'I' && statusAfter === 'I';
   return {
     request,
@@ -102,7 +108,7 @@ export function createInFlightRequest(
     reason,
     statusBefore,
     statusAfter,
-    withheldMessages: mayRetry || leadingPortal === 'paged' || commit !== null ? [] : null,
+    withheldMessages: mayRetry || leadingPortal === 'paged' || commit !== null ? EMPTY_LIST : null,
     replacementError: null,
     willRetry: false,
     responseStarted: false,
@@ -155,8 +161,8 @@ export function mayHaveCommitted(
   { connection, statusAfter, statusBefore, request }: InFlightRequest,
   wroteBefore: boolean,
 ): boolean {
-  if (connection.role !== 'primary' || (statusAfter !== 'I' && !request.statements.some(isCommit))) return false;
-  return mayWrite(request) || (statusBefore !== 'I' && wroteBefore);
+  if (connection.role !== 'primary' || (statusAfter !== 'I' && !describeRequest(request).hasCommit)) return false;
+  return describeRequest(request).mayWrite || (statusBefore !== 'I' && wroteBefore);
 }
 
 const [POSITION_FIELD, CONTEXT_FIELD] = [0x50, 0x57];

@@ -4,20 +4,18 @@
 import type { LostServerRun, RouteReason } from '@understudy/core/routing';
 import {
   buildBeginStatements,
-  isEndOfTransaction,
   mergeTransactionModes,
   type RoutingHints,
-  type Statement,
   type TransactionModes,
-  takesSnapshot,
   UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
+import { append, EMPTY_LIST } from '../backend/deque.ts';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
 import type { ReplicaRead } from '../freshness/commit-visibility.ts';
 import type { ReplicaRun } from '../freshness/replica-poll.ts';
-import { type ClientRequest, getSideEffectsOfCalledCode } from '../requests/client-request.ts';
-import { isSetupRequest } from '../requests/leading-requests.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import { updateOpenReads } from '../requests/open-reads.ts';
 import { isRepeatableUnseen } from '../requests/repeat-setup.ts';
 
@@ -77,10 +75,13 @@ type TransactionPlace =
   /** `decideRecovery` decides whether a replay may open the transaction again. */
   | { readonly kind: 'lost'; readonly loss: TransactionLoss };
 
+const DEFERRED: TransactionPlace = { kind: 'deferred' };
 const NO_READS: ReadonlySet<string> = new Set();
 
 class Transaction {
-  place: TransactionPlace = { kind: 'deferred' };
+  place: TransactionPlace = DEFERRED;
+  /** Null unless the transaction is open on a server. */
+  connection: BackendConnection | null = null;
   /**
    * The modes that the client declared. Null if BEGIN arrived in the same request as other statements; that request is
    * then the first recorded request.
@@ -112,7 +113,7 @@ class Transaction {
   /** Why the transaction went to the primary. Null before that. */
   primaryReason: RouteReason | null = null;
   /** The latest read on each replica that may have shown rows which the primary does not show yet. */
-  replicaReads: readonly ReplicaRead[] = [];
+  replicaReads: readonly ReplicaRead[] = EMPTY_LIST;
   /** The parameters that the client had when the router answered its BEGIN. Null if a server answered it. */
   parametersAtBegin: ReportedParameters | null = null;
   /** True if each recorded request has succeeded, and `isRepeatableUnseen`. */
@@ -132,11 +133,12 @@ class Transaction {
   /** True if the transaction may have changed a setting, so that its reads could give other results outside it. */
   mayHaveChangedSettings = false;
   #isolationOverride: TransactionModes['isolation'] = null;
-  readonly #recordedRequests: RecordedRequest[] = [];
+  recordedRequests: readonly RecordedRequest[] = EMPTY_LIST;
   #recordedBytes = 0;
   /** See {@link updateOpenReads}. Null once the transaction has done anything besides reads and `#setupRequests`. */
   #openReads: ReadonlySet<string> | null = NO_READS;
-  readonly #setupRequests: RecordedRequest[] = [];
+  #setupRequests: readonly RecordedRequest[] = EMPTY_LIST;
+  #onChange: (() => void) | undefined;
 
   constructor(modes: TransactionModes | null, hints: RoutingHints, inheritedModes: TransactionModes | null) {
     this.modes = modes;
@@ -144,16 +146,26 @@ class Transaction {
     this.inheritedModes = inheritedModes;
   }
 
+  /** Has `onChange` called whenever the place, the modes or `hasOnlySetup` may have changed. */
+  watch(onChange: () => void): void {
+    this.#onChange = onChange;
+  }
+
+  #move(place: TransactionPlace): void {
+    this.place = place;
+    this.connection = 'connection' in place ? place.connection : null;
+    this.#onChange?.();
+  }
+
   becomeOpen(connection: BackendConnection): void {
     if (connection === this.connection) return;
-    this.place = { kind: connection.role === 'primary' ? 'on-primary' : 'on-replica', connection };
+    this.#move({ kind: connection.role === 'primary' ? 'on-primary' : 'on-replica', connection });
     this.hasBeenOnPrimary ||= connection.role === 'primary';
   }
 
   /** The session rolls back what the connection still has. */
   becomeDetached(snapshot: Promise<string | null> | null = null): void {
-    this.place =
-      this.hasOnlySetup && this.#recordedRequests.length === 0 ? { kind: 'deferred' } : { kind: 'detached', snapshot };
+    this.#move(this.hasOnlySetup && this.recordedRequests.length === 0 ? DEFERRED : { kind: 'detached', snapshot });
   }
 
   /** Like {@link becomeDetached}, for a transaction that has only setup, and so has had no effect even on a primary. */
@@ -166,18 +178,13 @@ class Transaction {
   hasRoomForSetup(bytes: number): boolean {
     return (
       this.hasOnlySetup &&
-      this.#recordedRequests.length + 1 < MAX_SETUP_REQUESTS &&
+      this.recordedRequests.length + 1 < MAX_SETUP_REQUESTS &&
       this.#recordedBytes + bytes < MAX_SETUP_BYTES
     );
   }
 
   becomeLost(loss: TransactionLoss): void {
-    this.place = { kind: 'lost', loss };
-  }
-
-  /** Null unless the transaction is open on a server. */
-  get connection(): BackendConnection | null {
-    return 'connection' in this.place ? this.place.connection : null;
+    this.#move({ kind: 'lost', loss });
   }
 
   /** Null unless the transaction is lost. */
@@ -201,7 +208,8 @@ class Transaction {
   }
 
   recordReplicaRead(read: ReplicaRead): void {
-    this.replicaReads = [...this.replicaReads.filter(({ replica }) => replica !== read.replica), read];
+    const index = this.replicaReads.findIndex(({ replica }) => replica === read.replica);
+    this.replicaReads = this.replicaReads.toSpliced(Math.max(0, index), index < 0 ? 0 : 1, read);
   }
 
   /** Records that the primary shows all that the replicas have shown. */
@@ -230,6 +238,7 @@ class Transaction {
   /** Applies a SET TRANSACTION that precedes all other statements. */
   applySetTransaction(modes: TransactionModes): void {
     if (this.modes !== null) this.modes = mergeTransactionModes(this.modes, modes);
+    this.#onChange?.();
   }
 
   /** Returns the statements that begin the transaction. Empty if the first recorded request contains the BEGIN. */
@@ -239,10 +248,6 @@ class Transaction {
     const forServer = (modes: TransactionModes): TransactionModes =>
       server === 'replica' && modes.readOnly === false ? { ...modes, readOnly: null } : modes;
     return buildBeginStatements(forServer(this.modes), forServer(this.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES));
-  }
-
-  get recordedRequests(): readonly RecordedRequest[] {
-    return this.#recordedRequests;
   }
 
   /** The isolation level that was set last. Null means the session's default. */
@@ -257,20 +262,17 @@ class Transaction {
     returnedRows: readonly Buffer[] = [],
     ranInFailedTransaction: boolean = false,
   ): void {
-    this.mayHaveChangedSettings ||=
-      getSideEffectsOfCalledCode(request) !== 'nothing' ||
-      request.texts.some(({ parsed }) => parsed.sideEffects === 'transaction') ||
-      request.effects.some(({ kind }) => !kind.endsWith('-cursor'));
+    const description = describeRequest(request);
+    this.mayHaveChangedSettings ||= description.mayChangeSettings;
     if (this.replayDisabledReason !== null) return;
     if (digest === null) return this.disableReplay('one of its answers was too long');
     this.#recordedBytes += returnedRows.reduce((sum, { length }) => sum + length, request.bytes);
-    if (this.#recordedRequests.length >= MAX_RECORDED_REQUESTS || this.#recordedBytes > MAX_RECORDED_BYTES)
+    if (this.recordedRequests.length >= MAX_RECORDED_REQUESTS || this.#recordedBytes > MAX_RECORDED_BYTES)
       return this.disableReplay('it has done too much');
-    this.#recordedRequests.push({ request, digest, returnedRows, ranInFailedTransaction });
+    this.recordedRequests = append(this.recordedRequests, { request, digest, returnedRows, ranInFailedTransaction });
     this.hasOnlySetup &&=
-      this.#recordedRequests.length < MAX_SETUP_REQUESTS &&
-      this.#recordedBytes < MAX_SETUP_BYTES &&
-      isSetupRequest(request);
+      this.recordedRequests.length < MAX_SETUP_REQUESTS && this.#recordedBytes < MAX_SETUP_BYTES && description.isSetup;
+    this.#onChange?.();
   }
 
   /** Records a call of set_config() that has succeeded outside the transaction, which is on no server. */
@@ -287,11 +289,12 @@ class Transaction {
 
   /** Call this after {@link record}. */
   trackOpenReads(request: ClientRequest, outcome: 'done' | 'suspended' | 'failed'): void {
-    const recorded = this.#recordedRequests.at(-1);
+    const recorded = this.recordedRequests.at(-1);
     this.needsNoComparison &&=
       this.hasOnlySetup && outcome !== 'failed' && !recorded?.ranInFailedTransaction && isRepeatableUnseen(request);
     if (this.#openReads === null || outcome === 'failed' || this.hasBeenOnPrimary) this.#openReads = null;
-    else if (recorded?.request === request && isSetupRequest(request)) this.#setupRequests.push(recorded);
+    else if (recorded?.request === request && describeRequest(request).isSetup)
+      this.#setupRequests = append(this.#setupRequests, recorded);
     else this.#openReads = updateOpenReads(this.#openReads, request, outcome === 'suspended');
   }
 
@@ -301,7 +304,7 @@ class Transaction {
    */
   forgetFinishedReads(): void {
     if (this.#openReads?.size !== 0) return;
-    this.#recordedRequests.splice(0, Number.POSITIVE_INFINITY, ...this.#setupRequests);
+    this.recordedRequests = [...this.#setupRequests];
     this.#recordedBytes = this.#setupRequests.reduce((sum, { request }) => sum + request.bytes, 0);
     this.replayDisabledReason = null;
   }
@@ -316,15 +319,18 @@ class Transaction {
    * statements may not have run, so neither a snapshot nor a change to REPEATABLE READ is recorded. That is safe,
    * because the router then checks before each read that the replica is fresh enough.
    */
-  trackSnapshotAndIsolation(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
+  trackSnapshotAndIsolation(request: ClientRequest, outcome: 'done' | 'failed'): void {
     // If the statements include the end of a transaction, a read among them may have belonged to the transaction that
     // ended.
-    this.hasRunQuery ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);
-    for (const statement of statements) {
+    const { takesSnapshot, endsTransaction } = describeRequest(request);
+    this.hasRunQuery ||= outcome === 'done' && takesSnapshot && !endsTransaction;
+    for (const statement of request.statements) {
       const command =
         statement.kind === 'transaction' ? statement.control : statement.kind === 'session' ? statement.effect : null;
       const level = command?.kind === 'begin' || command?.kind === 'set-transaction' ? command.modes.isolation : null;
-      if (level !== null && (outcome === 'done' || level !== 'repeatable read')) this.#isolationOverride = level;
+      if (level === null || (outcome !== 'done' && level === 'repeatable read')) continue;
+      this.#isolationOverride = level;
+      this.#onChange?.();
     }
   }
 
@@ -332,7 +338,8 @@ class Transaction {
   disableReplay(reason: string): void {
     this.replayDisabledReason ??= reason;
     this.hasOnlySetup = false;
-    this.#recordedRequests.length = 0;
+    this.recordedRequests = EMPTY_LIST;
+    this.#onChange?.();
   }
 }
 

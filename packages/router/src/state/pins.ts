@@ -4,6 +4,7 @@
 
 import type { BackendPinReason } from '@understudy/core/recovery';
 import type { SessionEffect } from '@understudy/core/sql';
+import { pinCreatedBy, pinsSessionToBackend } from '../requests/description/statements.ts';
 
 /** The session state that an audit found on a backend. */
 export interface SessionAuditResult {
@@ -123,7 +124,8 @@ export class BackendPins {
 
   /** True if no cleanup can make the backend fit for another client. */
   get preventsBackendReuse(): boolean {
-    return PERMANENT_PINS.some(pin => this.#pins.has(pin)) || this.#pins.has('settings that cannot be known');
+    for (const pin of this.#pins) if (UNAUDITABLE_PINS.has(pin)) return true;
+    return false;
   }
 
   /** True if the session is pinned only because an extension may have state, which no audit can confirm. */
@@ -190,31 +192,6 @@ export class BackendPins {
 }
 
 const NO_CHANNELS: ReadonlySet<string> = new Set();
-
-/** Returns true if the effect pins the session to its connection. */
-export const pinsSessionToBackend = (effect: SessionEffect): boolean =>
-  effect.kind === 'listen' || pinCreatedBy(effect) !== null;
-
-function pinCreatedBy(effect: SessionEffect): BackendPinReason | null {
-  switch (effect.kind) {
-    case 'temporary-object':
-      return 'temporary objects';
-    case 'advisory-lock':
-      return effect.scope === 'session' ? 'advisory locks' : null;
-    case 'prepare':
-      return 'statements prepared with SQL';
-    case 'declare-cursor':
-      return effect.withHold ? 'cursors with hold' : null;
-    case 'random-seed':
-      return 'a random seed';
-    case 'load':
-      return 'loaded libraries';
-    case 'pin-backend':
-      return 'what ends with its connection';
-    default:
-      return null;
-  }
-}
 
 /** Returns the pin that the effect removes entirely, or null. */
 function pinClearedBy(effect: SessionEffect): BackendPinReason | null {

@@ -7,17 +7,11 @@
 import type { SessionEffect, Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { quoteAsciiLiteral, quoteSettingName, type SettingValueMap } from '../backend/settings-set.ts';
-import {
-  type ClientRequest,
-  getSideEffectsOfCalledCode,
-  isCommit,
-  mayWrite,
-  predictTransactionStatus,
-} from '../requests/client-request.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { isCommit, isRollbackOrRollbackTo, readsSequenceState } from '../requests/description/statements.ts';
 import type { InternalCommands } from '../requests/request-progress.ts';
-import { hasSideEffects, isDoBlock } from '../requests/send-request.ts';
-import { isRollbackOrRollbackTo } from './applied-effects.ts';
-import { readsSequenceState } from './checkout-facts.ts';
+import { isDoBlock } from '../requests/send-request.ts';
 import type { SessionSettings } from './session-settings.ts';
 
 /** The startup settings that were reset, by name, each with the scope of the reset. */
@@ -126,16 +120,15 @@ export function mayResetStartupSettingsIndirectly(
   namesResetByFunctions: ReadonlySet<string> | undefined,
   { values }: SettingValueMap,
 ): boolean {
-  const isPlain =
-    status === 'I' && predictTransactionStatus(request, status) === 'I' && !request.texts.some(hasSideEffects);
+  const { statusAfter, callsStatefulCode, mayWrite, sideEffects } = describeRequest(request);
+  const isPlain = status === 'I' && statusAfter.I === 'I' && !callsStatefulCode;
   // A switch loses the session's sequence values, so it must precede a write, and must not precede a lastval().
   const { effects, complete } = request;
-  if (!isPlain || !complete || (effects.length === 0 ? mayWrite(request) : !effects.every(readsSequenceState)))
+  if (!isPlain || !complete || (effects.length === 0 ? mayWrite : !effects.every(readsSequenceState)))
     for (const name of values.keys()) if (name === 'role' || name.includes('.')) return true;
   if (isPlain) return false;
   const resetsAny =
-    namesResetByFunctions?.has('all') === true ||
-    (request.statements.some(isDoBlock) && getSideEffectsOfCalledCode(request) === 'unknown');
+    namesResetByFunctions?.has('all') === true || (sideEffects === 'unknown' && request.statements.some(isDoBlock));
   for (const name of values.keys())
     if (!PER_PROCESS_SETTINGS.has(name) && (resetsAny || namesResetByFunctions?.has(name))) return true;
   return false;
@@ -144,7 +137,7 @@ export function mayResetStartupSettingsIndirectly(
 /** Returns true if the request resets a setting that the session's current role may not be allowed to set again. */
 export function mayLackPrivilegeToRestoreSettings(
   { effects }: ClientRequest,
-  { startupSettings, current }: SessionSettings,
+  { startupSettings, current }: Readonly<SessionSettings>,
 ): boolean {
   if (effects.length === 0 || ![...IDENTITY_SETTINGS].some(name => current.values.has(name))) return false;
   return [...findStartupSettingResets(effects, startupSettings).keys()].some(name => !UNPRIVILEGED_SETTINGS.has(name));

@@ -2,7 +2,7 @@
 // already received.
 
 import { crc32 } from 'node:zlib';
-import { BackendMessageType, readErrorFields } from '@understudy/wire';
+import { BackendMessageType, type ByteRange, readErrorFields, readFrameSize } from '@understudy/wire';
 import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
 
 /** A statement may get another name in a replay. */
@@ -11,18 +11,14 @@ const BACKEND_STATEMENT_NAME = new RegExp(`"${STATEMENT_NAME_PREFIX}\\w+"`);
 /** A checksum of a response that does not depend on how its bytes were split into chunks. */
 export class ResponseDigest {
   #crc = 0;
-  #bytes = 0;
+  /** Number of bytes added so far. */
+  bytes = 0;
   #chunk: Buffer | null = null;
   #start = 0;
   #end = 0;
 
-  /** Number of bytes added so far. */
-  get bytes(): number {
-    return this.#bytes;
-  }
-
   add(chunk: Buffer, start: number = 0, end: number = chunk.length): void {
-    this.#bytes += end - start;
+    this.bytes += end - start;
     // Adjacent ranges are checksummed in one call.
     if (this.#chunk !== chunk || this.#end !== start) {
       this.#flushRange();
@@ -37,7 +33,7 @@ export class ResponseDigest {
    */
   get value(): string {
     this.#flushRange();
-    return `${this.#bytes}:${this.#crc}`;
+    return `${this.bytes}:${this.#crc}`;
   }
 
   #flushRange(): void {
@@ -55,13 +51,13 @@ export function addErrorToDigest(digest: ResponseDigest, chunk: Buffer, start: n
   digest.add(Buffer.from(`${code} ${message.replace(BACKEND_STATEMENT_NAME, '')}`));
 }
 
-/** Returns the digest of a complete response without an error. */
-export function digestResponse(buffers: readonly Buffer[]): string {
-  const response = buffers.length === 1 ? buffers[0]! : Buffer.concat(buffers);
+/** Returns the digest of a complete response without an error. Each range must hold whole messages. */
+export function digestResponse(ranges: readonly ByteRange[]): string {
   const digest = new ResponseDigest();
-  for (let start = 0, end = 0; response[start] !== BackendMessageType.readyForQuery; start = end) {
-    end += 1 + response.readInt32BE(start + 1);
-    if (response[start] !== BackendMessageType.noticeResponse) digest.add(response, start, end);
-  }
+  for (const { chunk, start, end } of ranges)
+    for (let at = start, next = at; at < end && chunk[at] !== BackendMessageType.readyForQuery; at = next) {
+      next += readFrameSize(chunk, at);
+      if (chunk[at] !== BackendMessageType.noticeResponse) digest.add(chunk, at, next);
+    }
   return digest.value;
 }

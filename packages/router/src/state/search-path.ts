@@ -1,7 +1,7 @@
 // Determines the search path of a request, so that it is not routed by functions that it cannot reach.
 
-import { mayChangeSearchPath } from '@understudy/core/sql';
-import { type ClientRequest, getSideEffectsOfCalledCode } from '../requests/client-request.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import type { SessionState } from './session-state.ts';
 
 /** The session's settings are read back only between transactions, so this class watches the requests in between. */
@@ -15,8 +15,7 @@ export class SearchPathTracker {
     this.#previous = request;
     if (status === 'I' && !isPipelined && !settings.needsReadBack && !pins.needsAudit) this.#mayHaveChanged = false;
     else if (previous !== null && previous !== request)
-      this.#mayHaveChanged ||=
-        getSideEffectsOfCalledCode(previous) !== 'nothing' || previous.texts.some(mayChangeSearchPath);
-    return this.#mayHaveChanged || pins.preventsBackendReuse ? null : settings.getEffectiveValue('search_path');
+      this.#mayHaveChanged ||= describeRequest(previous).mayChangeSearchPath;
+    return this.#mayHaveChanged || pins.preventsBackendReuse ? null : settings.searchPath;
   }
 }

@@ -8,9 +8,10 @@ import { BackendMessageType, backend, FRAME_HEADER_BYTES, FrontendMessageType, f
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import type { CachedQueryText } from '../backend/query-text-cache.ts';
+import { copyText } from '../backend/query-text-cache.ts';
 import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
-import { changesNameResolution } from '../requests/send-request.ts';
+import { changesNameResolution } from '../requests/description/statements.ts';
 import type { RecordedRequest } from './open-transaction.ts';
 
 /**
@@ -197,8 +198,7 @@ function withStatementText(request: ClientRequest, textAndParameterTypes: Buffer
   if (original == null) return request;
   const text: CachedQueryText = {
     ...original.text,
-    textAndParameterTypes,
-    textBytes,
+    ...copyText(textAndParameterTypes, textBytes),
     useCount: 0,
     statements: [],
     parseResults: new Map(),

@@ -36,11 +36,12 @@ export interface BackendReportedSetting {
  */
 export class SessionSettings {
   /** The client's startup settings, to which RESET returns. */
-  #startupSettings: SettingValueMap;
+  startupSettings: SettingValueMap;
   /** Role and database defaults that applied at this client's login, but no longer apply to new connections. */
   #preservedDefaults: SettingValueMap = SettingValueMap.EMPTY;
   readonly #user: string;
-  #current: SettingValueMap;
+  /** The settings to apply to a backend. They lack the defaults, so a decision needs {@link getEffectiveValue}. */
+  current: SettingValueMap;
   #changedNames: Set<string> | null = null;
   /**
    * True if a changed setting may have been reset. The read-back must then query each setting's source as well as its
@@ -53,6 +54,20 @@ export class SessionSettings {
   /** The settings that a replica last refused. */
   #refusedByReplica: SettingValueMap | null = null;
   readonly #getDefault: (name: RoutingSettingName) => string | null;
+  #defaultsVersion: unknown;
+  #onChange: (() => void) | undefined;
+
+  // ---- The summary for routing, which `summarize` keeps up to date
+
+  defaultIsolation: string | null = null;
+  searchPath: string | null = null;
+  isReadOnlyByDefault = false;
+  /** True if a server ends a statement that runs or waits too long. */
+  hasTimeout = false;
+  /** True if the client receives the server's log messages, which would show how the router rewrites its messages. */
+  receivesLogMessages = false;
+  /** False if a replica would refuse `current`, or the router's own queries once `current` is applied. */
+  canApplyOnReplica = true;
 
   /**
    * @param user the role that logged in
@@ -60,9 +75,33 @@ export class SessionSettings {
    */
   constructor(startupSettings: SettingValueMap, user: string, getDefault: (name: RoutingSettingName) => string | null) {
     this.#user = user;
-    this.#startupSettings = startupSettings;
-    this.#current = startupSettings;
+    this.startupSettings = startupSettings;
+    this.current = startupSettings;
     this.#getDefault = getDefault;
+    this.summarize();
+  }
+
+  /** Has `onChange` called whenever the summary may have changed. */
+  watch(onChange: () => void): void {
+    this.#onChange = onChange;
+  }
+
+  summarize(): void {
+    this.defaultIsolation = this.getEffectiveValue('default_transaction_isolation');
+    this.searchPath = this.getEffectiveValue('search_path');
+    // The spellings are those of parse_bool in src/backend/utils/adt/bool.c.
+    this.isReadOnlyByDefault = /^(?:on|[ty1])/.test(this.getEffectiveValue('default_transaction_read_only') ?? '');
+    this.hasTimeout = TIMEOUT_NAMES.some(name => Number.parseFloat(this.getEffectiveValue(name) ?? '') > 0);
+    this.receivesLogMessages = /^(?:log|debug)/.test(this.getEffectiveValue('client_min_messages') ?? '');
+    const isolation = this.current.values.get('default_transaction_isolation');
+    this.canApplyOnReplica = this.#refusedByReplica !== this.current && isolation?.toLowerCase() !== 'serializable';
+    this.#onChange?.();
+  }
+
+  #replace(current: SettingValueMap): void {
+    if (current === this.current) return;
+    this.current = current;
+    this.summarize();
   }
 
   /**
@@ -70,59 +109,28 @@ export class SessionSettings {
    * unknown. Keywords are in lowercase. A startup parameter keeps the client's spelling, such as `yes` or `0s`.
    */
   getEffectiveValue(name: RoutingSettingName): string | null {
-    const value = this.#current.values.get(name);
+    const value = this.current.values.get(name);
     return (name === 'search_path' ? value : value?.toLowerCase()) ?? this.#getDefault(name);
-  }
-
-  get defaultIsolation(): string | null {
-    return this.getEffectiveValue('default_transaction_isolation');
-  }
-
-  /** The spellings are those of parse_bool in src/backend/utils/adt/bool.c. */
-  get isReadOnlyByDefault(): boolean {
-    return /^(?:on|[ty1])/.test(this.getEffectiveValue('default_transaction_read_only') ?? '');
-  }
-
-  /** True if a server ends a statement that runs or waits too long. */
-  get hasTimeout(): boolean {
-    return TIMEOUT_NAMES.some(name => Number.parseFloat(this.getEffectiveValue(name) ?? '') > 0);
-  }
-
-  /** True if the client receives the server's log messages, which would show how the router rewrites its messages. */
-  get receivesLogMessages(): boolean {
-    return /^(?:log|debug)/.test(this.getEffectiveValue('client_min_messages') ?? '');
-  }
-
-  /** False if a replica would refuse `current`, or the router's own queries once `current` is applied. */
-  get canApplyOnReplica(): boolean {
-    const isolation = this.#current.values.get('default_transaction_isolation');
-    return this.#refusedByReplica !== this.#current && isolation?.toLowerCase() !== 'serializable';
   }
 
   /** Keeps the session off the replicas until its settings change. */
   recordRefusalByReplica(): void {
-    this.#refusedByReplica = this.#current;
-  }
-
-  get startupSettings(): SettingValueMap {
-    return this.#startupSettings;
+    this.#refusedByReplica = this.current;
+    this.summarize();
   }
 
   /**
    * Preserves the role and database defaults that applied at the client's login. When those defaults are changed on the
    * server, new connections get the new values. This method adds the old values to the client's startup settings, so
-   * that the session keeps them.
+   * that the session keeps them. `version` must change whenever the constructor's `getDefault` may return another value.
    */
-  preserveLoginDefaults(defaults: SettingValueMap): void {
-    if (defaults === this.#preservedDefaults) return;
-    this.#preservedDefaults = defaults;
-    this.#startupSettings = mergeWithDefaults(defaults, this.#startupSettings);
-    this.#current = mergeWithDefaults(defaults, this.#current);
-  }
-
-  /** The settings to apply to a backend. They lack the defaults, so a decision needs {@link getEffectiveValue}. */
-  get current(): SettingValueMap {
-    return this.#current;
+  followDefaults(preserved: SettingValueMap, version: unknown): void {
+    if (version !== this.#defaultsVersion) this.summarize();
+    this.#defaultsVersion = version;
+    if (preserved === this.#preservedDefaults) return;
+    this.#preservedDefaults = preserved;
+    this.startupSettings = mergeWithDefaults(preserved, this.startupSettings);
+    this.#replace(mergeWithDefaults(preserved, this.current));
   }
 
   /**
@@ -130,9 +138,9 @@ export class SessionSettings {
    * of the parameters that may have changed. No read-back may be pending.
    */
   resetAll(scope: 'with-role' | 'except-role'): readonly string[] {
-    const { values } = this.#startupSettings;
-    const names = [...this.#current.values.keys()].filter(name => scope === 'with-role' || !isRoleEntry(name));
-    this.#current = this.#current.with(names.map(name => [name, values.get(name) ?? null]));
+    const { values } = this.startupSettings;
+    const names = [...this.current.values.keys()].filter(name => scope === 'with-role' || !isRoleEntry(name));
+    this.#replace(this.current.with(names.map(name => [name, values.get(name) ?? null])));
     return names.some(isRoleSetting) ? [...names, 'is_superuser'] : names;
   }
 
@@ -155,8 +163,8 @@ export class SessionSettings {
 
   /** Has `send` queue the read-back that will be needed if a request with these effects succeeds. */
   prefetchReadBack(effects: readonly SessionEffect[], send: (sql: string) => Promise<Rows | null>): void {
-    const predicted = new SessionSettings(this.#startupSettings, this.#user, this.#getDefault);
-    predicted.#current = this.#current;
+    const predicted = new SessionSettings(this.startupSettings, this.#user, this.#getDefault);
+    predicted.current = this.current;
     predicted.#mayBeReset = this.#mayBeReset;
     predicted.#markChanged(this.#changedNames ?? []);
     for (const effect of effects) predicted.applyEffect(effect);
@@ -218,7 +226,7 @@ export class SessionSettings {
         if (effect.scope === 'transaction') return true;
         if (effect.name === null) return false;
         // set_config() with a NULL value resets the setting, and only the `source` column of pg_settings shows that.
-        if (this.#startupSettings.values.has(effect.name)) this.#markPossiblyReset([effect.name]);
+        if (this.startupSettings.values.has(effect.name)) this.#markPossiblyReset([effect.name]);
         else this.#markChanged([effect.name]);
         return true;
       case 'set-characteristics':
@@ -227,10 +235,10 @@ export class SessionSettings {
         this.#markPossiblyReset(SESSION_CHARACTERISTICS);
         return true;
       case 'reset-all':
-        this.#markPossiblyReset(this.#current.values.keys());
+        this.#markPossiblyReset(this.current.values.keys());
         return true;
       case 'discard':
-        if (effect.target === 'all') this.#markPossiblyReset(this.#current.values.keys());
+        if (effect.target === 'all') this.#markPossiblyReset(this.current.values.keys());
         return true;
       default:
         return true;
@@ -260,8 +268,8 @@ export class SessionSettings {
       ({ name, value, isSetInSession }) =>
         [name, isSetInSession || this.#isExplicitlyCleared(name, value, namesWithDefault) ? value : null] as const,
     );
-    this.#current = this.#current.with(
-      changes.map(([name, value]) => [name, value ?? startupSettings.values.get(name) ?? null] as const),
+    this.#replace(
+      this.current.with(changes.map(([name, value]) => [name, value ?? startupSettings.values.get(name) ?? null])),
     );
     return backendSettings.with(changes);
   }
@@ -272,11 +280,7 @@ export class SessionSettings {
    */
   get customSettingNames(): readonly string[] {
     return [
-      ...new Set([
-        ...this.startupSettings.values.keys(),
-        ...this.#current.values.keys(),
-        ...(this.#changedNames ?? []),
-      ]),
+      ...new Set([...this.startupSettings.values.keys(), ...this.current.values.keys(), ...(this.#changedNames ?? [])]),
     ].filter(isCustom);
   }
 
@@ -295,13 +299,13 @@ export class SessionSettings {
   ): SettingValueMap {
     const isDeliberateValue = (name: string, value: string): boolean =>
       this.#isExplicitlyCleared(name, value, namesWithDefault) ||
-      (!this.#startupSettings.values.has(name) && this.#current.values.get(name) === value);
+      (!this.startupSettings.values.has(name) && this.current.values.get(name) === value);
     const customValuesInEffect = [...customValues].filter(
       ([name, value]) => value !== '' || isDeliberateValue(name, value),
     );
     const allValues = new Map([...sessionValues, ...customValuesInEffect]);
     if (!sessionValues.has('role') && isDeliberateValue('role', 'none')) allValues.set('role', 'none');
-    this.#current = SettingValueMap.of(new Map([...this.startupSettings.values, ...allValues]));
+    this.#replace(SettingValueMap.of(new Map([...this.startupSettings.values, ...allValues])));
     return SettingValueMap.of(allValues);
   }
 }

@@ -6,6 +6,7 @@
 // - its open transaction;
 // - any loss of a transaction or of session state that has not been reported to the client yet.
 
+import { deepStrictEqual } from 'node:assert';
 import type { ConnectionLossFacts, LostSessionState } from '@understudy/core/recovery';
 import {
   type ConsistencyLevel,
@@ -18,14 +19,12 @@ import {
   getModesIfOnlySetTransaction,
   getSoleTransactionControl,
   isChained,
-  isEndOfTransaction,
   isStatelessDdl,
   mayChangeSearchPath,
   type SessionEffect,
   type SideEffectLevel,
   type Statement,
   type TransactionModes,
-  takesSnapshot,
   UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
@@ -40,17 +39,13 @@ import {
   type ClientRequest,
   getCommitOrRollback,
   getHints,
-  isCommit,
   isConfinedToFailedTransaction,
-  mayWrite,
-  mayWriteDespiteClassification,
-  opensTransaction,
   runsUserCode,
 } from '../requests/client-request.ts';
-import { isLimitedReadRequest, isPlainReadRequest } from '../requests/leading-requests.ts';
-import { describeOpenPortals } from '../requests/portals.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { opensTransaction } from '../requests/description/outcomes.ts';
 import { analyzesQuery } from '../requests/prepare.ts';
-import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
+import { getAppliedSessionEffects } from './applied-effects.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import { createTransaction, type OpenTransaction, type RecordedRequest } from './open-transaction.ts';
 import { BackendPins } from './pins.ts';
@@ -88,7 +83,7 @@ const MAX_SETTING_REQUESTS = 100;
 const MAX_SETTING_REQUEST_BYTES = 16 * 1024;
 
 class State {
-  readonly settings: SessionSettings;
+  readonly settings: Readonly<SessionSettings>;
   readonly pins: BackendPins = new BackendPins();
   readonly sequenceHold: SequenceHold = new SequenceHold();
   /**
@@ -135,9 +130,58 @@ class State {
    */
   #settingRequests: readonly ClientRequest[] | null = null;
 
+  // ---- The summary for routing, which `#summarize` keeps up to date
+
+  /** The isolation level of the open transaction, or else of the next statement. Null if it is unknown. */
+  isolation: string | null = null;
+  /** True if a transaction is open and is not known to be read-only. */
+  isTransactionWritable = false;
+  /** True if the open transaction behaves as READ COMMITTED, as an autocommit statement of the session would. */
+  isTransactionReadCommitted = false;
+  /** True if a transaction is open that can change servers at any time, because a replay restores it exactly. */
+  isTransactionMovable = false;
+  isTransactionOnReplica = false;
+  /** True if a transaction is open on a backend, or was lost and the client has not ended it yet. */
+  hasBackendTransaction = false;
+  /** True if the open transaction is on no server, and a BEGIN alone would not restore it. */
+  needsReplay = false;
+
   constructor(routerSettings: RouterSettings, settings: SessionSettings) {
     this.settings = settings;
     this.routerSettingScopes = new RouterSettingScopes(routerSettings);
+    settings.watch(this.#summarize);
+    this.#summarize();
+  }
+
+  readonly #summarize = (): void => {
+    const { transaction, status, settings } = this;
+    const modes = transaction?.modes;
+    this.isolation = transaction?.isolation ?? settings.defaultIsolation;
+    this.isTransactionWritable = modes != null && !(modes.readOnly ?? settings.isReadOnlyByDefault);
+    this.isTransactionReadCommitted =
+      modes?.deferrable === null &&
+      behavesAsReadCommitted(settings.defaultIsolation) &&
+      behavesAsReadCommitted(this.isolation);
+    this.isTransactionMovable = transaction?.hasOnlySetup === true && this.isTransactionReadCommitted;
+    this.isTransactionOnReplica = transaction?.place.kind === 'on-replica';
+    this.hasBackendTransaction = status !== 'I' && transaction?.connection !== null;
+    this.needsReplay = transaction?.connection === null && (transaction.place.kind !== 'deferred' || status === 'E');
+  };
+
+  /** The only place that assigns `status` and `transaction`. */
+  #enter(status: TransactionStatus, transaction: OpenTransaction | null = this.transaction): void {
+    if (status === this.status && transaction === this.transaction) return;
+    this.status = status;
+    this.transaction = transaction;
+    transaction?.watch(this.#summarize);
+    this.#summarize();
+  }
+
+  /** Computes the summaries of the session and its settings again, and throws if they were out of date. */
+  verifySummary(): void {
+    const before = [{ ...this }, { ...this.settings }];
+    this.settings.summarize();
+    deepStrictEqual(before, [{ ...this }, { ...this.settings }]);
   }
 
   get routerSettings(): RouterSettings {
@@ -166,18 +210,13 @@ class State {
     const control = getSoleTransactionControl(request);
     const modes = getModesIfOnlySetTransaction(request);
     const hadFailed = this.status === 'E';
-    if (control?.kind === 'begin') {
-      this.transaction = createTransaction(control.modes, getHints(request));
-      this.status = 'T';
-    } else if (modes !== null) this.transaction?.applySetTransaction(modes);
+    if (control?.kind === 'begin') this.#enter('T', createTransaction(control.modes, getHints(request)));
+    else if (modes !== null) this.transaction?.applySetTransaction(modes);
     else if (request.statements.some(isChained)) {
       const { modes: inherited, hints } =
         this.transaction ?? createTransaction(UNSPECIFIED_TRANSACTION_MODES, getHints(request));
-      this.transaction = createTransaction(inherited, hints, inherited);
-    } else {
-      this.transaction = null;
-      this.status = 'I';
-    }
+      this.#enter('T', createTransaction(inherited, hints, inherited));
+    } else this.#enter('I', null);
     this.routerSettingScopes.applyStatements(request.statements, false, this.status !== 'I');
     if (modes !== null) return 'SET';
     return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' || hadFailed ? 'ROLLBACK' : 'COMMIT';
@@ -194,7 +233,7 @@ class State {
 
   /** Records the status that the client has received with an error of the router's. */
   recordErrorSent(status: TransactionStatus): void {
-    this.status = status;
+    this.#enter(status);
   }
 
   /** Records that a newer catalog shows a write among the open transaction's reads. */
@@ -209,7 +248,8 @@ class State {
 
   /** Replaces a lost transaction that has changed nothing by an empty one, which the router can commit. */
   forgetTransactionWork(): void {
-    this.transaction &&= createTransaction(UNSPECIFIED_TRANSACTION_MODES, this.transaction.hints);
+    if (this.transaction)
+      this.#enter(this.status, createTransaction(UNSPECIFIED_TRANSACTION_MODES, this.transaction.hints));
   }
 
   /** Records that the session has lost nothing after all, or is restoring it. */
@@ -220,11 +260,6 @@ class State {
   /** Records what the session has lost, while it stays open for the outcome of a commit. */
   confirmLoss(lostState: readonly LostSessionState[]): void {
     this.lostState = lostState;
-  }
-
-  /** The isolation level of the open transaction, or else of the next statement. Null if it is unknown. */
-  get isolation(): string | null {
-    return this.transaction?.isolation ?? this.settings.defaultIsolation;
   }
 
   /**
@@ -246,26 +281,6 @@ class State {
     );
   }
 
-  /** True if a transaction is open and is not known to be read-only. */
-  get isTransactionWritable(): boolean {
-    const modes = this.transaction?.modes;
-    return modes != null && !(modes.readOnly ?? this.settings.isReadOnlyByDefault);
-  }
-
-  /** True if the open transaction behaves as READ COMMITTED, as an autocommit statement of the session would. */
-  get isTransactionReadCommitted(): boolean {
-    return (
-      this.transaction?.modes?.deferrable === null &&
-      behavesAsReadCommitted(this.settings.defaultIsolation) &&
-      behavesAsReadCommitted(this.isolation)
-    );
-  }
-
-  /** True if a transaction is open that can change servers at any time, because a replay restores it exactly. */
-  get isTransactionMovable(): boolean {
-    return this.transaction?.hasOnlySetup === true && this.isTransactionReadCommitted;
-  }
-
   /**
    * True if a cursor takes the open transaction to the primary. At READ COMMITTED, later statements need new commits.
    * Replay may wait for the cursor, so its replica might never show them, and a cursor cannot move.
@@ -284,20 +299,16 @@ class State {
   /** Returns null unless the request is a read that the open transaction need not repeat when it leaves a replica. */
   classifyRead(request: ClientRequest): LeadingRead | null {
     if (!this.isTransactionMovable) return null;
-    if (isPlainReadRequest(request)) {
+    const { isPlainRead, isLimitedRead, openPortals } = describeRequest(request);
+    if (isPlainRead) {
       // A read can ask for the isolation level, so that must be the same in autocommit mode.
       const needsBegin =
         this.transaction?.place.kind !== 'deferred' || this.isolation !== this.settings.defaultIsolation;
       return needsBegin || this.status !== 'T' ? 'plain' : 'standalone';
     }
     // A pinned session may have a cursor with the portal's name.
-    const isLimited = this.opensCursorsOnPrimary && isLimitedReadRequest(request);
-    return isLimited && (!this.pins.isPinned || describeOpenPortals(request) === 'unnamed') ? 'limited' : null;
-  }
-
-  /** True if the open transaction is on no server, and a BEGIN alone would not restore it. */
-  get needsReplay(): boolean {
-    return this.transaction?.connection === null && (this.transaction.place.kind !== 'deferred' || this.status === 'E');
+    const isLimited = isLimitedRead && this.opensCursorsOnPrimary;
+    return isLimited && (!this.pins.isPinned || openPortals === 'unnamed') ? 'limited' : null;
   }
 
   /** Updates the session after a standalone read. */
@@ -315,7 +326,7 @@ class State {
     if (this.status === 'I') return 'I';
     this.routerSettingScopes.applyStatements([], true, true);
     this.settings.markPossiblyRolledBack();
-    this.status = 'E';
+    this.#enter('E');
     return 'E';
   }
 
@@ -355,20 +366,8 @@ class State {
   get mustKeepSnapshot(): boolean {
     const mayTakeSnapshot = ({ request, ranInFailedTransaction }: RecordedRequest): boolean =>
       !isConfinedToFailedTransaction(request, ranInFailedTransaction ? 'E' : 'T') &&
-      (request.statements.some(takesSnapshot) || mayWrite(request) || analyzesQuery(request));
+      (describeRequest(request).takesSnapshot || describeRequest(request).mayWrite || analyzesQuery(request));
     return this.usesOneSnapshot && this.transaction?.recordedRequests.some(mayTakeSnapshot) === true;
-  }
-
-  get isTransactionOnReplica(): boolean {
-    return this.transaction?.place.kind === 'on-replica';
-  }
-
-  /**
-   * True if a transaction is open on a backend, or was lost and the client has not ended it yet. A BEGIN that the
-   * router has not yet sent to a backend does not count.
-   */
-  get hasBackendTransaction(): boolean {
-    return this.status !== 'I' && this.transaction?.connection !== null;
   }
 
   /**
@@ -390,13 +389,13 @@ class State {
    */
   applyPrimaryCompletion(inFlight: InFlightRequest, status: TransactionStatus, sideEffects: SideEffectLevel): boolean {
     const { request } = inFlight;
+    const { mayWrite, mayWriteDespiteClassification, endsTransaction, hasCommit, checkout } = describeRequest(request);
     for (const effect of this.#applyCompletedRequest(inFlight, status)) this.pins.applyEffect(effect);
     // A replay might find another value, and nothing in the response of a write would show that.
-    if (request.effects.some(({ kind }) => kind === 'read-sequence-state'))
-      this.transaction?.disableReplay('it has called currval() or lastval()');
+    if (checkout.readsSequenceState) this.transaction?.disableReplay('it has called currval() or lastval()');
     if (!inFlight.hasRunNothing) {
-      this.transactionHasWritten ||= mayWrite(request);
-      this.#mayHaveWrittenUndetected ||= mayWriteDespiteClassification(request);
+      this.transactionHasWritten ||= mayWrite;
+      this.#mayHaveWrittenUndetected ||= mayWriteDespiteClassification;
     }
     // PostgreSQL 18 leaves its implicit transaction open after Execute and Query, and may then fail a later statement,
     // which must not be another client's (findings/query-after-execute-does-not-commit.sh).
@@ -413,27 +412,21 @@ class State {
     }
     // Query the backend's session state after the transaction if functions may have changed that state. Also query it
     // if DDL may have created or dropped temporary objects, or user code may have released a pinned session's locks.
-    this.pins.needsAudit ||=
-      sideEffects !== 'nothing' ||
-      request.statements.some(statement =>
-        statement.reason.code === 'ddl'
-          ? this.#mayDdlChangePins(statement, request)
-          : this.pins.isPinned && runsUserCode(statement),
-      );
-    if (status !== 'I' && !request.statements.some(isEndOfTransaction)) return false;
+    this.pins.needsAudit ||= sideEffects !== 'nothing';
+    for (const statement of request.statements) this.pins.needsAudit ||= this.#mayChangePins(statement, request);
+    if (status !== 'I' && !endsTransaction) return false;
     this.pins.recordTransactionEnd('unknown');
-    const committed =
-      (this.transactionHasWritten || this.#mayHaveWrittenUndetected) &&
-      (status === 'I' || request.statements.some(isCommit));
+    const committed = (this.transactionHasWritten || this.#mayHaveWrittenUndetected) && (status === 'I' || hasCommit);
     // A request that failed may not have reached its COMMIT, and the client can still roll back to a savepoint.
     if (inFlight.failed && status !== 'I') return committed;
     // Statements after the COMMIT may have written in the next transaction.
-    this.transactionHasWritten = status !== 'I' && mayWrite(request);
-    this.#mayHaveWrittenUndetected = status !== 'I' && mayWriteDespiteClassification(request);
+    this.transactionHasWritten = status !== 'I' && mayWrite;
+    this.#mayHaveWrittenUndetected = status !== 'I' && mayWriteDespiteClassification;
     return committed;
   }
 
-  #mayDdlChangePins(statement: Statement, { searchPath, texts }: ClientRequest): boolean {
+  #mayChangePins(statement: Statement, { searchPath, texts }: ClientRequest): boolean {
+    if (statement.reason.code !== 'ddl') return this.pins.isPinned && runsUserCode(statement);
     // With pg_temp first in the search path, every object created without a schema is temporary.
     if (searchPath === null || searchPath.includes('pg_temp') || texts.some(mayChangeSearchPath)) return true;
     return isStatelessDdl(statement) ? this.pins.has('temporary objects') : this.pins.isPinned;
@@ -442,9 +435,8 @@ class State {
   /** Updates the session after a request has completed on any server. Returns the request's effects on the session. */
   #applyCompletedRequest(inFlight: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
     const { request, failed } = inFlight;
-    const mayHaveRolledBack = failed || this.status === 'E' || request.statements.some(isRollbackOrRollbackTo);
-    this.transaction = updateTransaction(this, inFlight, status);
-    this.status = status;
+    const mayHaveRolledBack = failed || this.status === 'E' || describeRequest(request).hasRollback;
+    this.#enter(status, updateTransaction(this, inFlight, status));
     // If the request failed, first apply the statements that completed before the error.
     if (failed)
       this.routerSettingScopes.applyStatements(request.statements.slice(0, inFlight.commandCompleteCount), false, true);
@@ -550,14 +542,13 @@ class State {
     const isFullyCommitted =
       transaction === null ||
       (transaction.replayDisabledReason === null &&
-        !transaction.recordedRequests.some(({ request }) => request.statements.some(isRollbackOrRollbackTo)));
+        !transaction.recordedRequests.some(({ request }) => describeRequest(request).hasRollback));
     this.pins.recordTransactionEnd(isFullyCommitted ? 'committed' : 'unknown');
     this.recordBackendStateLost();
     if (hasSideEffects) this.#loss.ranStatefulCode = true;
     if (this.settings.needsReadBack) this.recordReadBackLost();
     this.routerSettingScopes.applyStatements(statements, false, false);
-    this.status = 'I';
-    this.transaction = null;
+    this.#enter('I', null);
     this.transactionHasWritten = false;
     this.#mayHaveWrittenUndetected = false;
   }
@@ -575,13 +566,12 @@ class State {
    * is the transaction status that the client now assumes.
    */
   markFailureReported(status: TransactionStatus): void {
-    this.status = status;
     this.#lostTransaction = status === 'I' ? null : 'reported';
     // A lost transaction is treated like a failed one: the modes set by BEGIN are reverted, and only the modes
     // inherited through AND CHAIN remain.
     if (this.transaction !== null)
       this.#modesAfterLostTransaction = this.transaction.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES;
-    this.transaction = null;
+    this.#enter(status, null);
     this.routerSettingScopes.applyStatements([], true, status !== 'I');
     if (status !== 'I') return;
     this.transactionHasWritten = false;
@@ -617,8 +607,7 @@ class State {
     this.markFailureReported(endKind === null ? 'E' : 'I');
     if (endKind === 'rollback' || (endKind === 'commit' && wasReported)) {
       if (request.statements.some(isChained)) {
-        this.transaction = createTransaction(modes, getHints(request), modes);
-        this.status = 'T';
+        this.#enter('T', createTransaction(modes, getHints(request), modes));
         this.routerSettingScopes.applyStatements(request.statements, false, true);
       }
       return { failure: null, status: this.status };

@@ -133,7 +133,7 @@ export class RouterSettingScopes {
     if (outcome === 'commit' && this.#transactionScope !== null) this.#sessionValues = this.#transactionScope.session;
     this.#transactionScope = null;
     this.#hasTransactionFailed = false;
-    this.#savepoints = [];
+    if (this.#savepoints.length > 0) this.#savepoints = [];
   }
 
   #applyReset(effect: SessionEffect): void {

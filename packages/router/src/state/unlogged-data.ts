@@ -29,7 +29,7 @@ export class UnloggedDataTracker {
 
   /** Records a request that is being sent to the primary. See {@link verify} for `hasUncommittedWrites`. */
   record(
-    { executedTexts, progress: { usedStaleCatalog } }: ClientRequest,
+    { executedTexts, usedStaleCatalog }: ClientRequest,
     classifier: SqlClassifier,
     catalog: CatalogCache,
     hasUncommittedWrites: boolean,

@@ -3,13 +3,8 @@
 import { isChained, isEndOfTransaction } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type ClientRequest, getHints } from '../requests/client-request.ts';
-import { isPlainEndRequest } from '../requests/leading-requests.ts';
-import {
-  beginsByEndingUnnamedPortal,
-  bindsUnnamedPortal,
-  getPortalName,
-  mayFetchFromPortalLater,
-} from '../requests/portals.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { bindsUnnamedPortal, getPortalName } from '../requests/portals.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import { createTransaction, type OpenTransaction } from './open-transaction.ts';
 
@@ -39,6 +34,7 @@ export function updateTransaction(
   status: TransactionStatus,
 ): OpenTransaction | null {
   if (status === 'I') return null;
+  const description = describeRequest(request);
   // The request may have ended one transaction and begun the next. The router reads session state back only when no
   // transaction is open, so changes made before the new transaction are not known yet, and a replay on another server
   // would lack them. The new transaction is therefore replayable only if the session state is unchanged.
@@ -52,7 +48,7 @@ export function updateTransaction(
   }
   // If the request ended a transaction and left another open, disable replay, because replaying the request would
   // repeat work that is already committed. This applies even if no transaction was open before the request.
-  const followsEndedTransaction = request.statements.some(isEndOfTransaction);
+  const followsEndedTransaction = description.endsTransaction;
   const transaction = followsEndedTransaction
     ? createTransaction(null, getHints(request), null)
     : (state.transaction ?? createTransaction(null, getHints(request)));
@@ -62,7 +58,7 @@ export function updateTransaction(
   if (onlyPreparesTransactionEnd(request)) return transaction;
   // A request that failed before its Bind has left a suspended portal in place.
   const mayKeepPortal = failed && transaction.unnamedPortal === 'suspended';
-  const replacesPortal = !mayKeepPortal && beginsByEndingUnnamedPortal(request);
+  const replacesPortal = !mayKeepPortal && description.beginsByEndingUnnamedPortal;
   if (
     leadingPortal !== null ||
     hasRunNothing ||
@@ -74,17 +70,17 @@ export function updateTransaction(
   }
   // A replay may skip the read that has replaced the portal, which must not bring back an earlier one.
   if (replacesPortal || (!failed && request.messages.some(bindsUnnamedPortal)))
-    transaction.recordUnnamedPortal(mayFetchFromPortalLater(request) ? 'recorded' : 'finished');
+    transaction.recordUnnamedPortal(description.mayFetchFromPortalLater ? 'recorded' : 'finished');
   transaction.record(request, digest?.value ?? null, returnedRows ?? [], state.status === 'E');
   transaction.trackOpenReads(request, failed ? 'failed' : wasSuspended ? 'suspended' : 'done');
-  transaction.trackSnapshotAndIsolation(request.statements, failed ? 'failed' : 'done');
+  transaction.trackSnapshotAndIsolation(request, failed ? 'failed' : 'done');
   return transaction;
 }
 
 const onlyPreparesTransactionEnd = (request: ClientRequest): boolean =>
   request.statements.length === 0 &&
   request.texts.length > 0 &&
-  isPlainEndRequest(request) &&
+  describeRequest(request).isPlainEnd &&
   request.messages.every(message => getPortalName(message) === null);
 
 /**

@@ -30,7 +30,7 @@ describe('Deque', () => {
             model.unshift(...command.front);
           }
           expect([...deque]).toEqual(model);
-          expect([deque.size, deque.peek(), deque.last()]).toEqual([model.length, model[0], model.at(-1)]);
+          expect([deque.size, deque.head, deque.last]).toEqual([model.length, model[0], model.at(-1)]);
         }
       }),
       { seed: 6, numRuns: 20 },

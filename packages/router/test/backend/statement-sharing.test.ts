@@ -8,7 +8,9 @@ import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
 import { recordStatementRunStats } from '../../src/lanes/lane-manager.ts';
 import type { ClientRequest } from '../../src/requests/client-request.ts';
 import { RequestReader, type RequestReceiver } from '../../src/requests/request-reader.ts';
-import { chooseTransport } from '../../src/state/transport.ts';
+import { planRequest } from '../../src/session/plan/plan-request.ts';
+import { IDLE_ROUTE_CONTEXT } from '../../src/session/plan/route.ts';
+import { type Transport } from '../../src/session/plan/transport.ts';
 import { createSession } from '../requests.ts';
 
 const classifier = new SqlClassifier({ parser: await loadSqlParser() });
@@ -58,16 +60,21 @@ const withRunHistory = (request: ClientRequest, ms = 1, bytes = 100): ClientRequ
 
 const catalogLookup = new LatestCatalogLookup();
 catalogLookup.snapshot = new CatalogSnapshot(new CatalogGraph(new CatalogIndex()), null);
-const transportOf = (request: ClientRequest, state = createSession()) =>
-  chooseTransport(request, state, {
+function transportOf(request: ClientRequest, state = createSession()): Transport {
+  const plan = planRequest(request, state, {
+    ...IDLE_ROUTE_CONTEXT,
+    status: state.status,
     allowsLanes: true,
     hasSharedLogin: true,
     identity: { hasEnded: false },
     sendContext: { textCache: texts, maxServerStatements: 10, catalogLookup },
+    maxRetryBytes: 1 << 20,
   });
+  return plan.kind === 'server' ? { mayShare: plan.mayShare, lane: plan.lane } : { mayShare: false, lane: null };
+}
 const canMultiplex = (request: ClientRequest): boolean => transportOf(request).lane !== null;
 
-const send = (cache: BackendStatementCache, message: Buffer): void => cache.onMessageSent(message, 0, message.length);
+const send = (cache: BackendStatementCache, message: Buffer): void => cache.onMessageSent(message, 0);
 
 describe('which reads can be multiplexed', () => {
   it('accepts a plain read that has been fast and small', () => {
@@ -225,8 +232,8 @@ describe('BackendStatementCache', () => {
     expect(cache.hasUnnamed(mine)).toBe(true);
     send(cache, frontend.SYNC);
     expect(cache.hasUnnamed(mine)).toBe(false);
-    settled(false);
-    cache.setUnnamed(mine)(true);
+    settled('absent');
+    cache.setUnnamed(mine)('prepared');
     send(cache, frontend.encodeParse('', 'select 1'));
     send(cache, frontend.SYNC);
     expect(cache.hasUnnamed(mine)).toBe(true);

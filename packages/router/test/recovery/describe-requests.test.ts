@@ -2,6 +2,7 @@ import type { TransactionStatus } from '@understudy/wire';
 import { expect, test } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
 import { describeLostRequests } from '../../src/recovery/describe-requests.ts';
+import { describeRequest } from '../../src/requests/description/describe-request.ts';
 import { createInFlightRequest } from '../../src/state/in-flight-request.ts';
 import { requestFromSql } from '../requests.ts';
 
@@ -9,18 +10,22 @@ import { requestFromSql } from '../requests.ts';
 function describeLast(texts: readonly string[], statusBefore: TransactionStatus, hasWritten: boolean) {
   let status = statusBefore;
   const lost = texts.map(text => {
+    const request = requestFromSql(text);
+    const statusAfter = describeRequest(request).statusAfter[status];
+    const plan = {
+      statusBefore: status,
+      statusAfter,
+      commit: null,
+      isStandalone: false,
+      leadingPortal: null,
+      mayRetry: true,
+    };
     const entry = createInFlightRequest(
-      {
-        request: requestFromSql(text),
-        connection: {} as BackendConnection,
-        statusBefore: status,
-        reason: { code: 'write', detail: '' },
-        commit: null,
-        isStandalone: false,
-        leadingPortal: null,
-        hasPreamble: false,
-        mayRetry: true,
-      },
+      request,
+      {} as BackendConnection,
+      { code: 'write', detail: '' },
+      plan,
+      false,
       0,
     );
     status = entry.statusAfter;

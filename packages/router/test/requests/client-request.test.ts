@@ -5,15 +5,11 @@ import {
   addSqlTextToRequest,
   createRequest,
   getCommitOrRollback,
-  getSideEffectsOfCalledCode,
-  getUnresolvedCatalogNames,
-  isSyntacticallyRead,
-  mayCommit,
-  mayWrite,
-  mayWriteDespiteClassification,
-  predictTransactionStatus,
   reclassifyRequest,
+  recordCatalogState,
 } from '../../src/requests/client-request.ts';
+import { describeRequest } from '../../src/requests/description/describe-request.ts';
+import { mayCommit } from '../../src/requests/description/outcomes.ts';
 import { requestFromSql } from '../requests.ts';
 
 describe('the kind of server that a request needs', () => {
@@ -48,27 +44,37 @@ describe('a request whose catalog has changed since it arrived', () => {
       [text, true],
     ] as const)
       addSqlTextToRequest(request, sql, runs);
-    expect([request.destination, getSideEffectsOfCalledCode(request), request.statements.length]).toEqual([
+    expect([request.destination, describeRequest(request).sideEffects, request.statements.length]).toEqual([
       'primary',
       'nothing',
       2,
     ]);
     const read = createRequest('query', 0);
     addSqlTextToRequest(read, text, true);
-    expect([read.destination, mayWrite(read)]).toEqual(['replica', false]);
+    expect([read.destination, describeRequest(read).mayWrite]).toEqual(['replica', false]);
     f = { primaryReason: 'f() → INSERT', sideEffects: 'state' };
     classifier.invalidate();
     reclassifyRequest(read, classifier);
     reclassifyRequest(request, classifier);
-    expect([read.destination, mayWrite(read), getSideEffectsOfCalledCode(read)]).toEqual(['primary', true, 'state']);
+    expect([read.destination, describeRequest(read).mayWrite, describeRequest(read).sideEffects]).toEqual([
+      'primary',
+      true,
+      'state',
+    ]);
     expect(request.statements.map(({ reason }) => reason.code)).toEqual(['function-leads', 'function-leads']);
   });
 
   it('may have written or changed the session if the catalog was stale', () => {
     const request = requestFromSql('select 1');
-    expect([mayWriteDespiteClassification(request), getSideEffectsOfCalledCode(request)]).toEqual([false, 'nothing']);
-    request.progress.recordCatalogState({ isStale: true });
-    expect([mayWriteDespiteClassification(request), getSideEffectsOfCalledCode(request)]).toEqual([true, 'state']);
+    expect([describeRequest(request).mayWriteDespiteClassification, describeRequest(request).sideEffects]).toEqual([
+      false,
+      'nothing',
+    ]);
+    recordCatalogState(request, true);
+    expect([describeRequest(request).mayWriteDespiteClassification, describeRequest(request).sideEffects]).toEqual([
+      true,
+      'state',
+    ]);
   });
 });
 
@@ -81,10 +87,8 @@ describe('unresolved names', () => {
     ['select 1; begin', [], false],
     ['', [], false],
   ])('%s', (text, names, isRead) => {
-    expect([getUnresolvedCatalogNames(requestFromSql(text)), isSyntacticallyRead(requestFromSql(text))]).toEqual([
-      names,
-      isRead,
-    ]);
+    const { unresolvedNames, isSyntacticallyRead } = describeRequest(requestFromSql(text));
+    expect([unresolvedNames, isSyntacticallyRead]).toEqual([names, isRead]);
   });
 });
 
@@ -107,7 +111,7 @@ describe('what a request may change', () => {
     ['explain analyze insert into t values (1)', true],
     ['select * from t for update', true],
   ])('%s: %s', (text, writes) => {
-    expect(mayWrite(requestFromSql(text))).toBe(writes);
+    expect(describeRequest(requestFromSql(text)).mayWrite).toBe(writes);
   });
 
   it.each([
@@ -136,7 +140,7 @@ describe('what a request may change', () => {
     ['rollback', 'E', 'I'],
     ['rollback to a', 'E', 'E'],
   ] as const)('%s takes status %s to %s', (text, before, after) => {
-    expect(predictTransactionStatus(requestFromSql(text), before)).toBe(after);
+    expect(describeRequest(requestFromSql(text)).statusAfter[before]).toBe(after);
   });
 
   it('only a lone COMMIT or ROLLBACK ends a transaction that is lost', () => {

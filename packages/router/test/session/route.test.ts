@@ -5,7 +5,7 @@ import { frontend } from '@understudy/wire';
 import { describe, expect, it, test } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
 import { appendMessage, type ClientRequest } from '../../src/requests/client-request.ts';
-import { decideRoute, IDLE_ROUTE_CONTEXT, type Route, type RouteContext } from '../../src/session/route.ts';
+import { decideRoute, IDLE_ROUTE_CONTEXT, type Route, type RouteContext } from '../../src/session/plan/route.ts';
 import { isDeferredTransactionControl } from '../../src/state/deferred-control.ts';
 import type { LocalCommand } from '../../src/state/local-commands.ts';
 import { type SessionState } from '../../src/state/session-state.ts';
@@ -33,7 +33,7 @@ function run(state: SessionState, text: string): void {
   }
   for (const effect of request.effects) state.pins.applyEffect(effect);
   state.transaction?.record(request, '', [], false);
-  state.transaction?.trackSnapshotAndIsolation(request.statements, 'done');
+  state.transaction?.trackSnapshotAndIsolation(request, 'done');
 }
 
 function route(sql: string | readonly string[], facts: Facts): Route {
@@ -76,7 +76,7 @@ const progress = (fields: Partial<ClientRequest['progress']>) => (request: Clien
   Object.assign(request.progress, fields);
 const incomplete = change({ complete: false });
 const refused = progress({ primaryReason: routeReason('replica-refused', 'n2') });
-const stale = progress({ usedStaleCatalog: true });
+const stale = change({ usedStaleCatalog: true });
 const loseTransaction = (state: SessionState) => state.markFailureReported('E');
 
 table('a request that needs no choice of server', {}, [

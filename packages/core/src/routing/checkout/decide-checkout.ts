@@ -109,6 +109,8 @@ const UNKNOWN_CATALOG: CheckoutCatalog = {
   hasAmbiguousDeclarations: true,
 };
 
+const USE: CheckoutDecision = { kind: 'use' };
+
 /** Returns the next step toward running the request on the connection. `catalog` is null if it has not been read. */
 export function decideCheckout(
   connection: CheckoutConnection,
@@ -116,6 +118,22 @@ export function decideCheckout(
   request: CheckoutRequest,
   catalog: CheckoutCatalog | null,
 ): CheckoutDecision {
+  const code = catalog ?? UNKNOWN_CATALOG;
+  const obstacle = findObstacle(connection, session, request, catalog);
+  if (obstacle !== null) return obstacle;
+  const step =
+    (session.hasBackendTransaction ? null : findSettingsStep(connection, session, request, code)) ??
+    findPlansStep(connection, session, request);
+  return step === null ? decideOnSequenceValues(connection, session, request, code) : { kind: 'reset', step };
+}
+
+/** Returns the decision if the request could observe a leftover that no command removes, and null otherwise. */
+export function findObstacle(
+  connection: CheckoutConnection,
+  session: CheckoutSession,
+  request: CheckoutRequest,
+  catalog: CheckoutCatalog | null,
+): CheckoutDecision | null {
   const code = catalog ?? UNKNOWN_CATALOG;
   const { role, isNew, leftovers } = connection;
   const { searchPathKey } = session.settings;
@@ -136,10 +154,7 @@ export function decideCheckout(
   const mayLeave = !mustStay && (!session.hasBackendTransaction || session.canRestartTransaction);
   if (mayLeave && maySeeOtherSettingNames(connection, session, request, code))
     return { kind: 'replace', leftover: 'custom-settings' };
-  const step =
-    (session.hasBackendTransaction ? null : findSettingsStep(connection, session, request, code)) ??
-    findPlansStep(connection, session, request);
-  return step === null ? decideOnSequenceValues(connection, session, request, code) : { kind: 'reset', step };
+  return null;
 }
 
 function maySeeOtherSettingNames(
@@ -171,19 +186,19 @@ function decideOnSequenceValues(
   catalog: CheckoutCatalog,
 ): CheckoutDecision {
   const owner = sequenceOwner ?? onlySession ?? session.identity;
-  if (role !== 'primary' || owner === session.identity) return { kind: 'use' };
+  if (role !== 'primary' || owner === session.identity) return USE;
   const beginsTransaction = session.status !== 'I' && !session.hasBackendTransaction;
   const isRead =
     request.readsSequenceState || (catalog.readsSequenceState && (request.runsQueries || beginsTransaction));
   if (!canRunCommandFirst(session, request)) {
     const mayRead = request.runsQueries && (isRead || request.runsUnknownSql);
-    return mayRead ? { kind: 'refuse', leftover: 'sequence-values' } : { kind: 'use' };
+    return mayRead ? { kind: 'refuse', leftover: 'sequence-values' } : USE;
   }
   const mayDraw = beginsTransaction || (session.status === 'I' && (request.mayWrite || request.keepsConnection));
   const keepsCaches = pool?.keepsSequenceCaches && sequenceOwner?.hasEnded === false;
   return isRead || request.runsUnknownSql || !request.isComplete || (mayDraw && !keepsCaches)
     ? { kind: 'reset', step: { kind: 'discard-sequences', isRead } }
-    : { kind: 'use' };
+    : USE;
 }
 
 function findSettingsStep(
@@ -198,8 +213,9 @@ function findSettingsStep(
   if (followsOtherSession && (leftovers.hasStalePlans || catalog.hasSessionDependentPlans))
     return { kind: 'discard-plans' };
   if (!mayReadSettings(session, request, catalog)) return null;
-  const names = [...session.customSettingNames].filter(name => !leftovers.customSettingNames.has(name));
-  return names.length === 0 ? null : { kind: 'define-settings', names };
+  let names: string[] | undefined;
+  for (const name of session.customSettingNames) if (!leftovers.customSettingNames.has(name)) (names ??= []).push(name);
+  return names === undefined ? null : { kind: 'define-settings', names };
 }
 
 /**

@@ -245,6 +245,7 @@ function createCacheEntry(
       exceedsRowLimit: false,
       transactionMs: null,
       neededPrimaryAtMs: null,
+      precedesWriteScore: 0,
       meanDurationMs: 0,
       meanResponseBytes: 0,
       runCount: 0,

@@ -24,6 +24,8 @@ export interface StatementRunStats {
   transactionMs: number | null;
   /** When a snapshot transaction that began with the statement last needed the primary (monotonic clock). */
   neededPrimaryAtMs: number | null;
+  /** Rises while the statement after this read is its transaction's first write. */
+  precedesWriteScore: number;
   /** Moving average of the duration of past runs, or 0 before the first run. */
   meanDurationMs: number;
   /** Moving average of the response size of past runs, or 0 before the first run. */

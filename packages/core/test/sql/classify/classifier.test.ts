@@ -203,6 +203,7 @@ describe('StatementCache', () => {
       exceedsRowLimit: false,
       transactionMs: null,
       neededPrimaryAtMs: null,
+      precedesWriteScore: 0,
       meanDurationMs: 0,
       meanResponseBytes: 0,
       runCount: 0,

@@ -11,33 +11,15 @@ import {
   routeReason,
   STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
-import {
-  behavesAsReadCommitted,
-  isChained,
-  isEndOfTransaction,
-  isReplicaSafeInTransaction,
-  needsDiskSpace,
-} from '@understudy/core/sql';
+import { behavesAsReadCommitted, isChained, needsDiskSpace } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
-import {
-  type ClientRequest,
-  findSessionSetupServer,
-  isConfinedToFailedTransaction,
-  isOnlySetOrShow,
-  isSyntacticallyRead,
-  onlyFetchesFromPortals,
-} from '../requests/client-request.ts';
-import {
-  isPlainEndRequest,
-  isPlainReadRequest,
-  isSetupRequest,
-  mayUseTransactionTime,
-} from '../requests/leading-requests.ts';
-import { describeOpenPortals, mayFetchFromPortalLater } from '../requests/portals.ts';
-import { isDeferredTransactionControl } from '../state/deferred-control.ts';
-import { findLocalCommands, type LocalCommand } from '../state/local-commands.ts';
-import type { OpenTransaction } from '../state/open-transaction.ts';
-import type { SessionState } from '../state/session-state.ts';
+import { type ClientRequest, isConfinedToFailedTransaction } from '../../requests/client-request.ts';
+import { describeRequest } from '../../requests/description/describe-request.ts';
+import { isDeferredTransactionControl } from '../../state/deferred-control.ts';
+import { findLocalCommands, type LocalCommand } from '../../state/local-commands.ts';
+import { type OpenTransaction } from '../../state/open-transaction.ts';
+import { type SessionState } from '../../state/session-state.ts';
+import { usuallyPrecedesWrite } from './write-prediction.ts';
 
 /** Where a request goes next. */
 export type Route =
@@ -108,22 +90,19 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
 /** Returns the next step for a request. The checks are in order of precedence. */
 export function decideRoute(request: ClientRequest, state: SessionState, context: RouteContext): Route {
   const { hasInFlight, status, transactionServerRole } = context;
-  if (request.progress.sentMessageCount > 0 && !request.progress.isSkipped) return { kind: 'continue' };
-  if (
-    request.progress.isSkipped ||
-    state.hasUnresolvedLoss ||
-    request.texts.some(text => text.parsed.destination === 'router')
-  ) {
-    return { kind: hasInFlight ? 'await' : 'router' };
-  }
+  const { sentMessageCount, isSkipped } = request.progress;
+  if (sentMessageCount > 0 && !isSkipped) return { kind: 'continue' };
+  const { hasRouterCommand, loneControl, mayBeLocal } = describeRequest(request);
+  if (isSkipped || state.hasUnresolvedLoss || hasRouterCommand) return { kind: hasInFlight ? 'await' : 'router' };
   // BEGIN is deferred: a transaction starts on a backend only with its first statement, because that statement
   // determines which server is needed.
   if (
+    loneControl !== null &&
     (transactionServerRole === null || (transactionServerRole === 'replica' && !hasInFlight)) &&
     isDeferredTransactionControl(state, request)
   )
     return { kind: hasInFlight ? 'await' : 'router' };
-  const commands = findLocalCommands(request, state, context.hasDedicatedBackend);
+  const commands = mayBeLocal ? findLocalCommands(request, state, context.hasDedicatedBackend) : null;
   if (commands !== null) return hasInFlight ? { kind: 'await' } : { kind: 'local', commands };
   const route =
     status === 'I' ? routeOutsideTransaction(request, state, context) : routeInTransaction(request, state, context);
@@ -138,33 +117,31 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
 }
 
 function routeOutsideTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {
+  const description = describeRequest(request);
   const reason = findReasonToUsePrimary(request, state, context);
   if (reason !== null) return { kind: 'primary', reason };
   // The request is incomplete, and its later messages may need the primary. Start the request on the primary if the
   // later messages would have to share state with the earlier ones: settings changed by functions, or a
   // transaction-wide snapshot.
-  if (
-    !request.complete &&
-    (!behavesAsReadCommitted(state.isolation) || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
-  )
+  if (!request.complete && (!behavesAsReadCommitted(state.isolation) || description.callsStatefulCode))
     return { kind: 'primary', reason: routeReason('incomplete-request') };
   if (request.destination === 'replica') return routeRead(request, state, context);
   const { clusterMode } = context;
   // A standby cluster has no writable primary, so run SET and SHOW on any replica. The router reads the new values back
   // and applies them to other servers.
-  if (clusterMode === 'standby' && isOnlySetOrShow(request)) return { kind: 'read', level: EVENTUAL_CONSISTENCY };
+  if (clusterMode === 'standby' && description.isOnlySetOrShow) return { kind: 'read', level: EVENTUAL_CONSISTENCY };
   // Nothing can write in a standby cluster, so a replica may run any read, whichever functions the read calls.
-  if (clusterMode === 'standby' && isSyntacticallyRead(request)) return routeRead(request, state, context);
-  return routeSessionSetup(request, state, context) ?? { kind: 'primary', reason: getDestinationReason(request) };
+  if (clusterMode === 'standby' && description.isSyntacticallyRead) return routeRead(request, state, context);
+  return routeSessionSetup(request, state, context) ?? { kind: 'primary', reason: description.reason };
 }
 
 /** Routes SET and similar statements to a replica, unless the session holds a backend that they must take effect on. */
 function routeSessionSetup(request: ClientRequest, state: SessionState, context: RouteContext): Route | null {
-  const server = findSessionSetupServer(request);
+  const server = describeRequest(request).setupServer;
   if (server === null || state.pins.isPinned || context.hasDedicatedBackend) return null;
   // If an earlier read were retried, the response to this request would be discarded, but not its effect.
   if (context.hasInFlight) return { kind: 'await' };
-  if (request.progress.usedStaleCatalog) return null;
+  if (request.usedStaleCatalog) return null;
   return { kind: 'read', level: server === 'any-replica' ? EVENTUAL_CONSISTENCY : STRONG_CONSISTENCY };
 }
 
@@ -186,7 +163,7 @@ function findReasonToUsePrimary(
 
 /** Routes a request that a replica could run, and that no transaction binds to a server. */
 function routeRead(request: ClientRequest, state: SessionState, context: RouteContext): Route {
-  if (request.progress.usedStaleCatalog && context.clusterMode !== 'standby')
+  if (request.usedStaleCatalog && context.clusterMode !== 'standby')
     return { kind: 'primary', reason: routeReason('catalog-stale') };
   const level = getConsistencyLevel(request, state, context.clusterMode);
   // On a replica whose clock is behind, a condition such as `created_at <= now()` would miss rows.
@@ -222,7 +199,8 @@ function routeInTransaction(request: ClientRequest, state: SessionState, context
   const reason =
     findReasonToOpenOnPrimary(transaction, state, context) ??
     findReasonToUsePrimary(request, state, context) ??
-    findReasonNotToLead(request, state);
+    findReasonNotToLead(request, state) ??
+    findReasonToExpectWrite(request, state, context);
   if (transactionServerRole === 'replica')
     return reason === null ? { kind: 'transaction-replica' } : { kind: 'move', reason };
   return reason === null ? routeRead(request, state, context) : { kind: 'primary', reason };
@@ -240,6 +218,18 @@ function findReasonToOpenOnPrimary(
   return transaction.hasOnlySetup && transaction.primaryReason === null ? null : getReasonToStayOnPrimary(state);
 }
 
+/** A full disk is the exception, because only a transaction that is not open on the primary is kept from filling it. */
+function findReasonToExpectWrite(
+  { texts }: ClientRequest,
+  state: SessionState,
+  context: RouteContext,
+): RouteReason | null {
+  const isExpected = texts.length === 1 && usuallyPrecedesWrite(texts[0]!) && state.isTransactionWritable;
+  return isExpected && context.fullPrimary === null && state.routerSettings.route !== 'replica'
+    ? routeReason('transaction-will-write')
+    : null;
+}
+
 /** A reason that belonged to an earlier statement's text is not the reason of this statement. */
 function getReasonToStayOnPrimary({ transaction, transactionHasWritten }: SessionState): RouteReason {
   if (transactionHasWritten) return routeReason('transaction-has-written');
@@ -252,49 +242,53 @@ function getReasonToStayOnPrimary({ transaction, transactionHasWritten }: Sessio
  * that it returned has to be compared there, so the move cannot fail because of other clients' writes.
  */
 function findReasonNotToLead(request: ClientRequest, state: SessionState): RouteReason | null {
-  if (isPlainEndRequest(request)) return null;
+  const description = describeRequest(request);
+  if (description.isPlainEnd) return null;
   // A fetch from an existing portal stays on its replica even with a stale catalog, because the portal cannot move.
-  if (isPlainReadRequest(request) || isSetupRequest(request) || mayLeadWithRowLimit(request, state))
-    return request.progress.usedStaleCatalog && !onlyFetchesFromPortals(request) ? routeReason('catalog-stale') : null;
-  if (request.destination !== 'replica') return getDestinationReason(request);
+  if (description.isPlainRead || description.isSetup || mayLeadWithRowLimit(request, state))
+    return request.usedStaleCatalog && !description.onlyFetchesFromPortals ? routeReason('catalog-stale') : null;
+  if (request.destination !== 'replica') return description.reason;
   if (!request.complete) return routeReason('incomplete-request');
-  if (mayUseTransactionTime(request)) return routeReason('transaction-time');
-  return routeReason(mayFetchFromPortalLater(request) ? 'transaction-portal' : 'in-transaction');
+  if (description.mayUseTransactionTime) return routeReason('transaction-time');
+  return routeReason(description.mayFetchFromPortalLater ? 'transaction-portal' : 'in-transaction');
 }
 
 /** A paged read with rows left runs twice, so a statement that has had more rows than its limit skips the replica. */
 function mayLeadWithRowLimit(request: ClientRequest, state: SessionState): boolean {
   if (state.classifyRead(request) !== 'limited') return false;
   return (
-    describeOpenPortals(request) !== 'paged' || request.executedTexts.every(text => !text.runStats.exceedsRowLimit)
+    describeRequest(request).openPortals !== 'paged' ||
+    request.executedTexts.every(text => !text.runStats.exceedsRowLimit)
   );
 }
 
 /** Routes a request of a transaction that can run on a replica as a whole, with cursors and one snapshot. */
 function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {
+  const description = describeRequest(request);
   const { status, transactionServerRole, clusterMode } = context;
   const { transaction } = state;
   // In a failed transaction, every server rejects the request with the same error, so the primary is not needed.
   const willBeRejected = isConfinedToFailedTransaction(request, status);
   const isReplayable = transaction?.replayDisabledReason === null;
   // What follows the end of the transaction shares an implicit transaction with later messages, which may write.
-  const mayGetStuckOnReplica = !request.complete && isReplayable && request.statements.some(isEndOfTransaction);
+  const mayGetStuckOnReplica = !request.complete && isReplayable && description.endsTransaction;
   // A failure reverts READ ONLY, so a chained transaction may write. With unread settings it could not leave a replica.
   const chainsWritableTransaction =
     status === 'E' && state.settings.needsReadBack && isReplayable && request.statements.some(isChained);
   const primaryReason = request.progress.primaryReason ?? findCursorReason(request, state);
   const needsPrimary = primaryReason !== null || mayGetStuckOnReplica;
-  const suitsReplica = canRunInReplicaTransaction(request) || shouldStayWithSnapshot(request, state, context);
+  const suitsReplica = description.canRunInReplicaTransaction || shouldStayWithSnapshot(request, state, context);
   const canRunOnReplica =
     clusterMode === 'standby' || (!chainsWritableTransaction && (willBeRejected || (!needsPrimary && suitsReplica)));
   const reasonOfRequest = (): RouteReason =>
-    primaryReason ?? (request.complete ? getDestinationReason(request) : routeReason('incomplete-request'));
+    primaryReason ?? (request.complete ? description.reason : routeReason('incomplete-request'));
   if (transactionServerRole === 'replica' || transaction === null)
     return canRunOnReplica ? { kind: 'transaction-replica' } : { kind: 'move', reason: reasonOfRequest() };
   if (!canRunOnReplica) return { kind: 'primary', reason: reasonOfRequest() };
   const mayBeginOnReplica =
-    transaction.recordedRequests.every(({ request: recordedRequest }) => canRunInReplicaTransaction(recordedRequest)) &&
-    state.isReadOnlyForReplica(clusterMode);
+    transaction.recordedRequests.every(
+      ({ request: recordedRequest }) => describeRequest(recordedRequest).canRunInReplicaTransaction,
+    ) && state.isReadOnlyForReplica(clusterMode);
   if (!mayBeginOnReplica) return { kind: 'primary', reason: routeReason('in-transaction') };
   if (state.usesOneSnapshot && clusterMode !== 'standby' && hasRecentlyNeededPrimary(request))
     return { kind: 'primary', reason: routeReason('transaction-needed-primary') };
@@ -306,7 +300,8 @@ function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState,
 function findCursorReason(request: ClientRequest, state: SessionState): RouteReason | null {
   if (!state.opensCursorsOnPrimary) return null;
   if (request.effects.some(({ kind }) => kind === 'declare-cursor')) return routeReason('cursor');
-  const mayStay = ['none', 'unnamed'].includes(describeOpenPortals(request)) || mayLeadWithRowLimit(request, state);
+  const mayStay =
+    ['none', 'unnamed'].includes(describeRequest(request).openPortals) || mayLeadWithRowLimit(request, state);
   return mayStay ? null : routeReason('transaction-portal');
 }
 
@@ -333,7 +328,7 @@ const WRITE_REASONS: ReadonlySet<string> = new Set([
 function shouldStayWithSnapshot(request: ClientRequest, state: SessionState, context: RouteContext): boolean {
   const { complete, texts, statements } = request;
   if (!state.hasSnapshotOnReplica || context.hasInFlight || !complete || statements.length > 1) return false;
-  if (request.runsUnknownSql) return texts.length === 0 && onlyFetchesFromPortals(request);
+  if (request.runsUnknownSql) return texts.length === 0 && describeRequest(request).onlyFetchesFromPortals;
   return texts.every(({ parsed: { reason, mayBeRewritten, sideEffects } }) => {
     // The cached catalog omits some system objects that do exist.
     if (reason.code === 'relation-unknown' || reason.code === 'function-unknown')
@@ -342,20 +337,4 @@ function shouldStayWithSnapshot(request: ClientRequest, state: SessionState, con
     if (reason.code === 'unparsable') return sideEffects === 'state';
     return WRITE_REASONS.has(reason.code) && !mayBeRewritten;
   });
-}
-
-/** Returns true if a replica may run the request inside a read-only transaction. */
-function canRunInReplicaTransaction(request: ClientRequest): boolean {
-  return (
-    request.kind !== 'function' &&
-    !request.runsUnknownSql &&
-    request.texts.every(text => isReplicaSafeInTransaction(text.parsed))
-  );
-}
-
-/** Returns the reason for the request's `destination`, for example why the request needs the primary. */
-export function getDestinationReason(request: ClientRequest): RouteReason {
-  const text =
-    request.texts.find(candidate => candidate.parsed.destination === request.destination) ?? request.texts[0];
-  return text?.parsed.reason ?? routeReason('empty');
 }

@@ -3,29 +3,9 @@
 
 import { buildEarlySetTransactionSql } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
-import type { BackendConnection } from '../backend/connection.ts';
-import { type ClientRequest, mustRunBeforeFirstSnapshot, onlyFetchesFromPortals } from '../requests/client-request.ts';
-import type { SessionState } from '../state/session-state.ts';
-
-/**
- * Takes a snapshot before a request that sets transaction modes, if the transaction should have one. The router may
- * have answered the only statement that takes one, and the server must still reject the modes. No request may be in
- * flight.
- */
-export function takeSkippedSnapshot(
-  request: ClientRequest,
-  { status, transaction }: SessionState,
-  connection: BackendConnection,
-): void {
-  // The SELECT would replace the unnamed portal that an earlier request has bound.
-  if (
-    status === 'T' &&
-    transaction?.hasRunQuery &&
-    mustRunBeforeFirstSnapshot(request) &&
-    !onlyFetchesFromPortals(request)
-  )
-    connection.prependStatement('SELECT');
-}
+import { type ClientRequest } from '../../requests/client-request.ts';
+import { describeRequest } from '../../requests/description/describe-request.ts';
+import { type SessionState } from '../../state/session-state.ts';
 
 /**
  * Returns the SQL to run before an internal query that takes a snapshot. The result is one of:
@@ -39,7 +19,12 @@ export function getSetTransactionBeforeFirstQuery(
   request: ClientRequest,
   { hasBackendTransaction, transaction }: SessionState,
 ): string | null {
-  if (!hasBackendTransaction || transaction?.hasRunQuery === true || !mustRunBeforeFirstSnapshot(request)) return '';
+  if (
+    !hasBackendTransaction ||
+    transaction?.hasRunQuery === true ||
+    !describeRequest(request).mustRunBeforeFirstSnapshot
+  )
+    return '';
   // If the request first parses or binds another statement, that statement takes a snapshot. The client's SET
   // TRANSACTION must then fail, as it would on a plain server.
   const executeIndex = request.messages.findIndex(({ type }) => type === FrontendMessageType.execute);

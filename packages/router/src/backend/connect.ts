@@ -1,0 +1,48 @@
+// Opens a socket to a server, and performs the steps of `BackendLogin` on it.
+
+import { encodeStartupMessage, FRAME_HEADER_BYTES, ProtocolError, readFrameSize } from '@understudy/wire';
+import { type AuthenticatedSocket, type BackendConnectOptions } from './connect-options.ts';
+import { BackendLogin } from './login.ts';
+import { dialServer, readNextSocketChunk } from './socket.ts';
+import { startBackendTls } from './tls.ts';
+
+/** No message of a login is nearly as large. */
+const MAX_LOGIN_MESSAGE_BYTES = 1024 * 1024;
+
+/** Resolves to a paused socket. Rejects with LoginRefused, ProtocolError or the socket's error. */
+export async function logIn(options: BackendConnectOptions): Promise<AuthenticatedSocket> {
+  const plainSocket = dialServer(options.address);
+  const onTimeout = (): void => void plainSocket.destroy(new Error('the server did not answer the login in time'));
+  const onAbort = (): void => void plainSocket.destroy(new Error('the topology has changed'));
+  const timer = setTimeout(onTimeout, options.timeoutMs);
+  options.signal?.addEventListener('abort', onAbort);
+  try {
+    const socket = options.tls === null ? plainSocket : await startBackendTls(plainSocket, options.tls);
+    // An error also ends the input, and is thrown there.
+    socket.on('error', () => undefined).write(encodeStartupMessage(options.parameters));
+    const login = new BackendLogin(options.credential);
+    for (let input: Buffer = Buffer.alloc(0); ; ) {
+      const size = input.length < FRAME_HEADER_BYTES ? FRAME_HEADER_BYTES : readFrameSize(input, 0);
+      if (size > MAX_LOGIN_MESSAGE_BYTES) throw new ProtocolError(`a message of ${size} bytes during the login`);
+      if (input.length < size) {
+        const chunk = await readNextSocketChunk(socket);
+        if (chunk === null)
+          throw plainSocket.errored ?? socket.errored ?? new Error('the server closed the connection');
+        input = Buffer.concat([input, chunk]);
+        continue;
+      }
+      const step = login.handleMessage(input[0]!, input.subarray(0, size));
+      input = input.subarray(size);
+      if (step.kind === 'send') socket.write(step.bytes);
+      if (step.kind !== 'ready') continue;
+      if (input.length > 0) socket.unshift(input);
+      return { socket, parameters: login.parameters, key: login.cancelKey, salt: login.salt };
+    }
+  } catch (error) {
+    plainSocket.destroy();
+    throw error;
+  } finally {
+    clearTimeout(timer);
+    options.signal?.removeEventListener('abort', onAbort);
+  }
+}

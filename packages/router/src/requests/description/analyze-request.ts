@@ -1,0 +1,238 @@
+// Computes the description of a request. Whatever is read here from the messages must be part of the request's form in
+// describe-request.ts.
+
+import { routeReason } from '@understudy/core/routing';
+import {
+  findSetupServer,
+  getModesIfOnlySetTransaction,
+  getSoleTransactionControl,
+  isEndOfTransaction,
+  isPlainRead,
+  isReplicaSafeInTransaction,
+  isStatelessDdl,
+  mayChangeSearchPath,
+  type ParsedQuery,
+  predictStatusAfterStatements,
+  type SideEffectLevel,
+  type Statement,
+  statementsMayWrite,
+  takesSnapshot,
+} from '@understudy/core/sql';
+import { FrontendMessageType } from '@understudy/wire';
+import { type ClientMessage, type ClientRequest, listMessageTypes } from '../client-request.ts';
+import { isLargeObjectCall } from '../large-objects.ts';
+import {
+  beginsByEndingUnnamedPortal,
+  bindsUnnamedPortal,
+  describeOpenPortals,
+  getPortalName,
+  getRowLimit,
+  mayFetchFromPortalLater,
+  usesOnlyNewPortals,
+} from '../portals.ts';
+import { type RequestDescription } from './request-description.ts';
+import {
+  changesNameResolution,
+  customSettingNamesDefinedBy,
+  isCommit,
+  isQueryOrDml,
+  isRollbackOrRollbackTo,
+  pinsSessionToBackend,
+  readsSequenceState,
+} from './statements.ts';
+import { mayUseTransactionTime } from './transaction-time.ts';
+
+const MAX_STATELESS_MESSAGES = 8;
+
+/** Returns a new description. Other files call `describeRequest`, which reuses descriptions. */
+export function analyzeRequest(request: ClientRequest): RequestDescription {
+  const { kind, complete, runsUnknownSql, usedStaleCatalog, destination, texts, messages, statements, effects } =
+    request;
+  const queries = texts.map(({ parsed }) => parsed);
+  const referenced = queries.flatMap(each => each.statements);
+  const hasOnly = (matches: (statement: Statement) => boolean): boolean =>
+    complete && queries.length > 0 && referenced.every(matches);
+  const isFullyKnown = complete && !runsUnknownSql;
+  const openPortals = describeOpenPortals(request);
+  const isSelfContained = isFullyKnown && openPortals === 'none';
+  const usesTime = mayUseTransactionTime(request);
+  const hasOnlyPlainReads = isFullyKnown && !usesTime && queries.every(isPlainRead);
+  const isSetup =
+    isFullyKnown &&
+    !usesTime &&
+    queries.every(each => each.isTransactionSetup) &&
+    ['none', 'unnamed'].includes(openPortals);
+  const isReadWithoutEffects = destination === 'replica' && effects.length === 0;
+  const sideEffects = getSideEffectsOfCalledCode(request, queries);
+  const callsStatefulCode = queries.some(each => each.sideEffects !== 'nothing');
+  const mayWrite = runsUnknownSql || statementsMayWrite(request);
+  const mayWriteDespiteClassification = usedStaleCatalog || queries.some(mayWriteUnnoticed);
+  const [first] = statements;
+  return {
+    queries,
+    mayWrite,
+    mayWriteDespiteClassification,
+    mayCommitInternally: statements.some(mayCommitInternally),
+    sideEffects,
+    callsStatefulCode,
+    mayChangeSearchPath: sideEffects !== 'nothing' || texts.some(mayChangeSearchPath),
+    mayChangeSettings:
+      sideEffects !== 'nothing' || callsStatefulCode || effects.some(({ kind }) => !kind.endsWith('-cursor')),
+    dependsOnTime: queries.some(each => each.dependsOnTime),
+    mayUseTransactionTime: usesTime,
+    readsBackendPid: request.executedTexts.some(({ parsed }) => calls(parsed, /^pg_backend_pid$/)),
+    readsStatementStatistics: statements.some(
+      each => each.kind === 'read' && each.reason.detail.includes('pg_stat_statements'),
+    ),
+    unresolvedNames: queries.flatMap(listUnresolvedNames),
+    checkout: {
+      runsQueries: statements.some(({ kind }) => kind !== 'session' && kind !== 'transaction'),
+      mayWrite: mayWrite || mayWriteDespiteClassification,
+      isComplete: complete,
+      runsUnknownSql: sideEffects !== 'nothing',
+      readsSequenceState: effects.some(readsSequenceState),
+      readsSettings: queries.some(readsSettings),
+      keepsConnection: effects.some(pinsSessionToBackend) || statements.some(({ kind }) => kind === 'transaction'),
+      mayChangeSearchPath: callsStatefulCode || effects.some(changesNameResolution),
+      setsSearchPath: effects.some(changesNameResolution),
+      usesAmbiguousDeclarations: queries.some(each => each.usesAmbiguousDeclarations),
+      createsFirstTemporaryObject: effects.some(({ kind }) => kind === 'temporary-object'),
+      definedSettingNames: customSettingNamesDefinedBy(effects),
+      isSetup: false,
+      allowsEarlierStatement: true,
+    },
+    reason: (queries.find(each => each.destination === destination) ?? queries[0])?.reason ?? routeReason('empty'),
+
+    statusAfter: {
+      I: predictStatusAfterStatements(statements, 'I'),
+      T: predictStatusAfterStatements(statements, 'T'),
+      E: predictStatusAfterStatements(statements, 'E'),
+    },
+    endsTransaction: statements.some(isEndOfTransaction),
+    hasCommit: statements.some(isCommit),
+    hasRollback: statements.some(isRollbackOrRollbackTo),
+    takesSnapshot: statements.some(takesSnapshot),
+    mustRunBeforeFirstSnapshot:
+      (first?.kind === 'transaction' && first.control.kind === 'begin') ||
+      effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction'),
+    loneControl: isSelfContained && statements.length === 1 ? findLoneControl(request, queries) : null,
+    isPlainCommit: isFullyKnown && isPlainEnd(request) && statements.some(isCommit),
+    isPlainEnd: isSelfContained && statements.length <= 1 && queries.every(isPlainEnd),
+    isSetup,
+    isRepeatableSetup: isSetup && hasRepeatableMessages(request, queries),
+    setsLocalCustomSettings:
+      effects.length > 0 &&
+      effects.every(each => each.kind === 'set-config' && each.scope === 'transaction' && each.name?.includes('.')) &&
+      queries.every(each => each.onlySetsConstants) &&
+      hasOnly(({ kind }) => kind === 'read'),
+
+    openPortals,
+    mayFetchFromPortalLater: mayFetchFromPortalLater(request),
+    onlyFetchesFromPortals: kind === 'extended' && messages.every(namesNoStatement),
+    beginsByEndingUnnamedPortal: beginsByEndingUnnamedPortal(request),
+
+    hasRouterCommand: queries.some(each => each.destination === 'router'),
+    mayBeLocal: queries.every(each =>
+      each.effectsByStatement.every(([effect]) => effect && effect.kind !== 'set-config'),
+    ),
+    isOnlySetOrShow: hasOnly(isSetOrShow),
+    isOnlyStatelessDdlOrControl: isFullyKnown && hasOnly(each => each.kind === 'transaction' || isStatelessDdl(each)),
+    isOnlyQueriesOrDml: statements.every(isQueryOrDml),
+    setupServer: isFullyKnown ? findSetupServer(queries) : null,
+    isSyntacticallyRead: hasOnly(isReadOrCopyOut) && queries.every(each => each.statements.length > 0),
+    onlyReads: isReadWithoutEffects && statements.every(({ kind }) => kind === 'read'),
+    onlySelectsLiterals: complete && queries.every(each => each.onlySelectsLiterals),
+    isPlainRead: hasOnlyPlainReads && openPortals === 'none',
+    isLimitedRead: hasOnlyPlainReads && (openPortals === 'unnamed' || openPortals === 'paged'),
+    canRunInReplicaTransaction: !runsUnknownSql && queries.every(isReplicaSafeInTransaction),
+    isSingleStatelessExecution:
+      complete && !request.hasNextPart && statements.length === 1 && (kind === 'query' || areStateless(messages)),
+    // A lane may use a Unix socket, which has no network address.
+    isMultiplexable:
+      isReadWithoutEffects && queries.every(each => each.isMultiplexable && !calls(each, /^inet_(?:server|client)_/)),
+    isShareable: queries[0]?.isShareable === true && !usedStaleCatalog && (kind === 'query' || bindsOnce(messages)),
+  };
+}
+
+const calls = ({ functions }: ParsedQuery, pattern: RegExp): boolean =>
+  functions.some(({ name }) => pattern.test(name));
+
+function getSideEffectsOfCalledCode(request: ClientRequest, queries: readonly ParsedQuery[]): SideEffectLevel {
+  if (isLargeObjectCall(request.messages)) return 'nothing';
+  if (queries.some(({ sideEffects }) => sideEffects === 'unknown' || sideEffects === 'permanent')) return 'unknown';
+  const runsUnseenCode = request.runsUnknownSql || request.usedStaleCatalog;
+  return runsUnseenCode || queries.some(({ sideEffects }) => sideEffects === 'state') ? 'state' : 'nothing';
+}
+
+const mayWriteUnnoticed = ({ reason, effects }: ParsedQuery): boolean =>
+  reason.code === 'hint-replica' || effects.some(({ kind }) => kind === 'fetch-cursor' || kind === 'declare-cursor');
+
+const mayCommitInternally = ({ kind, reason: { code, detail } }: Statement): boolean =>
+  code === 'do-block' || code === 'call' || kind === 'unknown' || (code === 'ddl' && detail === 'concurrently');
+
+const listUnresolvedNames = ({ unknownRelations, unknownFunctions }: ParsedQuery): readonly string[] =>
+  unknownRelations.concat(unknownFunctions.map(({ schema, name }) => `${schema ?? ''}.${name}()`));
+
+/** Returns true if the text itself reads a setting that may be a custom one. */
+const readsSettings = (query: ParsedQuery): boolean =>
+  calls(query, /^current_setting$/) ||
+  query.statements.some(
+    ({ reason: { code, detail } }) => code === 'do-block' || (code === 'show' && detail.includes('.')),
+  );
+
+const isSetOrShow = (statement: Statement): boolean =>
+  statement.kind === 'session'
+    ? ['set', 'reset', 'reset-all'].includes(statement.effect.kind)
+    : statement.kind === 'utility' && statement.reason.code === 'show';
+
+const isReadOrCopyOut = ({ kind, reason }: Statement): boolean =>
+  kind === 'read' || (kind === 'copy' && reason.code !== 'copy-in');
+
+function isPlainEnd(group: Pick<ParsedQuery, 'statements'>): boolean {
+  const control = getSoleTransactionControl(group);
+  return (control?.kind === 'commit' || control?.kind === 'rollback') && !control.chain;
+}
+
+function findLoneControl(request: ClientRequest, queries: readonly ParsedQuery[]): RequestDescription['loneControl'] {
+  const kinds = queries.map(
+    each => getSoleTransactionControl(each)?.kind ?? (getModesIfOnlySetTransaction(each) && 'set'),
+  );
+  if (kinds.includes(null) || !usesOnlyNewPortals(request)) return null;
+  if (kinds.every(kind => kind === 'begin')) return 'begin';
+  if (!kinds.every(kind => kind === 'commit' || kind === 'rollback' || kind === 'set')) return null;
+  return kinds.includes('set') ? 'set-transaction' : 'end';
+}
+
+function hasRepeatableMessages(
+  { kind, messages, statements }: ClientRequest,
+  queries: readonly ParsedQuery[],
+): boolean {
+  if (queries.some(readsSettings) || statements.some(({ reason }) => reason.code === 'show')) return false;
+  if (kind !== 'extended') return true;
+  return (
+    EXECUTIONS.test(listMessageTypes({ messages })) &&
+    messages.every(message => !getPortalName(message)) &&
+    (queries.every(each => each.onlySetsConstants) || !messages.some(hasRowLimit))
+  );
+}
+
+/** Matches a request in which each Bind is followed by its only Execute. */
+const EXECUTIONS = /^(?:[CPD]|Bd?E)*[SH]$/;
+
+const { bind, execute, close, sync, flush } = FrontendMessageType;
+
+const hasRowLimit = (message: ClientMessage): boolean => message.type === execute && getRowLimit(message) > 0;
+
+const namesNoStatement = ({ type, targetsPortal }: ClientMessage): boolean =>
+  targetsPortal || type === execute || type === close || type === sync || type === flush;
+
+const areStateless = (messages: readonly ClientMessage[]): boolean =>
+  messages.length <= MAX_STATELESS_MESSAGES &&
+  messages.every(each => (each.statement === null ? each.type === sync : each.type !== close && !hasRowLimit(each)));
+
+/** Returns true if all messages but the last concern one statement, and bind it once, to the unnamed portal. */
+function bindsOnce(messages: readonly ClientMessage[]): boolean {
+  const binds = messages.filter(({ type }) => type === bind);
+  if (binds.length !== 1 || !bindsUnnamedPortal(binds[0]!)) return false;
+  return messages.slice(0, -1).every(({ statement }) => statement === binds[0]!.statement);
+}

@@ -1,0 +1,72 @@
+// Gives a request its description. An application sends the same SQL in the same messages again and again, so the
+// description is kept with the classification of the SQL, and ends with it when the catalog changes.
+
+import { deepStrictEqual } from 'node:assert';
+import { type ParsedQuery } from '@understudy/core/sql';
+import { FRAME_HEADER_BYTES, FrontendMessageType } from '@understudy/wire';
+import { type ClientRequest, keepDescription } from '../client-request.ts';
+import { getRowLimit } from '../portals.ts';
+import { analyzeRequest } from './analyze-request.ts';
+import { type RequestDescription } from './request-description.ts';
+import { mayUseTransactionTime } from './transaction-time.ts';
+
+/** A driver uses two or three forms for one text. The descriptions of further forms replace the earlier ones. */
+const MAX_FORMS_PER_QUERY = 8;
+/** A form takes four bits for each message, and must stay a safe integer. */
+const MAX_FORM_MESSAGES = 10;
+
+const descriptionsByForm = new WeakMap<ParsedQuery, Map<number, RequestDescription>>();
+
+/** The twin test and the protocol fuzzer set this, so that the inputs of each plan are recomputed and compared. */
+export const VERIFIES_PLANS: boolean = process.env['TEST_VERIFY_PLANS'] === '1';
+
+/** Returns the description of the messages that have arrived, for the latest classification of their SQL. */
+export function describeRequest(request: ClientRequest): RequestDescription {
+  const { texts } = request;
+  let { description } = request;
+  for (let i = 0; i < texts.length; i++) if (texts[i]!.parsed !== description?.queries[i]) description = null;
+  description ??= keepDescription(request, findOrAnalyze(request));
+  if (VERIFIES_PLANS && request.messages.length <= MAX_FORM_MESSAGES && !request.isTruncated)
+    deepStrictEqual(description, analyzeRequest(request));
+  return description;
+}
+
+function findOrAnalyze(request: ClientRequest): RequestDescription {
+  const form = getForm(request);
+  if (form === null) return analyzeRequest(request);
+  const { parsed } = request.texts[0]!;
+  let forms = descriptionsByForm.get(parsed);
+  let description = forms?.get(form);
+  if (description !== undefined) return description;
+  if (forms === undefined || forms.size >= MAX_FORMS_PER_QUERY) descriptionsByForm.set(parsed, (forms = new Map()));
+  forms.set(form, (description = analyzeRequest(request)));
+  return description;
+}
+
+const { query, sync, flush, parse, bind, describe, execute, close } = FrontendMessageType;
+/** The first three refer to no prepared statement. */
+const FORM_TYPES: readonly number[] = [query, sync, flush, parse, bind, describe, execute, close];
+
+/**
+ * Encodes all that `analyzeRequest` reads besides the classification. Returns null unless the request is complete, and
+ * concerns one statement and the unnamed portal.
+ */
+function getForm(request: ClientRequest): number | null {
+  const { texts, messages, statements } = request;
+  if (!request.complete || request.runsUnknownSql || request.usedStaleCatalog || texts.length !== 1) return null;
+  const { parsed } = texts[0]!;
+  const hasLatestClassification =
+    request.destination === parsed.destination &&
+    (request.executedTexts.length === 0 || statements === parsed.statements);
+  if (!hasLatestClassification || messages.length === 0 || messages.length > MAX_FORM_MESSAGES) return null;
+  let form = mayUseTransactionTime(request) ? 2 : 1;
+  for (const message of messages) {
+    const { type, chunk, start, statement, targetsPortal } = message;
+    const index = FORM_TYPES.indexOf(type);
+    if (index < 0 || (index > 2 && (statement === null || statement !== messages[0]!.statement))) return null;
+    const portalAt = start + FRAME_HEADER_BYTES + (targetsPortal ? 1 : 0);
+    if ((targetsPortal || type === bind || type === execute) && chunk[portalAt] !== 0) return null;
+    form = 16 * form + 2 * index + (targetsPortal || (type === execute && getRowLimit(message) > 0) ? 1 : 0);
+  }
+  return request.hasNextPart ? -form : form;
+}

@@ -1,0 +1,63 @@
+// Predicates on single statements and their effects on the session.
+
+import { type BackendPinReason } from '@understudy/core/recovery';
+import { type SessionEffect, type Statement } from '@understudy/core/sql';
+import { affectsNameResolution } from '../../backend/settings-set.ts';
+
+/** Returns true for COMMIT, with or without AND CHAIN. */
+export const isCommit = (statement: Statement): boolean =>
+  statement.kind === 'transaction' && statement.control.kind === 'commit';
+
+/** Returns true for ROLLBACK and ROLLBACK TO SAVEPOINT. */
+export const isRollbackOrRollbackTo = (statement: Statement): boolean =>
+  statement.kind === 'transaction' && ['rollback', 'rollback-to'].includes(statement.control.kind);
+
+const DML_REASONS: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'merge', 'writing-cte']);
+
+export const isQueryOrDml = ({ kind, reason }: Statement): boolean =>
+  (kind === 'write' && DML_REASONS.has(reason.code)) || kind === 'read';
+
+/** Returns true for the effect of currval() and lastval(). */
+export const readsSequenceState = ({ kind }: SessionEffect): boolean => kind === 'read-sequence-state';
+
+/** Returns true if the effect may set or reset a setting whose name matches. */
+export const mayChangeSetting = (effect: SessionEffect, matches: (name: string) => boolean): boolean =>
+  effect.kind === 'reset-all' ||
+  ((effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config') &&
+    (effect.name === null || matches(effect.name)));
+
+/** Returns true if names in SQL may resolve to other objects after this effect. */
+export const changesNameResolution = (effect: SessionEffect): boolean =>
+  mayChangeSetting(effect, affectsNameResolution);
+
+/** Returns the custom setting names (such as `app.tenant`) that these effects define. */
+export const customSettingNamesDefinedBy = (effects: readonly SessionEffect[]): readonly string[] =>
+  effects.flatMap(effect => {
+    const hasSettingName = effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config';
+    return hasSettingName && effect.name?.includes('.') ? [effect.name] : [];
+  });
+
+/** Returns true if the effect pins the session to its connection. */
+export const pinsSessionToBackend = (effect: SessionEffect): boolean =>
+  effect.kind === 'listen' || pinCreatedBy(effect) !== null;
+
+export function pinCreatedBy(effect: SessionEffect): BackendPinReason | null {
+  switch (effect.kind) {
+    case 'temporary-object':
+      return 'temporary objects';
+    case 'advisory-lock':
+      return effect.scope === 'session' ? 'advisory locks' : null;
+    case 'prepare':
+      return 'statements prepared with SQL';
+    case 'declare-cursor':
+      return effect.withHold ? 'cursors with hold' : null;
+    case 'random-seed':
+      return 'a random seed';
+    case 'load':
+      return 'loaded libraries';
+    case 'pin-backend':
+      return 'what ends with its connection';
+    default:
+      return null;
+  }
+}

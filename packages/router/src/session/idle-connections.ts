@@ -1,0 +1,135 @@
+// Decides when a session gives its connections back, and does so.
+
+import { type BackendConnection, type ReclaimableSession } from '../backend/connection.ts';
+import { connectionReclaimedError } from '../errors.ts';
+import { RequestWaiter } from '../frontend/request-waiter.ts';
+import { type SessionComponents, type SessionLoop } from '../frontend/session-components.ts';
+import { SessionAuditor } from './auditor.ts';
+
+type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'backends' | 'snapshots'>;
+
+/**
+ * An idle transaction leaves its replica after this time if it can. It holds locks on the tables that it has read, and
+ * those stall the replica's replay when the primary alters or truncates such a table.
+ */
+const REPLICA_IDLE_TIMEOUT_MS = 100;
+
+/** Releases the connections that one session no longer needs. */
+export class IdleConnections implements ReclaimableSession {
+  readonly #components: Components;
+  readonly #waiter: Readonly<RequestWaiter>;
+  readonly #auditor: SessionAuditor;
+  readonly #loop: SessionLoop;
+  #idleTimer: NodeJS.Timeout | null = null;
+  #sequenceHoldTimer: NodeJS.Timeout | undefined;
+
+  constructor(components: Components, waiter: Readonly<RequestWaiter>, auditor: SessionAuditor, loop: SessionLoop) {
+    this.#components = components;
+    this.#waiter = waiter;
+    this.#auditor = auditor;
+    this.#loop = loop;
+  }
+
+  /**
+   * Returns true if the pipeline must pause, so that the in-flight requests can complete and the connection can go to a
+   * waiting client. If nothing is in flight, returns false, but first releases the idle connections if it is another
+   * client's turn to use one.
+   */
+  mustYield(): boolean {
+    const { inFlight, backends } = this.#components;
+    const last = inFlight.last;
+    if (last !== undefined) return last.statusAfter === 'I' && backends.mustYieldConnection(last.connection);
+    const { primary, replica } = backends;
+    if ((primary && backends.mustYieldConnection(primary)) || (replica && backends.mustYieldConnection(replica)))
+      this.release();
+    return false;
+  }
+
+  /**
+   * Releases the connections that have nothing in flight and hold no session state. If a connection is in a transaction
+   * that the session no longer uses, starts a rollback on that connection instead.
+   */
+  release(): void {
+    const { backends, state } = this.#components;
+    if ((backends.primary === null && backends.replica === null) || this.#isBusy) return;
+    this.#loop.flushClient();
+    // The reader may have resumed, and dispatched another request.
+    if (this.#isBusy) return;
+    const { primary, replica } = backends;
+    const connectionToRollBack = this.#ifAbandoned(replica) ?? this.#ifAbandoned(primary);
+    if (connectionToRollBack && !this.#waiter.isWaiting)
+      return this.#auditor.rollBackAbandonedTransaction(connectionToRollBack);
+    if (replica !== null && replica.isIdle) backends.release(replica);
+    else if (state.isTransactionOnReplica && state.isTransactionMovable)
+      (this.#idleTimer ??= setTimeout(() => this.#leaveReplica(), REPLICA_IDLE_TIMEOUT_MS).unref()).refresh();
+    if (primary === null || !primary.isIdle || (state.hasBackendTransaction && !state.isTransactionOnReplica)) return;
+    if (!this.#keepOrDiscardPrimary(primary)) backends.release(primary);
+    else if (!primary.isLost) primary.pool?.keep(primary, state.pins.hasOnlyExtensionState ? this : null);
+  }
+
+  /** Sessions that kept one connection while they wait for another could deadlock. */
+  get #isBusy(): boolean {
+    const { inFlight, backends, snapshots } = this.#components;
+    return (
+      inFlight.size > 0 || this.#loop.ended || (this.#waiter.isWaiting && !backends.isQueued && !snapshots.awaitsHolder)
+    );
+  }
+
+  #ifAbandoned(connection: BackendConnection | null): BackendConnection | null {
+    return connection?.status !== 'I' && this.#components.state.transaction?.connection !== connection
+      ? connection
+      : null;
+  }
+  reclaim(): boolean {
+    const mayEnd =
+      this.#loop.activity === 'idle' && !this.#waiter.isWaiting && this.#components.state.pins.hasOnlyExtensionState;
+    if (mayEnd) this.#loop.fail(connectionReclaimedError());
+    return mayEnd;
+  }
+
+  /** Rolls back the transaction of an idle client on its replica. The client's next request replays it. */
+  #leaveReplica(): void {
+    const { context, state } = this.#components;
+    if (this.#loop.ended || this.#loop.activity === 'active' || this.#waiter.isWaiting) return;
+    const { transaction } = state;
+    if (transaction?.place.kind !== 'on-replica' || !state.isTransactionMovable) return;
+    // Leaving ends a suspended portal, so such a transaction stays until reads find the replica's replay stalled.
+    const progress = context.positions.serverStates.get(transaction.place.connection.member)?.replayProgress;
+    if (transaction.unnamedPortal === 'suspended' && progress?.bytesPerMs !== 0) return void this.#idleTimer?.refresh();
+    transaction.becomeDetached();
+    this.#loop.processQueue();
+  }
+
+  /**
+   * Returns false if the caller may return the idle primary connection to its pool. Returns true in two cases: the
+   * session keeps the connection, or this method closed the connection because it held session state that the pool mode
+   * does not preserve.
+   */
+  #keepOrDiscardPrimary(primary: BackendConnection): boolean {
+    const { context, backends, state } = this.#components;
+    if (backends.user.connectionSharing === 'dedicated') return true;
+    switch (context.options.poolMode) {
+      case 'session':
+        return true;
+      case 'auto':
+        return state.pins.isPinned || this.#holdsSequenceValues();
+      case 'transaction':
+        if (!state.pins.isPinned) return false;
+        // Transaction mode does not preserve session state. Close the connection, so that no other client sees that
+        // state.
+        state.pins.clear();
+        backends.detach(primary);
+        primary.discard(new Error('the session left state on its connection'));
+        return true;
+    }
+  }
+
+  /** Returns true while the session's `SequenceHold` lasts, and makes the loop run again when it ends. */
+  #holdsSequenceValues(): boolean {
+    const remainingMs = this.#components.state.sequenceHold.getRemainingMs(performance.now());
+    if (remainingMs === 0) return false;
+    clearTimeout(this.#sequenceHoldTimer);
+    this.#sequenceHoldTimer = setTimeout(() => this.#loop.resume(), remainingMs).unref();
+    return true;
+  }
+}

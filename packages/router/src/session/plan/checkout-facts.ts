@@ -1,0 +1,51 @@
+// Describes a session and a request in the terms of `decideCheckout`.
+
+import type { CheckoutRequest, CheckoutSession, SessionIdentity } from '@understudy/core/routing';
+import type { Statement } from '@understudy/core/sql';
+import { type ClientRequest, referencedStatements } from '../../requests/client-request.ts';
+import { describeRequest } from '../../requests/description/describe-request.ts';
+import { type SessionState } from '../../state/session-state.ts';
+
+export function describeSessionForCheckout(state: SessionState, identity: SessionIdentity): CheckoutSession {
+  const { settings, customSettingNames, pins, status, hasBackendTransaction } = state;
+  return {
+    identity,
+    settings: settings.current,
+    customSettingNames,
+    isPinned: pins.isPinned,
+    status,
+    hasBackendTransaction,
+    canRestartTransaction: canRestartTransaction(state),
+  };
+}
+
+/** Adapts the needs in the request's description to the session. Most requests need no copy. */
+export function describeRequestForCheckout(request: ClientRequest, state: SessionState): CheckoutRequest {
+  const { checkout, isPlainEnd, isSetup: onlySetsUp } = describeRequest(request);
+  const isSetup = (isPlainEnd || (onlySetsUp && isRestartable(request, state))) && !mayReplayReadSettings(state);
+  const hasTemporaryObjects = checkout.createsFirstTemporaryObject && state.pins.has('temporary objects');
+  if (hasTemporaryObjects) return { ...checkout, createsFirstTemporaryObject: false };
+  return isSetup ? { ...checkout, isSetup } : checkout;
+}
+
+/** Above READ COMMITTED, a restart would replace the snapshot that the first query has taken. */
+const canRestartTransaction = (state: SessionState): boolean =>
+  state.transaction?.hasOnlySetup === true && (!state.transaction.hasRunQuery || state.isTransactionReadCommitted);
+
+const mayReplayReadSettings = ({ needsReplay, transaction }: SessionState): boolean =>
+  needsReplay &&
+  (!transaction?.hasOnlySetup ||
+    transaction.recordedRequests.some(({ request }) => describeRequest(request).checkout.readsSettings));
+
+/** Savepoints are left out, because with one a transaction can survive an error that prevents its restart. */
+function isRestartable(request: ClientRequest, state: SessionState): boolean {
+  const { statements, bytes } = request;
+  if (statements.some(({ kind }) => kind === 'transaction')) return false;
+  if (state.transaction === null) return state.status === 'I';
+  const isCommand = ({ kind }: Statement): boolean => kind === 'session' || kind === 'transaction';
+  return (
+    canRestartTransaction(state) &&
+    state.transaction.hasRoomForSetup(bytes) &&
+    (state.isTransactionReadCommitted || referencedStatements(request).every(isCommand))
+  );
+}

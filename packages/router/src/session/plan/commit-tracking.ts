@@ -1,0 +1,96 @@
+// Obtains a transaction's ID before it commits, so that `resolveCommitStatus` can determine the outcome if the primary
+// is lost.
+//
+// In an explicit transaction, the ID query is sent with the statement after the first write, or at the latest just
+// before the COMMIT. For an autocommit write, it is sent between the statement and the Sync. A simple Query has no
+// Sync, so it is converted to the extended protocol for this purpose. Either way, the backend sends the ID before it
+// starts to commit.
+
+import { type Topology } from '@understudy/core/routing';
+import { type CatalogSnapshot } from '@understudy/core/sql';
+import { type ClientRequest } from '../../requests/client-request.ts';
+import { describeRequest } from '../../requests/description/describe-request.ts';
+import { isQueryOrDml } from '../../requests/description/statements.ts';
+import { type PendingCommit } from '../../requests/pending-commit.ts';
+import { type SessionState } from '../../state/session-state.ts';
+import { type RouteContext } from './route.ts';
+import { type TransportContext } from './transport.ts';
+
+/** When the transaction's ID is queried. With `after-write`, the request itself commits nothing. */
+export type CommitTracking = PendingCommit['idQueryTiming'] | 'after-write';
+
+/** Returns null if the request needs no transaction ID, or if its commit cannot be tracked. */
+export function chooseCommitTracking(
+  request: ClientRequest,
+  state: SessionState,
+  { status, hasInFlight, sendContext }: RouteContext & TransportContext,
+): CommitTracking | null {
+  const { mayWrite, isOnlyQueriesOrDml, isPlainCommit } = describeRequest(request);
+  if (!(status === 'I' ? mayWrite : state.transactionMayHaveWritten) || state.routerSettings.continuity === 'off')
+    return null;
+  if (status === 'I') {
+    const isExtended =
+      request.kind === 'extended' || canConvertToExtended(request, state, sendContext.catalogLookup.snapshot);
+    return request.complete && isOnlyQueriesOrDml && isExtended ? 'after-statement' : null;
+  }
+  if (status !== 'T' || hasInFlight) return null;
+  if (isPlainCommit) return 'before-commit';
+  // The ID query takes an MVCC snapshot. A transaction that has only run LOCK has no snapshot yet, and must not get one
+  // early. Therefore the ID query precedes only a statement that takes a snapshot anyway.
+  const [place, first] = [state.transaction?.place, request.statements[0]];
+  const lacksId = place?.kind === 'on-primary' && place.id === undefined && state.transactionHasWritten;
+  return lacksId && first !== undefined && isQueryOrDml(first) ? 'after-write' : null;
+}
+
+/** Returns the record that tracks a commit, or null if there is no primary. */
+export function createPendingCommit(
+  idQueryTiming: PendingCommit['idQueryTiming'],
+  { transaction, pins }: SessionState,
+  { term, primary }: Topology,
+): PendingCommit | null {
+  if (primary.kind === 'absent') return null;
+  const isExplicit = idQueryTiming === 'before-commit';
+  const xid = (isExplicit && transaction?.place.kind === 'on-primary' && transaction.place.id) || undefined;
+  const mayWriteAtCommit = isExplicit && pins.has('cursors with hold');
+  return { xid, idQueryTiming, term, timeline: primary.server.timeline, mayWriteAtCommit };
+}
+
+/**
+ * A simple Query is converted to the extended protocol only if the client cannot notice the difference. For example, a
+ * rewrite rule (CREATE RULE) can expand one statement into several, and the extended protocol returns only one result.
+ */
+const canConvertToExtended = (request: ClientRequest, state: SessionState, catalog: CatalogSnapshot | null): boolean =>
+  isSingleWriteWithoutParameters(request) &&
+  !state.settings.receivesLogMessages &&
+  !request.texts[0]!.parsed.mayBeRewritten &&
+  !mayCallStatementTimestamp(request, catalog);
+
+/**
+ * Returns true for a simple Query with one write statement that has no `$n` parameters and no indirect session effects.
+ * The fingerprint is the text without its constants, so any dollar sign left in it is a parameter or part of a name.
+ */
+function isSingleWriteWithoutParameters(request: ClientRequest): boolean {
+  const { kind, statements, texts } = request;
+  const [text] = texts;
+  const isWrite = kind === 'query' && statements.length === 1 && statements[0]?.kind === 'write';
+  return (
+    isWrite &&
+    describeRequest(request).sideEffects === 'nothing' &&
+    text !== undefined &&
+    !text.fingerprint.includes(DOLLAR)
+  );
+}
+
+const DOLLAR = 0x24;
+
+/**
+ * Returns true if the request may call statement_timestamp(). For an autocommit statement in a simple Query,
+ * statement_timestamp() equals the transaction's start time. In the extended protocol it is later, so the client could
+ * notice a conversion to that protocol.
+ */
+function mayCallStatementTimestamp({ texts }: ClientRequest, catalog: CatalogSnapshot | null): boolean {
+  return (
+    catalog?.readsStatementTime !== false ||
+    texts.some(({ parsed }) => parsed.functions.some(({ name }) => name === 'statement_timestamp'))
+  );
+}

@@ -1,0 +1,78 @@
+// Turns a request's description and a session's summary into a plan. The dispatchers only execute the plan: they get a
+// server and a connection for it, and `planSend` then adapts it to that connection.
+
+import { type CheckoutRequest, type CheckoutSession, type SessionIdentity } from '@understudy/core/routing';
+import { type TransactionStatus } from '@understudy/wire';
+import { type LaneProfile } from '../../lanes/lane-checkout.ts';
+import { type ClientRequest } from '../../requests/client-request.ts';
+import { describeRequest } from '../../requests/description/describe-request.ts';
+import { type RequestDescription } from '../../requests/description/request-description.ts';
+import { type SessionState } from '../../state/session-state.ts';
+import { type LeadingRead } from '../../state/update-transaction.ts';
+import { describeRequestForCheckout, describeSessionForCheckout } from './checkout-facts.ts';
+import { type CommitTracking, chooseCommitTracking } from './commit-tracking.ts';
+import { decideRoute, type Route, type RouteContext } from './route.ts';
+import {
+  findLaneProfile,
+  hasBeenQuickAndSmall,
+  mayShareExecution,
+  type Transport,
+  type TransportContext,
+} from './transport.ts';
+
+/** The facts about the pipeline, the login and the cluster on which a plan depends. */
+export interface PlanContext extends RouteContext, TransportContext {
+  readonly identity: SessionIdentity;
+  /** The size of the largest request that may be run again. */
+  readonly maxRetryBytes: number;
+}
+
+/** How a request that has not been sent yet reaches a server. A plan holds until the session next waits. */
+export interface RequestPlan extends Transport {
+  readonly kind: 'server';
+  readonly request: ClientRequest;
+  readonly description: RequestDescription;
+  readonly route: Extract<Route, { kind: 'read' | 'primary' | 'transaction-replica' }>;
+  /** The client's transaction status before the request, if the requests in flight succeed. */
+  readonly status: TransactionStatus;
+  /** See `SessionState.classifyRead`. */
+  readonly leadingRead: LeadingRead | null;
+  /** The arguments for `decideCheckout`. */
+  readonly session: CheckoutSession;
+  readonly needs: CheckoutRequest;
+  /** When the primary is asked for the transaction's ID, if it runs the request. */
+  readonly commitTracking: CommitTracking | null;
+  /** True if the router has the whole request, and it is small enough to be sent again. */
+  readonly canResend: boolean;
+}
+
+/** Returns the plan, or the route itself if the request goes to no server now. Changes nothing. */
+export function planRequest(
+  request: ClientRequest,
+  state: SessionState,
+  context: PlanContext,
+): RequestPlan | Exclude<Route, RequestPlan['route']> {
+  const route = decideRoute(request, state, context);
+  if (route.kind !== 'read' && route.kind !== 'primary' && route.kind !== 'transaction-replica') return route;
+  const description = describeRequest(request);
+  const plan = {
+    kind: 'server' as const,
+    request,
+    description,
+    route,
+    status: context.status,
+    leadingRead: state.classifyRead(request),
+    session: describeSessionForCheckout(state, context.identity),
+    needs: describeRequestForCheckout(request, state),
+    commitTracking: chooseCommitTracking(request, state, context),
+    canResend: request.complete && request.bytes <= context.maxRetryBytes,
+    lane: null as LaneProfile | null,
+    mayShare: false,
+  };
+  const profile = route.kind === 'read' ? findLaneProfile(plan, state, context) : null;
+  if (profile === null) return plan;
+  plan.lane = request.texts.every(hasBeenQuickAndSmall) ? profile : null;
+  plan.mayShare =
+    (state.status === 'I' || plan.leadingRead === 'standalone') && mayShareExecution(request, state, context);
+  return plan;
+}

@@ -1,0 +1,42 @@
+// Learns which reads are usually followed by their transaction's first write. On a replica, such a read saves the
+// primary about a tenth of the transaction, and costs the replica and the router several times that.
+
+import { type StatementCacheEntry } from '@understudy/core/sql';
+import { type ClientRequest } from '../../requests/client-request.ts';
+import { type RequestDescription } from '../../requests/description/request-description.ts';
+import { type SessionState } from '../../state/session-state.ts';
+
+/** A write adds one to a read's score, and anything else subtracts this. The score rises above 75 % of writes. */
+const MISS_PENALTY = 3;
+const MIN_SCORE = 24;
+const MAX_SCORE = 32;
+/** A slower read is worth a replica. */
+const MAX_READ_MS = 5;
+/** A later write does not count, because the transaction would hold a connection to the primary meanwhile. */
+const MAX_WRITE_DELAY_MS = 250;
+
+/** Returns true if a transaction that may write should open on the primary with this read. */
+export const usuallyPrecedesWrite = ({ runStats, parsed }: StatementCacheEntry): boolean =>
+  runStats.precedesWriteScore >= MIN_SCORE &&
+  runStats.meanDurationMs <= MAX_READ_MS &&
+  parsed.hints.route !== 'replica';
+
+/** Scores the reads of one session, wherever they run, by the statement that follows each. */
+export class WritePredictor {
+  #read: ClientRequest | null = null;
+
+  /** Call this before each attempt to send or answer a request. */
+  observe(request: ClientRequest, { isPlainRead, isSetup, mayWrite }: RequestDescription, state: SessionState): void {
+    const read = this.#read;
+    if (read === request || isSetup || request.statements.length === 0) return;
+    const isLeading = state.isTransactionWritable && !state.transactionHasWritten;
+    this.#read = isPlainRead && isLeading ? request : null;
+    if (read === null) return;
+    const { runStats } = read.texts[0]!;
+    const isHit = mayWrite && isLeading && request.arrivedAtMs - read.arrivedAtMs < MAX_WRITE_DELAY_MS;
+    runStats.precedesWriteScore = Math.max(
+      0,
+      Math.min(MAX_SCORE, runStats.precedesWriteScore + (isHit ? 1 : -MISS_PENALTY)),
+    );
+  }
+}
