@@ -3,7 +3,7 @@
 
 import { performance } from 'node:perf_hooks';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import { type ClientRequest, reclassifyRequest } from '../requests/client-request.ts';
+import { type ClientRequest, reclassifyRequest, recordCatalogState } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { isReplayable } from '../requests/description/outcomes.ts';
 
