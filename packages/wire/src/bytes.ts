@@ -1,6 +1,7 @@
 // Primitives for writing and reading the fields of protocol messages.
 
-import { ProtocolError } from './frames.ts';
+import { Buffer } from 'node:buffer';
+import { FRAME_HEADER_BYTES, ProtocolError } from './frames.ts';
 
 /** Builds one message. The length is filled in by `frame` or `startupPacket`. */
 export class MessageWriter {
@@ -54,10 +55,13 @@ export class MessageWriter {
 
   /** Returns the message with its type byte and length. */
   frame(type: number): Buffer {
-    const header = Buffer.allocUnsafe(5);
-    header[0] = type;
-    header.writeInt32BE(this.#bodyBytes + 4, 1);
-    return Buffer.concat([header, ...this.#parts], this.#bodyBytes + 5);
+    const frame = allocateFrame(type, FRAME_HEADER_BYTES + this.#bodyBytes);
+    let at = FRAME_HEADER_BYTES;
+    for (const part of this.#parts) {
+      frame.set(part, at);
+      at += part.length;
+    }
+    return frame;
   }
 
   /** Returns a startup-phase message, which has a length but no type byte. */
@@ -66,6 +70,14 @@ export class MessageWriter {
     header.writeInt32BE(this.#bodyBytes + 4, 0);
     return Buffer.concat([header, ...this.#parts], this.#bodyBytes + 4);
   }
+}
+
+/** Returns the first `allocatedBytes` of a message with a size of `bytes`. Only the header is initialized. */
+export function allocateFrame(type: number, bytes: number, allocatedBytes: number = bytes): Buffer {
+  const frame = Buffer.allocUnsafe(allocatedBytes);
+  frame[0] = type;
+  for (let i = 1; i < FRAME_HEADER_BYTES; i++) frame[i] = (bytes - 1) >>> (32 - 8 * i);
+  return frame;
 }
 
 const ZERO = Buffer.of(0);

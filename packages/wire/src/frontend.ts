@@ -2,7 +2,7 @@
 // that the proxy generates. Statement and portal names are decoded as latin1 (one character per byte), which preserves
 // their bytes in any encoding.
 
-import { MessageReader, MessageWriter } from './bytes.ts';
+import { allocateFrame, MessageReader, MessageWriter } from './bytes.ts';
 import { FRAME_HEADER_BYTES, ProtocolError } from './frames.ts';
 import { FrontendMessageType } from './types.ts';
 
@@ -66,10 +66,8 @@ export function readDescribeOrCloseTarget(frame: Buffer, start = 0, end: number 
 }
 
 export function readExecute(frame: Buffer, start = 0, end: number = frame.length): ExecuteMessage {
-  const portal = readName(frame, start + FRAME_HEADER_BYTES, end);
-  const limitAt = start + FRAME_HEADER_BYTES + portal.length + 1;
-  if (limitAt + 4 > end) throw new ProtocolError('the message is shorter than its content');
-  return { portal, maxRows: frame.readInt32BE(limitAt) };
+  const reader = bodyReader(frame, start, end);
+  return { portal: reader.cstring('latin1'), maxRows: reader.int32() };
 }
 
 export function readSaslInitialResponse(
@@ -108,16 +106,12 @@ export function encodeParseWithName(name: string, textAndParameterTypes: Buffer)
   return new MessageWriter().cstring(latin1(name)).raw(textAndParameterTypes).frame(FrontendMessageType.parse);
 }
 
-/**
- * Encodes the start of an unnamed Parse. The caller must append the SQL text (`textBytes` bytes, including the
- * terminating zero), and then two zero bytes for an empty list of parameter types.
- */
-export function encodeUnnamedParsePrefix(textBytes: number): Buffer {
-  const prefix = Buffer.allocUnsafe(FRAME_HEADER_BYTES + 1);
-  prefix[0] = FrontendMessageType.parse;
-  prefix.writeInt32BE(4 + 1 + textBytes + 2, 1);
-  prefix[FRAME_HEADER_BYTES] = 0;
-  return prefix;
+/** Returns a Parse of the unnamed statement, without parameter types, for the text of the Query in `chunk`. */
+export function convertQueryToParse(chunk: Buffer, start: number, end: number): Buffer {
+  const parse = allocateFrame(FrontendMessageType.parse, end - start + 3);
+  chunk.copy(parse, FRAME_HEADER_BYTES + 1, start + FRAME_HEADER_BYTES, end);
+  parse[FRAME_HEADER_BYTES] = parse[parse.length - 2] = parse[parse.length - 1] = 0;
+  return parse;
 }
 
 /** Returns the offset at which a Bind message's parameters start, after the portal and statement names. */
@@ -139,13 +133,11 @@ function skipName(chunk: Buffer, from: number, end: number): number {
  * bytes from {@link findBindParametersOffset} onwards, so that the parameters are not copied.
  */
 export function encodeRenamedBindPrefix(chunk: Buffer, start: number, end: number, statement: string): Buffer {
-  const parametersOffset = findBindParametersOffset(chunk, start, end);
-  const portalBytes = skipName(chunk, start + FRAME_HEADER_BYTES, end) - start - FRAME_HEADER_BYTES;
-  const prefix = Buffer.allocUnsafe(FRAME_HEADER_BYTES + portalBytes + statement.length + 1);
-  prefix[0] = FrontendMessageType.bind;
-  prefix.writeInt32BE(prefix.length - 1 + end - parametersOffset, 1);
+  const nameAt = skipName(chunk, start + FRAME_HEADER_BYTES, end);
+  const bytes = nameAt - start + statement.length + 1;
+  const prefix = allocateFrame(FrontendMessageType.bind, bytes + end - skipName(chunk, nameAt, end), bytes);
   let at = FRAME_HEADER_BYTES;
-  for (; at < FRAME_HEADER_BYTES + portalBytes; at++) prefix[at] = chunk[start + at] as number;
+  for (; at < nameAt - start; at++) prefix[at] = chunk[start + at] as number;
   for (let i = 0; i < statement.length; i++) prefix[at++] = statement.charCodeAt(i);
   prefix[prefix.length - 1] = 0;
   return prefix;

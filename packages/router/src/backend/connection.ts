@@ -38,12 +38,19 @@ import { type AuthenticatedSocket } from './connect-options.ts';
 import { recordBackendCrashNotice, recordSilentClose, reportServerCrash } from './crash-detection.ts';
 import { SessionEnded, toQueryError } from './errors.ts';
 import { isCrashNotice, shouldForwardNotice } from './notices.ts';
-import { FOR_CLIENT, PendingResponses, RESPONSE_KINDS, type ResponseHandler, type Rows } from './pending-responses.ts';
+import {
+  FOR_CLIENT,
+  PendingResponses,
+  RESPONSE_KINDS,
+  type ResponseHandler,
+  ResponseKind,
+  type Rows,
+} from './pending-responses.ts';
 import { isServerStillRunning, START_TIME_SQL } from './ping.ts';
 import { BackendStatementCache } from './prepared-statements.ts';
 import { NO_REPORTED_PARAMETERS, updateReportedParameters } from './reported-parameters.ts';
 import { SettingValueMap } from './settings-set.ts';
-import { type ServerAddress } from './socket.ts';
+import { consumeSocket, type ServerAddress } from './socket.ts';
 import { WriteBuffer } from './write-buffer.ts';
 
 /**
@@ -72,6 +79,8 @@ export interface BackendConnectionOwner {
   /** Called once, when the connection is lost. */
   onLost?(from: BackendConnection, reason: Error): void;
 }
+
+const { PARSE_COMPLETE, readReadyForQuery } = backend;
 
 const NO_OWNER: BackendConnectionOwner = { onResponse: () => undefined };
 
@@ -246,7 +255,7 @@ class Connection implements FrameHandler {
     this.cancelKey = key;
     this.salt = salt;
     this.confirmSettings(SettingValueMap.EMPTY);
-    socket.on('data', chunk => this.#onData(chunk as Buffer));
+    consumeSocket(socket, this.#onData.bind(this));
     socket.on('end', () => this.closeReason.recordEof());
     socket.on('error', (error: NodeJS.ErrnoException) => {
       this.closeReason.recordSocketError(error, socket);
@@ -338,24 +347,23 @@ class Connection implements FrameHandler {
    *
    * @param rest The remaining bytes of the last message, if `messages` has only its header and names.
    */
-  exchange(messages: Buffer, handler: ResponseHandler = FOR_CLIENT, ...rest: readonly ByteRange[]): void {
+  exchange(messages: Buffer, handler: ResponseHandler = FOR_CLIENT, rest?: ByteRange): void {
     const { length } = messages;
     this.#writeBuffer.addRange(messages, 0, length);
-    for (const { chunk, start, end } of rest) this.#writeBuffer.addRange(chunk, start, end);
+    if (rest !== undefined) this.#writeBuffer.addRange(rest.chunk, rest.start, rest.end);
     for (let start = 0, end = 0; start < length; start = end) {
       end += readFrameSize(messages, start);
-      const kind = RESPONSE_KINDS[messages[start]!];
+      const type = messages[start]!;
       this.statementCache.onMessageSent(messages, start);
-      if (kind !== undefined) this.#pendingResponses.expect(kind, handler, end >= length);
+      this.#pendingResponses.expect(RESPONSE_KINDS[type], handler, end >= length);
     }
   }
 
   /** Like {@link exchange}, for one message of a client. */
   forward({ type, chunk, start, end }: MessageRange, handler: ResponseHandler = FOR_CLIENT): void {
-    const kind = RESPONSE_KINDS[type];
     this.#writeBuffer.addRange(chunk, start, end);
     this.statementCache.onMessageSent(chunk, start);
-    if (kind !== undefined) this.#pendingResponses.expect(kind, handler);
+    this.#pendingResponses.expect(RESPONSE_KINDS[type], handler);
   }
 
   flush(): void {
@@ -424,13 +432,13 @@ class Connection implements FrameHandler {
 
   /** Answers a Parse that is not sent, in its place among the backend's responses. */
   answerParse(handler: ResponseHandler): void {
-    this.#pendingResponses.expect('synthetic', handler);
+    this.#pendingResponses.expect(ResponseKind.synthetic, handler);
     if (this.#pendingResponses.isHeadSynthetic) this.#completeSyntheticParse();
     this.#deliverRange();
   }
 
   #completeSyntheticParse(): void {
-    this.onFrame(BackendMessageType.parseComplete, backend.PARSE_COMPLETE, 0, FRAME_HEADER_BYTES);
+    this.onFrame(BackendMessageType.parseComplete, PARSE_COMPLETE, 0, FRAME_HEADER_BYTES);
   }
 
   /**
@@ -568,7 +576,7 @@ class Connection implements FrameHandler {
   }
 
   #onReady(chunk: Buffer, start: number): void {
-    this.status = backend.readReadyForQuery(chunk, start);
+    this.status = readReadyForQuery(chunk, start);
     if (this.status === 'I') this.#parametersWhenIdle = this.parameters;
     if (this.#pendingResponses.head?.isInternal) return;
     this.bindCompleteCount = 0;

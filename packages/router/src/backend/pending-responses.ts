@@ -8,34 +8,30 @@ import { BackendMessageType, type ErrorFields, FrontendMessageType, ProtocolErro
  *
  * - `synthetic`: a response that the router generates itself and delivers in the right order, without contacting the
  *   server.
- * - `copy-end`: CopyDone or CopyFail. It has no response, and only separates the messages sent before it from those
+ * - `copyEnd`: CopyDone or CopyFail. It has no response, and only separates the messages sent before it from those
  *   sent after it.
  */
-export type ResponseKind =
-  | 'synthetic'
-  | 'copy-end'
-  | 'parse'
-  | 'bind'
-  | 'close'
-  | 'describe'
-  | 'execute'
-  | 'sync'
-  | 'query'
-  | 'function';
+export const ResponseKind = {
+  parse: 1,
+  bind: 2,
+  close: 3,
+  describe: 4,
+  execute: 5,
+  synthetic: 6,
+  copyEnd: 7,
+  sync: 8,
+  query: 9,
+  functionCall: 10,
+} as const;
+export type ResponseKind = (typeof ResponseKind)[keyof typeof ResponseKind];
 
 /** By message type. Flush and CopyData have no response. */
-export const RESPONSE_KINDS: Readonly<Record<number, ResponseKind>> = {
-  [FrontendMessageType.parse]: 'parse',
-  [FrontendMessageType.bind]: 'bind',
-  [FrontendMessageType.close]: 'close',
-  [FrontendMessageType.describe]: 'describe',
-  [FrontendMessageType.execute]: 'execute',
-  [FrontendMessageType.sync]: 'sync',
-  [FrontendMessageType.query]: 'query',
-  [FrontendMessageType.functionCall]: 'function',
-  [FrontendMessageType.copyDone]: 'copy-end',
-  [FrontendMessageType.copyFail]: 'copy-end',
-};
+export const RESPONSE_KINDS: Readonly<Record<number, ResponseKind | undefined>> = Object.fromEntries(
+  Object.entries(FrontendMessageType).map(([name, type]) => [
+    type,
+    name === 'copyDone' || name === 'copyFail' ? ResponseKind.copyEnd : ResponseKind[name as keyof typeof ResponseKind],
+  ]),
+);
 
 /** Says what happens to the responses of one `BackendConnection.exchange`. */
 export interface ResponseHandler {
@@ -88,14 +84,20 @@ export const FOR_CLIENT: ResponseHandler = {};
 /** Passes only an error to the owner, because the server skips the client's following messages after it. */
 export const INTERNAL: ResponseHandler = { isInternal: true };
 
-/** One outstanding response. Responses arrive strictly in the order in which the messages were sent. */
-interface PendingResponse {
-  readonly kind: ResponseKind;
-  readonly handler: ResponseHandler;
-  /** False if more messages with the same handler follow. */
-  readonly isLast: boolean;
-  next: PendingResponse | null;
+/** The outstanding responses to consecutive messages with one handler. They arrive in the order of the messages. */
+interface Batch {
+  /** The kinds of the responses, with `KIND_BITS` for each. The lowest bits are those of the next response. */
+  kinds: number;
+  handler: ResponseHandler;
+  /** True if the handler's `onDone` is due after the last response. */
+  endsExchange: boolean;
+  next: Batch | null;
 }
+
+const KIND_BITS = 4;
+const KIND_MASK = 0xf;
+/** Keeps `Batch.kinds` a small integer. */
+const MAX_BATCH_BITS = 28;
 
 /** The effect of one backend message on the queue of pending responses. */
 export type ResponseProgress =
@@ -111,8 +113,10 @@ export type ResponseProgress =
   /** The message is a ReadyForQuery. It completes a Sync, a simple Query or a function call. */
   | 'ready';
 
+const KIND_NAMES: readonly string[] = ['', ...Object.keys(ResponseKind)];
+
 /** For each type of backend message: the responses that it may belong to, and its effect on each. */
-const PROGRESS_BY_TYPE: ReadonlyMap<string, ResponseProgress>[] = [];
+const PROGRESS_BY_TYPE: (readonly (ResponseProgress | undefined)[])[] = [];
 for (const [types, progress] of [
   [['dataRow', 'copyData', 'copyDone', 'copyOutResponse', 'copyInResponse'], { execute: 'partial', query: 'partial' }],
   [['parseComplete'], { parse: 'completed', synthetic: 'completed' }],
@@ -123,10 +127,11 @@ for (const [types, progress] of [
   [['noData'], { describe: 'completed' }],
   [['portalSuspended'], { execute: 'completed' }],
   [['commandComplete', 'emptyQueryResponse'], { execute: 'completed', query: 'partial' }],
-  [['functionCallResponse'], { function: 'partial' }],
-  [['readyForQuery'], { sync: 'ready', query: 'ready', function: 'ready' }],
+  [['functionCallResponse'], { functionCall: 'partial' }],
+  [['readyForQuery'], { sync: 'ready', query: 'ready', functionCall: 'ready' }],
 ] as const)
-  for (const type of types) PROGRESS_BY_TYPE[BackendMessageType[type]] = new Map(Object.entries(progress));
+  for (const type of types)
+    PROGRESS_BY_TYPE[BackendMessageType[type]] = KIND_NAMES.map(kind => progress[kind as keyof typeof progress]);
 
 /**
  * The queue of responses that one backend still has to send. An unexpected message throws ProtocolError. The connection
@@ -141,8 +146,8 @@ export class PendingResponses {
   head: ResponseHandler | undefined = undefined;
   /** True if the next response is one that the router generates. */
   isHeadSynthetic = false;
-  #first: PendingResponse | null = null;
-  #last: PendingResponse | null = null;
+  #first: Batch | null = null;
+  #last: Batch | null = null;
   /** True from CopyInResponse until the router sends a message that ends the COPY. */
   isCopyingIn = false;
   /** True if the running simple Query or function call has failed and its ReadyForQuery is outstanding. */
@@ -156,22 +161,33 @@ export class PendingResponses {
   #isSkippingUntilSync = false;
 
   /** Records a sent message. `isLast` is false if more messages with the same handler follow. */
-  expect(kind: ResponseKind, handler: ResponseHandler = FOR_CLIENT, isLast = true): void {
-    const response = { kind, handler, isLast, next: null };
-    if (this.isCopyingIn && kind !== 'synthetic') {
+  expect(kind: ResponseKind | undefined, handler: ResponseHandler = FOR_CLIENT, isLast = true): void {
+    if (kind === undefined) return;
+    const isCopyEnd = kind === ResponseKind.copyEnd;
+    if (this.isCopyingIn && kind !== ResponseKind.synthetic) {
       // The server treats any other message than the end of the data as an error that ends the COPY.
       this.isCopyingIn = false;
-      return kind === 'copy-end' || !isLast ? undefined : handler.onDone?.(false);
+      return isCopyEnd || !isLast ? undefined : handler.onDone?.(false);
     }
     // Outside a COPY the server ignores CopyDone and CopyFail. But a pending statement may still turn out to be a COPY,
     // so the queue marks the place where the COPY data would end.
-    if (kind === 'copy-end' && this.#first === null) return;
-    if (kind === 'sync') this.#isSkippingUntilSync = false;
-    if (this.#isSkippingUntilSync) return notifySkipped(response);
-    if (!handler.isBackground && kind !== 'copy-end') this.size += 1;
-    if (this.#last === null) this.#setFirst(response);
-    else this.#last.next = response;
-    this.#last = response;
+    if (isCopyEnd && this.#first === null) return;
+    if (kind === ResponseKind.sync) this.#isSkippingUntilSync = false;
+    if (this.#isSkippingUntilSync) return notifySkipped(handler, isLast);
+    if (!handler.isBackground && !isCopyEnd) this.size += 1;
+    const endsExchange = isLast && handler.onDone !== undefined;
+    const last = this.#last;
+    const usedBits = KIND_BITS * Math.ceil((32 - Math.clz32(last?.kinds ?? 0)) / KIND_BITS);
+    // A batch ends at a Sync or a Query, and the end of a COPY is a batch of its own.
+    const isOpen = last !== null && !last.endsExchange && last.kinds >> (usedBits - KIND_BITS) < ResponseKind.copyEnd;
+    if (isOpen && last.handler === handler && usedBits < MAX_BATCH_BITS && !isCopyEnd) {
+      last.kinds |= kind << usedBits;
+      last.endsExchange = endsExchange;
+      return;
+    }
+    this.#last = { kinds: kind, handler, endsExchange, next: null };
+    if (last === null) this.#setFirst(this.#last);
+    else last.next = this.#last;
   }
 
   /** Advances the queue by one backend message. Throws ProtocolError if the message is unexpected. */
@@ -179,12 +195,12 @@ export class PendingResponses {
     const first = this.#first;
     if (first === null) throw new ProtocolError(`message ${String.fromCharCode(type)} that nothing was sent for`);
     if (type === BackendMessageType.errorResponse) return this.#failHead(first);
-    const progress = PROGRESS_BY_TYPE[type]?.get(first.kind);
+    const kind = first.kinds & KIND_MASK;
+    const progress = PROGRESS_BY_TYPE[type]?.[kind];
     if (progress === undefined)
-      throw new ProtocolError(`message ${String.fromCharCode(type)} where the answer to ${first.kind} was due`);
+      throw new ProtocolError(`message ${String.fromCharCode(type)} where the answer to ${KIND_NAMES[kind]} was due`);
     if (progress !== 'partial') {
-      this.#shift(first);
-      if (first.isLast) first.handler.onDone?.(!this.#hasQueryFailed, this.#completedStatements);
+      if (this.#shift(first)) first.handler.onDone?.(!this.#hasQueryFailed, this.#completedStatements);
       this.#hasQueryFailed = false;
       this.#completedStatements = 0;
       if (progress === 'ready') this.isCopyingIn = false;
@@ -200,50 +216,51 @@ export class PendingResponses {
     this.#setFirst(null);
     this.size = 0;
     this.isCopyingIn = false;
-    for (let response = first; response !== null; response = response.next) notifySkipped(response);
+    for (let batch = first; batch !== null; batch = batch.next) notifySkipped(batch.handler, batch.endsExchange);
   }
 
   /** Handles CopyInResponse. Only a replay sends anything behind a COPY before this, and it sends the data first. */
-  #beginCopy(copy: PendingResponse): void {
+  #beginCopy(copy: Batch): void {
     const end = copy.next;
+    if (copy.kinds > KIND_MASK || (end !== null && end.kinds !== ResponseKind.copyEnd))
+      throw new ProtocolError('a COPY that the router did not expect');
     this.isCopyingIn = end === null;
-    if (end === null) return;
-    if (end.kind !== 'copy-end') throw new ProtocolError('a COPY that the router did not expect');
-    copy.next = end.next;
+    copy.next = end?.next ?? null;
     if (this.#last === end) this.#last = copy;
   }
 
-  #shift({ handler, next }: PendingResponse): void {
-    if (!handler.isBackground) this.size -= 1;
-    while (next?.kind === 'copy-end') next = next.next;
-    this.#setFirst(next);
+  /** Removes the next response. Returns true if its handler's `onDone` is due. */
+  #shift(batch: Batch): boolean {
+    if (!batch.handler.isBackground) this.size -= 1;
+    batch.kinds >>= KIND_BITS;
+    this.isHeadSynthetic = (batch.kinds & KIND_MASK) === ResponseKind.synthetic;
+    if (batch.kinds === 0) this.#setFirst(batch.next);
+    return batch.kinds === 0 && batch.endsExchange;
   }
 
-  #setFirst(response: PendingResponse | null): void {
-    this.#first = response;
-    this.head = response?.handler;
-    this.isHeadSynthetic = response?.kind === 'synthetic';
-    if (response === null) this.#last = null;
+  #setFirst(batch: Batch | null): void {
+    while (batch?.kinds === ResponseKind.copyEnd) batch = batch.next;
+    this.#first = batch;
+    this.head = batch?.handler;
+    this.isHeadSynthetic = batch !== null && (batch.kinds & KIND_MASK) === ResponseKind.synthetic;
+    if (batch === null) this.#last = null;
   }
 
-  #failHead(head: PendingResponse): ResponseProgress {
+  #failHead(head: Batch): ResponseProgress {
     this.isCopyingIn = false;
-    if (head.kind === 'query' || head.kind === 'function') {
-      this.#hasQueryFailed = true;
-      return 'failed';
-    }
+    this.#hasQueryFailed = head.kinds === ResponseKind.query || head.kinds === ResponseKind.functionCall;
+    if (head.kinds === ResponseKind.sync || this.#hasQueryFailed) return 'failed';
+    if (this.#shift(head)) head.handler.onDone?.(false);
     let skipsClientQuery = false;
-    for (let response = this.#first; response !== null && response.kind !== 'sync'; response = this.#first) {
-      this.#shift(response);
-      skipsClientQuery ||= response.kind === 'query' && !response.handler.isInternal;
-      if (response !== head) notifySkipped(response);
-      else if (head.isLast) head.handler.onDone?.(false);
+    for (let batch = this.#first; batch !== null && batch.kinds !== ResponseKind.sync; batch = this.#first) {
+      skipsClientQuery ||= batch.kinds === ResponseKind.query && !batch.handler.isInternal;
+      notifySkipped(batch.handler, this.#shift(batch));
     }
     // The skipped Query gets no ReadyForQuery of its own, so it takes that of the router's Sync.
     const sync = this.#first;
     if (skipsClientQuery && sync?.handler.isBackground) {
-      notifySkipped(sync);
-      this.#setFirst(Object.assign(sync, { handler: FOR_CLIENT }));
+      notifySkipped(sync.handler, sync.endsExchange);
+      this.head = sync.handler = FOR_CLIENT;
       this.size += 1;
     }
     this.#isSkippingUntilSync = this.#first === null;
@@ -251,7 +268,7 @@ export class PendingResponses {
   }
 }
 
-function notifySkipped(response: PendingResponse): void {
-  response.handler.onSkipped?.();
-  if (response.isLast) response.handler.onDone?.(false);
+function notifySkipped(handler: ResponseHandler, isLast: boolean): void {
+  handler.onSkipped?.();
+  if (isLast) handler.onDone?.(false);
 }

@@ -1,6 +1,6 @@
-// Socket helpers: connecting to a server, and reading single chunks during a handshake.
+// Socket helpers: connecting to a server, and reading chunks.
 
-import { connect, type Socket } from 'node:net';
+import { connect, Socket } from 'node:net';
 
 export interface ServerAddress {
   readonly host: string;
@@ -34,4 +34,23 @@ export function readNextSocketChunk(socket: Socket): Promise<Buffer | null> {
     socket.once('end', onEnd);
     socket.resume();
   });
+}
+
+/**
+ * Makes `listener` the only reader of the socket. A chunk that the stream would emit at once skips the stream, which
+ * would schedule a tick for each chunk only to ask for more (maybeReadMore in lib/internal/streams/readable.js). Node's
+ * `onread` option does the same, but is not available for accepted sockets.
+ */
+export function consumeSocket(
+  socket: { on(event: 'data', listener: (chunk: Buffer) => void): unknown },
+  listener: (chunk: Buffer) => void,
+): void {
+  socket.on('data', listener);
+  if (!(socket instanceof Socket)) return;
+  const { push } = socket;
+  socket.push = (chunk: Buffer | null): boolean => {
+    if (chunk === null || !socket.readableFlowing || socket.readableLength > 0) return push.call(socket, chunk);
+    listener(chunk);
+    return true;
+  };
 }

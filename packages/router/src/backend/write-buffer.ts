@@ -1,6 +1,8 @@
 // Batches outgoing bytes into as few socket writes, and as few copies, as possible. Used for both client and backend
 // sockets.
 
+import { Buffer } from 'node:buffer';
+
 /** The writable side of a socket, or of an in-memory stream that stands in for a socket. */
 export interface WritableSocket {
   readonly writable: boolean;
@@ -14,17 +16,22 @@ export interface WritableSocket {
 /** Up to this size, copying into one buffer is cheaper than a vectored write. */
 const MAX_COPY_BYTES = 16 * 1024;
 /** Up to this size, copying byte by byte is faster than `Buffer.copy`, which creates a view. */
-const MAX_BYTEWISE_COPY = 96;
+const MAX_BYTEWISE_COPY = 256;
+/** The lists of ranges are reused from write to write, up to this length. */
+const MAX_KEPT_RANGES = 256;
 
 /**
- * Collects the output for one socket and writes it in one call. Adjacent ranges of the same chunk are merged, so
- * forwarded rows are not copied.
+ * Collects the output for one socket and writes it in one call. Adjacent ranges of the same chunk are merged, and
+ * large results are not copied.
  */
 export class WriteBuffer {
   readonly #socket: WritableSocket;
-  #first: Range | null = null;
-  #last: Range | null = null;
+  /** The first `#count` chunks, and for each its start and its end. */
+  #chunks: (Buffer | null)[] = [];
+  #bounds: number[] = [];
+  #count = 0;
   #totalBytes = 0;
+  #wasFull = false;
 
   constructor(socket: WritableSocket) {
     this.#socket = socket;
@@ -32,15 +39,13 @@ export class WriteBuffer {
 
   /** Appends a range of a chunk, typically one received from another socket. */
   addRange(chunk: Buffer, start: number, end: number): void {
-    const last = this.#last;
+    const count = this.#count;
     this.#totalBytes += end - start;
-    if (last !== null && chunk === last.chunk && start === last.end) {
-      last.end = end;
-      return;
+    if (count === 0 || chunk !== this.#chunks[count - 1] || start !== this.#bounds[2 * count - 1]) {
+      this.#chunks[this.#count++] = chunk;
+      this.#bounds[2 * count] = start;
     }
-    this.#last = { chunk, start, end, next: null };
-    if (last === null) this.#first = this.#last;
-    else last.next = this.#last;
+    this.#bounds[2 * this.#count - 1] = end;
   }
 
   add(part: Buffer): void {
@@ -52,41 +57,41 @@ export class WriteBuffer {
    * until the socket drains.
    */
   flush(): boolean {
-    const first = this.#first;
-    if (first === null) return !this.#socket.writableNeedDrain;
-    const bytes = this.#totalBytes;
-    this.#first = null;
-    this.#last = null;
+    const socket = this.#socket;
+    if (this.#count === 0) return !this.isCongested;
+    const output = this.#totalBytes <= MAX_COPY_BYTES ? this.#copyRanges() : this.#viewRanges();
+    while (this.#count > 0) this.#chunks[--this.#count] = null;
+    if (this.#chunks.length > MAX_KEPT_RANGES) [this.#chunks, this.#bounds] = [[], []];
     this.#totalBytes = 0;
-    if (!this.#socket.writable) return true;
-    if (first.next === null) return this.#socket.write(toSubarray(first));
-    if (bytes <= MAX_COPY_BYTES) return this.#socket.write(concatRanges(first, bytes));
-    this.#socket.cork();
-    let canWriteMore = true;
-    for (let range: Range | null = first; range !== null; range = range.next)
-      canWriteMore = this.#socket.write(toSubarray(range));
-    this.#socket.uncork();
-    return canWriteMore;
+    if (!socket.writable) return true;
+    if (Array.isArray(output)) {
+      socket.cork();
+      for (const part of output) this.#wasFull = !socket.write(part);
+      socket.uncork();
+    } else this.#wasFull = !socket.write(output);
+    return !this.#wasFull;
   }
-}
 
-interface Range {
-  readonly chunk: Buffer;
-  readonly start: number;
-  end: number;
-  next: Range | null;
-}
-
-const toSubarray = ({ chunk, start, end }: Range): Buffer =>
-  start === 0 && end === chunk.length ? chunk : chunk.subarray(start, end);
-
-function concatRanges(first: Range, totalBytes: number): Buffer {
-  const result = Buffer.allocUnsafe(totalBytes);
-  let at = 0;
-  for (let range: Range | null = first; range !== null; range = range.next) {
-    const { chunk, start, end } = range;
-    if (end - start > MAX_BYTEWISE_COPY) at += chunk.copy(result, at, start, end);
-    else for (let i = start; i < end; i++) result[at++] = chunk[i] as number;
+  /** True until a socket whose buffer was full has drained. */
+  get isCongested(): boolean {
+    return this.#wasFull && this.#socket.writableNeedDrain;
   }
-  return result;
+
+  #copyRanges(): Buffer {
+    const result = Buffer.allocUnsafe(this.#totalBytes);
+    for (let index = 0, at = 0; index < this.#count; index++) {
+      const chunk = this.#chunks[index]!;
+      const start = this.#bounds[2 * index]!;
+      const end = this.#bounds[2 * index + 1]!;
+      if (end - start > MAX_BYTEWISE_COPY) at += chunk.copy(result, at, start, end);
+      else for (let i = start; i < end; i++) result[at++] = chunk[i]!;
+    }
+    return result;
+  }
+
+  #viewRanges(): Buffer[] {
+    return this.#chunks
+      .slice(0, this.#count)
+      .map((chunk, i) => chunk!.subarray(this.#bounds[2 * i], this.#bounds[2 * i + 1]));
+  }
 }

@@ -21,7 +21,7 @@ import { type WritableSocket, WriteBuffer } from '../backend/write-buffer.ts';
 /** Matches a change of a custom setting whose name the router can decode only from UTF-8. */
 const SETS_NON_ASCII_NAME = /(?:\bset\s+(?:session\s+)?|set_config\s*\(\s*')(?=[^\s=']*\.)[^\s=']*[\x80-\xff]/i;
 const BACKSLASH = 92;
-const READY_FOR_QUERY_BYTES = backend.READY_FOR_QUERY.I.length;
+const { READY_FOR_QUERY } = backend;
 /**
  * Notifications are deferred until the client's transaction ends, but are sent early once their total size exceeds this
  * limit.
@@ -66,13 +66,10 @@ export class ClientStream {
     this.addRange(bytes, 0, bytes.length);
   }
 
-  /** Adds the whole response to a read that ran in autocommit mode, with the client's status in its ReadyForQuery. */
+  /** Adds the response to a read that ran in autocommit mode, and a ReadyForQuery with the client's status. */
   addResponse(ranges: readonly ByteRange[], status: TransactionStatus): void {
-    const last = ranges.at(-1)!;
-    const readyAt = last.end - READY_FOR_QUERY_BYTES;
-    for (const range of ranges) this.addRange(range.chunk, range.start, range === last ? readyAt : range.end);
-    if (last.chunk[last.end - 1] === status.charCodeAt(0)) this.sendReadyForQuery(status, last.chunk, readyAt);
-    else this.sendReadyForQuery(status);
+    for (const { chunk, start, end } of ranges) this.addRange(chunk, start, end);
+    this.sendReadyForQuery(status);
   }
 
   /** Keeps the output from now on. If it exceeds `maxBytes`, stops recording and calls `onOverflow`. */
@@ -207,20 +204,16 @@ export class ClientStream {
     this.#parametersBeforeDeferral ??= this.#reportedParameters;
   }
 
-  /**
-   * Sends ReadyForQuery, after the notifications and parameter changes that were deferred until then. Passing the
-   * backend's own message saves a copy.
-   */
-  sendReadyForQuery(status: TransactionStatus, chunk: Buffer = backend.READY_FOR_QUERY[status], start = 0): void {
-    if (status === 'I') this.flushNotifications();
-    this.#flushParameters();
-    this.addRange(chunk, start, start + READY_FOR_QUERY_BYTES);
+  /** Sends ReadyForQuery, after the notifications and parameter changes that were deferred until then. */
+  sendReadyForQuery(status: TransactionStatus): void {
+    if (status === 'I' && this.#deferredBytes > 0) this.flushNotifications();
+    if (this.#parametersBeforeDeferral !== null) this.#flushParameters(this.#parametersBeforeDeferral);
+    this.addRange(READY_FOR_QUERY[status], 0, FRAME_HEADER_BYTES + 1);
   }
 
-  #flushParameters(): void {
-    if (this.#parametersBeforeDeferral === null) return;
+  #flushParameters(received: ReportedParameters): void {
     const current = this.#reportedParameters;
-    this.#reportedParameters = this.#parametersBeforeDeferral;
+    this.#reportedParameters = received;
     this.#parametersBeforeDeferral = null;
     this.syncParameters(current);
   }

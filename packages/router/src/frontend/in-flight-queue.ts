@@ -155,7 +155,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   onResponse(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
     const entry: Entry | undefined = this.head;
     if (entry?.connection !== from) return from.destroy(new ProtocolError('an answer that no statement waits for'));
-    if (type === BackendMessageType.readyForQuery) return this.#onReady(entry, chunk, start);
+    if (type === BackendMessageType.readyForQuery) return this.#onReady(entry);
     if (entry.request.progress.resultTypeChanged) {
       // The backend would return a result whose columns differ from those described to the client. A server notices
       // that only after it has described the parameters.
@@ -312,7 +312,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     }
   }
 
-  #onReady(entry: Entry, chunk: Buffer, start: number): void {
+  #onReady(entry: Entry): void {
     const { connection } = entry;
     this.#lastAttemptEndedAtMs = performance.now();
     if (entry.willRetry) {
@@ -331,7 +331,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     if (resetSettings.size > 0) this.#client.sendResetParameters(new Set(resetSettings.keys()));
     if (entry.request.hasNextPart) entry.request.progress.setSkipped(entry.failed || entry.replacementError !== null);
     else if (entry.isStandalone) this.#client.sendReadyForQuery(entry.failed ? 'E' : 'T');
-    else this.#client.sendReadyForQuery(connection.status, chunk, start);
+    else this.#client.sendReadyForQuery(connection.status);
     // If a read left a transaction open on a replica although its SQL contains no BEGIN, close the connection, because
     // the session does not track that transaction.
     if (

@@ -6,6 +6,7 @@
 // - requests that the router fails with an error of its own
 
 import { type TransactionStatus } from '@understudy/wire';
+import { EMPTY_LIST } from '../backend/deque.ts';
 import { acceptParse } from '../backend/prepared-statements.ts';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
 import { RouterFailure } from '../errors.ts';
@@ -17,11 +18,12 @@ import {
   skipUnsentMessages,
 } from '../requests/client-request.ts';
 import {
-  commandTagResult,
   type EncodedStatementResult,
-  encodeLocalResponse,
+  encodeCommandTag,
+  encodeResult,
   isImmediateResult,
   type LocalStatementResult,
+  writeLocalResponse,
 } from '../requests/local-response.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
 import type { SessionState } from '../state/session-state.ts';
@@ -73,7 +75,7 @@ export class LocalResponder {
     }
     if (this.#state.hasUnresolvedLoss) {
       const { failure, status } = this.#state.respondAfterLoss(request);
-      if (failure === null) this.sendResults(request, [commandTagResult('ROLLBACK')]);
+      if (failure === null) this.sendResults(request, [encodeCommandTag('ROLLBACK')]);
       else this.sendError(request, failure, status);
       return null;
     }
@@ -82,7 +84,10 @@ export class LocalResponder {
     if (results === 'wait') return sessionFloors.waitForNextProbe(options.freshWaitMs).then(() => null);
     if (results instanceof RouterFailure) return this.abortBackendTransaction(request).then(() => results);
     if (!results.every(isImmediateResult)) return this.#awaitResults(request, results);
-    this.sendResults(request, results);
+    this.sendResults(
+      request,
+      results.map(each => encodeResult(each)),
+    );
     return null;
   }
 
@@ -95,7 +100,7 @@ export class LocalResponder {
       this.#client.deferParameters();
       this.#client.syncParameters(before.parametersAtBegin);
     }
-    this.sendResults(request, [commandTagResult(tag)]);
+    this.sendResults(request, [encodeCommandTag(tag)]);
   }
 
   async #awaitResults(
@@ -112,12 +117,12 @@ export class LocalResponder {
   /** `resetNames` are the settings that the request has returned to their values at login. */
   sendResults(
     request: ClientRequest,
-    results: readonly (LocalStatementResult | EncodedStatementResult)[],
-    resetNames: readonly string[] = [],
+    results: readonly EncodedStatementResult[],
+    resetNames: readonly string[] = EMPTY_LIST,
   ): void {
     const { status } = this.#state;
     if (status === 'I') this.#client.flushNotifications();
-    for (const message of encodeLocalResponse(request, results)) this.#client.add(message);
+    writeLocalResponse(request, results, this.#client);
     if (resetNames.length > 0) {
       this.#client.deferParameters();
       this.#client.sendResetParameters(new Set(resetNames));

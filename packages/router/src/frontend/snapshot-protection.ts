@@ -166,6 +166,7 @@ export class SnapshotProtection {
   /** Leaves the holder, unless the session still has a snapshot on a replica. */
   releaseIfUnused(): void {
     const { state, inFlight } = this.#dependencies;
+    if (this.#reader === null && this.#first === null) return;
     if (!state.isTransactionOnReplica && inFlight.head?.connection.role !== 'replica') this.release();
   }
 

@@ -28,7 +28,7 @@ import { type SendContext, sendRequest } from '../requests/send-request.ts';
 export interface MultiplexedReadListener {
   /** Messages that are queued on the lane's connection now precede the read. */
   beforeLaneSend(connection: BackendConnection): void;
-  /** The response is complete, including ReadyForQuery. `serviceMs` is the time the backend spent on the read. */
+  /** The response is complete. `serviceMs` is the time the backend spent on the read. */
   onLaneResponse(read: MultiplexedLaneRead, from: BackendConnection, serviceMs: number): void;
   /** The read was removed from the lane and must be retried on a dedicated connection. */
   onLaneEviction(read: MultiplexedLaneRead, from: BackendConnection, reason: ReadEvictionReason): void;
@@ -58,7 +58,7 @@ export interface MultiplexedLaneRead {
    */
   listener: MultiplexedReadListener | null;
   readonly sentAtMs: number;
-  /** The response so far. */
+  /** The response so far, without ReadyForQuery. */
   response: readonly { readonly chunk: Buffer; readonly start: number; end: number }[];
   /** The total size of the response received so far. */
   bytes: number;
@@ -201,7 +201,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     const read = this.#reads.head;
     if (read === undefined) this.destroy(new ProtocolError('an answer that no read waits for'));
     else if (type === BackendMessageType.errorResponse) this.#onError(read, chunk, start, end);
-    else if (type === BackendMessageType.readyForQuery) this.#onReady(read, chunk, start, end);
+    else if (type === BackendMessageType.readyForQuery) this.#onReady(read);
     else this.#bufferResponse(read, chunk, start, end);
   }
 
@@ -233,11 +233,10 @@ export class MultiplexedLane implements BackendConnectionOwner {
     else this.#bufferResponse(read, withClientNames, 0, withClientNames.length);
   }
 
-  #onReady(read: MultiplexedLaneRead, chunk: Buffer, start: number, end: number): void {
+  #onReady(read: MultiplexedLaneRead): void {
     if (this.connection.status !== 'I') return this.destroy(new ProtocolError('a read left a transaction open'));
     const now = performance.now();
     const serviceMs = Math.max(0, now - this.#headSinceMs);
-    this.#bufferResponse(read, chunk, start, end);
     this.#reads.shift();
     this.#headSinceMs = Math.max(now, (this.#reads.head?.sentAtMs ?? 0) + this.roundTripMs);
     this.#meanServiceMs += (serviceMs - this.#meanServiceMs) * SERVICE_TIME_WEIGHT;

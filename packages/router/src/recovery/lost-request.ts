@@ -6,7 +6,7 @@ import { didBackendCrash } from '../backend/crash-detection.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { commandTagResult } from '../requests/local-response.ts';
+import { encodeCommandTag } from '../requests/local-response.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 import type { RequestInDoubt } from '../requests/request-state.ts';
 import { resolveCommitStatus } from './commit-status.ts';
@@ -111,7 +111,7 @@ async function acknowledge(components: Components, request: ClientRequest, commi
   context.freshness.recordCommit(state.consistencyState);
   state.applyResolvedCommit(request, mayHaveChangedState);
   revertUncommittedChannels(components);
-  if (commit.response === null) responder.sendResults(request, [commandTagResult('COMMIT')]);
+  if (commit.response === null) responder.sendResults(request, [encodeCommandTag('COMMIT')]);
   else {
     for (const message of commit.response) client.add(message);
     responder.sendReadyForQuery(request, 'I');

@@ -16,7 +16,7 @@ import {
 } from '@understudy/core/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import { type MessageRange } from '../backend/connection.ts';
-import { append, EMPTY_LIST } from '../backend/deque.ts';
+import { append, createList, EMPTY_LIST } from '../backend/deque.ts';
 import { type ClientPreparedStatement, refuseParse } from '../backend/prepared-statements.ts';
 import { type RequestDescription } from './description/request-description.ts';
 import { createRequestProgress, type RequestProgress } from './request-progress.ts';
@@ -146,7 +146,7 @@ export function addSqlTextToRequest(request: RequestContent, text: StatementCach
   const parsed = text.parsed;
   request.description = null;
   if (request.executedTexts.length >= BATCH_THRESHOLD && wasRecentlyExecuted(request, text)) return;
-  if (!request.runsUnknownSql)
+  if (!request.runsUnknownSql && request.destination !== parsed.destination)
     request.destination =
       request.texts.length === 0 ? parsed.destination : mergeDestinations(request.destination, parsed.destination);
   if (request.texts.length === 0) request.classifierGeneration = text.catalogGeneration;
@@ -158,7 +158,8 @@ export function addSqlTextToRequest(request: RequestContent, text: StatementCach
 /** A request with one execution shares the lists of the classification. The second execution copies them. */
 function addExecution(request: RequestContent, text: StatementCacheEntry): void {
   const count = request.executedTexts.length;
-  request.executedTexts = append(request.executedTexts, text);
+  request.executedTexts =
+    count === 0 && request.texts.length === 1 ? request.texts : append(request.executedTexts, text);
   request.statements = count === 0 ? text.parsed.statements : extend(request.statements, text.parsed.statements, count);
   request.effects = count === 0 ? text.parsed.effects : extend(request.effects, text.parsed.effects, count);
 }
@@ -236,9 +237,12 @@ const KINDS_BY_FIRST_MESSAGE: Readonly<Record<number, ClientRequest['kind']>> = 
 
 /** Appends a message that the client has sent, and returns the request. */
 export function appendMessage(request: RequestContent, message: ClientMessage): ClientRequest {
-  if (request.messages.length === 0) request.kind = KINDS_BY_FIRST_MESSAGE[message.type] ?? 'extended';
   request.description = null;
-  request.messages = append(request.messages, message);
+  if (request.messages.length > 0) (request.messages as ClientMessage[]).push(message);
+  else {
+    request.kind = KINDS_BY_FIRST_MESSAGE[message.type] ?? 'extended';
+    request.messages = createList(message);
+  }
   request.bytes += message.end - message.start;
   return request;
 }
@@ -274,7 +278,6 @@ export function reclassifyRequest(
 }
 
 function mergeDestinations(a: QueryDestination, b: QueryDestination): QueryDestination {
-  if (a === b) return a;
   // A request that combines a read with a session statement, such as SET, must run on the primary.
   if (a === 'session' || b === 'session')
     return a === 'replica' || b === 'replica' ? 'primary' : stricterDestination(a, b);

@@ -5,7 +5,7 @@
 // Source: exec_bind_message and exec_describe_statement_message in src/backend/tcop/postgres.c
 
 import { findStatementEnds, type Statement } from '@understudy/core/sql';
-import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
+import { BackendMessageType, FRAME_HEADER_BYTES, frontend, readFrameSize } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import { EMPTY_STATEMENT_NAME } from '../backend/prepared-statements.ts';
@@ -23,8 +23,8 @@ export function sendRenamedBind(
   connection: BackendConnection,
   handler?: ResponseHandler,
 ): void {
-  const parameters = { chunk, start: frontend.findBindParametersOffset(chunk, start, end), end };
-  connection.exchange(frontend.encodeRenamedBindPrefix(chunk, start, end, name), handler, parameters);
+  const prefix = frontend.encodeRenamedBindPrefix(chunk, start, end, name);
+  connection.exchange(prefix, handler, { chunk, start: end - readFrameSize(prefix, 0) + prefix.length, end });
 }
 
 /**

@@ -1,6 +1,7 @@
 // Encodes protocol responses for statements that the router handles without a backend.
 
 import { backend, FrontendMessageType } from '@understudy/wire';
+import { EMPTY_LIST } from '../backend/deque.ts';
 import type { ClientRequest } from './client-request.ts';
 
 /** The result of a statement that the router handles itself: a table of text values, or only a command tag. */
@@ -11,69 +12,59 @@ export interface LocalStatementResult {
   readonly tag: string;
 }
 
-/** A result whose messages a server has encoded. */
+/** A result as protocol messages. */
 export interface EncodedStatementResult {
   readonly rowDescription: Buffer | null;
-  readonly dataRows: readonly Buffer[];
-  readonly tag: string;
+  /** The rows and the CommandComplete. */
+  readonly execution: Buffer;
 }
 
 export const isImmediateResult = (result: LocalStatementResult | Promise<unknown>): result is LocalStatementResult =>
   !(result instanceof Promise);
 
+/** `encodeCommandTag` gets a few fixed tags, so each is encoded once. */
+const resultsByTag = new Map<string, EncodedStatementResult>();
+
 export const commandTagResult = (tag: string): LocalStatementResult => ({ columns: [], rows: [], tag });
 
-/**
- * Returns PostgreSQL's response to the request, without the ReadyForQuery. `results` has one element per
- * execution, in order.
- */
-export function encodeLocalResponse(
+export function encodeCommandTag(tag: string): EncodedStatementResult {
+  return resultsByTag.get(tag) ?? resultsByTag.set(tag, encodeResult(commandTagResult(tag))).get(tag)!;
+}
+
+/** Writes PostgreSQL's response to the request, without the ReadyForQuery. `results` has one for each execution. */
+export function writeLocalResponse(
   request: ClientRequest,
-  statementResults: readonly (LocalStatementResult | EncodedStatementResult)[],
-): Buffer[] {
-  const results = statementResults.map(encodeResult);
-  const out: Buffer[] = [];
-  if (request.kind !== 'extended') {
-    for (const result of results) {
-      if (result.rowDescription !== null) out.push(result.rowDescription);
-      pushRowsAndCommandComplete(out, result);
-    }
-    return out;
-  }
+  results: readonly EncodedStatementResult[],
+  out: { add(messages: Buffer): void },
+): void {
   let resultIndex = 0;
-  for (const message of request.messages) {
-    const result = results[Math.min(resultIndex, results.length - 1)] ?? encodeResult(commandTagResult(''));
-    switch (message.type) {
-      case FrontendMessageType.parse:
-        out.push(backend.PARSE_COMPLETE);
-        break;
-      case FrontendMessageType.bind:
-        out.push(backend.BIND_COMPLETE);
-        break;
-      case FrontendMessageType.close:
-        out.push(backend.CLOSE_COMPLETE);
-        break;
-      case FrontendMessageType.describe:
-        if (!message.targetsPortal) out.push(backend.encodeParameterDescription([]));
-        out.push(result.rowDescription ?? backend.NO_DATA);
-        break;
-      case FrontendMessageType.execute:
-        pushRowsAndCommandComplete(out, result);
-        resultIndex += 1;
-        break;
+  for (const { rowDescription, execution } of request.kind === 'extended' ? EMPTY_LIST : results) {
+    if (rowDescription !== null) out.add(rowDescription);
+    out.add(execution);
+  }
+  for (const { type, targetsPortal } of request.messages) {
+    const result = results[resultIndex] ?? results.at(-1) ?? encodeCommandTag('');
+    if (type === FrontendMessageType.parse) out.add(backend.PARSE_COMPLETE);
+    else if (type === FrontendMessageType.bind) out.add(backend.BIND_COMPLETE);
+    else if (type === FrontendMessageType.close) out.add(backend.CLOSE_COMPLETE);
+    else if (type === FrontendMessageType.describe) {
+      if (!targetsPortal) out.add(backend.encodeParameterDescription([]));
+      out.add(result.rowDescription ?? backend.NO_DATA);
+    } else if (type === FrontendMessageType.execute) {
+      out.add(result.execution);
+      resultIndex += 1;
     }
   }
-  return out;
 }
 
-function encodeResult(result: LocalStatementResult | EncodedStatementResult): EncodedStatementResult {
-  if ('dataRows' in result) return result;
-  const { columns, rows, tag } = result;
-  const rowDescription = columns.length > 0 ? backend.encodeRowDescription(columns) : null;
-  return { rowDescription, dataRows: rows.map(row => backend.encodeDataRow(row)), tag };
-}
-
-function pushRowsAndCommandComplete(out: Buffer[], result: EncodedStatementResult): void {
-  for (const row of result.dataRows) out.push(row);
-  out.push(result.tag === '' ? backend.EMPTY_QUERY_RESPONSE : backend.encodeCommandComplete(result.tag));
+/** `type` is that of all columns. It is text by default. */
+export function encodeResult(
+  { columns, rows, tag }: LocalStatementResult,
+  type?: { oid: number; size: number },
+): EncodedStatementResult {
+  const completion = tag === '' ? backend.EMPTY_QUERY_RESPONSE : backend.encodeCommandComplete(tag);
+  return {
+    rowDescription: columns.length > 0 ? backend.encodeRowDescription(columns, type) : null,
+    execution: Buffer.concat([...rows.map(row => backend.encodeDataRow(row)), completion]),
+  };
 }

@@ -16,7 +16,8 @@ export function getPortalName({ type, chunk, start, end, targetsPortal }: Client
 }
 
 /** Returns the row limit of an Execute message, which is its last field. Zero and below mean all rows. */
-export const getRowLimit = ({ chunk, end }: ClientMessage): number => chunk.readInt32BE(end - 4);
+export const getRowLimit = ({ chunk, end }: ClientMessage): number =>
+  (chunk[end - 4]! << 24) | (chunk[end - 3]! << 16) | (chunk[end - 2]! << 8) | chunk[end - 1]!;
 
 /**
  * Returns true if the client may fetch from one of the request's portals later, because the portal is named or was not

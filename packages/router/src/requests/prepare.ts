@@ -95,7 +95,7 @@ export function sendParse(
   nameChange?.reportOutcome(true, 0);
   // After an error, the backend skips the remaining messages of a request, so any message but the first may be skipped.
   const mayBeSkipped = nameChange !== null && request.messages[0] !== message;
-  const handler = mayBeSkipped ? { onSkipped: () => nameChange.reportOutcome(false, 0) } : FOR_CLIENT;
+  const handler = mayBeSkipped ? { onSkipped: nameChange.reportOutcome.bind(nameChange, false, 0) } : FOR_CLIENT;
   const canUseSharedCache =
     connection.status !== 'E' && statementCache.canShareStatements && textCache.isReusable(text);
   const isKeyLookup =
@@ -189,6 +189,7 @@ export function findRefusal(
   message: ClientMessage,
   statement: ClientPreparedStatement,
   { request, connection }: RequestOnConnection,
+  isOnBackend: boolean,
 ): readonly Buffer[] | null {
   const {
     messages,
@@ -202,7 +203,7 @@ export function findRefusal(
     !isAscii(text.textAndParameterTypes.subarray(0, text.textBytes))
   )
     return [cannotPrepareError('client_encoding has changed').toErrorResponse()];
-  if (isPrepared(statement, connection) || !text.classification.parsed.statements.some(needsParseAnalysis)) return null;
+  if (isOnBackend || !text.classification.parsed.statements.some(needsParseAnalysis)) return null;
   const previous = messages
     .slice(0, messages.indexOf(message))
     .findLast(({ type }) => type === FrontendMessageType.execute || type === FrontendMessageType.parse);

@@ -46,6 +46,10 @@ import {
 } from './protocol-state.ts';
 import { PreparedStatementNames, type StatementNameChange } from './statement-names.ts';
 
+const { readName, readDescribeOrCloseTarget } = frontend;
+
+/** The size of the last field of an Execute. */
+const ROW_LIMIT_BYTES = 4;
 /** Maximum number of named prepared statements per client. */
 const MAX_STATEMENTS = 10_000;
 /** Maximum number of portals whose statement is remembered. */
@@ -332,8 +336,8 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
    * Returns true if the text is unclassified only because the parser was being replaced. The text then waits for the
    * new parser, so that a failure on one client's statement does not change how other clients' statements are handled.
    */
-  #mustWaitForParser({ parsed }: StatementCacheEntry, replacement: Promise<void> | null): boolean {
-    if (replacement === null || parsed.reason.code !== 'parser-failed') return false;
+  #mustWaitForParser({ parsed }: StatementCacheEntry, replacement: Promise<void>): boolean {
+    if (parsed.reason.code !== 'parser-failed') return false;
     this.#defer(() => false);
     void replacement.then(() => {
       this.#isUnblocked = () => true;
@@ -351,7 +355,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     const sql = isScannable
       ? this.#classifier.classifyBytes(chunk, start + FRAME_HEADER_BYTES, end - 1)
       : this.#classifier.classifyUnscannable(chunk, start + FRAME_HEADER_BYTES, end - 1);
-    if (this.#mustWaitForParser(sql, parserReplacement)) return;
+    if (parserReplacement && this.#mustWaitForParser(sql, parserReplacement)) return;
     if (this.#mustWaitForName(getNameDeallocatedByQuery(sql))) return;
     const request = mayCopyIn(sql, chunk, start, end)
       ? this.#advance(message, 'query-copy')
@@ -382,7 +386,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
 
   #applyQuery(request: ClientRequest, message: MessageDraft, sql: StatementCacheEntry): void {
     message.statement = this.#findExistingStatement(getNameDeallocatedByQuery(sql));
-    message.nameChange = this.#applyDeallocations(sql, message.statement, request);
+    if (sql.parsed.effects.length > 0) message.nameChange = this.#applyDeallocations(sql, message.statement, request);
     this.#removeUnnamedStatement(request);
     addSqlTextToRequest(request, sql, true);
   }
@@ -421,7 +425,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
 
   #handleParse(message: MessageDraft): void {
     const { chunk, start, end } = message;
-    const name = frontend.readName(chunk, start + FRAME_HEADER_BYTES, end);
+    const name = readName(chunk, start + FRAME_HEADER_BYTES, end);
     const nameEnd = start + FRAME_HEADER_BYTES + name.length;
     const textEnd = Uint8Array.prototype.indexOf.call(chunk, 0, nameEnd + 1);
     if (textEnd < 0 || textEnd >= end) throw new ProtocolError('a Parse message has no end');
@@ -439,7 +443,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     const text = this.#receiver.canScanSql(chunk, nameEnd + 1, textEnd)
       ? this.#textCache.getOrCreate(chunk, nameEnd + 1, textEnd, end)
       : this.#textCache.createUndecodableEntry(chunk, nameEnd + 1, textEnd, end);
-    if (this.#mustWaitForParser(text.classification, parserReplacement)) return;
+    if (parserReplacement && this.#mustWaitForParser(text.classification, parserReplacement)) return;
     const deallocatedStatementName = getDeallocatedName(text.classification);
     if (this.#mustWaitForName(deallocatedStatementName)) return;
     const request = this.#advance(message, 'statement', text.classification);
@@ -469,9 +473,10 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
 
   #handleBind(message: MessageDraft): void {
     const { chunk, start, end } = message;
-    const target = frontend.readBindNames(chunk, start, end);
-    if (this.#mustWaitForName(target.statement)) return;
-    let statement = this.#statementNames.get(target.statement);
+    const portal = readName(chunk, start + FRAME_HEADER_BYTES, end);
+    const name = readName(chunk, start + FRAME_HEADER_BYTES + portal.length + 1, end);
+    if (this.#mustWaitForName(name)) return;
+    let statement = this.#statementNames.get(name);
     const deallocatedName = statement && getDeallocatedName(statement.classification);
     if (statement !== null && deallocatedName !== null) {
       if (this.#mustWaitForName(deallocatedName)) return;
@@ -484,7 +489,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
       runsUnknownSql ||= this.#receiver.mayParameterTypeAddEffects(oid, sql!.parsed);
     const request = this.#advance(message, 'statement', runsUnknownSql ? null : sql);
     if (request === null) return;
-    this.#portals.set(target.portal, statement);
+    this.#portals.set(portal, statement);
     // A portal ends with its transaction, but this class does not see transactions end. To bound the map, evict the
     // oldest portal. Eviction is safe, because an Execute of an unknown portal goes to the primary.
     if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
@@ -494,7 +499,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   }
 
   #handleDescribeOrClose(message: MessageDraft): void {
-    const { kind, name } = frontend.readDescribeOrCloseTarget(message.chunk, message.start, message.end);
+    const { kind, name } = readDescribeOrCloseTarget(message.chunk, message.start, message.end);
     const targetsPortal = (message.targetsPortal = kind === 'portal');
     if (!targetsPortal && this.#mustWaitForName(name)) return;
     const sql = this.#resolve(message, (targetsPortal ? this.#portals : this.#statementNames).get(name));
@@ -508,15 +513,17 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   }
 
   #handleExecute(message: MessageDraft): void {
-    const statement = this.#portals.get(frontend.readExecute(message.chunk, message.start, message.end).portal);
+    const statement = this.#portals.get(
+      readName(message.chunk, message.start + FRAME_HEADER_BYTES, message.end - ROW_LIMIT_BYTES),
+    );
     const sql = this.#resolve(message, statement);
     if (!statement || sql === null) return this.#addUnknownSql(this.#advance(message, 'statement'), message);
     const messageClass = mayCopyIn(sql, statement.text.textAndParameterTypes) ? 'execute-copy' : 'portal';
     const request = this.#advance(message, messageClass, sql);
     if (request === null) return;
     addSqlTextToRequest(request, sql, true);
-    const deallocated = this.#findExistingStatement(statement.deallocates?.clientName ?? null);
-    message.nameChange = this.#applyDeallocations(sql, deallocated, request);
+    const deallocated = statement.deallocates && this.#findExistingStatement(statement.deallocates.clientName);
+    if (sql.parsed.effects.length > 0) message.nameChange = this.#applyDeallocations(sql, deallocated, request);
     this.#add(request, message);
   }
 

@@ -8,7 +8,7 @@ import {
   type ParsedQuery,
   type Statement,
 } from '@understudy/core/sql';
-import { type ByteRange, backend, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
+import { backend, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { FOR_CLIENT, INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import {
@@ -45,6 +45,7 @@ import {
   sendParse,
   sendParseForDeallocate,
 } from './prepare.ts';
+import { type StatementNameChange } from './statement-names.ts';
 
 /** The per-database state and limits that are needed to send a request. */
 export interface SendContext {
@@ -120,6 +121,7 @@ export function recordEffectsOnConnection(
 ): void {
   const { effects, statements } = request;
   const description = describeRequest(request);
+  if (description.isOnlyQueriesOrDml && !description.mayChangeSettings) return;
   const { statementCache } = connection;
   if (mayCacheClientSpecificPlans(description, catalogLookup)) connection.record({ kind: 'plans-became-stale' });
   if (catalogLookup.snapshot !== null && description.callsStatefulCode)
@@ -154,7 +156,7 @@ function sendMessage(message: ClientMessage, target: RequestOnConnection): void 
     case FrontendMessageType.bind:
       return sendBind(message, target);
     case FrontendMessageType.describe:
-      return sendDescribe(message, target);
+      return message.targetsPortal ? connection.forward(message) : sendDescribe(message, target);
     case FrontendMessageType.close:
       return sendClose(message, connection);
     case REFUSED_MESSAGE_TYPE:
@@ -169,10 +171,11 @@ function sendExecute(message: ClientMessage, target: RequestOnConnection): void 
   const { request, connection } = target;
   if (statement !== null && statement.deallocates !== null)
     prepareForDeallocate(message.nameChange !== null, connection);
-  connection.forward(message, createNameChangeHandler(message));
+  connection.forward(message, message.nameChange ? createNameChangeHandler(message.nameChange) : FOR_CLIENT);
   // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare their statements
   // again.
-  if (statement !== null && containsDeallocateAll(statement.classification)) connection.statementCache.forgetAll();
+  if (statement !== null && request.effects.length > 0 && containsDeallocateAll(statement.classification))
+    connection.statementCache.forgetAll();
   if (request.progress.internalCommands === null || statement === null) return;
   for (const command of statement.classification.parsed.statements.flatMap(request.progress.internalCommands))
     sendInternalExtendedCommand(command, connection);
@@ -182,22 +185,21 @@ function sendExecute(message: ClientMessage, target: RequestOnConnection): void 
  * Returns a handler that confirms or reverts the message's change to the client's prepared statement
  * names. For example, a DEALLOCATE or Close that fails or is skipped must not remove the name.
  */
-function createNameChangeHandler({ nameChange }: ClientMessage): ResponseHandler {
-  return nameChange === null
-    ? FOR_CLIENT
-    : { onDone: (ok, completedCount = 0) => nameChange.reportOutcome(ok, completedCount) };
-}
+const createNameChangeHandler = (nameChange: StatementNameChange): ResponseHandler => ({
+  onDone: (ok, completedCount = 0) => nameChange.reportOutcome(ok, completedCount),
+});
 
 function sendParseMessage(message: ClientMessage, target: RequestOnConnection): void {
   const { statement } = message;
+  if (statement === null) target.connection.forward(message);
+  else if (statement.conflictsWith !== null && statement.conflictsWith.state !== 'refused')
+    sendDuplicateParse(statement, target);
+  else if (statement.deallocates === null) sendParse(message, statement, target);
+  else sendParseForDeallocate(statement, target);
+}
+
+function sendDuplicateParse(statement: ClientPreparedStatement, target: RequestOnConnection): void {
   const { connection } = target;
-  if (statement === null) return connection.forward(message);
-  const { conflictsWith, deallocates } = statement;
-  if (conflictsWith === null || conflictsWith.state === 'refused') {
-    if (deallocates === null) sendParse(message, statement, target);
-    else sendParseForDeallocate(statement, target);
-    return;
-  }
   // The client is preparing a statement under a name that is already in use. To get the duplicate-name error at the
   // right position in the pipeline, make the backend raise the error: first prepare an empty text under a new backend
   // name, then send the client's text under that same name. An empty text is accepted even in a failed transaction.
@@ -224,15 +226,13 @@ function sendAsExtended(
   connection: BackendConnection,
   commit: PendingCommit,
 ): void {
-  const text = { chunk, start: start + FRAME_HEADER_BYTES, end };
-  connection.exchange(frontend.encodeUnnamedParsePrefix(end - text.start), WITHOUT_ACKNOWLEDGEMENT, text, NO_TYPES);
+  connection.exchange(frontend.convertQueryToParse(chunk, start, end), WITHOUT_ACKNOWLEDGEMENT);
   connection.exchange(BIND_AND_DESCRIBE, WITHOUT_ACKNOWLEDGEMENT);
   connection.exchange(EXECUTE);
   requestCommitId(commit, connection);
   connection.exchange(frontend.SYNC);
 }
 
-const NO_TYPES: ByteRange = { chunk: Buffer.alloc(2), start: 0, end: 2 };
 const BIND_AND_DESCRIBE = Buffer.concat([
   frontend.encodeBind('', ''),
   frontend.encodeDescribe({ kind: 'portal', name: '' }),
@@ -255,7 +255,7 @@ export function requestCommitId(commit: PendingCommit, connection: BackendConnec
 function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
   const { request, connection } = target;
   const deallocatedStatement = message.statement;
-  const handler = createNameChangeHandler(message);
+  const handler = message.nameChange ? createNameChangeHandler(message.nameChange) : FOR_CLIENT;
   // A Query is always the last message of its request, so the Query's text is the last of `executedTexts`.
   const { statements = [], effects = [] } = request.executedTexts.at(-1)?.parsed ?? {};
   if (request.progress.internalCommands !== null) {
@@ -288,8 +288,9 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
     sendRenamedBind(message, escapeReservedStatementName(name), connection);
     return;
   }
-  if (!isPrepared(statement, connection)) sendParameterCheck(message, connection);
-  const refusal = findRefusal(message, statement, target);
+  const isOnBackend = isPrepared(statement, connection);
+  if (!isOnBackend) sendParameterCheck(message, connection);
+  const refusal = findRefusal(message, statement, target, isOnBackend);
   if (refusal !== null) return sendFailingParse(refusal, connection);
   const name = ensurePrepared(message, statement, target);
   connection.statementCache.recordRun(statement, name);
@@ -300,9 +301,8 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
 function sendDescribe(message: ClientMessage, target: RequestOnConnection): void {
   const { statement } = message;
   const { connection } = target;
-  if (message.targetsPortal) return connection.forward(message);
   if (isMissingStatement(statement)) return sendDescribeOrCloseOfMissingStatement(message, connection);
-  const refusal = findRefusal(message, statement, target);
+  const refusal = findRefusal(message, statement, target, isPrepared(statement, connection));
   if (refusal !== null) return sendFailingParse(refusal, connection);
   // A Parse would fail in a failed transaction, and otherwise take the transaction's snapshot.
   const { textAndParameterTypes, textBytes } = statement.text;
@@ -343,5 +343,8 @@ function sendDescribeOrCloseOfMissingStatement(message: ClientMessage, connectio
 function sendClose(message: ClientMessage, connection: BackendConnection): void {
   if (message.targetsPortal) return connection.forward(message);
   if (message.statement === null) return sendDescribeOrCloseOfMissingStatement(message, connection);
-  connection.exchange(NOOP_CLOSE_MESSAGE, createNameChangeHandler(message));
+  connection.exchange(
+    NOOP_CLOSE_MESSAGE,
+    message.nameChange ? createNameChangeHandler(message.nameChange) : FOR_CLIENT,
+  );
 }

@@ -1,6 +1,12 @@
 // Performs the decisions of `decideCheckout` for a session's dedicated connections, on the primary and on replicas.
 
-import { decideCheckout, findObstacle, type ResetStep, routeReason } from '@understudy/core/routing';
+import {
+  type CheckoutDecision,
+  decideCheckout,
+  findObstacle,
+  type ResetStep,
+  routeReason,
+} from '@understudy/core/routing';
 import type { TransactionStatus } from '@understudy/wire';
 import { queueResetStep, reapplySettings, runResetStep } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -13,6 +19,7 @@ import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import type { CheckoutCriteria } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
 import { describeRequestForCheckout, describeSessionForCheckout } from './plan/checkout-facts.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
@@ -65,7 +72,7 @@ export class SessionCheckout {
    * connection or none. Rejects with `StatementRefused` if the server refuses the step.
    */
   prepare(plan: RequestPlan, connection: BackendConnection): Promise<void> | null {
-    const { state, backends, catalog } = this.#components;
+    const { state, catalog } = this.#components;
     const { request, session, needs } = plan;
     const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
     const isBesideTransaction = connection.role === 'primary' && state.isTransactionOnReplica;
@@ -75,7 +82,17 @@ export class SessionCheckout {
       setTransactionSql === null ? { ...needs, allowsEarlierStatement: false } : needs,
       catalog.lookup.snapshot,
     );
-    if (decision.kind === 'use') return null;
+    return decision.kind === 'use' ? null : this.#perform(decision, plan, connection, setTransactionSql);
+  }
+
+  #perform(
+    decision: Exclude<CheckoutDecision, { kind: 'use' }>,
+    plan: RequestPlan,
+    connection: BackendConnection,
+    setTransactionSql: string | null,
+  ): Promise<void> | null {
+    const { state, backends } = this.#components;
+    const { request } = plan;
     if (decision.kind === 'replace') return this.#giveBack(connection);
     if (decision.kind === 'refuse')
       return this.#components.responder.abortBackendTransaction(request).then(() => {
@@ -178,6 +195,8 @@ export class SessionCheckout {
   #needsLoginSettings(request: ClientRequest): boolean {
     const { catalog, backends, state } = this.#components;
     const { startupSettings } = state.settings;
+    const { onlyReads, callsStatefulCode } = describeRequest(request);
+    if (state.status === 'I' && request.complete && onlyReads && !callsStatefulCode) return false;
     if (
       backends.usesLoginSettings(startupSettings) ||
       state.hasBackendTransaction ||

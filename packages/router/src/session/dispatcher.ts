@@ -17,6 +17,7 @@ import { SessionRecovery } from '../recovery/session-recovery.ts';
 import { type ClientRequest, reclassifyRequest, recordCatalogState } from '../requests/client-request.ts';
 import { describeRequest, VERIFIES_PLANS } from '../requests/description/describe-request.ts';
 import { type RequestDescription } from '../requests/description/request-description.ts';
+import { encodeResult } from '../requests/local-response.ts';
 import { type LastRoute } from '../state/router-settings.ts';
 import { SearchPathTracker } from '../state/search-path.ts';
 import type { SessionAuditor } from './auditor.ts';
@@ -47,8 +48,8 @@ export class RequestDispatcher {
   readonly #reads: ReadDispatcher;
   readonly #replicaTransaction: ReplicaTransactionDispatcher;
   readonly #keepalive: BackendKeepalive;
-  readonly #multiplexedReader: MultiplexedReader;
-  readonly #sharedReader: SharedReader;
+  readonly #multiplexedReader: Readonly<MultiplexedReader>;
+  readonly #sharedReader: Readonly<SharedReader>;
   readonly #writePredictor = new WritePredictor();
   readonly #searchPath = new SearchPathTracker();
   readonly #pipelineGate = new PipelineGate();
@@ -59,7 +60,7 @@ export class RequestDispatcher {
     const multiplexedReader = (this.#multiplexedReader = new MultiplexedReader(components, waiter, loop));
     const sharedReader = (this.#sharedReader = new SharedReader(components, loop));
     this.#recovery = new SessionRecovery(components, waiter);
-    this.#keepalive = new BackendKeepalive(components, loop, () => multiplexedReader.isInFlight);
+    this.#keepalive = new BackendKeepalive(components, loop, () => multiplexedReader.read !== null);
     const preamble = new SessionPreamble(components);
     this.#checkout = new SessionCheckout(components, preamble);
     this.#sender = new RequestSender(components, waiter, this.#recovery, preamble);
@@ -84,7 +85,7 @@ export class RequestDispatcher {
 
   /** True if a server is working on a request of this session, on whichever connection. */
   get hasRequestInFlight(): boolean {
-    return this.#components.inFlight.size > 0 || this.#multiplexedReader.isInFlight;
+    return this.#components.inFlight.size > 0 || this.#multiplexedReader.read !== null;
   }
 
   onRequestArrived(): void {
@@ -98,7 +99,7 @@ export class RequestDispatcher {
 
   /** Lets other sessions have the response to a read that has ended. Returns true if a request can be dispatched. */
   settle(): boolean {
-    if (this.#multiplexedReader.isInFlight) return false;
+    if (this.#multiplexedReader.read !== null) return false;
     this.#sharedReader.finishIfEnded();
     return !this.#sharedReader.isWaiting;
   }
@@ -263,7 +264,11 @@ export class RequestDispatcher {
       pendingResults.then(results => {
         if (results === null || queue.head !== request) return;
         if (results instanceof RouterFailure) responder.failStatement(request, results);
-        else responder.sendResults(request, results);
+        else
+          responder.sendResults(
+            request,
+            results.map(each => encodeResult(each)),
+          );
         queue.markDispatched(request);
       }),
     );

@@ -32,7 +32,7 @@ export class BackendKeepalive {
     const { backends, state } = this.#components;
     if (this.#isScheduled || (backends.primary === null && !state.isTransactionOnReplica)) return;
     this.#isScheduled = true;
-    setTimeout(() => this.#onTimer(), INTERVAL_MS).unref();
+    setTimeout(this.#onTimer.bind(this), INTERVAL_MS).unref();
   }
 
   #onTimer(): void {

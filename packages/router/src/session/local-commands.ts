@@ -1,22 +1,20 @@
 // Runs the commands that `findLocalCommands` recognizes, and responds as PostgreSQL does. The reader has already
 // removed the names of the statements that a command drops. Backends keep those statements for other clients.
 
-import { backend } from '@understudy/wire';
 import { inFailedTransactionError } from '../errors.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { commandTagResult } from '../requests/local-response.ts';
+import { encodeCommandTag, encodeResult } from '../requests/local-response.ts';
 import type { LocalCommand } from '../state/local-commands.ts';
 
 type Components = SessionComponents<'state' | 'backends' | 'responder'>;
 
 /** The type `void`, from pg_type.dat. */
 const VOID_TYPE = { oid: 2278, size: 4 };
-const UNLOCK_ALL_RESULT = {
-  rowDescription: backend.encodeRowDescription(['pg_advisory_unlock_all'], VOID_TYPE),
-  dataRows: [backend.encodeDataRow([''])],
-  tag: 'SELECT 1',
-};
+const UNLOCK_ALL_RESULT = encodeResult(
+  { columns: ['pg_advisory_unlock_all'], rows: [['']], tag: 'SELECT 1' },
+  VOID_TYPE,
+);
 
 /** Applies the commands to the session, unless the request only prepares them, and sends the response. */
 export function runLocalCommands(
@@ -28,7 +26,7 @@ export function runLocalCommands(
     return components.responder.sendError(request, inFailedTransactionError(), 'E');
   const resetNames =
     request.statements.length === 0 ? [] : commands.flatMap(each => applyCommand(components, request, each));
-  const results = commands.map(tag => (tag === UNLOCK_ALL_RESULT.tag ? UNLOCK_ALL_RESULT : commandTagResult(tag)));
+  const results = commands.map(tag => (tag === 'SELECT 1' ? UNLOCK_ALL_RESULT : encodeCommandTag(tag)));
   components.responder.sendResults(request, results, resetNames);
 }
 

@@ -38,7 +38,8 @@ export class MultiplexedReader implements MultiplexedReadListener {
   readonly #components: Components;
   readonly #waiter: Readonly<RequestWaiter>;
   readonly #loop: SessionLoop;
-  #read: MultiplexedLaneRead | null = null;
+  /** The read that a lane is running for this client. */
+  read: MultiplexedLaneRead | null = null;
   #speculativeRead: SpeculativeRead | null = null;
   /** The number of further requests for which the client counts as pipelining. */
   #pipeliningCountdown = 0;
@@ -47,11 +48,6 @@ export class MultiplexedReader implements MultiplexedReadListener {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
-  }
-
-  /** True while a lane is running a read for this client. */
-  get isInFlight(): boolean {
-    return this.#read !== null;
   }
 
   /**
@@ -95,7 +91,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     });
     if (result === null) return null;
     if (result instanceof Promise) return this.#awaitLane(request, server, role, result);
-    this.#read = result;
+    this.read = result;
     context.freshness.onReadStarted(server.id, result.sentAtMs);
     request.progress.beginAttempt('lane');
     recordRoute(request, { member: server.id, reason }, result.connection);
@@ -130,9 +126,9 @@ export class MultiplexedReader implements MultiplexedReadListener {
    * in flight.
    */
   abandon(): ClientRequest | null {
-    const read = this.#read;
+    const read = this.read;
     if (read === null) return null;
-    this.#read = null;
+    this.read = null;
     read.listener = null;
     this.#components.context.freshness.onReadAbandoned(this.#components.state.lastRoute?.member ?? '');
     return read.request;
@@ -149,12 +145,12 @@ export class MultiplexedReader implements MultiplexedReadListener {
     const probe =
       this.#speculativeRead && this.#components.context.speculativeReads.waitForProbe(this.#speculativeRead);
     if (probe === null) this.#finish(read, from, serviceMs);
-    else void probe.then(() => this.#finish(read, from, serviceMs));
+    else void probe.then(this.#finish.bind(this, read, from, serviceMs));
   }
 
   #finish(read: MultiplexedLaneRead, from: BackendConnection, serviceMs: number): void {
     // The client may have cancelled or disconnected meanwhile.
-    if (this.#read !== read) return;
+    if (this.read !== read) return;
     const { speculativeReads, stats } = this.#components.context;
     if (this.#speculativeRead !== null && !speculativeReads.validate(this.#speculativeRead)) {
       stats.countRetry('stale');
@@ -167,7 +163,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
   #deliver(read: MultiplexedLaneRead, connection: BackendConnection, serviceMs: number): void {
     const { context, client, state } = this.#components;
     const { request, failed, sentAtMs, bytes } = read;
-    this.#read = null;
+    this.read = null;
     context.stats.laneReads += 1;
     if (request.effects.length > 0) {
       for (const name of describeRequest(request).checkout.definedSettingNames) state.customSettingNames.add(name);
@@ -199,7 +195,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     if (outcome.kind === 'lost') freshness.onReadFailed(member, 'started');
     else freshness.onReadAbandoned(member);
     read.request.progress.recordAttempt(outcome);
-    this.#read = null;
+    this.read = null;
     this.#components.queue.requeue([read.request]);
     this.#loop.resume();
   }

@@ -42,8 +42,8 @@ export class ReadDispatcher {
   readonly #waiter: Readonly<RequestWaiter>;
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
-  readonly #multiplexedReader: MultiplexedReader;
-  readonly #sharedReader: SharedReader;
+  readonly #multiplexedReader: Readonly<MultiplexedReader>;
+  readonly #sharedReader: Readonly<SharedReader>;
   readonly #primary: PrimaryDispatcher;
 
   constructor(
@@ -51,8 +51,8 @@ export class ReadDispatcher {
     waiter: Readonly<RequestWaiter>,
     checkout: SessionCheckout,
     sender: RequestSender,
-    multiplexedReader: MultiplexedReader,
-    sharedReader: SharedReader,
+    multiplexedReader: Readonly<MultiplexedReader>,
+    sharedReader: Readonly<SharedReader>,
     primary: PrimaryDispatcher,
   ) {
     this.#components = components;
@@ -191,12 +191,20 @@ export class ReadDispatcher {
     speculativeRead: SpeculativeRead | null,
   ): DispatchResult | null {
     const { request, lane } = plan;
+    if (lane === null) return this.#checkOutAndSend(plan, server, reason, speculativeRead);
+    const result = this.#multiplexedReader.send(request, lane, server, 'replica', reason, speculativeRead);
+    if (result === null) request.progress.recordAttempt({ kind: 'no-lane' });
+    return result;
+  }
+
+  #checkOutAndSend(
+    plan: RequestPlan,
+    server: RoutableServer,
+    reason: RouteReason,
+    speculativeRead: SpeculativeRead | null,
+  ): DispatchResult {
+    const { request } = plan;
     const { context, state, backends } = this.#components;
-    if (lane !== null) {
-      const result = this.#multiplexedReader.send(request, lane, server, 'replica', reason, speculativeRead);
-      if (result === null) request.progress.recordAttempt({ kind: 'no-lane' });
-      return result;
-    }
     const { term } = context.topologyTracker.topology;
 
     const connection = backends.tryAcquire(

@@ -28,7 +28,7 @@ export class SchemaChangeTracker {
     if (failed && !hasOneResultPerStatement(request)) return this.#onFailedAtUnknownStatement(entry, status);
     const completed = failed ? request.statements.slice(0, commandCompleteCount) : request.statements;
     // `statusBefore` of a pipelined request assumes that its predecessors succeed, so this errs towards a commit.
-    for (const [i, statement] of completed.entries()) this.#onStatement(statement, i === 0 && statusBefore === 'E');
+    for (let i = 0; i < completed.length; i++) this.#onStatement(completed[i]!, i === 0 && statusBefore === 'E');
     if (status !== 'I') return;
     this.#report(this.#pending.endTransaction(!failed));
     if (failed && mayHaveCommittedInDoBlock(request)) this.#report(COMMITTED);

@@ -7,6 +7,7 @@ import type { ParsedQuery, StatementCacheEntry } from '@understudy/core/sql';
 import { backend, FrameScanner, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
+import { consumeSocket } from '../backend/socket.ts';
 import { internalError, protocolViolationError, RouterFailure } from '../errors.ts';
 import { type ClientSocket, ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
@@ -34,8 +35,8 @@ import { RequestReader, type RequestReceiver } from '../requests/request-reader.
 import type { RouterSettings } from '../state/router-settings.ts';
 import { SessionSettings } from '../state/session-settings.ts';
 import { createSessionState } from '../state/session-state.ts';
+import { ConnectionReleaser } from './connection-releaser.ts';
 import { RequestDispatcher } from './dispatcher.ts';
-import { IdleConnections } from './idle-connections.ts';
 import { RequestOutcomeHandler } from './outcome-handler.ts';
 import { UnlistedReplicaHandler } from './unlisted-replica.ts';
 
@@ -73,7 +74,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   readonly #socket: ClientSocket;
   readonly #components: AllComponents;
   readonly #scanner: FrameScanner;
-  readonly #reader: RequestReader;
+  readonly #reader: Readonly<RequestReader>;
   /**
    * The latest election term in which this session saw a writable primary, and the time at which it first saw that
    * primary writable.
@@ -84,7 +85,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   readonly #lossHandler: SessionLossHandler;
   readonly #dispatcher: RequestDispatcher;
   readonly #unlistedReplica: UnlistedReplicaHandler;
-  readonly #idleConnections: IdleConnections;
+  readonly #releaser: ConnectionReleaser;
   readonly #onEnd: () => void;
   #isPaused = false;
   /** The client waits for its first ReadyForQuery, so it is not idle. */
@@ -163,7 +164,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#outcomeHandler.auditor,
       this,
     );
-    this.#idleConnections = new IdleConnections(this.#components, this.#waiter, this.#outcomeHandler.auditor, this);
+    this.#releaser = new ConnectionReleaser(this.#components, this.#waiter, this.#outcomeHandler.auditor, this);
     this.#reader = new RequestReader(
       this,
       this.#components.classifier,
@@ -196,7 +197,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     client.sendBackendKey(backendKey);
     client.add(backend.READY_FOR_QUERY.I);
     client.flush();
-    this.#socket.on('data', this.#processInput);
+    consumeSocket(this.#socket, this.#processInput);
     this.#socket.on('drain', () => this.#onClientDrained());
     if (earlyData.length > 0) this.#processInput(earlyData);
     if (!this.#isPaused) this.#socket.resume();
@@ -236,7 +237,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#dispatcher.onRequestArrived();
     this.#requestCount += 1;
     this.#components.queue.enqueue(request);
-    if (isRollbackWaitingForReplay(this.#components)) this.#waiter.cancel();
+    if (this.#waiter.isWaiting && isRollbackWaitingForReplay(this.#components)) this.#waiter.cancel();
     // An open request is dispatched when the reader stops, so that its messages share a write and a routing decision.
     if (request.complete) this.processQueue();
   }
@@ -320,10 +321,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#failOnUnexpectedError(error);
     }
     this.#isProcessingQueue = false;
-    const { context, state, inFlight } = this.#components;
+    const { context, state, inFlight, snapshots, backends } = this.#components;
     if (!mustRetakeLocks(state)) context.replayGate.leave(state);
-    if (!this.#waiter.isWaiting) this.#components.snapshots.releaseIfUnused();
-    this.#idleConnections.release();
+    if (!this.#waiter.isWaiting) snapshots.releaseIfUnused();
+    if (inFlight.size === 0 && (backends.primary !== null || backends.replica !== null)) this.#releaser.release();
     if (inFlight.size === 0 && !this.#waiter.isWaiting) this.#unlistedReplica.onIdle();
     this.#updateBackpressure();
   }
@@ -345,13 +346,13 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#dispatcher.postpone(request);
       return false;
     }
-    if (request.messages.length === 0 || (request.progress.sentMessageCount === 0 && this.#idleConnections.mustYield()))
+    if (request.messages.length === 0 || (request.progress.sentMessageCount === 0 && this.#releaser.mustYield()))
       return false;
     const { lostConnectionCount } = this.#outcomeHandler;
     if (this.#dispatcher.dispatch(request) === 'blocked')
       return lostConnectionCount !== this.#outcomeHandler.lostConnectionCount;
     queue.markDispatched(request);
-    return request.complete;
+    return request.complete && (queue.size > 0 || !this.#dispatcher.hasRequestInFlight);
   }
 
   // ---- External events
@@ -539,7 +540,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   // ---- Backpressure
 
   flushClient(): void {
-    if (!this.#isProcessingQueue && this.#reader.canResume) this.#processInput(null);
+    if (!this.#isProcessingQueue && this.#reader.hasDeferredMessages && this.#reader.canResume)
+      this.#processInput(null);
     if (!this.#components.client.flush()) this.#components.backends.forEach(connection => connection.socket.pause());
   }
 

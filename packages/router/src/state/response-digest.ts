@@ -55,7 +55,7 @@ export function addErrorToDigest(digest: ResponseDigest, chunk: Buffer, start: n
 export function digestResponse(ranges: readonly ByteRange[]): string {
   const digest = new ResponseDigest();
   for (const { chunk, start, end } of ranges)
-    for (let at = start, next = at; at < end && chunk[at] !== BackendMessageType.readyForQuery; at = next) {
+    for (let at = start, next = at; at < end; at = next) {
       next += readFrameSize(chunk, at);
       if (chunk[at] !== BackendMessageType.noticeResponse) digest.add(chunk, at, next);
     }

@@ -99,6 +99,8 @@ class State {
   lostState: readonly LostSessionState[] = [];
   consistencyState: SessionConsistencyState = createSessionConsistencyState();
   readonly routerSettingScopes: RouterSettingScopes;
+  /** The values that are in effect now. */
+  routerSettings: RouterSettings;
   lastRoute: LastRoute | null = null;
 
   /**
@@ -148,7 +150,8 @@ class State {
 
   constructor(routerSettings: RouterSettings, settings: SessionSettings) {
     this.settings = settings;
-    this.routerSettingScopes = new RouterSettingScopes(routerSettings);
+    this.routerSettingScopes = new RouterSettingScopes(routerSettings, current => (this.routerSettings = current));
+    this.routerSettings = routerSettings;
     settings.watch(this.#summarize);
     this.#summarize();
   }
@@ -182,10 +185,6 @@ class State {
     const before = [{ ...this }, { ...this.settings }];
     this.settings.summarize();
     deepStrictEqual(before, [{ ...this }, { ...this.settings }]);
-  }
-
-  get routerSettings(): RouterSettings {
-    return this.routerSettingScopes.current;
   }
 
   /** False only if the open transaction has certainly neither written nor taken a lock that a read does not take. */

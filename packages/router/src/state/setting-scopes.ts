@@ -27,9 +27,12 @@ export class RouterSettingScopes {
    */
   #transactionScope: TransactionScope | null = null;
   #hasTransactionFailed = false;
+  readonly #onChange: ((current: RouterSettings) => void) | undefined;
   #savepoints: { readonly name: string; readonly scope: TransactionScope }[] = [];
 
-  constructor(defaults: RouterSettings) {
+  /** `onChange` is called whenever {@link current} may have changed. */
+  constructor(defaults: RouterSettings, onChange?: (current: RouterSettings) => void) {
+    this.#onChange = onChange;
     this.#defaults = defaults;
     this.#sessionValues = defaults;
   }
@@ -66,15 +69,17 @@ export class RouterSettingScopes {
     scope: 'session' | 'transaction',
     transactionBlock: 'outside' | 'inside',
   ): void {
-    if (transactionBlock === 'outside') {
-      if (scope === 'session') this.#sessionValues = withSetting(this.#sessionValues);
-      return;
-    }
-    const previous = this.#transactionScope ?? { session: this.#sessionValues, current: this.#sessionValues };
-    this.#transactionScope = {
-      session: scope === 'session' ? withSetting(previous.session) : previous.session,
-      current: withSetting(previous.current),
+    const { session, current } = this.#transactionScope ?? {
+      session: this.#sessionValues,
+      current: this.#sessionValues,
     };
+    if (transactionBlock === 'inside')
+      this.#transactionScope = {
+        session: scope === 'session' ? withSetting(session) : session,
+        current: withSetting(current),
+      };
+    else if (scope === 'session') this.#sessionValues = withSetting(this.#sessionValues);
+    this.#onChange?.(this.current);
   }
 
   /**
@@ -93,6 +98,7 @@ export class RouterSettingScopes {
     // If no transaction block is open now, the transaction has ended. An implicit transaction or a failure can end it
     // without a COMMIT or ROLLBACK statement.
     if (!isInTransaction) this.#endTransaction(this.#hasTransactionFailed ? 'rollback' : 'commit');
+    this.#onChange?.(this.current);
   }
 
   #applyTransactionControl(control: Extract<Statement, { readonly kind: 'transaction' }>['control']): void {

@@ -1,11 +1,11 @@
 import { ProtocolError } from '@understudy/wire';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { PendingResponses, type ResponseKind } from '../../src/backend/pending-responses.ts';
+import { PendingResponses, ResponseKind } from '../../src/backend/pending-responses.ts';
 
-function expecting(...kinds: readonly ResponseKind[]): PendingResponses {
+function expecting(...kinds: readonly (keyof typeof ResponseKind)[]): PendingResponses {
   const pending = new PendingResponses();
-  for (const kind of kinds) pending.expect(kind);
+  for (const kind of kinds) pending.expect(ResponseKind[kind]);
   return pending;
 }
 
@@ -32,10 +32,10 @@ describe('PendingResponses', () => {
     const settled: [string, boolean][] = [];
     const pending = new PendingResponses();
     for (const kind of ['parse', 'bind', 'execute'] as const)
-      pending.expect(kind, { onDone: ok => settled.push([kind, ok]) });
-    pending.expect('sync');
-    pending.expect('bind');
-    pending.expect('sync');
+      pending.expect(ResponseKind[kind], { onDone: ok => settled.push([kind, ok]) });
+    pending.expect(ResponseKind.sync);
+    pending.expect(ResponseKind.bind);
+    pending.expect(ResponseKind.sync);
     expect(take(pending, '1EZ')).toEqual(['completed', 'failed', 'ready']);
     expect(settled).toEqual([
       ['parse', true],
@@ -49,10 +49,11 @@ describe('PendingResponses', () => {
     const settled: boolean[] = [];
     const pending = expecting('parse');
     expect(take(pending, 'E')).toEqual(['failed']);
-    for (const kind of ['bind', 'query', 'execute'] as const) pending.expect(kind, { onDone: ok => settled.push(ok) });
+    for (const kind of ['bind', 'query', 'execute'] as const)
+      pending.expect(ResponseKind[kind], { onDone: ok => settled.push(ok) });
     expect([pending.size, settled]).toEqual([0, [false, false, false]]);
-    pending.expect('sync');
-    pending.expect('parse');
+    pending.expect(ResponseKind.sync);
+    pending.expect(ResponseKind.parse);
     expect(take(pending, 'Z1')).toEqual(['ready', 'completed']);
   });
 
@@ -77,17 +78,17 @@ describe('PendingResponses', () => {
   });
 
   it.each([
-    ['messages after a simple COPY', ['query'], 'G', ['copy-end', 'sync', 'parse', 'sync'], 'CZZ1Z'],
-    ['an extended COPY', ['execute'], 'G', ['copy-end', 'sync'], 'CZ'],
+    ['messages after a simple COPY', ['query'], 'G', ['copyEnd', 'sync', 'parse', 'sync'], 'CZZ1Z'],
+    ['an extended COPY', ['execute'], 'G', ['copyEnd', 'sync'], 'CZ'],
     ['a COPY that fails before its end is sent', ['execute'], 'GE', ['sync'], 'Z'],
-    ['a replayed COPY', ['query', 'copy-end', 'parse', 'sync'], 'GCZ1Z', [], ''],
-    ['an end of data outside a COPY', ['query', 'copy-end', 'query'], 'CZCZ', [], ''],
+    ['a replayed COPY', ['query', 'copyEnd', 'parse', 'sync'], 'GCZ1Z', [], ''],
+    ['an end of data outside a COPY', ['query', 'copyEnd', 'query'], 'CZCZ', [], ''],
     ['a statement among the data, which is not run', ['query'], 'G', ['query'], 'EZ'],
   ] as const)('matches the responses to %s', (_name, first, begin, later, end) => {
     const pending = expecting(...first);
     take(pending, begin);
     expect(pending.isCopyingIn).toBe(begin === 'G');
-    for (const kind of later) pending.expect(kind);
+    for (const kind of later) pending.expect(ResponseKind[kind]);
     take(pending, end);
     expect([pending.size, pending.isCopyingIn]).toEqual([0, false]);
   });

@@ -148,11 +148,11 @@ export function findObstacle(
   } else {
     // A session that keeps the connection may change its path later, when it can no longer get another one.
     const mayMixLater = catalog !== null && isShared && (session.status !== 'I' || request.keepsConnection);
-    if (code.hasAmbiguousDeclarations && (mayMixPaths || mayMixLater))
+    if ((mayMixPaths || mayMixLater) && code.hasAmbiguousDeclarations)
       return { kind: 'replace', leftover: 'row-types' };
   }
   const mayLeave = !mustStay && (!session.hasBackendTransaction || session.canRestartTransaction);
-  if (mayLeave && maySeeOtherSettingNames(connection, session, request, code))
+  if (mayLeave && leftovers.customSettingNames.size > 0 && maySeeOtherSettingNames(connection, session, request, code))
     return { kind: 'replace', leftover: 'custom-settings' };
   return null;
 }
@@ -212,10 +212,10 @@ function findSettingsStep(
   if (appliedSettings.signature !== session.settings.signature) return { kind: 'apply-settings' };
   if (followsOtherSession && (leftovers.hasStalePlans || catalog.hasSessionDependentPlans))
     return { kind: 'discard-plans' };
-  if (!mayReadSettings(session, request, catalog)) return null;
+
   let names: string[] | undefined;
   for (const name of session.customSettingNames) if (!leftovers.customSettingNames.has(name)) (names ??= []).push(name);
-  return names === undefined ? null : { kind: 'define-settings', names };
+  return names === undefined || !mayReadSettings(session, request, catalog) ? null : { kind: 'define-settings', names };
 }
 
 /**

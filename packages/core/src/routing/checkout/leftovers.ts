@@ -52,6 +52,13 @@ export function withUse(
   session: SessionIdentity,
   searchPathKey: string,
 ): ConnectionLeftovers {
+  const isRecorded = leftovers.lastSession === session && leftovers.mayHavePlans;
+  if (
+    isRecorded &&
+    leftovers.searchPathKey === searchPathKey &&
+    (leftovers.onlySession === session || leftovers.onlySession === SEVERAL)
+  )
+    return leftovers;
   return {
     ...leftovers,
     lastSession: session,

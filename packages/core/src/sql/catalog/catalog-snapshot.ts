@@ -319,7 +319,7 @@ export class CatalogSnapshot implements CatalogLookup {
    * schemas that the role cannot use, where a view, a trigger or a SECURITY DEFINER function may still lead.
    */
   #has(flag: number): boolean {
-    const { searchableFlags, otherFlags } = this.#getSummary();
+    const { searchableFlags, otherFlags } = this.#summary ?? this.#getSummary();
     if (searchableFlags & flag) return true;
     if (!(otherFlags & flag)) return false;
     this.#reachableFlags ??= this.#graph.getFlags(this.#role, ANY_OBJECT);

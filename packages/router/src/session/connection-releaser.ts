@@ -15,7 +15,7 @@ type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'backends
 const REPLICA_IDLE_TIMEOUT_MS = 100;
 
 /** Releases the connections that one session no longer needs. */
-export class IdleConnections implements ReclaimableSession {
+export class ConnectionReleaser implements ReclaimableSession {
   readonly #components: Components;
   readonly #waiter: Readonly<RequestWaiter>;
   readonly #auditor: SessionAuditor;
@@ -51,7 +51,7 @@ export class IdleConnections implements ReclaimableSession {
    */
   release(): void {
     const { backends, state } = this.#components;
-    if ((backends.primary === null && backends.replica === null) || this.#isBusy) return;
+    if (this.#isBusy) return;
     this.#loop.flushClient();
     // The reader may have resumed, and dispatched another request.
     if (this.#isBusy) return;
@@ -61,7 +61,7 @@ export class IdleConnections implements ReclaimableSession {
       return this.#auditor.rollBackAbandonedTransaction(connectionToRollBack);
     if (replica !== null && replica.isIdle) backends.release(replica);
     else if (state.isTransactionOnReplica && state.isTransactionMovable)
-      (this.#idleTimer ??= setTimeout(() => this.#leaveReplica(), REPLICA_IDLE_TIMEOUT_MS).unref()).refresh();
+      (this.#idleTimer ??= setTimeout(this.#leaveReplica.bind(this), REPLICA_IDLE_TIMEOUT_MS).unref()).refresh();
     if (primary === null || !primary.isIdle || (state.hasBackendTransaction && !state.isTransactionOnReplica)) return;
     if (!this.#keepOrDiscardPrimary(primary)) backends.release(primary);
     else if (!primary.isLost) primary.pool?.keep(primary, state.pins.hasOnlyExtensionState ? this : null);
