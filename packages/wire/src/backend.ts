@@ -180,14 +180,15 @@ export function encodeDataRow(values: readonly (string | null)[]): Buffer {
 export function readDataRow(frame: Buffer, start = 0, end: number = frame.length): (string | null)[] {
   // The row is parsed here instead of by `readDataRowAsBuffers`, because `readDataRow` runs for every internal query
   // and must be fast.
-  const values: (string | null)[] = [];
+
   let offset = start + FRAME_HEADER_BYTES + 2;
   if (offset > end) throw new ProtocolError('a DataRow is cut off');
-  for (let remaining = frame.readInt16BE(offset - 2); remaining > 0; remaining--) {
+  const values = new Array<string | null>(Math.max(0, frame.readInt16BE(offset - 2)));
+  for (let i = 0; i < values.length; i++) {
     const length = offset + 4 > end ? Number.POSITIVE_INFINITY : frame.readInt32BE(offset);
     offset += 4;
     if (offset + length > end) throw new ProtocolError('a DataRow is cut off');
-    values.push(length < 0 ? null : frame.toString('utf8', offset, offset + length));
+    values[i] = length < 0 ? null : frame.toString('utf8', offset, offset + length);
     offset += Math.max(0, length);
   }
   return values;

@@ -410,7 +410,7 @@ class Connection implements FrameHandler {
         ok && !error
           ? resolve(rows)
           : reject(this.closeReason.error ?? error ?? new Error('the server skipped a query'));
-      this.exchange(messages, { isInternal: true, onDone, onError, ...(onMessage ? { onMessage } : { rows }) });
+      this.exchange(messages, { isInternal: true, onDone, onError, onMessage, rows: onMessage ? undefined : rows });
       this.flush();
     });
   }

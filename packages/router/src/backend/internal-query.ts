@@ -3,6 +3,7 @@
 import { BackendMessageType, backend, type ErrorFields, frontend } from '@understudy/wire';
 import type { BackendConnection } from './connection.ts';
 import { avoidSnapshotWait, READ_COMMITTED_SQL } from './connection.ts';
+import { append, EMPTY_LIST } from './deque.ts';
 import type { Rows } from './pending-responses.ts';
 import { INTERNAL, type ResponseHandler } from './pending-responses.ts';
 
@@ -44,18 +45,22 @@ export class PreparedInternalQuery {
 
 /**
  * Calls functions without arguments through the protocol's fast path, for which the server needs no plan, portal or
- * executor. `calls` are FunctionCall messages, of functions that never return NULL. Returns the results in binary
- * format. Rejects as `BackendConnection.run` does.
+ * executor. `calls` are FunctionCall messages, of functions that never return NULL. `decode` gets the results in
+ * binary format. Rejects as `BackendConnection.run` does.
  *
  * Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-FUNCTION-CALL
  */
-export async function callFunctions(connection: BackendConnection, calls: Buffer): Promise<Buffer[]> {
-  const results: Buffer[] = [];
-  await connection.run(calls, (type, chunk, start, end) => {
+export function callFunctions<T>(
+  connection: BackendConnection,
+  calls: Buffer,
+  decode: (results: readonly Buffer[]) => T,
+): Promise<T> {
+  let results: readonly Buffer[] = EMPTY_LIST;
+  const onMessage: ResponseHandler['onMessage'] = (type, chunk, start, end) => {
     if (type === BackendMessageType.functionCallResponse)
-      results.push(backend.readFunctionCallResponse(chunk, start, end)!);
-  });
-  return results;
+      results = append(results, backend.readFunctionCallResponse(chunk, start, end)!);
+  };
+  return connection.run(calls, onMessage).then(() => decode(results));
 }
 
 /**

@@ -58,9 +58,9 @@ export interface ResponseHandler {
    */
   readonly onSkipped?: () => void;
   /** Collects the rows of an internal query. */
-  readonly rows?: Rows;
+  readonly rows?: Rows | undefined;
   /** Called with each message of the response to an internal message, and each notice. A large row comes in parts. */
-  readonly onMessage?: (type: number, chunk: Buffer, start: number, end: number) => void;
+  readonly onMessage?: ((type: number, chunk: Buffer, start: number, end: number) => void) | undefined;
   /**
    * Set if the router modified the client's message. Returns the message that the client receives in place of `frame`,
    * or null to drop `frame`.

@@ -5,7 +5,7 @@
 //    address shows whether a proxy sits between the router and the server. The timestamps form the `ServerRunId`, which
 //    shows later whether the server has restarted.
 
-import { frontend } from '@understudy/wire';
+import { BackendMessageType, backend, frontend } from '@understudy/wire';
 import type { BackendNetworkPath } from './close-reason.ts';
 import type { BackendConnection } from './connection.ts';
 import { InternalStatement } from './internal-statement.ts';
@@ -70,8 +70,10 @@ export function requestAddressAndServerRunId(connection: BackendConnection): voi
 }
 
 function receiveRow(onRow: (row: Rows[number] | undefined) => void): ResponseHandler {
-  const rows: Rows = [];
-  return { isInternal: true, rows, onDone: ok => ok && onRow(rows[0]) };
+  const onMessage: ResponseHandler['onMessage'] = (type, chunk, start, end) => {
+    if (type === BackendMessageType.dataRow) onRow(backend.readDataRow(chunk, start, end));
+  };
+  return { isInternal: true, onMessage };
 }
 
 function classifyNetworkPath(

@@ -1,7 +1,8 @@
 // Batches outgoing bytes into as few socket writes, and as few copies, as possible. Used for both client and backend
 // sockets.
 
-import { Buffer } from 'node:buffer';
+import { writeSync } from 'node:fs';
+import { Socket } from 'node:net';
 
 /** The writable side of a socket, or of an in-memory stream that stands in for a socket. */
 export interface WritableSocket {
@@ -19,6 +20,9 @@ const MAX_COPY_BYTES = 16 * 1024;
 const MAX_BYTEWISE_COPY = 256;
 /** The lists of ranges are reused from write to write, up to this length. */
 const MAX_KEPT_RANGES = 256;
+
+/** Holds a small write while it is assembled. */
+const scratch = Buffer.allocUnsafeSlow(MAX_COPY_BYTES);
 
 /**
  * Collects the output for one socket and writes it in one call. Adjacent ranges of the same chunk are merged, and
@@ -58,40 +62,54 @@ export class WriteBuffer {
    */
   flush(): boolean {
     const socket = this.#socket;
-    if (this.#count === 0) return !this.isCongested;
-    const output = this.#totalBytes <= MAX_COPY_BYTES ? this.#copyRanges() : this.#viewRanges();
+    if (this.#count === 0) return !this.#wasFull || !socket.writableNeedDrain;
+    const bytes = this.#totalBytes;
+    const views = bytes > MAX_COPY_BYTES ? this.#viewRanges() : null;
+    if (views === null) this.#copyRanges();
     while (this.#count > 0) this.#chunks[--this.#count] = null;
     if (this.#chunks.length > MAX_KEPT_RANGES) [this.#chunks, this.#bounds] = [[], []];
     this.#totalBytes = 0;
+    this.#wasFull = false;
     if (!socket.writable) return true;
-    if (Array.isArray(output)) {
+    if (views === null) {
+      const written = tryWrite(socket, bytes);
+      if (written < bytes) this.#wasFull = !socket.write(Buffer.from(scratch.subarray(written, bytes)));
+    } else {
       socket.cork();
-      for (const part of output) this.#wasFull = !socket.write(part);
+      for (const view of views) this.#wasFull = !socket.write(view);
       socket.uncork();
-    } else this.#wasFull = !socket.write(output);
+    }
     return !this.#wasFull;
   }
 
-  /** True until a socket whose buffer was full has drained. */
-  get isCongested(): boolean {
-    return this.#wasFull && this.#socket.writableNeedDrain;
-  }
-
-  #copyRanges(): Buffer {
-    const result = Buffer.allocUnsafe(this.#totalBytes);
+  #copyRanges(): void {
     for (let index = 0, at = 0; index < this.#count; index++) {
       const chunk = this.#chunks[index]!;
       const start = this.#bounds[2 * index]!;
       const end = this.#bounds[2 * index + 1]!;
-      if (end - start > MAX_BYTEWISE_COPY) at += chunk.copy(result, at, start, end);
-      else for (let i = start; i < end; i++) result[at++] = chunk[i]!;
+      if (end - start > MAX_BYTEWISE_COPY) at += chunk.copy(scratch, at, start, end);
+      else for (let i = start; i < end; i++) scratch[at++] = chunk[i]!;
     }
-    return result;
   }
 
   #viewRanges(): Buffer[] {
     return this.#chunks
       .slice(0, this.#count)
       .map((chunk, i) => chunk!.subarray(this.#bounds[2 * i], this.#bounds[2 * i + 1]));
+  }
+}
+
+/**
+ * Writes as much of `scratch` as the kernel takes at once, like libuv's uv_try_write, and returns the count. The stream
+ * would allocate a buffer and a request for that. Writes nothing with TLS, behind queued output, or if Node.js does not
+ * show the descriptor. After an error, the stream's own write waits or reports it.
+ */
+function tryWrite(socket: WritableSocket, bytes: number): number {
+  if (socket.constructor !== Socket || (socket as Socket).writableLength > 0) return 0;
+  const fd = (socket as { _handle?: { fd?: number } })._handle?.fd ?? -1;
+  try {
+    return fd < 0 ? 0 : writeSync(fd, scratch, 0, bytes);
+  } catch {
+    return 0;
   }
 }

@@ -125,11 +125,12 @@ export class WalPositionMonitor {
   probePrimary(): Promise<PrimaryObservation> {
     const [backend, timeline] = [this.#soleBackend, this.#timeline];
     if (backend === null || timeline === null || this.#isClockSampleDue) return this.#probeWithStatement();
-    return this.#withTimeout(async connection => {
-      const [snapshot, lsn] = await callFunctions(connection, SNAPSHOT_AND_POSITION);
-      const position = { timeline, lsn: endOfLastRecord(lsn!.readBigUInt64BE()) };
-      return { backend, snapshot: formatBinarySnapshot(snapshot!), position };
-    });
+    return this.#withTimeout(connection =>
+      callFunctions(connection, SNAPSHOT_AND_POSITION, ([snapshot, lsn]) => {
+        const position = { timeline, lsn: endOfLastRecord(lsn!.readBigUInt64BE()) };
+        return { backend, snapshot: formatBinarySnapshot(snapshot!), position };
+      }),
+    );
   }
 
   /** Costs the primary more than two function calls, but also identifies the backend, its timeline and its clock. */
@@ -155,16 +156,13 @@ export class WalPositionMonitor {
    * Resolves to false without asking if another backend might answer: after a reconnect, or through a pooler.
    * Rejects if the server does not respond in time.
    */
-  async isSnapshotUnchanged({ backend, snapshot }: PrimaryObservation): Promise<boolean> {
-    return backend === this.#soleBackend && (await this.fetchSnapshot()) === snapshot;
+  isSnapshotUnchanged({ backend, snapshot }: PrimaryObservation): Promise<boolean> {
+    return backend === this.#soleBackend ? this.fetchSnapshot().then(now => now === snapshot) : Promise.resolve(false);
   }
 
   /** Returns pg_current_snapshot() as text. Rejects if the server does not respond in time. */
   fetchSnapshot(): Promise<string> {
-    return this.#withTimeout(async connection => {
-      const [snapshot] = await callFunctions(connection, CURRENT_SNAPSHOT);
-      return formatBinarySnapshot(snapshot!);
-    });
+    return this.#withTimeout(querySnapshot);
   }
 
   /**
@@ -241,17 +239,18 @@ export class WalPositionMonitor {
   }
 
   /** Runs a query, and destroys the connection if the server does not respond within the connect timeout. */
-  async #withTimeout<T>(query: (connection: BackendConnection) => Promise<T>): Promise<T> {
-    const connection = this.#connection ?? (await this.#open());
+  #withTimeout<T>(query: (connection: BackendConnection) => Promise<T>, connection = this.#connection): Promise<T> {
+    if (connection === null) return this.#open().then(opened => this.#withTimeout(query, opened));
+    const result = query(connection);
     if (this.#pendingQueries++ === 0) this.#silentSinceMs = performance.now();
-    if (this.#watchdog === null)
-      this.#watchdog = setTimeout(() => this.#closeIfUnresponsive(), this.#options.connectTimeoutMs).unref();
-    try {
-      return await query(connection);
-    } finally {
-      if (--this.#pendingQueries > 0) this.#silentSinceMs = performance.now();
-    }
+    this.#watchdog ??= setTimeout(() => this.#closeIfUnresponsive(), this.#options.connectTimeoutMs).unref();
+    result.then(this.#onAnswer, this.#onAnswer);
+    return result;
   }
+
+  readonly #onAnswer = (): void => {
+    if (--this.#pendingQueries > 0) this.#silentSinceMs = performance.now();
+  };
 
   /**
    * Destroys the connection if the server has been silent for too long, and otherwise restarts the watchdog timer.
@@ -297,3 +296,6 @@ export class WalPositionMonitor {
     }
   }
 }
+
+const querySnapshot = (connection: BackendConnection): Promise<string> =>
+  callFunctions(connection, CURRENT_SNAPSHOT, results => formatBinarySnapshot(results[0]!));

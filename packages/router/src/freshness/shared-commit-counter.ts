@@ -3,29 +3,30 @@
 /**
  * Counts the commits acknowledged by all workers of a proxy, in shared memory. A worker increments the counter before
  * acknowledging a commit. When another worker later starts a read at consistency level `strong`, that worker notices
- * the change and queries the primary's WAL position again. The read therefore sees the commit.
+ * the change and queries the primary's WAL position again. The read therefore sees the commit. The counter wraps
+ * around, so it is only compared for equality.
  */
 export class SharedCommitCounter {
-  readonly #count: BigInt64Array;
-  #lastSeen: bigint;
+  readonly #count: Int32Array;
+  #lastSeen: number;
 
   /** Omit `memory` if the proxy has a single worker. */
   constructor(memory: SharedArrayBuffer = SharedCommitCounter.allocateMemory()) {
-    this.#count = new BigInt64Array(memory);
+    this.#count = new Int32Array(memory);
     this.#lastSeen = Atomics.load(this.#count, 0);
   }
 
   /** Allocates the shared memory. Call this once and pass the result to every worker. */
   static allocateMemory(): SharedArrayBuffer {
-    return new SharedArrayBuffer(BigInt64Array.BYTES_PER_ELEMENT);
+    return new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT);
   }
 
   /** Must be called before this worker acknowledges a commit. */
   increment(): void {
-    const previous = Atomics.add(this.#count, 0, 1n);
+    const previous = Atomics.add(this.#count, 0, 1);
     // If other workers have incremented the counter since this worker last looked, leave `#lastSeen` unchanged, so that
     // `checkForOtherWorkerCommits` detects their commits.
-    if (previous === this.#lastSeen) this.#lastSeen = previous + 1n;
+    if (previous === this.#lastSeen) this.#lastSeen = (previous + 1) | 0;
   }
 
   /** True if another worker has committed since the last call. */

@@ -28,8 +28,8 @@ import { type SendContext, sendRequest } from '../requests/send-request.ts';
 export interface MultiplexedReadListener {
   /** Messages that are queued on the lane's connection now precede the read. */
   beforeLaneSend(connection: BackendConnection): void;
-  /** The response is complete. `serviceMs` is the time the backend spent on the read. */
-  onLaneResponse(read: MultiplexedLaneRead, from: BackendConnection, serviceMs: number): void;
+  /** The response is complete. */
+  onLaneResponse(read: MultiplexedLaneRead): void;
   /** The read was removed from the lane and must be retried on a dedicated connection. */
   onLaneEviction(read: MultiplexedLaneRead, from: BackendConnection, reason: ReadEvictionReason): void;
 }
@@ -58,6 +58,8 @@ export interface MultiplexedLaneRead {
    */
   listener: MultiplexedReadListener | null;
   readonly sentAtMs: number;
+  /** The time that the backend has spent on the read, once it is complete. */
+  serviceMs: number;
   /** The response so far, without ReadyForQuery. */
   response: readonly { readonly chunk: Buffer; readonly start: number; end: number }[];
   /** The total size of the response received so far. */
@@ -160,6 +162,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
       request,
       listener,
       sentAtMs: nowMs,
+      serviceMs: 0,
       response: EMPTY_LIST,
       bytes: 0,
       failed: false,
@@ -236,15 +239,15 @@ export class MultiplexedLane implements BackendConnectionOwner {
   #onReady(read: MultiplexedLaneRead): void {
     if (this.connection.status !== 'I') return this.destroy(new ProtocolError('a read left a transaction open'));
     const now = performance.now();
-    const serviceMs = Math.max(0, now - this.#headSinceMs);
+    read.serviceMs = Math.max(0, now - this.#headSinceMs);
     this.#reads.shift();
     this.#headSinceMs = Math.max(now, (this.#reads.head?.sentAtMs ?? 0) + this.roundTripMs);
-    this.#meanServiceMs += (serviceMs - this.#meanServiceMs) * SERVICE_TIME_WEIGHT;
+    this.#meanServiceMs += (read.serviceMs - this.#meanServiceMs) * SERVICE_TIME_WEIGHT;
     if (this.#reads.size === 0) this.emptySinceMs = now;
     const { listener } = read;
     read.listener = null;
     if (read.request.progress.resultTypeChanged) read.refusal = RESULT_TYPE_CHANGED_ERROR;
-    listener?.onLaneResponse(read, this.connection, serviceMs);
+    listener?.onLaneResponse(read);
     if (this.#reads.size === 0) this.#onEmpty(this);
   }
 

@@ -23,7 +23,7 @@ interface Plan {
   readonly nameResolutionKey: string;
   readonly recordOutcome: (outcome: PrepareOutcome) => void;
   /** The reads that rely on the latest Parse, and the connection's `writeCount` when that was queued. */
-  check: { readonly writeCount: number; readonly reads: [ClientRequest, ClientPreparedStatement][] } | null;
+  check: { readonly writeCount: number; readonly reads: ClientRequest[] } | null;
 }
 
 /** The connection's statement cache limits the statements on the backend, and the text cache limits these entries. */
@@ -57,7 +57,7 @@ export function sendKeyLookupParse(
   textCache.counts[isChecked ? 'reused' : 'sent'] += 1;
   if (isChecked) connection.answerParse(FOR_CLIENT);
   else sendCheck(message, plan, connection);
-  plan.check!.reads.push([request, statement]);
+  plan.check!.reads.push(request);
   return true;
 }
 
@@ -101,8 +101,9 @@ function sendCheck(parse: ClientMessage, plan: Plan, connection: BackendConnecti
         if (description === expected) return;
         plan.recordOutcome('mismatched');
         // A read that has left the lane may be running elsewhere by now.
-        for (const [request, statement] of checked)
-          if (statement.backendStatement === plan.statement) request.progress.recordResultTypeChange();
+        for (const { messages, progress } of checked)
+          if (messages.some(({ statement }) => statement?.backendStatement === plan.statement))
+            progress.recordResultTypeChange();
       },
       expected,
     ),

@@ -139,7 +139,10 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   }
 
   onFrame(type: number, chunk: Buffer, start: number, end: number): void {
-    const message: MessageDraft = { type, chunk, start, end, statement: null, targetsPortal: false, nameChange: null };
+    const isSync = type === FrontendMessageType.sync && end - start === FRAME_HEADER_BYTES;
+    const message = isSync
+      ? SYNC
+      : { type, chunk, start, end, statement: null, targetsPortal: false, nameChange: null };
     if (!this.hasDeferredMessages) this.#handle(message);
     if (this.hasDeferredMessages) this.#deferredMessages.push(message);
   }
@@ -594,6 +597,9 @@ function retargetDeallocate(
 function createMessage(type: number, chunk: Buffer): MessageDraft {
   return { type, chunk, start: 0, end: chunk.length, statement: null, targetsPortal: false, nameChange: null };
 }
+
+/** All Sync messages are alike. */
+const SYNC: ClientMessage = createMessage(FrontendMessageType.sync, frontend.SYNC);
 
 /** The last message of a part. The backend gets a Sync in its place, and the client gets no response to it. */
 const END_OF_PART: ClientMessage = createMessage(FrontendMessageType.flush, frontend.FLUSH);

@@ -15,7 +15,7 @@ import { type AllComponents } from '../frontend/session-components.ts';
 import { SessionPreamble } from '../frontend/session-preamble.ts';
 import { SessionRecovery } from '../recovery/session-recovery.ts';
 import { type ClientRequest, reclassifyRequest, recordCatalogState } from '../requests/client-request.ts';
-import { describeRequest, VERIFIES_PLANS } from '../requests/description/describe-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
 import { type RequestDescription } from '../requests/description/request-description.ts';
 import { encodeResult } from '../requests/local-response.ts';
 import { type LastRoute } from '../state/router-settings.ts';
@@ -27,6 +27,7 @@ import { runLocalCommands } from './local-commands.ts';
 import { MultiplexedReader } from './multiplexed-read.ts';
 import { PipelineGate } from './pipelining.ts';
 import { type PlanContext, planRequest, type RequestPlan } from './plan/plan-request.ts';
+import { IDLE_ROUTE_CONTEXT } from './plan/route.ts';
 import { WritePredictor } from './plan/write-prediction.ts';
 import { PrimaryDispatcher } from './primary-dispatcher.ts';
 import { ReadDispatcher } from './read-dispatcher.ts';
@@ -50,6 +51,8 @@ export class RequestDispatcher {
   readonly #keepalive: BackendKeepalive;
   readonly #multiplexedReader: Readonly<MultiplexedReader>;
   readonly #sharedReader: Readonly<SharedReader>;
+  /** Updated for each request, which is cheaper than a new object. */
+  readonly #planContext: { -readonly [Fact in keyof PlanContext]: PlanContext[Fact] };
   readonly #writePredictor = new WritePredictor();
   readonly #searchPath = new SearchPathTracker();
   readonly #pipelineGate = new PipelineGate();
@@ -57,6 +60,15 @@ export class RequestDispatcher {
   constructor(components: AllComponents, waiter: Readonly<RequestWaiter>, auditor: SessionAuditor, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
+    const { sendContext, backends: identity } = components;
+    this.#planContext = {
+      sendContext,
+      identity,
+      allowsLanes: false,
+      hasSharedLogin: false,
+      maxRetryBytes: 0,
+      ...IDLE_ROUTE_CONTEXT,
+    };
     const multiplexedReader = (this.#multiplexedReader = new MultiplexedReader(components, waiter, loop));
     const sharedReader = (this.#sharedReader = new SharedReader(components, loop));
     this.#recovery = new SessionRecovery(components, waiter);
@@ -139,7 +151,6 @@ export class RequestDispatcher {
     if (progress.sentMessageCount === 0) {
       const { defaults } = backends.user;
       state.settings.followDefaults(defaults.overrides, defaults.areKnown && context.positions.configuredSettings);
-      if (VERIFIES_PLANS) state.verifySummary();
       reclassifyRequest(request, classifier, this.#searchPath.getPath(request, state, previous !== undefined));
     }
 
@@ -206,26 +217,25 @@ export class RequestDispatcher {
   }
 
   #getPlanContext(request: ClientRequest): PlanContext {
-    const { context, catalog, state, sendContext, inFlight, backends } = this.#components;
-    const { unresolvedNames, dependsOnTime } = describeRequest(request);
-    const { topology } = context.topologyTracker;
-    return {
-      hasInFlight: inFlight.size > 0,
-      status: inFlight.last?.statusAfter ?? state.status,
-      transactionServerRole: this.#transactionConnection?.role ?? null,
-      hasDedicatedBackend: backends.user.connectionSharing === 'dedicated' || context.options.poolMode === 'session',
-      namesMissingObjects: unresolvedNames.length > 0 && !catalog.isStale && catalog.areKnownMissing(unresolvedNames),
-      clusterMode: getStandbyClusterSource(topology) === null ? 'read-write' : 'standby',
-      fullPrimary: topology.isFull && topology.primary.kind === 'open' ? topology.primary.server.id : null,
-      clockWaitMs: dependsOnTime ? request.arrivedAtMs + context.positions.maxReplicaClockLagMs - performance.now() : 0,
-      maxWaitMs: context.options.freshWaitMs,
-      readsInTransactions: context.options.readsInTransactions,
-      allowsLanes: inFlight.size === 0 && context.options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining,
-      hasSharedLogin: backends.user.connectionSharing === 'shared',
-      identity: backends,
-      sendContext,
-      maxRetryBytes: context.options.maxRetryBytes,
-    };
+    const { context, catalog, state, inFlight, backends } = this.#components;
+    const { unresolvedNames: names, dependsOnTime } = describeRequest(request);
+    const { options, positions, topologyTracker } = context;
+    const { topology } = topologyTracker;
+    const facts = this.#planContext;
+    facts.hasInFlight = inFlight.size > 0;
+    facts.status = inFlight.last?.statusAfter ?? state.status;
+    facts.transactionServerRole = this.#transactionConnection?.role ?? null;
+    facts.hasDedicatedBackend = backends.user.connectionSharing === 'dedicated' || options.poolMode === 'session';
+    facts.hasSharedLogin = backends.user.connectionSharing === 'shared';
+    facts.namesMissingObjects = names.length > 0 && !catalog.isStale && catalog.areKnownMissing(names);
+    facts.clusterMode = getStandbyClusterSource(topology) === null ? 'read-write' : 'standby';
+    facts.fullPrimary = topology.isFull && topology.primary.kind === 'open' ? topology.primary.server.id : null;
+    facts.clockWaitMs = dependsOnTime ? request.arrivedAtMs + positions.maxReplicaClockLagMs - performance.now() : 0;
+    facts.maxWaitMs = options.freshWaitMs;
+    facts.readsInTransactions = options.readsInTransactions;
+    facts.allowsLanes = inFlight.size === 0 && options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining;
+    facts.maxRetryBytes = options.maxRetryBytes;
+    return facts;
   }
 
   /**

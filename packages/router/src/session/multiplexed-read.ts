@@ -141,14 +141,15 @@ export class MultiplexedReader implements MultiplexedReadListener {
       repeatSetup(request, connection, INTERNAL);
   }
 
-  onLaneResponse(read: MultiplexedLaneRead, from: BackendConnection, serviceMs: number): void {
+  onLaneResponse(read: MultiplexedLaneRead): void {
     const probe =
       this.#speculativeRead && this.#components.context.speculativeReads.waitForProbe(this.#speculativeRead);
-    if (probe === null) this.#finish(read, from, serviceMs);
-    else void probe.then(this.#finish.bind(this, read, from, serviceMs));
+    if (probe === null) this.#finish(read);
+    else void probe.then(this.#finish.bind(this, read));
   }
 
-  #finish(read: MultiplexedLaneRead, from: BackendConnection, serviceMs: number): void {
+  #finish(read: MultiplexedLaneRead): void {
+    const from = read.connection;
     // The client may have cancelled or disconnected meanwhile.
     if (this.read !== read) return;
     const { speculativeReads, stats } = this.#components.context;
@@ -156,13 +157,13 @@ export class MultiplexedReader implements MultiplexedReadListener {
       stats.countRetry('stale');
       this.#retry(read, from, { kind: 'stale' });
     } else if (read.failed && read.request.effects.length > 0) this.#retry(read, from, { kind: 'no-lane' });
-    else if (read.refusal === null) this.#deliver(read, from, serviceMs);
+    else if (read.refusal === null) this.#deliver(read);
     else this.#retry(read, from, learnFromReplicaRefusal(this.#components, read.request, from, read.refusal));
   }
 
-  #deliver(read: MultiplexedLaneRead, connection: BackendConnection, serviceMs: number): void {
+  #deliver(read: MultiplexedLaneRead): void {
     const { context, client, state } = this.#components;
-    const { request, failed, sentAtMs, bytes } = read;
+    const { request, connection, failed } = read;
     this.read = null;
     context.stats.laneReads += 1;
     if (request.effects.length > 0) {
@@ -176,7 +177,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
       failed,
       isStandalone: state.status !== 'I',
     };
-    completeRequest(this.#components, completion, { sentAtMs, bytes, serviceMs });
+    completeRequest(this.#components, completion, read);
     client.addResponse(read.response, state.status);
     this.#loop.resume();
   }

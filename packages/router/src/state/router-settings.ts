@@ -1,7 +1,12 @@
 // The per-session router settings (`understudy.route`, `understudy.consistency` and others): their initial values at
 // login, and how SET and SHOW apply to them.
 
-import { type ConsistencyLevel, describeRouteReason, type RouteReason } from '@understudy/core/routing';
+import {
+  type ConsistencyLevel,
+  describeRouteReason,
+  type RouteReason,
+  STRONG_CONSISTENCY,
+} from '@understudy/core/routing';
 import {
   type ConsistencyLevelName,
   parseRouterSet,
@@ -49,6 +54,7 @@ export function applyRouterSetting(
 }
 
 export function toConsistencyLevel(consistency: ConsistencyLevelName, maxLagMs: number): ConsistencyLevel {
+  if (consistency === 'strong') return STRONG_CONSISTENCY;
   return consistency === 'bounded' ? { kind: 'bounded', maxLagMs } : { kind: consistency };
 }
 

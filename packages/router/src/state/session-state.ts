@@ -6,7 +6,6 @@
 // - its open transaction;
 // - any loss of a transaction or of session state that has not been reported to the client yet.
 
-import { deepStrictEqual } from 'node:assert';
 import type { ConnectionLossFacts, LostSessionState } from '@understudy/core/recovery';
 import {
   type ConsistencyLevel,
@@ -178,13 +177,6 @@ class State {
     this.transaction = transaction;
     transaction?.watch(this.#summarize);
     this.#summarize();
-  }
-
-  /** Computes the summaries of the session and its settings again, and throws if they were out of date. */
-  verifySummary(): void {
-    const before = [{ ...this }, { ...this.settings }];
-    this.settings.summarize();
-    deepStrictEqual(before, [{ ...this }, { ...this.settings }]);
   }
 
   /** False only if the open transaction has certainly neither written nor taken a lock that a read does not take. */

@@ -99,7 +99,7 @@ describe('PendingResponses', () => {
 
   it('throws only ProtocolError and never grows, for any sequence of messages', () => {
     const kinds = fc.array(
-      fc.constantFrom<ResponseKind>('parse', 'bind', 'close', 'describe', 'execute', 'sync', 'query'),
+      fc.constantFrom<keyof typeof ResponseKind>('parse', 'bind', 'close', 'describe', 'execute', 'sync', 'query'),
       { maxLength: 8 },
     );
     const letters = fc.string({ unit: fc.constantFrom(...'123CDEGHITZcdnst'), maxLength: 20 });

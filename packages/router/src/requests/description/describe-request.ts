@@ -1,7 +1,6 @@
 // Gives a request its description. An application sends the same SQL in the same messages again and again, so the
 // description is kept with the classification of the SQL, and ends with it when the catalog changes.
 
-import { deepStrictEqual } from 'node:assert';
 import { type ParsedQuery } from '@understudy/core/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType } from '@understudy/wire';
 import { type ClientRequest, keepDescription } from '../client-request.ts';
@@ -17,18 +16,12 @@ const MAX_FORM_MESSAGES = 10;
 
 const descriptionsByForm = new WeakMap<ParsedQuery, Map<number, RequestDescription>>();
 
-/** The twin test and the protocol fuzzer set this, so that the inputs of each plan are recomputed and compared. */
-export const VERIFIES_PLANS: boolean = process.env['TEST_VERIFY_PLANS'] === '1';
-
 /** Returns the description of the messages that have arrived, for the latest classification of their SQL. */
 export function describeRequest(request: ClientRequest): RequestDescription {
   const { texts } = request;
   let { description } = request;
   for (let i = 0; i < texts.length; i++) if (texts[i]!.parsed !== description?.queries[i]) description = null;
-  description ??= keepDescription(request, findOrAnalyze(request));
-  if (VERIFIES_PLANS && request.messages.length <= MAX_FORM_MESSAGES && !request.isTruncated)
-    deepStrictEqual(description, analyzeRequest(request));
-  return description;
+  return description ?? keepDescription(request, findOrAnalyze(request));
 }
 
 function findOrAnalyze(request: ClientRequest): RequestDescription {

@@ -1,10 +1,12 @@
 // Turns a request's description and a session's summary into a plan. The dispatchers only execute the plan: they get a
 // server and a connection for it, and `planSend` then adapts it to that connection.
 
+import { deepStrictEqual } from 'node:assert';
 import { type CheckoutRequest, type CheckoutSession, type SessionIdentity } from '@understudy/core/routing';
 import { type TransactionStatus } from '@understudy/wire';
 import { type LaneProfile } from '../../lanes/lane-checkout.ts';
 import { type ClientRequest } from '../../requests/client-request.ts';
+import { analyzeRequest } from '../../requests/description/analyze-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';
 import { type RequestDescription } from '../../requests/description/request-description.ts';
 import { type SessionState } from '../../state/session-state.ts';
@@ -52,6 +54,7 @@ export function planRequest(
   state: SessionState,
   context: PlanContext,
 ): RequestPlan | Exclude<Route, RequestPlan['route']> {
+  if (VERIFIES_PLANS) verifyInputs(request, state);
   const route = decideRoute(request, state, context);
   if (route.kind !== 'read' && route.kind !== 'primary' && route.kind !== 'transaction-replica') return route;
   const description = describeRequest(request);
@@ -75,4 +78,20 @@ export function planRequest(
   plan.mayShare =
     (state.status === 'I' || plan.leadingRead === 'standalone') && mayShareExecution(request, state, context);
   return plan;
+}
+
+/** The twin test and the protocol fuzzer set this. */
+const VERIFIES_PLANS = process.env['TEST_VERIFY_PLANS'] === '1';
+
+/** Computes the description and the summaries again, and throws if those in use were out of date. */
+function verifyInputs(request: ClientRequest, state: SessionState): void {
+  if (request.progress.sentMessageCount > 0) return;
+  const inUse = [describeRequest(request), { ...state }, { ...state.settings }, state.routerSettings];
+  state.settings.summarize();
+  deepStrictEqual(inUse, [
+    analyzeRequest(request),
+    { ...state },
+    { ...state.settings },
+    state.routerSettingScopes.current,
+  ]);
 }
