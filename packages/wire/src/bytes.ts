@@ -72,9 +72,9 @@ export class MessageWriter {
   }
 }
 
-/** Returns the first `allocatedBytes` of a message with a size of `bytes`. Only the header is initialized. */
-export function allocateFrame(type: number, bytes: number, allocatedBytes: number = bytes): Buffer {
-  const frame = Buffer.allocUnsafe(allocatedBytes);
+/** Returns  a message with a size of `bytes`. Only the header is initialized. */
+export function allocateFrame(type: number, bytes: number): Buffer {
+  const frame = Buffer.allocUnsafe(bytes);
   frame[0] = type;
   for (let i = 1; i < FRAME_HEADER_BYTES; i++) frame[i] = (bytes - 1) >>> (32 - 8 * i);
   return frame;

@@ -123,24 +123,10 @@ export function findBindParametersOffset(chunk: Buffer, start: number, end: numb
  * Returns the offset after the zero-terminated name at `from`. Names are short or empty, so a loop is faster than
  * `indexOf`.
  */
-function skipName(chunk: Buffer, from: number, end: number): number {
+/** Returns the position after the string at `from`. Throws ProtocolError. */
+export function skipName(chunk: Buffer, from: number, end: number): number {
   for (let at = from; at < end; at++) if (chunk[at] === 0) return at + 1;
   throw new ProtocolError('a string of the message has no end');
-}
-
-/**
- * Re-encodes the start of the Bind message in `chunk` with a different statement name. The caller appends the original
- * bytes from {@link findBindParametersOffset} onwards, so that the parameters are not copied.
- */
-export function encodeRenamedBindPrefix(chunk: Buffer, start: number, end: number, statement: string): Buffer {
-  const nameAt = skipName(chunk, start + FRAME_HEADER_BYTES, end);
-  const bytes = nameAt - start + statement.length + 1;
-  const prefix = allocateFrame(FrontendMessageType.bind, bytes + end - skipName(chunk, nameAt, end), bytes);
-  let at = FRAME_HEADER_BYTES;
-  for (; at < nameAt - start; at++) prefix[at] = chunk[start + at] as number;
-  for (let i = 0; i < statement.length; i++) prefix[at++] = statement.charCodeAt(i);
-  prefix[prefix.length - 1] = 0;
-  return prefix;
 }
 
 /** Encodes a Bind with text parameters and text results. Null is SQL NULL. */

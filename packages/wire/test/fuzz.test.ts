@@ -51,7 +51,7 @@ const READERS: readonly ((frame: Buffer) => unknown)[] = [
   frontend.readDescribeOrCloseTarget,
   frontend.readExecute,
   frontend.readSaslInitialResponse,
-  frame => frontend.encodeRenamedBindPrefix(frame, 0, frame.length, 'other'),
+  frame => frontend.findBindParametersOffset(frame, 0, frame.length),
   backend.readAuthentication,
   backend.readBackendKeyData,
   backend.readParameterStatus,

@@ -45,19 +45,15 @@ describe('frontend messages', () => {
 
   it('renames statements and leaves the rest of the message unchanged', () => {
     fc.assert(
-      fc.property(name, name, name, text, (portal, before, after, value) => {
+      fc.property(name, name, text, (before, after, value) => {
         const parse = frontend.encodeParse(before, value, [23]);
         expect(frontend.encodeParseWithName(after, parse.subarray(parse.indexOf(0, 5) + 1))).toEqual(
           frontend.encodeParse(after, value, [23]),
         );
-        const chunk = Buffer.concat([frontend.SYNC, frontend.encodeBind(portal, before, [value, null])]);
-        const [start, end] = [frontend.SYNC.length, chunk.length];
-        const head = frontend.encodeRenamedBindPrefix(chunk, start, end, after);
-        const renamed = Buffer.concat([
-          head,
-          chunk.subarray(frontend.findBindParametersOffset(chunk, start, end), end),
-        ]);
-        expect(renamed).toEqual(frontend.encodeBind(portal, after, [value, null]));
+        const chunk = Buffer.concat([frontend.SYNC, frontend.encodeQuery(value)]);
+        expect(frontend.convertQueryToParse(chunk, frontend.SYNC.length, chunk.length)).toEqual(
+          frontend.encodeParse('', value),
+        );
       }),
       { seed: 3 },
     );

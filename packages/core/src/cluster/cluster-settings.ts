@@ -46,8 +46,10 @@ export function withoutResets(changes: SettingChanges): PostgresSettings {
 
 /** Returns the sorted names that have different values, or that only one of the arguments has. */
 export function listChangedSettings(before: SettingChanges, after: SettingChanges): readonly string[] {
-  const [a, b] = [new Map(Object.entries(before)), new Map(Object.entries(after))];
-  return [...new Set([...a.keys(), ...b.keys()])].filter(name => a.get(name) !== b.get(name)).sort();
+  const changed: string[] = [];
+  for (const name in before) if (before[name] !== after[name]) changed.push(name);
+  for (const name in after) if (!Object.hasOwn(before, name)) changed.push(name);
+  return changed.sort();
 }
 
 /** Returns what ALTER SYSTEM did between two versions of postgresql.auto.conf, as far as the cluster can hold it. */

@@ -81,6 +81,7 @@ export interface BackendConnectionOwner {
 }
 
 const { PARSE_COMPLETE, readReadyForQuery } = backend;
+const { skipName } = frontend;
 
 const NO_OWNER: BackendConnectionOwner = { onResponse: () => undefined };
 
@@ -344,13 +345,10 @@ class Connection implements FrameHandler {
   /**
    * Queues encoded messages for the backend, without copying them, and expects the response that each one's type calls
    * for. Nothing is written until {@link flush}.
-   *
-   * @param rest The remaining bytes of the last message, if `messages` has only its header and names.
    */
-  exchange(messages: Buffer, handler: ResponseHandler = FOR_CLIENT, rest?: ByteRange): void {
+  exchange(messages: Buffer, handler: ResponseHandler = FOR_CLIENT): void {
     const { length } = messages;
     this.#writeBuffer.addRange(messages, 0, length);
-    if (rest !== undefined) this.#writeBuffer.addRange(rest.chunk, rest.start, rest.end);
     for (let start = 0, end = 0; start < length; start = end) {
       end += readFrameSize(messages, start);
       const type = messages[start]!;
@@ -364,6 +362,25 @@ class Connection implements FrameHandler {
     this.#writeBuffer.addRange(chunk, start, end);
     this.statementCache.onMessageSent(chunk, start);
     this.#pendingResponses.expect(RESPONSE_KINDS[type], handler);
+  }
+
+  /** Like {@link forward}, for a Bind whose statement has this name on the backend. The parameters are not copied. */
+  forwardBind({ type, chunk, start, end }: MessageRange, name: string, handler: ResponseHandler = FOR_CLIENT): void {
+    const nameAt = skipName(chunk, start + FRAME_HEADER_BYTES, end);
+    const nameEnd = skipName(chunk, nameAt, end) - 1;
+    const length = end - start - 1 - (nameEnd - nameAt) + name.length;
+    const header = String.fromCharCode(
+      type,
+      length >>> 24,
+      (length >>> 16) & 0xff,
+      (length >>> 8) & 0xff,
+      length & 0xff,
+    );
+    this.#writeBuffer.addRange(header, 0, FRAME_HEADER_BYTES);
+    this.#writeBuffer.addRange(chunk, start + FRAME_HEADER_BYTES, nameAt);
+    this.#writeBuffer.addRange(name, 0, name.length);
+    this.#writeBuffer.addRange(chunk, nameEnd, end);
+    this.#pendingResponses.expect(ResponseKind.bind, handler);
   }
 
   flush(): void {

@@ -31,7 +31,7 @@ const scratch = Buffer.allocUnsafeSlow(MAX_COPY_BYTES);
 export class WriteBuffer {
   readonly #socket: WritableSocket;
   /** The first `#count` chunks, and for each its start and its end. */
-  #chunks: (Buffer | null)[] = [];
+  #chunks: (Buffer | string | null)[] = [];
   #bounds: number[] = [];
   #count = 0;
   #totalBytes = 0;
@@ -41,8 +41,8 @@ export class WriteBuffer {
     this.#socket = socket;
   }
 
-  /** Appends a range of a chunk, typically one received from another socket. */
-  addRange(chunk: Buffer, start: number, end: number): void {
+  /** Appends a range of a chunk, typically one received from another socket. A string has one character for each byte. */
+  addRange(chunk: Buffer | string, start: number, end: number): void {
     const count = this.#count;
     this.#totalBytes += end - start;
     if (count === 0 || chunk !== this.#chunks[count - 1] || start !== this.#bounds[2 * count - 1]) {
@@ -87,7 +87,8 @@ export class WriteBuffer {
       const chunk = this.#chunks[index]!;
       const start = this.#bounds[2 * index]!;
       const end = this.#bounds[2 * index + 1]!;
-      if (end - start > MAX_BYTEWISE_COPY) at += chunk.copy(scratch, at, start, end);
+      if (typeof chunk === 'string') for (let i = start; i < end; i++) scratch[at++] = chunk.charCodeAt(i);
+      else if (end - start > MAX_BYTEWISE_COPY) at += chunk.copy(scratch, at, start, end);
       else for (let i = start; i < end; i++) scratch[at++] = chunk[i]!;
     }
   }
@@ -95,7 +96,12 @@ export class WriteBuffer {
   #viewRanges(): Buffer[] {
     return this.#chunks
       .slice(0, this.#count)
-      .map((chunk, i) => chunk!.subarray(this.#bounds[2 * i], this.#bounds[2 * i + 1]));
+      .map((chunk, i) =>
+        (typeof chunk === 'string' ? Buffer.from(chunk, 'latin1') : chunk!).subarray(
+          this.#bounds[2 * i],
+          this.#bounds[2 * i + 1],
+        ),
+      );
   }
 }
 

@@ -96,13 +96,16 @@ export class CommitVisibility {
     return { replica, statement, shown: this.#latestShown.get(connection)! };
   }
 
+  /** Call this when the statement after these reads needs the primary itself, and not just because replicas lag. */
+  expectMoves(reads: readonly ReplicaRead[]): void {
+    for (const { statement } of reads) if (statement) this.#remainingTrackedRuns.set(statement, TRACKED_RUNS);
+  }
+
   /**
    * Call this when a transaction needs the primary. Returns the IDs of the commits that its reads may have seen and
    * that the primary may still hide, or a promise after which to ask again. With `unknown`, call {@link confirm}.
    */
   findHiddenIds(reads: readonly ReplicaRead[]): readonly string[] | Promise<void> | 'unknown' {
-    for (const { statement } of reads)
-      if (statement !== undefined) this.#remainingTrackedRuns.set(statement, TRACKED_RUNS);
     const latest = this.#positions.primaryProber?.lastObservation;
     const ids: string[] = [];
     for (const { replica, shown } of reads) {

@@ -66,6 +66,10 @@ const CLOCK_SAMPLE_INTERVAL_MS = 200;
 /** The first PostgreSQL version that supports WAIT FOR LSN. */
 const WAIT_FOR_LSN_MIN_VERSION = 19;
 const RECONNECT_DELAY_MS = 200;
+/** A longer delay is a stall, which must not make slow statements look quick. */
+const MAX_QUEUEING_MS = 50;
+/** The weight of the newest sample in `queueingMs`. */
+const QUEUEING_WEIGHT = 1 / 4;
 
 /** The replay position of a replica, and whether replay is paused. */
 export interface ReplayStatus {
@@ -82,6 +86,11 @@ export class WalPositionMonitor {
   /** The primary's values of `ROUTING_SETTING_NAMES`, as of a recent probe. Null before the first. */
   configuredSettings: ConfiguredSettings | null = null;
   #configLoadTime = '';
+  /**
+   * The time that recent position queries have taken beyond the network's round trip, because the server or the router
+   * was busy. Any other query has such a delay too, so it says nothing about that query.
+   */
+  queueingMs = 0;
 
   readonly #options: RouterOptions;
   #connection: BackendConnection | null = null;
@@ -234,7 +243,10 @@ export class WalPositionMonitor {
     const sentAtMs = performance.now();
     this.#lastClockSampleAtMs = sentAtMs;
     const [row] = await this.#withTimeout(connection => withClock.run(connection));
-    if (row) this.clock.record({ sentAtMs, serverTimeMs: Number(row.at(-1)) * 1000, receivedAtMs: performance.now() });
+    const receivedAtMs = performance.now();
+    if (row) this.clock.record({ sentAtMs, serverTimeMs: Number(row.at(-1)) * 1000, receivedAtMs });
+    const queueingMs = Math.min(MAX_QUEUEING_MS, Math.max(0, receivedAtMs - sentAtMs - this.clock.roundTripMs));
+    this.queueingMs += (queueingMs - this.queueingMs) * QUEUEING_WEIGHT;
     return row;
   }
 

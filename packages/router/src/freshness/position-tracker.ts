@@ -138,15 +138,16 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     this.schemaFloor = null;
   }
 
-  /** Returns how long the server has recently needed to answer a trivial query, or 0 if that is unknown. */
+  /** Returns how long even a trivial query may take on the server at present. Delays vary up to twice their mean. */
   getRoundTripMs(id: MemberId): number {
-    return this.getMonitor(id)?.clock.roundTripMs ?? 0;
+    const monitor = this.getMonitor(id);
+    return monitor ? monitor.clock.roundTripMs + 2 * monitor.queueingMs : 0;
   }
 
-  /** The round trip to the nearest server. */
+  /** The same for the quickest server, whose delay is mostly the router's own. */
   get minRoundTripMs(): number {
-    let minMs = this.primaryProber?.clock.roundTripMs ?? 0;
-    for (const { monitor } of this.#pollers.values()) minMs = Math.min(minMs, monitor.clock.roundTripMs || minMs);
+    let minMs = this.getRoundTripMs(this.primaryProber?.server.id ?? '');
+    for (const id of this.#pollers.keys()) minMs = Math.min(minMs, this.getRoundTripMs(id) || minMs);
     return minMs;
   }
 

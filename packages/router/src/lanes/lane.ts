@@ -117,7 +117,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
   /** True if the lane accepts no new reads. The lane then closes when the reads in flight have completed. */
   isClosing = false;
   emptySinceMs: number = performance.now();
-  /** The network's part of each response time. It counts towards none of the lane's limits. */
+  /** The part of each response time that is due to the network or to load. It counts towards none of the lane's limits. */
   roundTripMs = 0;
   sentCount = 0;
 

@@ -5,7 +5,7 @@
 // Source: exec_bind_message and exec_describe_statement_message in src/backend/tcop/postgres.c
 
 import { findStatementEnds, type Statement } from '@understudy/core/sql';
-import { BackendMessageType, FRAME_HEADER_BYTES, frontend, readFrameSize } from '@understudy/wire';
+import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import { EMPTY_STATEMENT_NAME } from '../backend/prepared-statements.ts';
@@ -15,17 +15,6 @@ import { listUserDefinedTypes, type StatementDescription } from '../backend/stat
 import type { ClientMessage } from './client-request.ts';
 
 const CLOSE: Buffer = frontend.encodeClose({ kind: 'statement', name: EMPTY_STATEMENT_NAME });
-
-/** Sends a client's Bind with another statement name. The parameters are not copied. */
-export function sendRenamedBind(
-  { chunk, start, end }: ClientMessage,
-  name: string,
-  connection: BackendConnection,
-  handler?: ResponseHandler,
-): void {
-  const prefix = frontend.encodeRenamedBindPrefix(chunk, start, end, name);
-  connection.exchange(prefix, handler, { chunk, start: end - readFrameSize(prefix, 0) + prefix.length, end });
-}
 
 /**
  * Checks the number and the values of a Bind's parameters, hidden from the client unless that fails. Does nothing for a
@@ -41,7 +30,7 @@ export function sendParameterCheck(
   if (!description?.resultColumnsKey || listUserDefinedTypes(description.parameterTypes).length > 0) return;
   const { portal } = frontend.readBindNames(chunk, start, end);
   prepareEmptyStatement(description, connection, handler);
-  sendRenamedBind(message, EMPTY_STATEMENT_NAME, connection, handler);
+  connection.forwardBind(message, EMPTY_STATEMENT_NAME, handler);
   connection.exchange(frontend.encodeClose({ kind: 'portal', name: portal }), handler);
   connection.exchange(CLOSE, handler);
 }

@@ -6,7 +6,6 @@ import type { BackendConnection } from '../backend/connection.ts';
 import type { ResponseHandler } from '../backend/pending-responses.ts';
 import { type ClientMessage, type ClientRequest } from './client-request.ts';
 import { describeRequest } from './description/describe-request.ts';
-import { sendRenamedBind } from './empty-statement.ts';
 /** Returns true if the setup request has the same response wherever it succeeds, so that it needs no comparison. */
 export function isRepeatableUnseen(request: ClientRequest): boolean {
   const { kind, messages, statements, progress } = request;
@@ -36,8 +35,7 @@ function repeatMessage(message: ClientMessage, connection: BackendConnection, ha
   const { type, chunk, start, end, statement } = message;
   if (type === FrontendMessageType.bind) {
     connection.exchange(statement!.text.unnamedParse, handler);
-    if (statement!.clientName === '') connection.forward(message, handler);
-    else sendRenamedBind(message, '', connection, handler);
+    connection.forwardBind(message, '', handler);
     connection.exchange(EXECUTE, handler);
   } else if (type === FrontendMessageType.query) {
     const text = chunk.subarray(start + FRAME_HEADER_BYTES, end - 1);

@@ -29,7 +29,6 @@ import {
   prepareForDeallocate,
   sendParameterCheck,
   sendRecordedDescription,
-  sendRenamedBind,
 } from './empty-statement.ts';
 import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
 import { type PendingCommit } from './pending-commit.ts';
@@ -285,7 +284,7 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
     const { statement: name } = frontend.readBindNames(message.chunk, message.start, message.end);
     if (name === '') connection.exchange(CLOSE_UNNAMED, INTERNAL);
     if (name === '' || escapeReservedStatementName(name) === name) return connection.forward(message);
-    sendRenamedBind(message, escapeReservedStatementName(name), connection);
+    connection.forwardBind(message, escapeReservedStatementName(name));
     return;
   }
   const isOnBackend = isPrepared(statement, connection);
@@ -295,7 +294,7 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
   const name = ensurePrepared(message, statement, target);
   connection.statementCache.recordRun(statement, name);
   if (name === statement.clientName) connection.forward(message);
-  else sendRenamedBind(message, name, connection);
+  else connection.forwardBind(message, name);
 }
 
 function sendDescribe(message: ClientMessage, target: RequestOnConnection): void {

@@ -77,16 +77,11 @@ export class PreparedStatementNames {
     return changedBy !== undefined && changedBy !== request;
   }
 
-  /** Binds the name to the statement. */
-  define(name: string, statement: ClientPreparedStatement, changedBy: RequestIdentity): StatementNameChange {
-    return this.#change(name, statement, changedBy);
-  }
-
   remove(names: readonly string[], changedBy: RequestIdentity): StatementNameChange {
-    const changes = names.map(name => this.#change(name, null, changedBy));
+    const changes = names.map(name => this.define(name, null, changedBy));
     return {
       reportOutcome: ok => {
-        for (const change of changes) change.reportOutcome(ok);
+        for (const change of changes) change.reportOutcome(ok, 0);
       },
     };
   }
@@ -122,7 +117,8 @@ export class PreparedStatementNames {
     if (binding !== last) this.#bindings.set(name, binding);
   }
 
-  #change(name: string, statement: ClientPreparedStatement | null, changedBy: RequestIdentity): NameBinding {
+  /** Binds the name to the statement, or with null removes it. */
+  define(name: string, statement: ClientPreparedStatement | null, changedBy: RequestIdentity): StatementNameChange {
     const change = new NameBinding(statement, this.#bindings.get(name) ?? null);
     this.#bindings.set(name, change);
     if (name === '') this.#unnamedChangedBy = changedBy;

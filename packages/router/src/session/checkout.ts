@@ -62,7 +62,7 @@ export class SessionCheckout {
     if (status === 'I' && this.#needsLoginSettings(request)) return false;
     const session = { ...describeSessionForCheckout(state, backends), status, hasBackendTransaction: status !== 'I' };
     // The in-flight requests may make it impossible to restart the transaction.
-    const facts = { ...describeRequestForCheckout(request, state), isSetup: false };
+    const facts = { ...describeRequestForCheckout(request, describeRequest(request), state), isSetup: false };
     return decideCheckout(connection, session, facts, catalog.lookup.snapshot).kind === 'use';
   }
 

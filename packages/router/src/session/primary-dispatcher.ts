@@ -60,6 +60,7 @@ export class PrimaryDispatcher {
     const { transaction } = state;
     transaction?.recordRouteToPrimary(reason);
     if (transaction !== null && transaction.replicaReads.length > 0 && primary.kind === 'open') {
+      if (plan.route.kind === 'primary') context.commitVisibility.expectMoves(transaction.replicaReads);
       const hidden = context.commitVisibility.findHiddenIds(transaction.replicaReads);
       if (hidden === 'unknown')
         return this.#waiter.blockOnCancellable(request, this.#confirmReplicaReads(request, transaction));

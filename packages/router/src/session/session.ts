@@ -322,7 +322,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     }
     this.#isProcessingQueue = false;
     const { context, state, inFlight, snapshots, backends } = this.#components;
-    if (!mustRetakeLocks(state)) context.replayGate.leave(state);
+    if (context.replayGate.sessions.has(state) && !mustRetakeLocks(state)) context.replayGate.leave(state);
     if (!this.#waiter.isWaiting) snapshots.releaseIfUnused();
     if (inFlight.size === 0 && (backends.primary !== null || backends.replica !== null)) this.#releaser.release();
     if (inFlight.size === 0 && !this.#waiter.isWaiting) this.#unlistedReplica.onIdle();

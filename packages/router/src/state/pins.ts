@@ -55,8 +55,27 @@ export class BackendPins {
   /** True if the backend must be audited before another session may use it. */
   needsAudit = false;
 
+  /** True if the session must stay on its backend. */
+  isPinned = false;
+  /** True if the session has a pin that reads can observe, so that they must run on its backend too. */
+  requiresReadsOnPrimary = false;
+  /** True if no cleanup can make the backend fit for another client. */
+  preventsBackendReuse = false;
+
+  /** Each method that changes the pins or the channels ends with this. */
+  summarize(): void {
+    this.isPinned = this.#pins.size > 0 || this.#channels.size > 0;
+    this.requiresReadsOnPrimary = this.reasons.some(pin => PINS_VISIBLE_TO_READS.has(pin));
+    this.preventsBackendReuse = this.reasons.some(pin => UNAUDITABLE_PINS.has(pin));
+  }
+
+  requireAudit(): void {
+    this.needsAudit = true;
+  }
+
   add(pin: BackendPinReason): void {
     this.#pins.add(pin);
+    this.summarize();
   }
 
   /** Applies a statement's effect immediately and conservatively. A later audit corrects the result. */
@@ -73,6 +92,7 @@ export class BackendPins {
     const clearedPin = pinClearedBy(effect);
     if (clearedPin !== null) this.#pins.delete(clearedPin);
     if (pinsSessionToBackend(effect) || (wasPinned && mayReleasePin(effect))) this.needsAudit = true;
+    this.summarize();
   }
 
   #discard(target: 'all' | 'plans' | 'sequences' | 'temp'): void {
@@ -100,6 +120,7 @@ export class BackendPins {
     this.#channels = audit.channels.length === 0 ? NO_CHANNELS : new Set(audit.channels);
     this.#channelsAtTransactionStart = this.#channels;
     this.needsAudit = false;
+    this.summarize();
   }
 
   /**
@@ -119,32 +140,13 @@ export class BackendPins {
   revertUncommittedChannels(): boolean {
     const hadChanges = this.#channels !== this.#channelsAtTransactionStart;
     this.#channels = this.#channelsAtTransactionStart;
+    this.summarize();
     return hadChanges;
-  }
-
-  /** True if no cleanup can make the backend fit for another client. */
-  get preventsBackendReuse(): boolean {
-    for (const pin of this.#pins) if (UNAUDITABLE_PINS.has(pin)) return true;
-    return false;
   }
 
   /** True if the session is pinned only because an extension may have state, which no audit can confirm. */
   get hasOnlyExtensionState(): boolean {
     return this.#pins.has('state of an extension') && this.#pins.size === 1 && this.#channels.size === 0;
-  }
-
-  /** True if the session must stay on its backend. */
-  get isPinned(): boolean {
-    return this.#pins.size > 0 || this.#channels.size > 0;
-  }
-
-  /**
-   * True if the session has a pin that reads can observe, so that its reads must also run on its backend on the
-   * primary.
-   */
-  get requiresReadsOnPrimary(): boolean {
-    for (const pin of this.#pins) if (PINS_VISIBLE_TO_READS.has(pin)) return true;
-    return false;
   }
 
   /**
@@ -180,6 +182,7 @@ export class BackendPins {
     this.#channels = NO_CHANNELS;
     this.#channelsAtTransactionStart = NO_CHANNELS;
     this.needsAudit = false;
+    this.summarize();
   }
 
   /** Clears the pins after the backend was lost, and returns them. The channels are kept. */
@@ -187,6 +190,7 @@ export class BackendPins {
     const lost = [...this.#pins];
     this.#pins.clear();
     this.needsAudit = false;
+    this.summarize();
     return lost;
   }
 }

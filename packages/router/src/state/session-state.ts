@@ -83,7 +83,7 @@ const MAX_SETTING_REQUEST_BYTES = 16 * 1024;
 
 class State {
   readonly settings: Readonly<SessionSettings>;
-  readonly pins: BackendPins = new BackendPins();
+  readonly pins: Readonly<BackendPins> = new BackendPins();
   readonly sequenceHold: SequenceHold = new SequenceHold();
   /**
    * Names of the custom settings that the client has used. On a direct connection to PostgreSQL, these settings would
@@ -403,8 +403,8 @@ class State {
     }
     // Query the backend's session state after the transaction if functions may have changed that state. Also query it
     // if DDL may have created or dropped temporary objects, or user code may have released a pinned session's locks.
-    this.pins.needsAudit ||= sideEffects !== 'nothing';
-    for (const statement of request.statements) this.pins.needsAudit ||= this.#mayChangePins(statement, request);
+    if (sideEffects !== 'nothing') this.pins.requireAudit();
+    for (const statement of request.statements) if (this.#mayChangePins(statement, request)) this.pins.requireAudit();
     if (status !== 'I' && !endsTransaction) return false;
     this.pins.recordTransactionEnd('unknown');
     const committed = (this.transactionHasWritten || this.#mayHaveWrittenUndetected) && (status === 'I' || hasCommit);

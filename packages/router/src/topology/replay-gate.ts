@@ -21,6 +21,7 @@ export class ReplayGate {
   readonly #options: RouterOptions;
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #sessions = new Map<object, LostServerRun>();
+  readonly sessions: ReadonlyMap<object, LostServerRun> = this.#sessions;
   #closure: { readonly opened: Promise<void>; readonly open: () => void; readonly timer: NodeJS.Timeout } | null = null;
   /** True if the gate has stopped waiting for the present sessions. It then stays open until another joins. */
   #hasStoppedWaiting = false;

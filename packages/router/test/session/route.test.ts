@@ -232,7 +232,12 @@ table('the first statement of a transaction', { before: [BEGIN_READ] }, [
   ['reads on a replica if the transaction is read-only', READ, {}, STRONG_READ],
   ['needs the primary if it writes', WRITE, {}, primary('INSERT')],
   ['needs the primary if one of its texts writes', [READ, WRITE], {}, primary('INSERT')],
-  ['needs the primary if it is a function call', [], { request: change({ kind: 'function' }) }, primary('')],
+  [
+    'needs the primary if it is a function call',
+    [],
+    { request: change({ kind: 'function', runsUnknownSql: true }) },
+    primary(''),
+  ],
   ['needs the primary if its SQL is unknown', READ, { request: change({ runsUnknownSql: true }) }, primary('')],
   ['needs the primary if a replica refused it', READ, { request: refused }, primary('refused it')],
   [

@@ -4,6 +4,7 @@ import type { CheckoutRequest, CheckoutSession, SessionIdentity } from '@underst
 import type { Statement } from '@understudy/core/sql';
 import { type ClientRequest, referencedStatements } from '../../requests/client-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';
+import { type RequestDescription } from '../../requests/description/request-description.ts';
 import { type SessionState } from '../../state/session-state.ts';
 
 export function describeSessionForCheckout(state: SessionState, identity: SessionIdentity): CheckoutSession {
@@ -20,8 +21,12 @@ export function describeSessionForCheckout(state: SessionState, identity: Sessio
 }
 
 /** Adapts the needs in the request's description to the session. Most requests need no copy. */
-export function describeRequestForCheckout(request: ClientRequest, state: SessionState): CheckoutRequest {
-  const { checkout, isPlainEnd, isSetup: onlySetsUp } = describeRequest(request);
+export function describeRequestForCheckout(
+  request: ClientRequest,
+  description: RequestDescription,
+  state: SessionState,
+): CheckoutRequest {
+  const { checkout, isPlainEnd, isSetup: onlySetsUp } = description;
   const isSetup = (isPlainEnd || (onlySetsUp && isRestartable(request, state))) && !mayReplayReadSettings(state);
   const hasTemporaryObjects = checkout.createsFirstTemporaryObject && state.pins.has('temporary objects');
   if (hasTemporaryObjects) return { ...checkout, createsFirstTemporaryObject: false };

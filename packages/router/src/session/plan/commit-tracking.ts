@@ -10,6 +10,7 @@ import { type Topology } from '@understudy/core/routing';
 import { type CatalogSnapshot } from '@understudy/core/sql';
 import { type ClientRequest } from '../../requests/client-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';
+import { type RequestDescription } from '../../requests/description/request-description.ts';
 import { isQueryOrDml } from '../../requests/description/statements.ts';
 import { type PendingCommit } from '../../requests/pending-commit.ts';
 import { type SessionState } from '../../state/session-state.ts';
@@ -22,10 +23,10 @@ export type CommitTracking = PendingCommit['idQueryTiming'] | 'after-write';
 /** Returns null if the request needs no transaction ID, or if its commit cannot be tracked. */
 export function chooseCommitTracking(
   request: ClientRequest,
+  { mayWrite, isOnlyQueriesOrDml, isPlainCommit }: RequestDescription,
   state: SessionState,
   { status, hasInFlight, sendContext }: RouteContext & TransportContext,
 ): CommitTracking | null {
-  const { mayWrite, isOnlyQueriesOrDml, isPlainCommit } = describeRequest(request);
   if (!(status === 'I' ? mayWrite : state.transactionMayHaveWritten) || state.routerSettings.continuity === 'off')
     return null;
   if (status === 'I') {

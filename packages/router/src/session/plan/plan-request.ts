@@ -66,8 +66,8 @@ export function planRequest(
     status: context.status,
     leadingRead: state.classifyRead(request),
     session: describeSessionForCheckout(state, context.identity),
-    needs: describeRequestForCheckout(request, state),
-    commitTracking: chooseCommitTracking(request, state, context),
+    needs: describeRequestForCheckout(request, description, state),
+    commitTracking: chooseCommitTracking(request, description, state, context),
     canResend: request.complete && request.bytes <= context.maxRetryBytes,
     lane: null as LaneProfile | null,
     mayShare: false,
@@ -86,12 +86,9 @@ const VERIFIES_PLANS = process.env['TEST_VERIFY_PLANS'] === '1';
 /** Computes the description and the summaries again, and throws if those in use were out of date. */
 function verifyInputs(request: ClientRequest, state: SessionState): void {
   if (request.progress.sentMessageCount > 0) return;
-  const inUse = [describeRequest(request), { ...state }, { ...state.settings }, state.routerSettings];
+  const copySummaries = (): object[] => [state, state.settings, state.pins].map(owner => ({ ...owner }));
+  const inUse = [describeRequest(request), copySummaries(), state.routerSettings];
   state.settings.summarize();
-  deepStrictEqual(inUse, [
-    analyzeRequest(request),
-    { ...state },
-    { ...state.settings },
-    state.routerSettingScopes.current,
-  ]);
+  state.pins.summarize();
+  deepStrictEqual(inUse, [analyzeRequest(request), copySummaries(), state.routerSettingScopes.current]);
 }

@@ -2,6 +2,8 @@
 // member reports in the store. The proxy's copy of that data is called its view. If neither the store nor the primary
 // confirms in time that the view is current, the topology is marked stale.
 
+import { isDeepStrictEqual } from 'node:util';
+
 import type {
   AccessRule,
   FailoverConfig,
@@ -77,7 +79,7 @@ export class StoreTopologySource implements ProxyTopologySource {
   #versionedState: VersionedState | null = null;
   #drainDeadline: DrainDeadline | null = null;
   #topology: Topology = INITIAL_TOPOLOGY;
-  #serializedTopology = '';
+  #withoutSockets: Topology | null = null;
   #access: { readonly text: string; readonly rules: readonly AccessRule[] } | null = null;
   #onSourceClusterPosition: (lsn: bigint, atMs: number) => void = () => undefined;
 
@@ -199,13 +201,11 @@ export class StoreTopologySource implements ProxyTopologySource {
   #update(): void {
     if (!this.#versionedState) return;
     const derived = buildTopology(this.#versionedState.state, this.#reports, this.#drainDeadline);
-    const withSockets = this.#membersDirectory === null ? derived : withUnixSockets(derived, this.#membersDirectory);
-    const topology = this.#isStale ? markStale(withSockets) : withSockets;
-    const serialized = serializeTopology(topology);
-    if (serialized === this.#serializedTopology) return;
-    this.#serializedTopology = serialized;
-    this.#topology = topology;
-    for (const listener of this.#listeners) listener(topology);
+    const topology = this.#isStale ? markStale(derived) : derived;
+    if (isDeepStrictEqual(topology, this.#withoutSockets)) return;
+    this.#withoutSockets = topology;
+    this.#topology = this.#membersDirectory === null ? topology : withUnixSockets(topology, this.#membersDirectory);
+    for (const listener of this.#listeners) listener(this.#topology);
   }
 }
 
@@ -218,8 +218,4 @@ function markStale(topology: Topology): Topology {
   const unconfirmedPrimary =
     primary.kind === 'absent' ? primary : ({ kind: 'unconfirmed', server: primary.server } as const);
   return { ...topology, primary: unconfirmedPrimary, isStale: true };
-}
-
-function serializeTopology(topology: Topology): string {
-  return JSON.stringify(topology, (_key, value: unknown) => (typeof value === 'bigint' ? String(value) : value));
 }
