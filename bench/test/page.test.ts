@@ -61,7 +61,8 @@ test('the README gets its figure once reads and writes are measured', () => {
   const tpcb = { ...resultOf('more', [1], [2]), id: 'tpcb' };
   expect(formatSummary({ ...EMPTY, workloads: [mixed] })).toBeNull();
   const readme = readFileSync(new URL('../../README.md', import.meta.url), 'utf8');
-  expect(replaceResults(readme, formatSummary({ ...EMPTY, workloads: [mixed, tpcb] })!)).toMatch(
-    /1.50 times .* 0.50 times/,
+  const scaling = [{ replicas: 4, understudy: [9], pgbouncer: [2] }];
+  expect(replaceResults(readme, formatSummary({ ...EMPTY, scaling, workloads: [mixed, tpcb] })!)).toMatch(
+    /4.5 times with 4 replicas.* 1.50 times, .* 0.50 times/s,
   );
 });

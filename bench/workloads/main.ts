@@ -1,7 +1,7 @@
 // Measures a blog's workloads through Understudy, direct connections and the PgBouncer on the PATH, and rewrites the
 // results in docs/performance.md, its chart and the README.
 //
-//     npm run bench -- [--only mixed,insert,round-trips,scaling] [--rounds 3] [--seconds 2] [--minutes 12] [--out DIR]
+//     npm run bench -- [--only mixed,insert,round-trips,scaling] [--rounds 3] [--seconds 2] [--minutes 15] [--out DIR]
 //
 // The page is written after each part, so a failure loses only that part. No part starts after `--minutes`. With
 // `--only`, the page goes to bench-results instead of docs, unless `--out` names another directory.
@@ -35,7 +35,7 @@ const { values } = parseArgs({
     only: { type: 'string' },
     rounds: { type: 'string', default: '3' },
     seconds: { type: 'string', default: '2' },
-    minutes: { type: 'string', default: '12' },
+    minutes: { type: 'string', default: '15' },
     out: { type: 'string' },
   },
 });
@@ -108,7 +108,7 @@ function listParts(cluster: BenchCluster, peers: Peer[], environment: BenchEnvir
     {
       id: 'scaling',
       title: 'More replicas',
-      run: async () => results.scaling.push(...(await measureScaling(cluster, environment, rounds))),
+      run: async () => results.scaling.push(...(await measureScaling(cluster, peers, environment, rounds))),
     },
   ];
 }

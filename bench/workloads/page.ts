@@ -45,24 +45,29 @@ export function formatResults({ setup, workloads, roundTrips, scaling, problems 
   return [
     setup,
     `![The results as bars](${CHART_PATH})`,
+    ...formatScaling(scaling),
     ...formatThroughput(workloads.filter(({ better }) => better === 'more')),
     ...formatLatency(workloads.filter(({ better }) => better === 'less')),
     ...formatRoundTrips(roundTrips),
-    ...formatScaling(scaling),
     ...(problems.length === 0 ? [] : ['## Missing from this run', problems.map(line => `- ${line}`).join('\n')]),
   ].join('\n\n');
 }
 
-/** Formats the README's figure. Returns null until both of its workloads have been measured. */
-export function formatSummary({ workloads }: Results): string | null {
+/** Formats the README's figure. Returns null until all of its parts have been measured. */
+export function formatSummary({ workloads, scaling }: Results): string | null {
   const [mixed, tpcb] = ['mixed', 'tpcb'].map(id => {
     const result = workloads.find(workload => workload.id === id);
     return result && ratioToPeer(result, 'pgbouncer')?.median.toFixed(2);
   });
-  if (mixed === undefined || tpcb === undefined) return null;
+  const gains = scaling.map(
+    row => `${ratioOfRounds(row.understudy, row.pgbouncer)?.median.toFixed(1)} times with ${row.replicas}`,
+  );
+  if (mixed === undefined || tpcb === undefined || gains.length === 0) return null;
   return (
-    `**Throughput:** ${mixed} times PgBouncer's for a blog that mostly reads, and ${tpcb} times for the writes of TPC-B.\n` +
-    'The replicas had no cores of their own ([performance](docs/performance.md), `npm run bench`).'
+    '**Throughput** of a blog that mostly reads, beside one server behind PgBouncer. If each server and the router have\n' +
+    `a machine of the same size: ${gains.join(', ')} replicas.\n` +
+    `If all share one machine: ${mixed} times, and ${tpcb} times for the writes of TPC-B\n` +
+    '([performance](docs/performance.md), `npm run bench`).'
   );
 }
 
@@ -92,7 +97,7 @@ const formatValues = (result: ScenarioResult): string[] => [
 
 function formatThroughput(results: readonly ScenarioResult[]): string[] {
   return section(
-    'Throughput',
+    'Throughput on one shared machine',
     [
       "Operations a second. CPU is the router's microseconds per statement, Understudy/PgBouncer.",
       ...describeSlowerRows(results),
@@ -133,17 +138,20 @@ function formatRoundTrips(results: readonly RoundTripResult[]): string[] {
   );
 }
 
-function formatScaling([first, ...others]: readonly ScalingResult[]): string[] {
-  if (first === undefined) return [];
-  const gains = others.map(
-    ({ replicas, pagesPerSecond }) =>
-      `${replicas} serve ${formatRatio(ratioOfRounds(pagesPerSecond, first.pagesPerSecond))} times that`,
+function formatScaling(results: readonly ScalingResult[]): string[] {
+  return section(
+    'More replicas on equal machines',
+    [
+      `Each server, the router and PgBouncer are capped at ${CPU_CAP * 100} % of a core.`,
+      'Transactions a second, with 100 reads for each write.',
+    ],
+    ['Replicas', 'Understudy', 'One server behind PgBouncer', '÷ PgBouncer'],
+    results.map(({ replicas, understudy, pgbouncer }) => [
+      String(replicas),
+      ...[understudy, pgbouncer].map(rates => formatValue(median(rates))),
+      formatRatio(ratioOfRounds(understudy, pgbouncer)),
+    ]),
   );
-  const base = `${first.replicas} replica serves ${formatValue(median(first.pagesPerSecond))} pages a second`;
-  return [
-    '## More replicas',
-    `With each server capped at ${CPU_CAP * 100} % of a core, ${[base, ...gains].join('; ')}.`,
-  ];
 }
 
 const formatRatio = (ratio: Ratio | null): string =>
@@ -169,11 +177,9 @@ export function drawResults({ workloads, scaling }: Results): string {
       bars: PAGE_PEERS.map(({ name, label }) => bar(label, medianValue(result, name), name === 'understudy')),
     })),
     {
-      title: 'Page, capped servers',
+      title: 'Equal machines',
       unit: 'a second, by number of replicas',
-      bars: scaling.map(row =>
-        bar(`${row.replicas} replica${row.replicas === 1 ? '' : 's'}`, median(row.pagesPerSecond)),
-      ),
+      bars: scaling.map(row => bar(`${row.replicas} replica${row.replicas === 1 ? '' : 's'}`, median(row.understudy))),
     },
   ];
   return barChart(panels.filter(({ bars }) => bars.length > 0));

@@ -14,7 +14,7 @@ const DECISIONS: Readonly<Record<string, { readonly sources: string[]; readonly 
     tests: ['packages/core/test/routing/checkout.test.ts'],
   },
   routing: {
-    sources: ['packages/router/src/session/route.ts', 'packages/core/src/routing/choose-server.ts'],
+    sources: ['packages/router/src/session/plan/route.ts', 'packages/core/src/routing/choose-server.ts'],
     tests: ['packages/router/test/session/route.test.ts', 'packages/core/test/routing/choose-server.test.ts'],
   },
   recovery: { sources: ['packages/core/src/recovery/*.ts'], tests: ['packages/core/test/recovery/*.test.ts'] },

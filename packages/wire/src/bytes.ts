@@ -5,23 +5,20 @@ import { FRAME_HEADER_BYTES, ProtocolError } from './frames.ts';
 
 /** Builds one message. The length is filled in by `frame` or `startupPacket`. */
 export class MessageWriter {
-  #parts: Buffer[] = [];
+  /** A number is one byte, and a string is encoded as UTF-8. */
+  readonly #parts: (Buffer | string | number)[] = [];
   #bodyBytes = 0;
 
   int16(value: number): this {
-    const part = Buffer.allocUnsafe(2);
-    part.writeUInt16BE(value & 0xffff, 0);
-    return this.raw(part);
+    return this.byte(value >> 8).byte(value);
   }
 
   int32(value: number): this {
-    const part = Buffer.allocUnsafe(4);
-    part.writeInt32BE(value | 0, 0);
-    return this.raw(part);
+    return this.int16(value >> 16).int16(value);
   }
 
   byte(value: number): this {
-    return this.raw(Buffer.of(value));
+    return this.raw(value & 0xff);
   }
 
   /**
@@ -29,9 +26,8 @@ export class MessageWriter {
    * early and corrupt the following fields.
    */
   cstring(text: string | Buffer): this {
-    const part = typeof text === 'string' ? Buffer.from(text, 'utf8') : text;
-    if (part.includes(0)) throw new ProtocolError('a string of the protocol cannot contain a zero byte');
-    return this.raw(part).raw(ZERO);
+    if (text.includes('\0')) throw new ProtocolError('a string of the protocol cannot contain a zero byte');
+    return this.raw(text).byte(0);
   }
 
   /** Appends a count, then each value as length-prefixed text. Null is SQL NULL. */
@@ -39,17 +35,14 @@ export class MessageWriter {
     this.int16(values.length);
     for (const value of values) {
       if (value === null) this.int32(-1);
-      else {
-        const bytes = Buffer.from(value, 'utf8');
-        this.int32(bytes.length).raw(bytes);
-      }
+      else this.int32(Buffer.byteLength(value)).raw(value);
     }
     return this;
   }
 
-  raw(part: Buffer): this {
+  raw(part: Buffer | string | number): this {
     this.#parts.push(part);
-    this.#bodyBytes += part.length;
+    this.#bodyBytes += typeof part === 'number' ? 1 : Buffer.byteLength(part);
     return this;
   }
 
@@ -58,17 +51,15 @@ export class MessageWriter {
     const frame = allocateFrame(type, FRAME_HEADER_BYTES + this.#bodyBytes);
     let at = FRAME_HEADER_BYTES;
     for (const part of this.#parts) {
-      frame.set(part, at);
-      at += part.length;
+      if (typeof part === 'number') frame[at++] = part;
+      else at += typeof part === 'string' ? frame.write(part, at) : part.copy(frame, at);
     }
     return frame;
   }
 
   /** Returns a startup-phase message, which has a length but no type byte. */
   startupPacket(): Buffer {
-    const header = Buffer.allocUnsafe(4);
-    header.writeInt32BE(this.#bodyBytes + 4, 0);
-    return Buffer.concat([header, ...this.#parts], this.#bodyBytes + 4);
+    return this.frame(0).subarray(1);
   }
 }
 
@@ -79,8 +70,6 @@ export function allocateFrame(type: number, bytes: number): Buffer {
   for (let i = 1; i < FRAME_HEADER_BYTES; i++) frame[i] = (bytes - 1) >>> (32 - 8 * i);
   return frame;
 }
-
-const ZERO = Buffer.of(0);
 
 /** Reads the body of a message. Reading past its end throws ProtocolError. */
 export class MessageReader {

@@ -22,6 +22,12 @@ export interface ByteRange {
   readonly end: number;
 }
 
+/** A linked list of ranges, which its owner may extend. */
+export interface RangeList extends ByteRange {
+  end: number;
+  next: RangeList | null;
+}
+
 /** Receives the frames that a scanner finds. Chunks are never modified, so a range stays valid after the call. */
 export interface FrameHandler {
   /** Called with a complete frame, including its header, in `chunk[start, end)`. */

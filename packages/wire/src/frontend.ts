@@ -121,9 +121,8 @@ export function findBindParametersOffset(chunk: Buffer, start: number, end: numb
 
 /**
  * Returns the offset after the zero-terminated name at `from`. Names are short or empty, so a loop is faster than
- * `indexOf`.
+ * `indexOf`. Throws ProtocolError.
  */
-/** Returns the position after the string at `from`. Throws ProtocolError. */
 export function skipName(chunk: Buffer, from: number, end: number): number {
   for (let at = from; at < end; at++) if (chunk[at] === 0) return at + 1;
   throw new ProtocolError('a string of the message has no end');

@@ -11,15 +11,6 @@ import type { ReadBarrier, ReadRoutingOptions } from './read-barrier.ts';
 import type { ReplicaState } from './replica-state.ts';
 import type { RouterView } from './router-view.ts';
 
-/** A read that may be sent speculatively. */
-export interface SpeculationRequest extends Pick<ReadRoutingOptions, 'level' | 'batchReplicaId'> {
-  readonly barrier: ReadBarrier;
-  /** Set if the session has a connection to this replica, and the read must use it. */
-  readonly onlyReplicaId: MemberId | null;
-  /** The replica must be known to have reached this position. */
-  readonly minFloor: LsnFloor;
-}
-
 /** The response is valid if, before the read's snapshot, the replica had reached `floor` and the probe's result. */
 export interface Speculation {
   readonly replica: ReplicaState;
@@ -31,12 +22,17 @@ export interface Speculation {
 /**
  * Returns null if a replica is known to be fresh enough, or if none is likely to be. `chooseServer` then decides. As a
  * side effect, applies new probe results to the session's floor.
+ *
+ * @param onlyReplicaId set if the session has a connection to this replica, and the read must use it
+ * @param minFloor the replica must be known to have reached this position
  */
 export function chooseSpeculation(
   view: RouterView,
-  { level, barrier, batchReplicaId, onlyReplicaId, minFloor }: SpeculationRequest,
+  { level, batchReplicaId, nowMs }: Pick<ReadRoutingOptions, 'level' | 'batchReplicaId' | 'nowMs'>,
+  barrier: ReadBarrier,
   session: SessionConsistencyState,
-  nowMs: number,
+  onlyReplicaId: MemberId | null,
+  minFloor: LsnFloor,
   random: () => number,
 ): Speculation | null {
   const { topology, consistencyState } = view;

@@ -6,7 +6,6 @@ import {
   NO_LSN_FLOOR,
   SESSION_CONSISTENCY,
   type SessionConsistencyState,
-  type SpeculationRequest,
   STRONG_CONSISTENCY,
 } from '../../src/routing/index.ts';
 import { buildTestView, replicaAt, seededRandom } from './fixtures.ts';
@@ -15,8 +14,10 @@ const NOW = 10_000;
 const at = (lsn: bigint) => ({ timeline: 1, lsn });
 const answered = (lsn: bigint) => ({ probeId: 0, floor: at(lsn) });
 
+type Arguments = Parameters<typeof chooseSpeculation>;
+
 interface Case {
-  readonly request?: Partial<SpeculationRequest>;
+  readonly request?: Partial<Arguments[1] & { barrier: Arguments[2]; onlyReplicaId: string; minFloor: Arguments[5] }>;
   readonly session?: Partial<SessionConsistencyState>;
   readonly missedByN2?: bigint;
 }
@@ -35,14 +36,18 @@ function choose({ request, session, missedByN2 = 0n }: Case): string {
     batchReplicaId: null,
     onlyReplicaId: null,
     minFloor: NO_LSN_FLOOR,
+    nowMs: NOW,
+    ...request,
   };
   const random = seededRandom(1);
   const choices = Array.from({ length: 50 }, () => {
     const choice = chooseSpeculation(
       view,
-      { ...read, ...request },
+      read,
+      read.barrier,
       { ...createSessionConsistencyState(), ...session },
-      NOW,
+      read.onlyReplicaId,
+      read.minFloor,
       random,
     );
     return choice === null ? 'none' : `${choice.replica.server.id} ${choice.probeId} ${choice.floor.lsn}`;

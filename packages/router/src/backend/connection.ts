@@ -33,8 +33,7 @@ import {
 import { sendCancelRequest } from './cancel.ts';
 import { type BackendNetworkPath, CloseReason, classifyFatalError, isReadBufferDrained } from './close-reason.ts';
 import { logIn } from './connect.ts';
-import type { BackendConnectOptions } from './connect-options.ts';
-import { type AuthenticatedSocket } from './connect-options.ts';
+import type { AuthenticatedSocket, BackendConnectOptions } from './connect-options.ts';
 import { recordBackendCrashNotice, recordSilentClose, reportServerCrash } from './crash-detection.ts';
 import { SessionEnded, toQueryError } from './errors.ts';
 import { isCrashNotice, shouldForwardNotice } from './notices.ts';

@@ -270,10 +270,6 @@ export class BackendStatementCache {
     };
   }
 
-  dropUnnamed(): void {
-    this.#unnamed = null;
-  }
-
   /** Records that the statement is being prepared. Call the returned function with the outcome. */
   add(statement: BackendPreparedStatement): (outcome: PrepareOutcome) => void {
     const entry = { statement, syncGroup: this.#syncGroup, lastUse: ++this.#useCounter, runCount: 0 };
@@ -303,11 +299,10 @@ export class BackendStatementCache {
         this.#nextUnnamed = null;
         return;
       case FrontendMessageType.close:
-        if (chunk[body] === CLOSE_STATEMENT && chunk[body + 1] === 0) this.dropUnnamed();
+        if (chunk[body] === CLOSE_STATEMENT && chunk[body + 1] === 0) this.#unnamed = null;
         return;
-
       case FrontendMessageType.query:
-        this.dropUnnamed();
+        this.#unnamed = null;
         this.#syncGroup += 1;
         return;
       case FrontendMessageType.sync:

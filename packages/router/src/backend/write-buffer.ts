@@ -16,6 +16,8 @@ export interface WritableSocket {
 
 /** Up to this size, copying into one buffer is cheaper than a vectored write. */
 const MAX_COPY_BYTES = 16 * 1024;
+/** The same holds for any size if the mean range is smaller than this, as in a deep pipeline. */
+const MIN_VIEW_BYTES = 1024;
 /** Up to this size, copying byte by byte is faster than `Buffer.copy`, which creates a view. */
 const MAX_BYTEWISE_COPY = 256;
 /** The lists of ranges are reused from write to write, up to this length. */
@@ -64,8 +66,8 @@ export class WriteBuffer {
     const socket = this.#socket;
     if (this.#count === 0) return !this.#wasFull || !socket.writableNeedDrain;
     const bytes = this.#totalBytes;
-    const views = bytes > MAX_COPY_BYTES ? this.#viewRanges() : null;
-    if (views === null) this.#copyRanges();
+    const views = bytes > MAX_COPY_BYTES ? this.#toBuffers() : null;
+    if (views === null) this.#copyTo(scratch);
     while (this.#count > 0) this.#chunks[--this.#count] = null;
     if (this.#chunks.length > MAX_KEPT_RANGES) [this.#chunks, this.#bounds] = [[], []];
     this.#totalBytes = 0;
@@ -82,18 +84,20 @@ export class WriteBuffer {
     return !this.#wasFull;
   }
 
-  #copyRanges(): void {
+  #copyTo(target: Buffer): Buffer {
     for (let index = 0, at = 0; index < this.#count; index++) {
       const chunk = this.#chunks[index]!;
       const start = this.#bounds[2 * index]!;
       const end = this.#bounds[2 * index + 1]!;
-      if (typeof chunk === 'string') for (let i = start; i < end; i++) scratch[at++] = chunk.charCodeAt(i);
-      else if (end - start > MAX_BYTEWISE_COPY) at += chunk.copy(scratch, at, start, end);
-      else for (let i = start; i < end; i++) scratch[at++] = chunk[i]!;
+      if (typeof chunk === 'string') for (let i = start; i < end; i++) target[at++] = chunk.charCodeAt(i);
+      else if (end - start > MAX_BYTEWISE_COPY) at += chunk.copy(target, at, start, end);
+      else for (let i = start; i < end; i++) target[at++] = chunk[i]!;
     }
+    return target;
   }
 
-  #viewRanges(): Buffer[] {
+  #toBuffers(): Buffer[] {
+    if (this.#totalBytes < this.#count * MIN_VIEW_BYTES) return [this.#copyTo(Buffer.allocUnsafe(this.#totalBytes))];
     return this.#chunks
       .slice(0, this.#count)
       .map((chunk, i) =>

@@ -69,7 +69,7 @@ const RECONNECT_DELAY_MS = 200;
 /** A longer delay is a stall, which must not make slow statements look quick. */
 const MAX_QUEUEING_MS = 50;
 /** The weight of the newest sample in `queueingMs`. */
-const QUEUEING_WEIGHT = 1 / 4;
+const QUEUEING_WEIGHT = 1 / 2;
 
 /** The replay position of a replica, and whether replay is paused. */
 export interface ReplayStatus {
@@ -91,6 +91,7 @@ export class WalPositionMonitor {
    * was busy. Any other query has such a delay too, so it says nothing about that query.
    */
   queueingMs = 0;
+  #lastDelayMs = 0;
 
   readonly #options: RouterOptions;
   #connection: BackendConnection | null = null;
@@ -245,8 +246,10 @@ export class WalPositionMonitor {
     const [row] = await this.#withTimeout(connection => withClock.run(connection));
     const receivedAtMs = performance.now();
     if (row) this.clock.record({ sentAtMs, serverTimeMs: Number(row.at(-1)) * 1000, receivedAtMs });
-    const queueingMs = Math.min(MAX_QUEUEING_MS, Math.max(0, receivedAtMs - sentAtMs - this.clock.roundTripMs));
-    this.queueingMs += (queueingMs - this.queueingMs) * QUEUEING_WEIGHT;
+    const delayMs = Math.max(0, receivedAtMs - sentAtMs - this.clock.roundTripMs);
+    // A single late answer, as after a garbage collection, does not count.
+    this.queueingMs += (Math.min(delayMs, this.#lastDelayMs, MAX_QUEUEING_MS) - this.queueingMs) * QUEUEING_WEIGHT;
+    this.#lastDelayMs = delayMs;
     return row;
   }
 

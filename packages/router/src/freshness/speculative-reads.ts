@@ -78,7 +78,7 @@ export class SpeculativeReads {
    * validate} accepts it. Returns null if speculation is needless, not possible, or unlikely to pay.
    *
    * @param usualMs how long the read usually runs
-   * @param onlyReplicaId see `SpeculationRequest`
+   * @param onlyReplicaId see `chooseSpeculation`
    */
   plan(
     options: ReadRoutingOptions,
@@ -89,7 +89,7 @@ export class SpeculativeReads {
   ): SpeculativeRead | null {
     const positions = this.#positions;
     const { primaryProber: prober, schemaFloor: minFloor, view } = positions;
-    const { level, batchReplicaId, preference, nowMs } = options;
+    const { level, preference, nowMs } = options;
     if (prober === null || prober.isFailing || minFloor === null || preference === 'primary') return null;
     const { barrier } = wait;
     barrier.floor ??= positions.getProbeResult(barrier.probeId);
@@ -99,13 +99,8 @@ export class SpeculativeReads {
     const isBusy = prober.isLocal && this.#overlapShare >= MIN_OVERLAP_SHARE;
     const credit = this.#addCredit(stage, isBusy ? WASTE_SHARE.busy : WASTE_SHARE.usual);
     if (isBusy && credit <= 0) return null;
-    const speculation = chooseSpeculation(
-      onlyReplicaId === null ? narrowView(view, options, preference, nowMs) : view,
-      { level, barrier, batchReplicaId, onlyReplicaId, minFloor },
-      session,
-      nowMs,
-      Math.random,
-    );
+    const candidates = onlyReplicaId === null ? narrowView(view, options, preference, nowMs) : view;
+    const speculation = chooseSpeculation(candidates, options, barrier, session, onlyReplicaId, minFloor, Math.random);
     if (speculation === null) return null;
     const { replica, floor, probeId } = speculation;
     const knownPosition = replica.position;

@@ -5,9 +5,9 @@
 import { canScanSqlBytes } from '@understudy/core/sql';
 import {
   BackendMessageType,
-  type ByteRange,
   backend,
   FRAME_HEADER_BYTES,
+  type RangeList,
   readErrorFields,
   type TransactionStatus,
 } from '@understudy/wire';
@@ -67,8 +67,8 @@ export class ClientStream {
   }
 
   /** Adds the response to a read that ran in autocommit mode, and a ReadyForQuery with the client's status. */
-  addResponse(ranges: readonly ByteRange[], status: TransactionStatus): void {
-    for (const { chunk, start, end } of ranges) this.addRange(chunk, start, end);
+  addResponse(ranges: RangeList | null, status: TransactionStatus): void {
+    for (let range = ranges; range !== null; range = range.next) this.addRange(range.chunk, range.start, range.end);
     this.sendReadyForQuery(status);
   }
 

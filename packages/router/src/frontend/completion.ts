@@ -2,7 +2,7 @@
 // as a copy of an identical read.
 
 import { performance } from 'node:perf_hooks';
-import { provesStall } from '@understudy/core/routing';
+import { provesStall, type RouteReason } from '@understudy/core/routing';
 import { recordStatementRunStats } from '../lanes/lane-manager.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import type { CountedResponse } from './read-counter.ts';
@@ -17,37 +17,35 @@ interface Execution {
   readonly serviceMs: number;
 }
 
-interface Completion extends CountedResponse {
-  /** True if the client is in a transaction, but the server ran the read in autocommit mode. */
-  readonly isStandalone: boolean;
-}
-
 const EMPTY_FINGERPRINT: Uint8Array = new Uint8Array();
 
 /**
  * Records what the session has now seen, so that its later reads see no older data, and updates the statistics. Call
  * this before the client gets the ReadyForQuery.
  *
+ * @param isStandalone true if the client is in a transaction, but the server ran the read in autocommit mode
  * @param execution null if the server ran the read for another client, and so must not count it twice
  */
 export function completeRequest(
   { context, state, readCounter }: SessionComponents<'context' | 'state' | 'readCounter'>,
-  completion: Completion,
+  completion: CountedResponse,
+  reason: RouteReason,
+  isStandalone: boolean,
   execution: Execution | null,
 ): void {
   const { freshness, stats, statementSampler } = context;
-  const { request, reason, connection } = completion;
+  const { request, connection } = completion;
   const { member, role } = connection;
   if (role === 'replica') freshness.recordReplicaRead(member, state.consistencyState);
   else if (!describeRequest(request).isOnlySetOrShow) freshness.recordPrimaryRead(state.consistencyState);
-  if (completion.isStandalone) state.applyStandaloneRead(request, completion.failed);
+  if (isStandalone) state.applyStandaloneRead(request, completion.failed);
   if (execution === null) return void (stats.sharedReads += 1);
 
   const nowMs = performance.now();
   const runMs = nowMs - execution.sentAtMs;
   const text = request.texts[0];
   const isWrite = role === 'primary' && describeRequest(request).mayWrite;
-  readCounter.count(completion);
+  readCounter.count(completion, reason);
   freshness.onReadFinished(member, runMs, nowMs);
   stats.recordResponseTime(member, runMs);
   const move = request.progress.lastMove;

@@ -84,10 +84,7 @@ export class LocalResponder {
     if (results === 'wait') return sessionFloors.waitForNextProbe(options.freshWaitMs).then(() => null);
     if (results instanceof RouterFailure) return this.abortBackendTransaction(request).then(() => results);
     if (!results.every(isImmediateResult)) return this.#awaitResults(request, results);
-    this.sendResults(
-      request,
-      results.map(each => encodeResult(each)),
-    );
+    this.sendResults(request, results.map(encodeResult));
     return null;
   }
 

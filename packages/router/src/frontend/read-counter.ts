@@ -24,7 +24,7 @@ import type { RouterCounters } from '../stats/counters.ts';
 
 /** A server's response. The optional fields tell how far a failed request with several statements has run. */
 export interface CountedResponse
-  extends Pick<InFlightRequest, 'request' | 'reason' | 'failed'>,
+  extends Pick<InFlightRequest, 'request' | 'failed'>,
     Partial<Pick<InFlightRequest, 'statusBefore' | 'commandCompleteCount' | 'bindCompleteCount'>> {
   readonly connection: Pick<BackendConnection, 'member' | 'role'>;
 }
@@ -46,16 +46,12 @@ export class SessionReadCounter {
    * Counts the reads in `messages`, which belong to the response's request. Call this before the session's state is
    * updated with the response. A read that fails counts, but the statements that the server then skips do not.
    */
-  count(response: CountedResponse, messages: readonly ClientMessage[] = response.request.messages): void {
-    const {
-      request,
-      connection,
-      reason,
-      failed,
-      statusBefore,
-      commandCompleteCount = 0,
-      bindCompleteCount = 1,
-    } = response;
+  count(
+    response: CountedResponse,
+    reason: RouteReason,
+    messages: readonly ClientMessage[] = response.request.messages,
+  ): void {
+    const { request, connection, failed, statusBefore, commandCompleteCount = 0, bindCompleteCount = 1 } = response;
     if (failed && statusBefore === 'E') return;
     this.#hasWritten &&= this.#state.transactionHasWritten;
     const started = request.kind === 'query' ? commandCompleteCount + 1 : bindCompleteCount;

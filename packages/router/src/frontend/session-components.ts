@@ -1,6 +1,7 @@
 // The interfaces through which the parts of a session (the dispatcher, the request sender, the outcome handler and
 // session recovery) reach the session's state and main loop without depending on `Session`.
 
+import { type RouteReason } from '@understudy/core/routing';
 import type { SqlClassifier } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { type DequeView } from '../backend/deque.ts';
@@ -40,8 +41,8 @@ export interface AllComponents {
   readonly responder: LocalResponder;
   readonly readCounter: SessionReadCounter;
   readonly snapshots: SnapshotProtection;
-  /** `connection` is given if the request is about to be written to it. */
-  readonly recordRoute: (request: ClientRequest, route: LastRoute, connection?: BackendConnection) => void;
+  /** A connection is given if the request is about to be written to it. */
+  readonly recordRoute: (request: ClientRequest, member: string, reason: RouteReason, on?: BackendConnection) => void;
 }
 
 /** The objects that one part of a session needs. Each part names its own, and cannot reach the others. */

@@ -34,7 +34,7 @@ export function hashRead({ messages }: ClientRequest): number {
   return hash >>> 2;
 }
 
-/** Returns true if one response is right for both reads. `chooseTransport` must allow both to share. */
+/** Returns true if one response is right for both reads. Their plans must allow both to share. */
 export function areIdenticalReads(a: ReadIdentity, b: ReadIdentity): boolean {
   const [ours, theirs] = [a.request.messages, b.request.messages];
   return (

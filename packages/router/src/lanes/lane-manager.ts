@@ -34,7 +34,7 @@ const SWEEP_INTERVAL_MS = 25;
 const ASSUMED_CORES = 2;
 
 /** The lanes that can run the same reads. */
-interface LaneGroup extends Pick<MultiplexedReadSubmission, 'role' | 'term' | 'user' | 'profile'> {
+interface LaneGroup extends Pick<LaneTarget, 'role' | 'term' | 'user' | 'profile'> {
   readonly lanes: MultiplexedLane[];
   opening: PendingLane | null;
   /** The lane that collects the group's reads in this turn of the event loop, for a single socket write. */
@@ -43,9 +43,8 @@ interface LaneGroup extends Pick<MultiplexedReadSubmission, 'role' | 'term' | 'u
   batchRoom: number;
 }
 
-/** A read to multiplex, with the properties that select its lane. */
-export interface MultiplexedReadSubmission {
-  readonly request: ClientRequest;
+/** The properties that select a read's lane. They rarely change between the reads of a session. */
+export interface LaneTarget {
   readonly listener: MultiplexedReadListener;
   readonly server: RoutableServer;
   readonly role: ServerRole;
@@ -134,20 +133,19 @@ export class MultiplexedLaneManager {
    *
    * Returns null if no lane has capacity and none is being opened.
    */
-  send(submission: MultiplexedReadSubmission): MultiplexedLaneRead | Promise<MultiplexedLaneOpenResult> | null {
-    const group = this.#findGroup(submission);
+  send(request: ClientRequest, target: LaneTarget): MultiplexedLaneRead | Promise<MultiplexedLaneOpenResult> | null {
+    const group = this.#findGroup(target);
     const now = performance.now();
     const { batchLane } = group;
     const best = group.batchRoom >= 1 && batchLane?.hasCapacity(now) ? batchLane : findLeastLoadedLane(group, now);
     const room = best === null ? 0 : READS_IN_FLIGHT_BEFORE_NEW_LANE - best.inFlightCount;
-    if (best === null || (room <= 0 && group.lanes.length < PREFERRED_MAX_LANES))
-      this.#startOpeningLane(group, submission);
+    if (best === null || (room <= 0 && group.lanes.length < PREFERRED_MAX_LANES)) this.#startOpeningLane(group, target);
     if (best === null) return group.opening?.result ?? null;
     if (batchLane === null && this.#batchGroups.push(group) === 1) setImmediate(this.#flush);
     if (best !== batchLane) group.batchRoom = Math.min(room, best.maxBatchSize);
     group.batchLane = best;
     group.batchRoom -= 1;
-    return best.send(submission.request, submission.listener, now);
+    return best.send(request, target.listener, now);
   }
 
   /**
@@ -180,7 +178,7 @@ export class MultiplexedLaneManager {
    * Returns the read's lane group. Most reads use the same group as the previous read to the same server, so the last
    * group is cached.
    */
-  #findGroup({ server, role, term, user, profile }: MultiplexedReadSubmission): LaneGroup {
+  #findGroup({ server, role, term, user, profile }: LaneTarget): LaneGroup {
     const last = this.#lastGroups.get(server);
     const hasSameServer = last?.role === role && (role === 'replica' || last.term === term);
     if (hasSameServer && last.user === user && last.profile.signature === profile.signature) return last;
@@ -208,7 +206,7 @@ export class MultiplexedLaneManager {
    * Starts opening a lane on a connection from the pool. Does nothing if the group is already opening a lane, or if the
    * pool cannot spare a connection.
    */
-  #startOpeningLane(group: LaneGroup, { server, term, sendContext }: MultiplexedReadSubmission): void {
+  #startOpeningLane(group: LaneGroup, { server, term, sendContext }: LaneTarget): void {
     const { role, user, profile } = group;
     if (group.opening !== null) return;
     const pool = this.#pools.getPool(server, role, term, user);

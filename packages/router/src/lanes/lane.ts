@@ -11,9 +11,9 @@
 // - it is slow, or a slow read ahead of it blocks the lane
 
 import { performance } from 'node:perf_hooks';
-import { BackendMessageType, type ErrorFields, ProtocolError, readErrorFields } from '@understudy/wire';
+import { BackendMessageType, type ErrorFields, ProtocolError, type RangeList, readErrorFields } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
-import { append, Deque, EMPTY_LIST } from '../backend/deque.ts';
+import { Deque } from '../backend/deque.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { restoreClientStatementNamesInError } from '../backend/prepared-statements.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
@@ -61,7 +61,7 @@ export interface MultiplexedLaneRead {
   /** The time that the backend has spent on the read, once it is complete. */
   serviceMs: number;
   /** The response so far, without ReadyForQuery. */
-  response: readonly { readonly chunk: Buffer; readonly start: number; end: number }[];
+  response: RangeList | null;
   /** The total size of the response received so far. */
   bytes: number;
   /** True if the response contains an error. */
@@ -113,6 +113,8 @@ export class MultiplexedLane implements BackendConnectionOwner {
   readonly #onClosed: (lane: MultiplexedLane) => void;
   /** When the first read's response would have arrived if the backend had needed no time for it. */
   #headSinceMs = 0;
+  /** The end of the first read's response, if that has begun. */
+  #lastRange: RangeList | null = null;
   #meanServiceMs = INITIAL_SERVICE_MS;
   /** True if the lane accepts no new reads. The lane then closes when the reads in flight have completed. */
   isClosing = false;
@@ -163,7 +165,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
       listener,
       sentAtMs: nowMs,
       serviceMs: 0,
-      response: EMPTY_LIST,
+      response: null,
       bytes: 0,
       failed: false,
       refusal: null,
@@ -216,9 +218,10 @@ export class MultiplexedLane implements BackendConnectionOwner {
       this.destroy(new Error('an answer was too large for a lane'));
       return;
     }
-    const last = read.response.at(-1);
-    if (last?.chunk === chunk && last.end === start) last.end = end;
-    else read.response = append(read.response, { chunk, start, end });
+    const last = read.response && this.#lastRange;
+    if (last === null) read.response = this.#lastRange = { chunk, start, end, next: null };
+    else if (last.chunk === chunk && last.end === start) last.end = end;
+    else last.next = this.#lastRange = { chunk, start, end, next: null };
   }
 
   #onError(read: MultiplexedLaneRead, chunk: Buffer, start: number, end: number): void {

@@ -201,14 +201,7 @@ class ReplayVerifier implements BackendConnectionOwner {
     this.#onOutcome = onOutcome;
   }
 
-  onResponse(
-    _from: BackendConnection,
-
-    type: number,
-    chunk: Buffer,
-    start: number,
-    end: number,
-  ): void {
+  onResponse(_from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
     if (type === BackendMessageType.errorResponse) addErrorToDigest(this.#digest, chunk, start, end);
     else if (type !== BackendMessageType.readyForQuery) this.#digest.add(chunk, start, end);
     else this.#finishRequest();

@@ -7,6 +7,8 @@ import type { ClientRequest } from './client-request.ts';
 /** The result of a statement that the router handles itself: a table of text values, or only a command tag. */
 export interface LocalStatementResult {
   readonly columns: readonly string[];
+  /** The type of all columns, if it is not text. */
+  readonly type?: { readonly oid: number; readonly size: number };
   readonly rows: readonly (readonly (string | null)[])[];
   /** Empty for an empty query. */
   readonly tag: string;
@@ -57,11 +59,7 @@ export function writeLocalResponse(
   }
 }
 
-/** `type` is that of all columns. It is text by default. */
-export function encodeResult(
-  { columns, rows, tag }: LocalStatementResult,
-  type?: { oid: number; size: number },
-): EncodedStatementResult {
+export function encodeResult({ columns, type, rows, tag }: LocalStatementResult): EncodedStatementResult {
   const completion = tag === '' ? backend.EMPTY_QUERY_RESPONSE : backend.encodeCommandComplete(tag);
   return {
     rowDescription: columns.length > 0 ? backend.encodeRowDescription(columns, type) : null,

@@ -11,8 +11,8 @@ import { type OpenPortals } from './description/request-description.ts';
 /** Returns the portal that the message names, or null. Cursors and portals share one namespace. */
 export function getPortalName({ type, chunk, start, end, targetsPortal }: ClientMessage): string | null {
   if (targetsPortal) return frontend.readDescribeOrCloseTarget(chunk, start, end).name;
-  if (type === FrontendMessageType.bind) return frontend.readBindNames(chunk, start, end).portal;
-  return type === FrontendMessageType.execute ? frontend.readExecute(chunk, start, end).portal : null;
+  const startsWithName = type === FrontendMessageType.bind || type === FrontendMessageType.execute;
+  return startsWithName ? frontend.readName(chunk, start + FRAME_HEADER_BYTES, end) : null;
 }
 
 /** Returns the row limit of an Execute message, which is its last field. Zero and below mean all rows. */

@@ -26,6 +26,7 @@ import { BackendKeepalive } from './keepalive.ts';
 import { runLocalCommands } from './local-commands.ts';
 import { MultiplexedReader } from './multiplexed-read.ts';
 import { PipelineGate } from './pipelining.ts';
+import { describeSessionForCheckout } from './plan/checkout-facts.ts';
 import { type PlanContext, planRequest, type RequestPlan } from './plan/plan-request.ts';
 import { IDLE_ROUTE_CONTEXT } from './plan/route.ts';
 import { WritePredictor } from './plan/write-prediction.ts';
@@ -61,14 +62,9 @@ export class RequestDispatcher {
     this.#components = components;
     this.#waiter = waiter;
     const { sendContext, backends: identity } = components;
-    this.#planContext = {
-      sendContext,
-      identity,
-      allowsLanes: false,
-      hasSharedLogin: false,
-      maxRetryBytes: 0,
-      ...IDLE_ROUTE_CONTEXT,
-    };
+    const session = describeSessionForCheckout(components.state, identity);
+    const transport = { sendContext, allowsLanes: false, hasSharedLogin: false };
+    this.#planContext = { session, maxRetryBytes: 0, ...transport, ...IDLE_ROUTE_CONTEXT };
     const multiplexedReader = (this.#multiplexedReader = new MultiplexedReader(components, waiter, loop));
     const sharedReader = (this.#sharedReader = new SharedReader(components, loop));
     this.#recovery = new SessionRecovery(components, waiter);
@@ -234,6 +230,7 @@ export class RequestDispatcher {
     facts.maxWaitMs = options.freshWaitMs;
     facts.readsInTransactions = options.readsInTransactions;
     facts.allowsLanes = inFlight.size === 0 && options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining;
+    facts.session = describeSessionForCheckout(state, backends, facts.session);
     facts.maxRetryBytes = options.maxRetryBytes;
     return facts;
   }
@@ -274,11 +271,7 @@ export class RequestDispatcher {
       pendingResults.then(results => {
         if (results === null || queue.head !== request) return;
         if (results instanceof RouterFailure) responder.failStatement(request, results);
-        else
-          responder.sendResults(
-            request,
-            results.map(each => encodeResult(each)),
-          );
+        else responder.sendResults(request, results.map(encodeResult));
         queue.markDispatched(request);
       }),
     );

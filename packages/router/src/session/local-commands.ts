@@ -11,10 +11,12 @@ type Components = SessionComponents<'state' | 'backends' | 'responder'>;
 
 /** The type `void`, from pg_type.dat. */
 const VOID_TYPE = { oid: 2278, size: 4 };
-const UNLOCK_ALL_RESULT = encodeResult(
-  { columns: ['pg_advisory_unlock_all'], rows: [['']], tag: 'SELECT 1' },
-  VOID_TYPE,
-);
+const UNLOCK_ALL_RESULT = encodeResult({
+  columns: ['pg_advisory_unlock_all'],
+  rows: [['']],
+  tag: 'SELECT 1',
+  type: VOID_TYPE,
+});
 
 /** Applies the commands to the session, unless the request only prepares them, and sends the response. */
 export function runLocalCommands(

@@ -14,7 +14,7 @@ import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { MultiplexedLaneRead, MultiplexedReadListener, ReadEvictionReason } from '../lanes/lane.ts';
 import type { LaneProfile } from '../lanes/lane-checkout.ts';
-import { type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
+import { type LaneTarget, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
@@ -41,6 +41,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
   /** The read that a lane is running for this client. */
   read: MultiplexedLaneRead | null = null;
   #speculativeRead: SpeculativeRead | null = null;
+  #target: LaneTarget | null = null;
   /** The number of further requests for which the client counts as pipelining. */
   #pipeliningCountdown = 0;
 
@@ -79,22 +80,16 @@ export class MultiplexedReader implements MultiplexedReadListener {
     const { term } = context.topologyTracker.topology;
 
     this.#speculativeRead = speculativeRead;
-    const result = context.lanes.send({
-      request,
-      listener: this,
-      server,
-      role,
-      term,
-      user: backends.user,
-      profile,
-      sendContext,
-    });
+    const last = this.#target;
+    if (last?.server !== server || last.role !== role || last.term !== term || last.profile !== profile)
+      this.#target = { listener: this, server, role, term, user: backends.user, profile, sendContext };
+    const result = context.lanes.send(request, this.#target!);
     if (result === null) return null;
     if (result instanceof Promise) return this.#awaitLane(request, server, role, result);
     this.read = result;
     context.freshness.onReadStarted(server.id, result.sentAtMs);
     request.progress.beginAttempt('lane');
-    recordRoute(request, { member: server.id, reason }, result.connection);
+    recordRoute(request, server.id, reason, result.connection);
     return 'dispatched';
   }
 
@@ -163,21 +158,14 @@ export class MultiplexedReader implements MultiplexedReadListener {
 
   #deliver(read: MultiplexedLaneRead): void {
     const { context, client, state } = this.#components;
-    const { request, connection, failed } = read;
+    const { request } = read;
     this.read = null;
     context.stats.laneReads += 1;
     if (request.effects.length > 0) {
       for (const name of describeRequest(request).checkout.definedSettingNames) state.customSettingNames.add(name);
       state.transaction?.recordStandaloneSetup(request, digestResponse(read.response));
     }
-    const completion = {
-      request,
-      connection,
-      reason: state.lastRoute!.reason,
-      failed,
-      isStandalone: state.status !== 'I',
-    };
-    completeRequest(this.#components, completion, read);
+    completeRequest(this.#components, read, state.lastRoute!.reason, state.status !== 'I', read);
     client.addResponse(read.response, state.status);
     this.#loop.resume();
   }

@@ -86,7 +86,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { request, connection, sentAtMs, bytes } = entry;
     const onServerMs = Math.max(0, performance.now() - sentAtMs - context.positions.getRoundTripMs(connection.member));
     const serviceMs = estimateDurationOnIdleServerMs(onServerMs, connection.pool?.busyCount ?? 1);
-    completeRequest(this.#components, entry, { sentAtMs, bytes, serviceMs });
+    completeRequest(this.#components, entry, entry.reason, entry.isStandalone, { sentAtMs, bytes, serviceMs });
     const description = describeRequest(request);
     const names = entry.failed
       ? customSettingNamesDefinedBy(getAttemptedSessionEffects(entry))

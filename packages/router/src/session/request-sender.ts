@@ -113,7 +113,7 @@ export class RequestSender {
     if (newRead !== null) this.speculation.afterSend(newRead, inFlight.last!);
     context.freshness.onReadStarted(connection.member, inFlight.last!.sentAtMs);
     request.progress.beginAttempt('dedicated', step.statusBefore !== 'I');
-    recordRoute(request, { member: connection.member, reason }, connection);
+    recordRoute(request, connection.member, reason, connection);
     makeWayForDatabaseCommands(this.#components, request);
     this.#queueMessages(inFlight.last!);
     if (step.readsSettingsBack)
@@ -210,7 +210,7 @@ export class RequestSender {
     if (entry === undefined || entry.request !== request) return 'blocked';
     if (request.progress.sentMessageCount === request.messages.length) return 'dispatched';
     if (entry.responseStarted && entry.connection.role === 'primary')
-      this.#components.readCounter.count(entry, freeSentMessagesOfOversizedBatch(request));
+      this.#components.readCounter.count(entry, entry.reason, freeSentMessagesOfOversizedBatch(request));
     this.#components.inFlight.extendLast();
     if (this.#mayReadOtherSequenceValues(request, entry.connection)) {
       // In a failed transaction the DISCARD fails too, and the backend then skips to a Sync, which a Query lacks.

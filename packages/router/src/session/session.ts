@@ -133,12 +133,12 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       responder: new LocalResponder(context, state, client, user),
       readCounter: new SessionReadCounter(context.stats, state, user),
       snapshots: new SnapshotProtection({ context, state, inFlight, catalog, user }),
-      recordRoute: (request, route, connection) => {
-        state.recordRoute(route);
+      recordRoute: (request, member, reason, connection) => {
+        const route = state.recordRoute(member, reason);
         const heldSinceMs = request.progress.endHold();
         if (heldSinceMs !== null) recordDuration(context.stats.holds, performance.now() - heldSinceMs);
         if (request.destination === 'replica' && state.isTransactionWritable) {
-          const replica = context.positions.getReplicaRun(route.member);
+          const replica = context.positions.getReplicaRun(member);
           if (replica !== null)
             state.transaction?.recordReplicaRead(
               context.commitVisibility.trackRead(
@@ -157,13 +157,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#lossHandler = new SessionLossHandler(this.#components, this.#waiter, this);
     inFlight.setObserver(this.#outcomeHandler);
     this.#unlistedReplica = new UnlistedReplicaHandler(this.#components);
-    this.#dispatcher = new RequestDispatcher(
-      this.#components,
-      this.#waiter,
-
-      this.#outcomeHandler.auditor,
-      this,
-    );
+    this.#dispatcher = new RequestDispatcher(this.#components, this.#waiter, this.#outcomeHandler.auditor, this);
     this.#releaser = new ConnectionReleaser(this.#components, this.#waiter, this.#outcomeHandler.auditor, this);
     this.#reader = new RequestReader(
       this,

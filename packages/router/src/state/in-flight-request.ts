@@ -161,8 +161,10 @@ export function mayHaveCommitted(
   { connection, statusAfter, statusBefore, request }: InFlightRequest,
   wroteBefore: boolean,
 ): boolean {
-  if (connection.role !== 'primary' || (statusAfter !== 'I' && !describeRequest(request).hasCommit)) return false;
-  return describeRequest(request).mayWrite || (statusBefore !== 'I' && wroteBefore);
+  // A newer classification changes neither fact, and a batch must not check all its texts after each statement.
+  const { hasCommit, mayWrite } = request.description ?? describeRequest(request);
+  if (connection.role !== 'primary' || (statusAfter !== 'I' && !hasCommit)) return false;
+  return mayWrite || (statusBefore !== 'I' && wroteBefore);
 }
 
 const [POSITION_FIELD, CONTEXT_FIELD] = [0x50, 0x57];

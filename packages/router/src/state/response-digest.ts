@@ -2,7 +2,7 @@
 // already received.
 
 import { crc32 } from 'node:zlib';
-import { BackendMessageType, type ByteRange, readErrorFields, readFrameSize } from '@understudy/wire';
+import { BackendMessageType, type RangeList, readErrorFields, readFrameSize } from '@understudy/wire';
 import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
 
 /** A statement may get another name in a replay. */
@@ -52,10 +52,10 @@ export function addErrorToDigest(digest: ResponseDigest, chunk: Buffer, start: n
 }
 
 /** Returns the digest of a complete response without an error. Each range must hold whole messages. */
-export function digestResponse(ranges: readonly ByteRange[]): string {
+export function digestResponse(ranges: RangeList | null): string {
   const digest = new ResponseDigest();
-  for (const { chunk, start, end } of ranges)
-    for (let at = start, next = at; at < end; at = next) {
+  for (let range = ranges; range !== null; range = range.next)
+    for (let { chunk, start: at } = range, next = at; at < range.end; at = next) {
       next += readFrameSize(chunk, at);
       if (chunk[at] !== BackendMessageType.noticeResponse) digest.add(chunk, at, next);
     }

@@ -10,6 +10,7 @@ import type { ConnectionLossFacts, LostSessionState } from '@understudy/core/rec
 import {
   type ConsistencyLevel,
   createSessionConsistencyState,
+  type RouteReason,
   type SessionConsistencyState,
 } from '@understudy/core/routing';
 import {
@@ -213,8 +214,9 @@ class State {
     return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' || hadFailed ? 'ROLLBACK' : 'COMMIT';
   }
 
-  recordRoute(route: LastRoute): void {
-    this.lastRoute = route;
+  recordRoute(member: string, reason: RouteReason): LastRoute {
+    if (this.lastRoute?.member !== member || this.lastRoute.reason !== reason) this.lastRoute = { member, reason };
+    return this.lastRoute;
   }
 
   /** Makes the session's next reads see at least what another logical session has written and read. */

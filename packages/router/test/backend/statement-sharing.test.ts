@@ -1,5 +1,6 @@
 import { CatalogGraph, CatalogIndex, CatalogSnapshot, LatestCatalogLookup, SqlClassifier } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
+import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import { BackendStatementCache, type ClientPreparedStatement } from '../../src/backend/prepared-statements.ts';
 import { isWorthPreparing, QueryTextCache } from '../../src/backend/query-text-cache.ts';
@@ -7,7 +8,11 @@ import type { StatementDescription } from '../../src/backend/statement-descripti
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
 import { recordStatementRunStats } from '../../src/lanes/lane-manager.ts';
 import type { ClientRequest } from '../../src/requests/client-request.ts';
+import { freeSentMessagesOfOversizedBatch } from '../../src/requests/client-request.ts';
+import { analyzeRequest } from '../../src/requests/description/analyze-request.ts';
+import { describeRequest } from '../../src/requests/description/describe-request.ts';
 import { RequestReader, type RequestReceiver } from '../../src/requests/request-reader.ts';
+import { describeSessionForCheckout } from '../../src/session/plan/checkout-facts.ts';
 import { planRequest } from '../../src/session/plan/plan-request.ts';
 import { IDLE_ROUTE_CONTEXT } from '../../src/session/plan/route.ts';
 import { type Transport } from '../../src/session/plan/transport.ts';
@@ -66,7 +71,7 @@ function transportOf(request: ClientRequest, state = createSession()): Transport
     status: state.status,
     allowsLanes: true,
     hasSharedLogin: true,
-    identity: { hasEnded: false },
+    session: describeSessionForCheckout(state, { hasEnded: false }),
     sendContext: { textCache: texts, maxServerStatements: 10, catalogLookup },
     maxRetryBytes: 1 << 20,
   });
@@ -251,5 +256,48 @@ describe('BackendStatementCache', () => {
     expect(closed).toEqual(['select 1', 'select 2', 'select 3']);
     expect(cache.takeStatementsToClose(10)).toEqual([]);
     expect(cache.has(statement('select 1'))).toBe(false);
+  });
+});
+
+describe('descriptions', () => {
+  const { encodeParse, encodeBind, encodeDescribe, encodeExecute, encodeClose, SYNC } = frontend;
+
+  it('are shared by requests with the same SQL and messages', () => {
+    const describeRun = () => describeRequest(requestOf(...extended('select 1')));
+    expect(describeRun()).toBe(describeRun());
+  });
+
+  it('equal a new analysis, whichever requests were described before', () => {
+    const message = fc.constantFrom(
+      ...['', '', 'p'].flatMap(name => [
+        ...['1', 'now'].map(value => encodeBind(name, '', [value])),
+        ...[0, 5].map(limit => encodeExecute(name, limit)),
+        ...(['portal', 'statement'] as const).flatMap(kind => [
+          encodeDescribe({ kind, name }),
+          encodeClose({ kind, name }),
+        ]),
+      ]),
+    );
+    const sql = fc.constantFrom('select $1', 'commit', 'insert into a values ($1)');
+    const requests = fc.array(fc.array(message, { maxLength: 3 }), { minLength: 8 });
+    const check = (text: string, all: Buffer[][]): void => {
+      for (const messages of all) {
+        const request = requestOf(encodeParse('', text), ...messages, SYNC);
+        expect(describeRequest(request)).toEqual(analyzeRequest(request));
+      }
+    };
+    fc.assert(fc.property(sql, requests, check), { seed: 1, numRuns: 300 });
+  });
+
+  it('of a batch whose messages were freed do not rest on the remaining ones', () => {
+    const [parse, describeStatement] = [
+      encodeParse('', 'insert into b values ($1)'),
+      encodeDescribe({ kind: 'statement', name: '' }),
+    ];
+    expect(describeRequest(requestOf(parse, describeStatement, SYNC)).mayWrite).toBe(false);
+    const batch = requestOf(parse, encodeBind('', '', ['x'.repeat(2 << 20)]), encodeExecute(), describeStatement, SYNC);
+    batch.progress.markSent(3);
+    expect(freeSentMessagesOfOversizedBatch(batch)).toHaveLength(2);
+    expect(describeRequest(batch).mayWrite).toBe(true);
   });
 });

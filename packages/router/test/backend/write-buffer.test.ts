@@ -4,7 +4,7 @@ import { buffer } from 'node:stream/consumers';
 import { expect, test } from 'vitest';
 import { WriteBuffer } from '../../src/backend/write-buffer.ts';
 
-test('bytes arrive complete and in order after partial writes', async () => {
+test.each([10_003, 100_003])('bytes arrive complete and in order after partial writes of %i', async size => {
   const server = createServer({ pauseOnConnect: true }).listen(0, '127.0.0.1');
   await once(server, 'listening');
   const near = connect((server.address() as AddressInfo).port, '127.0.0.1');
@@ -13,9 +13,10 @@ test('bytes arrive complete and in order after partial writes', async () => {
   const sent: Buffer[] = [];
   // The peer is not reading yet. Write until the kernel buffer is full, and a little more.
   for (let refused = 0; refused < 3; refused += sink.flush() ? 0 : 1) {
-    const chunk = Buffer.alloc(100_003, sent.length);
+    const chunk = Buffer.alloc(size, sent.length);
+    sink.addRange('\x00\xff', 0, 2);
     sink.addRange(chunk, 3, chunk.length);
-    sent.push(chunk.subarray(3));
+    sent.push(Buffer.of(0, 0xff), chunk.subarray(3));
   }
   near.end();
   expect((await buffer(far)).equals(Buffer.concat(sent))).toBe(true);

@@ -585,3 +585,20 @@ describe('a transaction that may write stays on the primary', () => {
     }, 'the transaction uses the primary');
   });
 });
+
+test('a read that usually precedes a write starts on the primary, until the writes stop', async () => {
+  await waitForReplicaReads();
+  const c = await connectClient(fixture);
+  const readsOnReplica = async (...following: readonly string[]): Promise<unknown> => {
+    const result = await value(await run(c, 'BEGIN'), 'SELECT pg_is_in_recovery() AS before_write FROM parent LIMIT 1');
+    await run(c, ...following, 'COMMIT');
+    return result;
+  };
+  const write = 'UPDATE parent SET id = id WHERE false';
+  await eventually(() => readsOnReplica(write), 'the read begins on the replica');
+  await eventually(async () => {
+    await readsOnReplica(write);
+    return fixture.proxy.stats().readRoutes.total['transaction-will-write'];
+  }, 'the read opens its transaction on the primary');
+  await eventually(() => readsOnReplica(), 'the read returns to the replica');
+});

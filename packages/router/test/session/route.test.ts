@@ -5,7 +5,9 @@ import { frontend } from '@understudy/wire';
 import { describe, expect, it, test } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
 import { appendMessage, type ClientRequest } from '../../src/requests/client-request.ts';
+import { describeRequest } from '../../src/requests/description/describe-request.ts';
 import { decideRoute, IDLE_ROUTE_CONTEXT, type Route, type RouteContext } from '../../src/session/plan/route.ts';
+import { WritePredictor } from '../../src/session/plan/write-prediction.ts';
 import { isDeferredTransactionControl } from '../../src/state/deferred-control.ts';
 import type { LocalCommand } from '../../src/state/local-commands.ts';
 import { type SessionState } from '../../src/state/session-state.ts';
@@ -450,4 +452,33 @@ describe.each(['settings', 'defaults'] as const)('a value among the %s of a sess
 
 test('a read-only transaction whose isolation level is unknown runs on the primary', () => {
   expect(route(READ, { before: [BEGIN_READ], defaults: { default_transaction_isolation: null } }).kind).toBe('primary');
+});
+
+describe('a read that has been followed by writes', () => {
+  let nextColumn = 0;
+  /** Runs 100 transactions of a new read, which the statements follow in turn. Returns the read. */
+  function train(following: readonly string[], { delayMs = 0, durationMs = 0, hint = '' } = {}): string {
+    const read = `${hint}SELECT 1 AS trained${nextColumn++}`;
+    const [predictor, state] = [new WritePredictor(), createSession()];
+    run(state, 'BEGIN');
+    requestFromSql(read).texts[0]!.runStats.meanDurationMs = durationMs;
+    for (let i = 0; i < 100; i++) {
+      const next = { ...requestFromSql(following[i % following.length]!), arrivedAtMs: delayMs };
+      for (const request of [requestFromSql(read), requestFromSql('SAVEPOINT a'), next])
+        predictor.observe(request, describeRequest(request), state);
+    }
+    return read;
+  }
+  const inTransaction = { before: ['BEGIN'] };
+
+  it.each<[string, () => string, Facts, Route]>([
+    ['starts on the primary', () => train([WRITE]), inTransaction, primary('a write usually follows')],
+    ['uses a replica in autocommit mode', () => train([WRITE]), {}, STRONG_READ],
+    ['uses a replica in a read-only transaction', () => train([WRITE]), { before: [BEGIN_READ] }, STRONG_READ],
+    ['uses a replica if only half wrote', () => train(['COMMIT', WRITE]), inTransaction, STRONG_READ],
+    ['uses a replica if it is slow', () => train([WRITE], { durationMs: 50 }), inTransaction, STRONG_READ],
+    ['uses a replica if the writes came late', () => train([WRITE], { delayMs: 1000 }), inTransaction, STRONG_READ],
+    ['follows its hint', () => train([WRITE], { hint: '/* understudy:replica */ ' }), inTransaction, STRONG_READ],
+    ['avoids a full primary', () => train([WRITE]), { ...inTransaction, context: { fullPrimary: 'n1' } }, STRONG_READ],
+  ])('%s', (_name, trainRead, facts, expected) => expect(route(trainRead(), facts)).toEqual(expected));
 });

@@ -19,7 +19,7 @@ import {
   takesSnapshot,
 } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
-import { type ClientMessage, type ClientRequest, listMessageTypes } from '../client-request.ts';
+import { BATCH_THRESHOLD, type ClientMessage, type ClientRequest, listMessageTypes } from '../client-request.ts';
 import { isLargeObjectCall } from '../large-objects.ts';
 import {
   beginsByEndingUnnamedPortal,
@@ -53,9 +53,11 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
   const hasOnly = (matches: (statement: Statement) => boolean): boolean =>
     complete && queries.length > 0 && referenced.every(matches);
   const isFullyKnown = complete && !runsUnknownSql;
-  const openPortals = describeOpenPortals(request);
+  // A long request that is running is described again for each new message, so the worst is assumed of its messages.
+  const isStreaming = !complete && request.progress.sentMessageCount > BATCH_THRESHOLD;
+  const openPortals = isStreaming ? 'other' : describeOpenPortals(request);
   const isSelfContained = isFullyKnown && openPortals === 'none';
-  const usesTime = mayUseTransactionTime(request);
+  const usesTime = isStreaming || mayUseTransactionTime(request);
   const hasOnlyPlainReads = isFullyKnown && !usesTime && queries.every(isPlainRead);
   const isSetup =
     isFullyKnown &&
@@ -127,7 +129,7 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
       hasOnly(({ kind }) => kind === 'read'),
 
     openPortals,
-    mayFetchFromPortalLater: mayFetchFromPortalLater(request),
+    mayFetchFromPortalLater: isStreaming || mayFetchFromPortalLater(request),
     onlyFetchesFromPortals: kind === 'extended' && messages.every(namesNoStatement),
     beginsByEndingUnnamedPortal: beginsByEndingUnnamedPortal(request),
 
@@ -150,7 +152,8 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
     // A lane may use a Unix socket, which has no network address.
     isMultiplexable:
       isReadWithoutEffects && queries.every(each => each.isMultiplexable && !calls(each, /^inet_(?:server|client)_/)),
-    isShareable: queries[0]?.isShareable === true && !usedStaleCatalog && (kind === 'query' || bindsOnce(messages)),
+    isShareable:
+      complete && !!queries[0]?.isShareable && !usedStaleCatalog && (kind === 'query' || bindsOnce(messages)),
   };
 }
 

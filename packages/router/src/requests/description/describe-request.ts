@@ -46,7 +46,14 @@ const FORM_TYPES: readonly number[] = [query, sync, flush, parse, bind, describe
  */
 function getForm(request: ClientRequest): number | null {
   const { texts, messages, statements } = request;
-  if (!request.complete || request.runsUnknownSql || request.usedStaleCatalog || texts.length !== 1) return null;
+  if (
+    !request.complete ||
+    request.isTruncated ||
+    request.runsUnknownSql ||
+    request.usedStaleCatalog ||
+    texts.length !== 1
+  )
+    return null;
   const { parsed } = texts[0]!;
   const hasLatestClassification =
     request.destination === parsed.destination &&

@@ -21,21 +21,13 @@ export function mayCommit(request: ClientRequest, statusBefore: TransactionStatu
     )
   )
     return true;
-  return (
-    (request.kind === 'function' || request.runsUnknownSql) &&
-    describeRequest(request).statusAfter[statusBefore] === 'I'
-  );
+  return request.runsUnknownSql && describeRequest(request).statusAfter[statusBefore] === 'I';
 }
 
 /** Returns true if the request can be run again after its effects were rolled back. */
 export function isReplayable(request: ClientRequest): boolean {
   if (isLargeObjectCall(request.messages)) return true;
-  return (
-    request.kind !== 'function' &&
-    !request.runsUnknownSql &&
-    !request.isTruncated &&
-    request.texts.every(text => isQueryReplayable(text.parsed))
-  );
+  return !request.runsUnknownSql && !request.isTruncated && request.texts.every(text => isQueryReplayable(text.parsed));
 }
 
 /** Returns true if the request may have effects that a rollback does not undo. */

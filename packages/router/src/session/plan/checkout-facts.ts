@@ -7,17 +7,19 @@ import { describeRequest } from '../../requests/description/describe-request.ts'
 import { type RequestDescription } from '../../requests/description/request-description.ts';
 import { type SessionState } from '../../state/session-state.ts';
 
-export function describeSessionForCheckout(state: SessionState, identity: SessionIdentity): CheckoutSession {
-  const { settings, customSettingNames, pins, status, hasBackendTransaction } = state;
-  return {
-    identity,
-    settings: settings.current,
-    customSettingNames,
-    isPinned: pins.isPinned,
-    status,
-    hasBackendTransaction,
-    canRestartTransaction: canRestartTransaction(state),
-  };
+/** Returns `last`, an earlier result for the same session, if that is idle and unchanged. */
+export function describeSessionForCheckout(
+  state: SessionState,
+  identity: SessionIdentity,
+  last?: CheckoutSession,
+): CheckoutSession {
+  const { customSettingNames, status, hasBackendTransaction } = state;
+  const settings = state.settings.current;
+  const { isPinned } = state.pins;
+  if (status === 'I' && last?.status === status && last.settings === settings && last.isPinned === isPinned)
+    return last;
+  const canRestartTransaction = canRestart(state);
+  return { identity, settings, customSettingNames, isPinned, status, hasBackendTransaction, canRestartTransaction };
 }
 
 /** Adapts the needs in the request's description to the session. Most requests need no copy. */
@@ -34,7 +36,7 @@ export function describeRequestForCheckout(
 }
 
 /** Above READ COMMITTED, a restart would replace the snapshot that the first query has taken. */
-const canRestartTransaction = (state: SessionState): boolean =>
+const canRestart = (state: SessionState): boolean =>
   state.transaction?.hasOnlySetup === true && (!state.transaction.hasRunQuery || state.isTransactionReadCommitted);
 
 const mayReplayReadSettings = ({ needsReplay, transaction }: SessionState): boolean =>
@@ -49,7 +51,7 @@ function isRestartable(request: ClientRequest, state: SessionState): boolean {
   if (state.transaction === null) return state.status === 'I';
   const isCommand = ({ kind }: Statement): boolean => kind === 'session' || kind === 'transaction';
   return (
-    canRestartTransaction(state) &&
+    canRestart(state) &&
     state.transaction.hasRoomForSetup(bytes) &&
     (state.isTransactionReadCommitted || referencedStatements(request).every(isCommand))
   );

@@ -56,42 +56,17 @@ export function createPendingCommit(
   return { xid, idQueryTiming, term, timeline: primary.server.timeline, mayWriteAtCommit };
 }
 
-/**
- * A simple Query is converted to the extended protocol only if the client cannot notice the difference. For example, a
- * rewrite rule (CREATE RULE) can expand one statement into several, and the extended protocol returns only one result.
- */
-const canConvertToExtended = (request: ClientRequest, state: SessionState, catalog: CatalogSnapshot | null): boolean =>
-  isSingleWriteWithoutParameters(request) &&
-  !state.settings.receivesLogMessages &&
-  !request.texts[0]!.parsed.mayBeRewritten &&
-  !mayCallStatementTimestamp(request, catalog);
-
-/**
- * Returns true for a simple Query with one write statement that has no `$n` parameters and no indirect session effects.
- * The fingerprint is the text without its constants, so any dollar sign left in it is a parameter or part of a name.
- */
-function isSingleWriteWithoutParameters(request: ClientRequest): boolean {
-  const { kind, statements, texts } = request;
-  const [text] = texts;
-  const isWrite = kind === 'query' && statements.length === 1 && statements[0]?.kind === 'write';
-  return (
-    isWrite &&
-    describeRequest(request).sideEffects === 'nothing' &&
-    text !== undefined &&
-    !text.fingerprint.includes(DOLLAR)
-  );
+/** Returns true for a simple Query whose client cannot notice a conversion to the extended protocol. */
+function canConvertToExtended(request: ClientRequest, state: SessionState, catalog: CatalogSnapshot | null): boolean {
+  if (request.kind !== 'query' || request.statements.length !== 1 || request.statements[0]?.kind !== 'write')
+    return false;
+  const { parsed, fingerprint } = request.texts[0]!;
+  if (describeRequest(request).sideEffects !== 'nothing' || state.settings.receivesLogMessages) return false;
+  // A rewrite rule can expand one statement into several, of which the extended protocol returns only one result. The
+  // fingerprint has no constants, so a dollar sign in it is a parameter or part of a name.
+  if (parsed.mayBeRewritten || fingerprint.includes(DOLLAR)) return false;
+  // Only in a simple Query does statement_timestamp() equal the transaction's start time.
+  return catalog?.readsStatementTime === false && !parsed.functions.some(({ name }) => name === 'statement_timestamp');
 }
 
 const DOLLAR = 0x24;
-
-/**
- * Returns true if the request may call statement_timestamp(). For an autocommit statement in a simple Query,
- * statement_timestamp() equals the transaction's start time. In the extended protocol it is later, so the client could
- * notice a conversion to that protocol.
- */
-function mayCallStatementTimestamp({ texts }: ClientRequest, catalog: CatalogSnapshot | null): boolean {
-  return (
-    catalog?.readsStatementTime !== false ||
-    texts.some(({ parsed }) => parsed.functions.some(({ name }) => name === 'statement_timestamp'))
-  );
-}

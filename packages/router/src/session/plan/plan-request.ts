@@ -2,7 +2,7 @@
 // server and a connection for it, and `planSend` then adapts it to that connection.
 
 import { deepStrictEqual } from 'node:assert';
-import { type CheckoutRequest, type CheckoutSession, type SessionIdentity } from '@understudy/core/routing';
+import { type CheckoutRequest, type CheckoutSession } from '@understudy/core/routing';
 import { type TransactionStatus } from '@understudy/wire';
 import { type LaneProfile } from '../../lanes/lane-checkout.ts';
 import { type ClientRequest } from '../../requests/client-request.ts';
@@ -11,7 +11,7 @@ import { describeRequest } from '../../requests/description/describe-request.ts'
 import { type RequestDescription } from '../../requests/description/request-description.ts';
 import { type SessionState } from '../../state/session-state.ts';
 import { type LeadingRead } from '../../state/update-transaction.ts';
-import { describeRequestForCheckout, describeSessionForCheckout } from './checkout-facts.ts';
+import { describeRequestForCheckout } from './checkout-facts.ts';
 import { type CommitTracking, chooseCommitTracking } from './commit-tracking.ts';
 import { decideRoute, type Route, type RouteContext } from './route.ts';
 import {
@@ -24,7 +24,7 @@ import {
 
 /** The facts about the pipeline, the login and the cluster on which a plan depends. */
 export interface PlanContext extends RouteContext, TransportContext {
-  readonly identity: SessionIdentity;
+  readonly session: CheckoutSession;
   /** The size of the largest request that may be run again. */
   readonly maxRetryBytes: number;
 }
@@ -65,7 +65,7 @@ export function planRequest(
     route,
     status: context.status,
     leadingRead: state.classifyRead(request),
-    session: describeSessionForCheckout(state, context.identity),
+    session: context.session,
     needs: describeRequestForCheckout(request, description, state),
     commitTracking: chooseCommitTracking(request, description, state, context),
     canResend: request.complete && request.bytes <= context.maxRetryBytes,
