@@ -43,7 +43,7 @@ export class WriteBuffer {
     this.#socket = socket;
   }
 
-  /** Appends a range of a chunk, typically one received from another socket. A string has one character for each byte. */
+  /** Appends a range of a chunk, typically from another socket. A string has one character for each byte. */
   addRange(chunk: Buffer | string, start: number, end: number): void {
     const count = this.#count;
     this.#totalBytes += end - start;

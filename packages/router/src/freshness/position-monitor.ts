@@ -116,7 +116,6 @@ export class WalPositionMonitor {
 
   constructor(server: RoutableServer, options: RouterOptions) {
     this.server = server;
-
     this.#options = options;
   }
 
@@ -258,7 +257,7 @@ export class WalPositionMonitor {
     if (connection === null) return this.#open().then(opened => this.#withTimeout(query, opened));
     const result = query(connection);
     if (this.#pendingQueries++ === 0) this.#silentSinceMs = performance.now();
-    this.#watchdog ??= setTimeout(() => this.#closeIfUnresponsive(), this.#options.connectTimeoutMs).unref();
+    if (this.#watchdog === null) this.#closeIfUnresponsive();
     result.then(this.#onAnswer, this.#onAnswer);
     return result;
   }

@@ -119,7 +119,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
   /** True if the lane accepts no new reads. The lane then closes when the reads in flight have completed. */
   isClosing = false;
   emptySinceMs: number = performance.now();
-  /** The part of each response time that is due to the network or to load. It counts towards none of the lane's limits. */
+  /** The part of each response time that is due to the network or to load. The lane's limits exclude it. */
   roundTripMs = 0;
   sentCount = 0;
 

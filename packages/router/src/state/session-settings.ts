@@ -122,7 +122,7 @@ export class SessionSettings {
   /**
    * Preserves the role and database defaults that applied at the client's login. When those defaults are changed on the
    * server, new connections get the new values. This method adds the old values to the client's startup settings, so
-   * that the session keeps them. `version` must change whenever the constructor's `getDefault` may return another value.
+   * that the session keeps them. `version` must change whenever `getDefault` may return another value.
    */
   followDefaults(preserved: SettingValueMap, version: unknown): void {
     if (version !== this.#defaultsVersion) this.summarize();

@@ -551,6 +551,23 @@ describe('a READ UNCOMMITTED transaction, which PostgreSQL treats as READ COMMIT
   });
 });
 
+test('a read that usually precedes a write starts on the primary, until the writes stop', async () => {
+  await waitForReplicaReads();
+  const c = await connectClient(fixture);
+  const readsOnReplica = async (...following: readonly string[]): Promise<unknown> => {
+    const result = await value(await run(c, 'BEGIN'), 'SELECT pg_is_in_recovery() AS before_write FROM parent LIMIT 1');
+    await run(c, ...following, 'COMMIT');
+    return result;
+  };
+  const write = 'UPDATE parent SET id = id WHERE false';
+  await eventually(() => readsOnReplica(write), 'the read begins on the replica');
+  await eventually(async () => {
+    await readsOnReplica(write);
+    return fixture.proxy.stats().readRoutes.total['transaction-will-write'];
+  }, 'the read opens its transaction on the primary');
+  await eventually(() => readsOnReplica(), 'the read returns to the replica');
+});
+
 describe('a transaction that may write stays on the primary', () => {
   test.each(['REPEATABLE READ', 'SERIALIZABLE'])('at %s', async level => {
     const c = await begin(`SET TRANSACTION ISOLATION LEVEL ${level}`);
@@ -584,21 +601,4 @@ describe('a transaction that may write stays on the primary', () => {
       return route.includes('REPEATABLE READ or SERIALIZABLE');
     }, 'the transaction uses the primary');
   });
-});
-
-test('a read that usually precedes a write starts on the primary, until the writes stop', async () => {
-  await waitForReplicaReads();
-  const c = await connectClient(fixture);
-  const readsOnReplica = async (...following: readonly string[]): Promise<unknown> => {
-    const result = await value(await run(c, 'BEGIN'), 'SELECT pg_is_in_recovery() AS before_write FROM parent LIMIT 1');
-    await run(c, ...following, 'COMMIT');
-    return result;
-  };
-  const write = 'UPDATE parent SET id = id WHERE false';
-  await eventually(() => readsOnReplica(write), 'the read begins on the replica');
-  await eventually(async () => {
-    await readsOnReplica(write);
-    return fixture.proxy.stats().readRoutes.total['transaction-will-write'];
-  }, 'the read opens its transaction on the primary');
-  await eventually(() => readsOnReplica(), 'the read returns to the replica');
 });

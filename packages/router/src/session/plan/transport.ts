@@ -69,7 +69,7 @@ export function findLaneProfile(
   return decideCheckout(lane.checkout, session, needs, catalogLookup.snapshot).kind === 'use' ? lane : null;
 }
 
-/** Returns true if a read that could use a lane, and has no local settings, may take the response of an identical one. */
+/** Returns true if a read that could use a lane, and has no local settings, may share a response. */
 export function mayShareExecution(request: ClientRequest, state: SessionState, context: TransportContext): boolean {
   const { statement } = request.messages[0]!;
   return (
