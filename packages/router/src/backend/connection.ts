@@ -390,6 +390,13 @@ class Connection implements FrameHandler {
     this.#writeBuffer.flush();
   }
 
+  /** Like {@link flush}, but see `WriteBuffer.flushSoon`. */
+  flushSoon(): void {
+    if (this.#beforeFlush !== null) return this.flush();
+    this.writeCount += 1;
+    this.#writeBuffer.flushSoon();
+  }
+
   /** Has `append` queue the last messages of the next write. A write can have only one such function. */
   beforeNextFlush(append: () => void): void {
     this.#beforeFlush = append;

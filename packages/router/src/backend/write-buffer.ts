@@ -25,6 +25,8 @@ const MAX_KEPT_RANGES = 256;
 
 /** Holds a small write while it is assembled. */
 const scratch = Buffer.allocUnsafeSlow(MAX_COPY_BYTES);
+/** The buffers to flush at the end of this turn of the event loop. */
+const scheduled: WriteBuffer[] = [];
 
 /**
  * Collects the output for one socket and writes it in one call. Adjacent ranges of the same chunk are merged, and
@@ -38,6 +40,7 @@ export class WriteBuffer {
   #count = 0;
   #totalBytes = 0;
   #wasFull = false;
+  #isScheduled = false;
 
   constructor(socket: WritableSocket) {
     this.#socket = socket;
@@ -59,11 +62,25 @@ export class WriteBuffer {
   }
 
   /**
+   * Like {@link flush}, but a small write to the kernel waits for the end of this turn of the event loop. A write often
+   * lets the receiver take over the core, so writes between requests make each request start with cold CPU caches.
+   * Call `flush` before closing the socket.
+   */
+  flushSoon(): boolean {
+    if (this.#wasFull || this.#totalBytes > MAX_COPY_BYTES || !(this.#socket instanceof Socket)) return this.flush();
+    if (this.#count === 0 || this.#isScheduled) return true;
+    this.#isScheduled = true;
+    if (scheduled.push(this) === 1) setImmediate(flushScheduled);
+    return true;
+  }
+
+  /**
    * Writes the collected bytes. Returns false if the socket's buffer is full, in which case the caller should pause
    * until the socket drains.
    */
   flush(): boolean {
     const socket = this.#socket;
+    this.#isScheduled = false;
     if (this.#count === 0) return !this.#wasFull || !socket.writableNeedDrain;
     const bytes = this.#totalBytes;
     const views = bytes > MAX_COPY_BYTES ? this.#toBuffers() : null;
@@ -107,6 +124,10 @@ export class WriteBuffer {
         ),
       );
   }
+}
+
+function flushScheduled(): void {
+  for (const buffer of scheduled.splice(0)) buffer.flush();
 }
 
 /**

@@ -155,8 +155,13 @@ export class ClientStream {
    * Writes the buffered output. Returns false on backpressure: the caller must pause the session's backends until the
    * socket drains. A recording suspends backpressure, because other clients are waiting for the recorded response.
    */
-  flush(): boolean {
-    return this.#out.flush() || this.#recording !== null;
+  flushSoon(): boolean {
+    return this.#out.flushSoon() || this.#recording !== null;
+  }
+
+  /** Writes the buffered output at once. */
+  flush(): void {
+    this.#out.flush();
   }
 
   /** Sends ParameterStatus for each value that differs from the one the client last received. */

@@ -118,7 +118,7 @@ export class RequestSender {
     this.#queueMessages(inFlight.last!);
     if (step.readsSettingsBack)
       state.settings.prefetchReadBack(request.effects, queryInBackground.bind(null, connection));
-    connection.flush();
+    connection.flushSoon();
     return 'dispatched';
   }
 

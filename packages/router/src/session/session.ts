@@ -209,7 +209,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     } catch (error) {
       return this.#failOnUnexpectedError(error);
     }
-    this.#components.inFlight.last?.connection.flush();
+    this.#components.inFlight.last?.connection.flushSoon();
     this.flushClient();
     this.#updateBackpressure();
   };
@@ -515,6 +515,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
     for (const { connection } of this.#components.inFlight) {
       this.#components.context.freshness.onReadAbandoned(connection.member);
+      connection.flush();
       // Close the connection even if all responses have arrived. A request without its Sync is an open implicit
       // transaction, which the next client's Sync would commit.
       if (mayBeCommitting) connection.discard(new Error('the client is gone'));
@@ -536,7 +537,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   flushClient(): void {
     if (!this.#isProcessingQueue && this.#reader.hasDeferredMessages && this.#reader.canResume)
       this.#processInput(null);
-    if (!this.#components.client.flush()) this.#components.backends.forEach(connection => connection.socket.pause());
+    if (!this.#components.client.flushSoon())
+      this.#components.backends.forEach(connection => connection.socket.pause());
   }
 
   #onClientDrained(): void {
