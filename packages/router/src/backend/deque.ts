@@ -61,7 +61,8 @@ export const EMPTY_LIST: readonly never[] = [];
 
 /**
  * Returns the list with the item at its end. A list of two or more items is changed in place, so the caller must own
- * it and use only the result. Most lists of a request have one or two items, whereas the first `push` reserves room for 17.
+ * it and use only the result. Most lists of a request have one or two items, whereas the first `push` reserves
+ * room for 17.
  */
 export function append<T>(list: readonly T[], item: T): readonly T[] {
   if (list.length < 2) return list.length === 0 ? [item] : [list[0]!, item];

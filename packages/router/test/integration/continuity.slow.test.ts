@@ -162,6 +162,15 @@ test('a write from a client that disconnected without a Sync is not committed by
   expect(await sql(fixture.primary, 'TABLE t')).toEqual([{ i: 8 }]);
 });
 
+test('a COMMIT that arrives together with Terminate takes effect', async () => {
+  await waitForCatalog(await connectClient(fixture));
+  const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
+  c.send(frontend.encodeQuery('begin'), extendedQuery('insert into t values (7)'), frontend.SYNC);
+  await c.untilReady(2);
+  c.send(frontend.encodeQuery('commit'), frontend.TERMINATE);
+  expect(await eventually(async () => (await sql(fixture.primary, 'TABLE t'))[0], 'the commit')).toEqual({ i: 7 });
+});
+
 test('a write pipelined behind a SET is retried with that setting', async () => {
   await waitForCatalog(await connectClient(fixture));
   const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
