@@ -11,7 +11,8 @@ if (process.argv[1]?.endsWith('proxy-main.js')) {
   inspector.post('Profiler.startPreciseCoverage', { callCount: true });
   process.on('SIGUSR2', () =>
     inspector.post('Profiler.takePreciseCoverage', (_error, { result }) => {
-      const { functions } = result.find(({ url }) => url.endsWith('proxy-main.js'));
+      // V8 leaves out a script in which nothing has run.
+      const functions = result.find(({ url }) => url.endsWith('proxy-main.js'))?.functions ?? [];
       writeFileSync(`${file}.new`, JSON.stringify(functions.map(({ ranges }) => ranges[0].count)));
       renameSync(`${file}.new`, file);
     }),

@@ -187,7 +187,10 @@ test("a pool's ping does not wait for a commit by another route, unless it may t
 });
 
 test('while no transaction ends, a read asks a local primary only for its snapshot', async () => {
-  vi.spyOn(PrimaryProber.prototype, 'isLocal', 'get').mockReturnValue(true);
+  const { contexts } = vi.spyOn(PrimaryProber.prototype, 'probe').mock;
+  await read();
+  const prober = Object.assign(contexts.at(-1)!, { isLocal: true });
+  onTestFinished(() => void Object.assign(prober, { isLocal: false }));
   const check = vi.spyOn(WalPositionMonitor.prototype, 'isSnapshotUnchanged');
   const probe = vi.spyOn(WalPositionMonitor.prototype, 'probePrimary');
   onTestFinished(() => void vi.restoreAllMocks());

@@ -291,9 +291,12 @@ test('a transaction that cannot leave its replica gets an error for a primary-on
     frontend.encodeExecute(),
   ];
   await eventually(async () => {
-    const texts = ['ROLLBACK', 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SELECT pg_is_in_recovery()'];
+    // Behind a ROLLBACK that is still on the primary, the next attempt would run there too.
+    wire.send(frontend.encodeQuery('ROLLBACK'));
+    await wire.untilReady();
+    const texts = ['BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SELECT pg_is_in_recovery()'];
     wire.send(...texts.map(text => frontend.encodeQuery(text)));
-    return (await wire.untilReady(3)).some(({ type, frame }) => type === 'D' && backend.readDataRow(frame)[0] === 't');
+    return (await wire.untilReady(2)).some(({ type, frame }) => type === 'D' && backend.readDataRow(frame)[0] === 't');
   }, 'the transaction runs on a replica');
   // While an earlier request is still pending, a request is not split at its Flush.
   wire.send(...run('SELECT 1'), frontend.SYNC, ...run('SELECT 2'), frontend.FLUSH);
