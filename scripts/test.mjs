@@ -28,7 +28,7 @@ const CHECKS = {
 };
 const PROJECTS = ['unit', 'sim', 'integration', 'e2e', 'e2e-serial', 'long', 'apps'];
 /** The options of the stage `apps`, with their valid values. The stage gets them as TEST_APPS_KILLS and so on. */
-const APPS_OPTIONS = { stacks: /^[a-z,]+$/, kills: /^\d+$/, seconds: /^[1-9]\d*$/ };
+const APPS_OPTIONS = { stacks: /^[a-z,-]+$/, kills: /^\d+$/, seconds: /^[1-9]\d*$/ };
 
 const root = fileURLToPath(new URL('..', import.meta.url));
 const isFull = process.argv.includes('--full');

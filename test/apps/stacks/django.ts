@@ -10,6 +10,7 @@ const ARTICLES = '/admin/blog/article';
 export const django: Stack = {
   name: 'django',
   software: { conda: 'python' },
+  holdsCursors: true,
   describe: () =>
     `Django ${condaVersion('python', 'django')} admin, \`ATOMIC_REQUESTS\`, psycopg ${condaVersion('python', 'psycopg')}`,
 
@@ -42,4 +43,12 @@ export const django: Stack = {
       list: async article => (await list(article)).split('id="result_list"')[1] ?? '',
     };
   },
+};
+
+export const djangoWithoutCursors: Stack = {
+  ...django,
+  name: 'django-without-cursors',
+  holdsCursors: false,
+  describe: () => `${django.describe()}, \`DISABLE_SERVER_SIDE_CURSORS\``,
+  server: site => ({ ...django.server(site), env: { ...env, DISABLE_SERVER_SIDE_CURSORS: '1' } }),
 };

@@ -2,7 +2,7 @@
 
 import type { Stack } from '../stack.ts';
 import { asyncpg } from './asyncpg.ts';
-import { django } from './django.ts';
+import { django, djangoWithoutCursors } from './django.ts';
 import { gitea } from './gitea.ts';
 import { laravel } from './laravel.ts';
 import { mediawiki } from './mediawiki.ts';
@@ -15,6 +15,7 @@ import { strapi } from './strapi.ts';
 
 export const STACKS: readonly Stack[] = [
   django,
+  djangoWithoutCursors,
   sqlalchemy,
   asyncpg,
   spring,

@@ -11,6 +11,7 @@ DATABASES = {
         "NAME": os.environ["PGDATABASE"],
         "ATOMIC_REQUESTS": True,
         "CONN_MAX_AGE": 600,
+        "DISABLE_SERVER_SIDE_CURSORS": "DISABLE_SERVER_SIDE_CURSORS" in os.environ,
     }
 }
 INSTALLED_APPS = ["blog"] + [
