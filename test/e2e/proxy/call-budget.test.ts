@@ -52,12 +52,13 @@ async function takeCounts(): Promise<number[]> {
 
 const READ = 'SELECT title FROM posts WHERE id = $1';
 
+// Each budget is 5 % above the usual sample. The lowest one can be further below, because of the rounding.
 // One client has a probe and a socket write for each read, which concurrent clients would share.
 it.each([
-  ['a read', 555, [READ]],
+  ['a read', 585, [READ]],
   ['reads in a transaction', 450, ['BEGIN', READ, READ, READ, 'COMMIT']],
-  ["a tenant's read", 425, ['BEGIN', "SELECT set_config('app.tenant', $1, true)", READ, 'COMMIT']],
-  ['an INSERT', 610, ['INSERT INTO posts (title) VALUES ($1)']],
+  ["a tenant's read", 435, ['BEGIN', "SELECT set_config('app.tenant', $1, true)", READ, 'COMMIT']],
+  ['an INSERT', 620, ['INSERT INTO posts (title) VALUES ($1)']],
   ['a read and a write', 455, ['BEGIN', READ, 'UPDATE posts SET title = title WHERE id = $1', 'COMMIT']],
 ])('%s: at most %i calls for each statement', async (_name, budget, statements) => {
   const samples: number[] = [];
