@@ -31,10 +31,13 @@ export function delaySocket(socket, getDelayMs) {
     outgoing(() => socket.writable && end.apply(socket, args));
     return socket;
   };
-  socket.push = chunk => {
+  const delayedPush = chunk => {
     incoming(() => socket.destroyed || push.call(socket, chunk));
     return socket.readableLength < socket.readableHighWaterMark;
   };
+  // The router bypasses the stream of a plain socket in both directions, and with it the delay.
+  socket.constructor = class DelayedSocket extends net.Socket {};
+  Object.defineProperty(socket, 'push', { get: () => delayedPush, set: () => {} });
   return socket;
 }
 
