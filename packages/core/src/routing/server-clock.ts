@@ -51,3 +51,17 @@ export function maxClockLagMs(clock: Readonly<ClockOffsetEstimator>, other: Read
   const behindMs = other.maxOffsetMs - clock.minOffsetMs;
   return Number.isFinite(behindMs) ? Math.max(0, behindMs) : 0;
 }
+
+/** A longer delay is a stall, which must not make slow statements look quick. */
+const MAX_QUEUEING_MS = 50;
+const QUEUEING_WEIGHT = 1 / 8;
+
+/**
+ * Adds the delay of a trivial query, beyond the network's round trip, to a moving average. Both are in milliseconds. A
+ * delay counts only up to a few times the average, so that a single late answer, as after a garbage collection, changes
+ * little, while the uneven delays of a busy or throttled machine count in full.
+ */
+export function averageQueueingMs(averageMs: number, delayMs: number): number {
+  const countedMs = Math.max(0, Math.min(delayMs, 4 * averageMs + 2, MAX_QUEUEING_MS));
+  return averageMs + (countedMs - averageMs) * QUEUEING_WEIGHT;
+}

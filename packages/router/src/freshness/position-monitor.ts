@@ -3,6 +3,7 @@
 import { performance } from 'node:perf_hooks';
 import { endOfLastRecord, formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import {
+  averageQueueingMs,
   ClockOffsetEstimator,
   type EmptyCommit,
   formatBinarySnapshot,
@@ -66,10 +67,6 @@ const CLOCK_SAMPLE_INTERVAL_MS = 200;
 /** The first PostgreSQL version that supports WAIT FOR LSN. */
 const WAIT_FOR_LSN_MIN_VERSION = 19;
 const RECONNECT_DELAY_MS = 200;
-/** A longer delay is a stall, which must not make slow statements look quick. */
-const MAX_QUEUEING_MS = 50;
-/** The weight of the newest sample in `queueingMs`. */
-const QUEUEING_WEIGHT = 1 / 2;
 
 /** The replay position of a replica, and whether replay is paused. */
 export interface ReplayStatus {
@@ -91,7 +88,6 @@ export class WalPositionMonitor {
    * was busy. Any other query has such a delay too, so it says nothing about that query.
    */
   queueingMs = 0;
-  #lastDelayMs = 0;
 
   readonly #options: RouterOptions;
   #connection: BackendConnection | null = null;
@@ -236,19 +232,16 @@ export class WalPositionMonitor {
   }
 
   /** Runs a position query and returns its only row. Also samples the server's clock if a sample is due. */
-  async #queryPosition({ plain, withClock }: PositionQuery): Promise<(string | null)[] | undefined> {
+  async #queryPosition(query: PositionQuery): Promise<(string | null)[] | undefined> {
     // Connect first, so that connection setup does not count as round-trip time.
     if (this.#connection === null) await this.#open();
-    if (!this.#isClockSampleDue) return (await this.#withTimeout(connection => plain.run(connection)))[0];
+    const withClock = this.#isClockSampleDue;
     const sentAtMs = performance.now();
-    this.#lastClockSampleAtMs = sentAtMs;
-    const [row] = await this.#withTimeout(connection => withClock.run(connection));
+    if (withClock) this.#lastClockSampleAtMs = sentAtMs;
+    const [row] = await this.#withTimeout(connection => (withClock ? query.withClock : query.plain).run(connection));
     const receivedAtMs = performance.now();
-    if (row) this.clock.record({ sentAtMs, serverTimeMs: Number(row.at(-1)) * 1000, receivedAtMs });
-    const delayMs = Math.max(0, receivedAtMs - sentAtMs - this.clock.roundTripMs);
-    // A single late answer, as after a garbage collection, does not count.
-    this.queueingMs += (Math.min(delayMs, this.#lastDelayMs, MAX_QUEUEING_MS) - this.queueingMs) * QUEUEING_WEIGHT;
-    this.#lastDelayMs = delayMs;
+    if (row && withClock) this.clock.record({ sentAtMs, serverTimeMs: Number(row.at(-1)) * 1000, receivedAtMs });
+    this.queueingMs = averageQueueingMs(this.queueingMs, receivedAtMs - sentAtMs - this.clock.roundTripMs);
     return row;
   }
 
