@@ -32,15 +32,14 @@ export function advanceReplayProgress(
   intervalMs: number,
 ): ReplayProgress | null {
   if (replayedLsn >= neededLsn) return null;
-  const start = { startLsn: replayedLsn, startedAtMs: nowMs };
   if (progress === null || replayedLsn >= progress.targetLsn || replayedLsn < progress.startLsn) {
     const bytesPerMs = progress?.isMeasured ? progress.bytesPerMs : null;
-    return { ...start, targetLsn: neededLsn, bytesPerMs, isMeasured: false };
+    return { startLsn: replayedLsn, startedAtMs: nowMs, targetLsn: neededLsn, bytesPerMs, isMeasured: false };
   }
   const elapsedMs = nowMs - progress.startedAtMs;
   if (elapsedMs <= intervalMs) return progress;
   const bytesPerMs = Number(replayedLsn - progress.startLsn) / elapsedMs;
-  return { ...start, targetLsn: progress.targetLsn, bytesPerMs, isMeasured: true };
+  return { startLsn: replayedLsn, startedAtMs: nowMs, targetLsn: progress.targetLsn, bytesPerMs, isMeasured: true };
 }
 
 /** True if the measured rate is too low to replay `bytes` within `timeoutMs`. False if no rate is known. */

@@ -1,4 +1,4 @@
-import { ClockOffsetEstimator, type ClockReading, maxClockLagMs } from '@understudy/core/routing';
+import { averageQueueingMs, ClockOffsetEstimator, type ClockReading, maxClockLagMs } from '@understudy/core/routing';
 import { expect, test } from 'vitest';
 
 /** Creates a reading from a server whose clock is `aheadMs` ahead, with the given network delay in each direction. */
@@ -30,4 +30,15 @@ test('discards earlier readings after a clock is adjusted', () => {
 test('reports 0 while either clock has no readings', () => {
   expect(maxClockLagMs(clockOf(), clockOf(reading(0, 0, 1, 1)))).toBe(0);
   expect(maxClockLagMs(clockOf(reading(0, 0, 1, 1)), clockOf())).toBe(0);
+});
+
+test('a single late answer hardly raises the queueing delay', () => {
+  expect([0, 0, 900].reduce(averageQueueingMs, 0)).toBeLessThan(0.5);
+});
+
+test('the queueing delay follows a throttled machine, on which every other answer is prompt, and its recovery', () => {
+  const throttledMs = Array.from({ length: 40 }, (_, i) => (i % 2) * 20).reduce(averageQueueingMs, 0);
+  expect(throttledMs).toBeGreaterThan(9);
+  expect(throttledMs).toBeLessThan(11);
+  expect(new Array<number>(30).fill(0).reduce(averageQueueingMs, throttledMs)).toBeLessThan(0.5);
 });

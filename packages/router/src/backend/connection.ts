@@ -397,6 +397,10 @@ class Connection implements FrameHandler {
     this.#writeBuffer.flushSoon();
   }
 
+  get needsDrain(): boolean {
+    return this.#writeBuffer.needsDrain;
+  }
+
   /** Has `append` queue the last messages of the next write. A write can have only one such function. */
   beforeNextFlush(append: () => void): void {
     this.#beforeFlush = append;
@@ -567,14 +571,14 @@ class Connection implements FrameHandler {
   onFrame(type: number, chunk: Buffer, start: number, end: number): void {
     const pending = this.#pendingResponses;
     const range = this.#range;
-    const { head } = pending;
-    const joinsRange = JOINABLE_TYPES[type] === true && !head?.isInternal && head?.rewrite === undefined;
+    const { head, audience } = pending;
+    const joinsRange = JOINABLE_TYPES[type] === true && audience === 'client';
     if (range.chunk !== null && !(joinsRange && range.chunk === chunk && range.end === start)) this.#deliverRange();
     if (type === BackendMessageType.errorResponse) this.closeReason.recordErrorResponse(chunk.subarray(start, end));
     // If no response is pending, an error is the server's explanation of why it is about to close the connection.
     if (ASYNC_TYPES[type] || (head === undefined && type === BackendMessageType.errorResponse))
       return this.#onAsyncMessage(type, chunk, start, end);
-    if (type === BackendMessageType.readyForQuery && !head?.isBackground) this.#onReady(chunk, start);
+    if (type === BackendMessageType.readyForQuery && audience !== 'background') this.#onReady(chunk, start);
     this.#lastResponse = head;
     pending.consume(type);
     if (joinsRange) {
@@ -583,10 +587,10 @@ class Connection implements FrameHandler {
       range.chunk = chunk;
       range.end = end;
       if (type === BackendMessageType.bindComplete) this.bindCompleteCount += 1;
-    } else if (head?.isInternal) this.#onInternalResponse(head, type, chunk, start, end);
-    else if (head?.rewrite === undefined) this.#owner.onResponse(this, type, chunk, start, end);
+    } else if (audience === 'client') this.#owner.onResponse(this, type, chunk, start, end);
+    else if (audience !== 'rewriter') this.#onInternalResponse(head!, type, chunk, start, end);
     else {
-      const frame = head.rewrite(chunk.subarray(start, end));
+      const frame = head!.rewrite!(chunk.subarray(start, end));
       if (frame !== null) this.#owner.onResponse(this, frame[0]!, frame, 0, frame.length);
     }
     if (pending.isHeadSynthetic) this.#completeSyntheticParse();
@@ -601,7 +605,7 @@ class Connection implements FrameHandler {
   #onReady(chunk: Buffer, start: number): void {
     this.status = readReadyForQuery(chunk, start);
     if (this.status === 'I') this.#parametersWhenIdle = this.parameters;
-    if (this.#pendingResponses.head?.isInternal) return;
+    if (this.#pendingResponses.audience === 'router') return;
     this.bindCompleteCount = 0;
     if (this.#owner.isSession) this.isAwaitingFirstResponse = false;
   }

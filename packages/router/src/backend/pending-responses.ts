@@ -84,11 +84,21 @@ export const FOR_CLIENT: ResponseHandler = {};
 /** Passes only an error to the owner, because the server skips the client's following messages after it. */
 export const INTERNAL: ResponseHandler = { isInternal: true };
 
+/** Who gets a handler's responses. It is derived once, because reading a field of objects of many shapes is slow. */
+type Audience = 'client' | 'rewriter' | 'router' | 'background';
+
+function getAudience(handler: ResponseHandler): Audience {
+  if (handler === FOR_CLIENT) return 'client';
+  if (handler.isInternal) return handler.isBackground ? 'background' : 'router';
+  return handler.rewrite === undefined ? 'client' : 'rewriter';
+}
+
 /** The outstanding responses to consecutive messages with one handler. They arrive in the order of the messages. */
 interface Batch {
   /** The kinds of the responses, with `KIND_BITS` for each. The lowest bits are those of the next response. */
   kinds: number;
   handler: ResponseHandler;
+  audience: Audience;
   /** True if the handler's `onDone` is due after the last response. */
   endsExchange: boolean;
   next: Batch | null;
@@ -144,6 +154,7 @@ export class PendingResponses {
   size = 0;
   /** The handler of the next response. */
   head: ResponseHandler | undefined = undefined;
+  audience: Audience = 'client';
   /** True if the next response is one that the router generates. */
   isHeadSynthetic = false;
   #first: Batch | null = null;
@@ -174,9 +185,10 @@ export class PendingResponses {
     if (isCopyEnd && this.#first === null) return;
     if (kind === ResponseKind.sync) this.#isSkippingUntilSync = false;
     if (this.#isSkippingUntilSync) return notifySkipped(handler, isLast);
-    if (!handler.isBackground && !isCopyEnd) this.size += 1;
-    const endsExchange = isLast && handler.onDone !== undefined;
     const last = this.#last;
+    const audience = last?.handler === handler ? last.audience : getAudience(handler);
+    if (audience !== 'background' && !isCopyEnd) this.size += 1;
+    const endsExchange = isLast && handler !== FOR_CLIENT && handler.onDone !== undefined;
     const usedBits = KIND_BITS * Math.ceil((32 - Math.clz32(last?.kinds ?? 0)) / KIND_BITS);
     // A batch ends at a Sync or a Query, and the end of a COPY is a batch of its own.
     const isOpen = last !== null && !last.endsExchange && last.kinds >> (usedBits - KIND_BITS) < ResponseKind.copyEnd;
@@ -185,7 +197,7 @@ export class PendingResponses {
       last.endsExchange = endsExchange;
       return;
     }
-    this.#last = { kinds: kind, handler, endsExchange, next: null };
+    this.#last = { kinds: kind, handler, audience, endsExchange, next: null };
     if (last === null) this.#setFirst(this.#last);
     else last.next = this.#last;
   }
@@ -231,7 +243,7 @@ export class PendingResponses {
 
   /** Removes the next response. Returns true if its handler's `onDone` is due. */
   #shift(batch: Batch): boolean {
-    if (!batch.handler.isBackground) this.size -= 1;
+    if (batch.audience !== 'background') this.size -= 1;
     batch.kinds >>= KIND_BITS;
     this.isHeadSynthetic = (batch.kinds & KIND_MASK) === ResponseKind.synthetic;
     if (batch.kinds === 0) this.#setFirst(batch.next);
@@ -242,6 +254,7 @@ export class PendingResponses {
     while (batch?.kinds === ResponseKind.copyEnd) batch = batch.next;
     this.#first = batch;
     this.head = batch?.handler;
+    this.audience = batch?.audience ?? 'client';
     this.isHeadSynthetic = batch !== null && (batch.kinds & KIND_MASK) === ResponseKind.synthetic;
     if (batch === null) this.#last = null;
   }
@@ -261,6 +274,7 @@ export class PendingResponses {
     if (skipsClientQuery && sync?.handler.isBackground) {
       notifySkipped(sync.handler, sync.endsExchange);
       this.head = sync.handler = FOR_CLIENT;
+      this.audience = sync.audience = 'client';
       this.size += 1;
     }
     this.#isSkippingUntilSync = this.#first === null;

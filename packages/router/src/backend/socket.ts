@@ -48,8 +48,11 @@ export function consumeSocket(
   socket.on('data', listener);
   if (!(socket instanceof Socket)) return;
   const { push } = socket;
+  let isDirect = false;
+  socket.on('pause', () => (isDirect = false));
   socket.push = (chunk: Buffer | null): boolean => {
-    if (chunk === null || !socket.readableFlowing || socket.readableLength > 0) return push.call(socket, chunk);
+    isDirect ||= socket.readableFlowing === true && socket.readableLength === 0;
+    if (chunk === null || !isDirect) return push.call(socket, chunk);
     listener(chunk);
     return true;
   };

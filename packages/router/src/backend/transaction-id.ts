@@ -5,13 +5,15 @@
 //    address shows whether a proxy sits between the router and the server. The timestamps form the `ServerRunId`, which
 //    shows later whether the server has restarted.
 
-import { BackendMessageType, backend, frontend } from '@understudy/wire';
+import { BackendMessageType, backend, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendNetworkPath } from './close-reason.ts';
 import type { BackendConnection } from './connection.ts';
 import { InternalStatement } from './internal-statement.ts';
-import { type ResponseHandler, type Rows } from './pending-responses.ts';
+import { type ResponseHandler } from './pending-responses.ts';
 import { START_TIME_SQL } from './ping.ts';
 
+/** In a DataRow, the number of columns and the length of the first value follow the header. */
+const FIRST_VALUE_OFFSET = FRAME_HEADER_BYTES + 2 + 4;
 /** Returns the transaction's ID, or null if it has none. */
 const XID_QUERY = new InternalStatement('transaction_id', 'SELECT pg_catalog.pg_current_xact_id_if_assigned()');
 /**
@@ -37,10 +39,14 @@ export function requestTransactionId(
   delivery: 'flush-immediately' | 'with-next-response',
   onResult: (id: string | null) => void,
 ): void {
-  XID_QUERY.send(
-    connection,
-    receiveRow(row => onResult(row?.[0] ?? null)),
-  );
+  const onMessage: ResponseHandler['onMessage'] = (type, chunk, start, end) => {
+    if (type !== BackendMessageType.dataRow) return;
+    // For a few digits, this is several times faster than `Buffer.toString`. NULL has none.
+    let id = '';
+    for (let at = start + FIRST_VALUE_OFFSET; at < end; at++) id += String.fromCharCode(chunk[at]!);
+    onResult(id || null);
+  };
+  XID_QUERY.send(connection, { isInternal: true, onMessage });
   if (delivery === 'flush-immediately') connection.exchange(frontend.FLUSH);
 }
 
@@ -62,18 +68,12 @@ export function recordAddressAndServerRunId(
  */
 export function requestAddressAndServerRunId(connection: BackendConnection): void {
   if (connection.serverRunId !== null) return;
-  ADDRESS_AND_SERVER_RUN_ID_QUERY.send(
-    connection,
-    receiveRow(row => recordAddressAndServerRunId(connection, row)),
-  );
-  connection.exchange(frontend.FLUSH);
-}
-
-function receiveRow(onRow: (row: Rows[number] | undefined) => void): ResponseHandler {
   const onMessage: ResponseHandler['onMessage'] = (type, chunk, start, end) => {
-    if (type === BackendMessageType.dataRow) onRow(backend.readDataRow(chunk, start, end));
+    if (type === BackendMessageType.dataRow)
+      recordAddressAndServerRunId(connection, backend.readDataRow(chunk, start, end));
   };
-  return { isInternal: true, onMessage };
+  ADDRESS_AND_SERVER_RUN_ID_QUERY.send(connection, { isInternal: true, onMessage });
+  connection.exchange(frontend.FLUSH);
 }
 
 function classifyNetworkPath(

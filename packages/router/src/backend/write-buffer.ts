@@ -22,6 +22,7 @@ const MIN_VIEW_BYTES = 1024;
 const MAX_BYTEWISE_COPY = 256;
 /** The lists of ranges are reused from write to write, up to this length. */
 const MAX_KEPT_RANGES = 256;
+const NO_DESCRIPTOR = -1;
 
 /** Holds a small write while it is assembled. */
 const scratch = Buffer.allocUnsafeSlow(MAX_COPY_BYTES);
@@ -41,9 +42,19 @@ export class WriteBuffer {
   #totalBytes = 0;
   #wasFull = false;
   #isScheduled = false;
+  readonly #isKernelSocket: boolean;
+  /** The socket's descriptor while nothing is queued in its stream, and otherwise `NO_DESCRIPTOR`. */
+  #fd = NO_DESCRIPTOR;
 
+  /** From the first write on, nothing else may write to the socket, except to end it. */
   constructor(socket: WritableSocket) {
     this.#socket = socket;
+    this.#isKernelSocket = socket instanceof Socket;
+  }
+
+  /** True while the socket's buffer is full. The socket emits `drain` when that ends. */
+  get needsDrain(): boolean {
+    return this.#wasFull && this.#socket.writableNeedDrain;
   }
 
   /** Appends a range of a chunk, typically from another socket. A string has one character for each byte. */
@@ -67,7 +78,7 @@ export class WriteBuffer {
    * Call `flush` before closing the socket.
    */
   flushSoon(): boolean {
-    if (this.#wasFull || this.#totalBytes > MAX_COPY_BYTES || !(this.#socket instanceof Socket)) return this.flush();
+    if (this.#wasFull || this.#totalBytes > MAX_COPY_BYTES || !this.#isKernelSocket) return this.flush();
     if (this.#count === 0 || this.#isScheduled) return true;
     this.#isScheduled = true;
     if (scheduled.push(this) === 1) setImmediate(flushScheduled);
@@ -81,7 +92,7 @@ export class WriteBuffer {
   flush(): boolean {
     const socket = this.#socket;
     this.#isScheduled = false;
-    if (this.#count === 0) return !this.#wasFull || !socket.writableNeedDrain;
+    if (this.#count === 0) return !this.needsDrain;
     const bytes = this.#totalBytes;
     const views = bytes > MAX_COPY_BYTES ? this.#toBuffers() : null;
     if (views === null) this.#copyTo(scratch);
@@ -90,15 +101,30 @@ export class WriteBuffer {
     this.#totalBytes = 0;
     this.#wasFull = false;
     if (!socket.writable) return true;
-    if (views === null) {
-      const written = tryWrite(socket, bytes);
-      if (written < bytes) this.#wasFull = !socket.write(Buffer.from(scratch.subarray(written, bytes)));
-    } else {
+    const written = views === null ? this.#tryWrite(bytes) : 0;
+    if (written === bytes) return true;
+    this.#fd = NO_DESCRIPTOR;
+    if (views === null) this.#wasFull = !socket.write(Buffer.from(scratch.subarray(written, bytes)));
+    else {
       socket.cork();
       for (const view of views) this.#wasFull = !socket.write(view);
       socket.uncork();
     }
     return !this.#wasFull;
+  }
+
+  /**
+   * Writes as much of `scratch` as the kernel takes at once, like libuv's uv_try_write, and returns the count. The
+   * stream would allocate a buffer and a request for that. After an error, the stream's own write waits or reports it.
+   * The socket must be writable: the descriptor of a destroyed one may belong to another client by now.
+   */
+  #tryWrite(bytes: number): number {
+    if (this.#fd < 0) this.#fd = findDescriptor(this.#socket);
+    try {
+      return this.#fd < 0 ? 0 : writeSync(this.#fd, scratch, 0, bytes);
+    } catch {
+      return 0;
+    }
   }
 
   #copyTo(target: Buffer): Buffer {
@@ -130,17 +156,8 @@ function flushScheduled(): void {
   for (const buffer of scheduled.splice(0)) buffer.flush();
 }
 
-/**
- * Writes as much of `scratch` as the kernel takes at once, like libuv's uv_try_write, and returns the count. The stream
- * would allocate a buffer and a request for that. Writes nothing with TLS, behind queued output, or if Node.js does not
- * show the descriptor. After an error, the stream's own write waits or reports it.
- */
-function tryWrite(socket: WritableSocket, bytes: number): number {
-  if (socket.constructor !== Socket || (socket as Socket).writableLength > 0) return 0;
-  const fd = (socket as { _handle?: { fd?: number } })._handle?.fd ?? -1;
-  try {
-    return fd < 0 ? 0 : writeSync(fd, scratch, 0, bytes);
-  } catch {
-    return 0;
-  }
+/** Returns a negative number with TLS, behind queued output, or if Node.js does not show the descriptor. */
+function findDescriptor(socket: WritableSocket): number {
+  if (socket.constructor !== Socket || (socket as Socket).writableLength > 0) return NO_DESCRIPTOR;
+  return (socket as { _handle?: { fd?: number } })._handle?.fd ?? NO_DESCRIPTOR;
 }

@@ -203,10 +203,10 @@ export class FreshnessTracker {
    */
   countWaitMs(wait: ReadWait, nowMs: number): number {
     const waitedMs = wait.countMs(this.#positions.probes, nowMs);
-    return waitedMs > 0 ? Math.max(0, waitedMs - this.#pollDelayMs) : 0;
+    return waitedMs > 0 ? Math.max(0, waitedMs - this.#getPollDelayMs()) : 0;
   }
 
-  get #pollDelayMs(): number {
+  #getPollDelayMs(): number {
     return 2 * this.#positions.minRoundTripMs;
   }
 
@@ -236,7 +236,7 @@ export class FreshnessTracker {
    * is a standby cluster, or the tracker has stopped.
    */
   async waitUntilReplayed(id: MemberId, barrier: ReadBarrier): Promise<boolean> {
-    const deadlineAtMs = performance.now() + this.#positions.view.policy.freshWaitMs + this.#pollDelayMs;
+    const deadlineAtMs = performance.now() + this.#positions.view.policy.freshWaitMs + this.#getPollDelayMs();
     for (;;) {
       const { topology } = this.#positions.view;
       if (

@@ -129,7 +129,7 @@ export class WalPositionMonitor {
    */
   probePrimary(): Promise<PrimaryObservation> {
     const [backend, timeline] = [this.#soleBackend, this.#timeline];
-    if (backend === null || timeline === null || this.#isClockSampleDue) return this.#probeWithStatement();
+    if (backend === null || timeline === null || this.#isClockSampleDue()) return this.#probeWithStatement();
     return this.#withTimeout(connection =>
       callFunctions(connection, SNAPSHOT_AND_POSITION, ([snapshot, lsn]) => {
         const position = { timeline, lsn: endOfLastRecord(lsn!.readBigUInt64BE()) };
@@ -195,16 +195,17 @@ export class WalPositionMonitor {
       : { lsn: parseLsn(text), paused: row?.[1] === 't', startTime: row?.[2] ?? '' };
   }
 
+  /** False if the server is older than PostgreSQL 19, or not connected yet. */
+  get canWaitForReplay(): boolean {
+    return Number.parseInt(this.#connection?.parameters.get('server_version') ?? '0', 10) >= WAIT_FOR_LSN_MIN_VERSION;
+  }
+
   /**
    * Blocks in WAIT FOR LSN until the replica has replayed up to `lsn` or `timeoutMs` has passed, which avoids polling.
-   * WAIT FOR LSN ignores timelines, so the caller must confirm the position with {@link fetchReplayStatus}. Returns
-   * false without waiting if the server is older than PostgreSQL 19 or not connected yet.
+   * WAIT FOR LSN ignores timelines, so the caller must confirm the position with {@link fetchReplayStatus}.
    */
-  async waitForReplay(lsn: Lsn, timeoutMs: number): Promise<boolean> {
-    const version = Number.parseInt(this.#connection?.parameters.get('server_version') ?? '0', 10);
-    if (version < WAIT_FOR_LSN_MIN_VERSION) return false;
+  async waitForReplay(lsn: Lsn, timeoutMs: number): Promise<void> {
     await this.query(`WAIT FOR LSN '${formatLsn(lsn)}' WITH (TIMEOUT '${Math.ceil(timeoutMs)}ms', NO_THROW)`);
-    return true;
   }
 
   /**
@@ -227,7 +228,7 @@ export class WalPositionMonitor {
     this.#connection = null;
   }
 
-  get #isClockSampleDue(): boolean {
+  #isClockSampleDue(): boolean {
     return performance.now() - this.#lastClockSampleAtMs >= CLOCK_SAMPLE_INTERVAL_MS;
   }
 
@@ -235,7 +236,7 @@ export class WalPositionMonitor {
   async #queryPosition(query: PositionQuery): Promise<(string | null)[] | undefined> {
     // Connect first, so that connection setup does not count as round-trip time.
     if (this.#connection === null) await this.#open();
-    const withClock = this.#isClockSampleDue;
+    const withClock = this.#isClockSampleDue();
     const sentAtMs = performance.now();
     if (withClock) this.#lastClockSampleAtMs = sentAtMs;
     const [row] = await this.#withTimeout(connection => (withClock ? query.withClock : query.plain).run(connection));

@@ -107,7 +107,7 @@ export class PrimaryProber {
    */
   probe(purpose: PrimaryProbePurpose): Promise<void> | void {
     this.#isSampleDue ||= purpose === 'sample';
-    if (this.#hasRoom) return this.#run(purpose);
+    if (this.#hasRoom()) return this.#run(purpose);
     if (purpose === 'floor') this.#postpone();
   }
 
@@ -117,12 +117,12 @@ export class PrimaryProber {
    */
   requestProbe(probeId: number): void {
     if (this.#isProbeScheduled || (probeId <= this.#lastSentId && this.#inFlightCount > 0)) return;
-    if (!this.#hasRoom) return this.#postpone();
+    if (!this.#hasRoom()) return this.#postpone();
     this.#isProbeScheduled = true;
     setImmediate(this.#runScheduledProbe);
   }
 
-  get #hasRoom(): boolean {
+  #hasRoom(): boolean {
     return this.#inFlightCount < (this.isLocal ? 1 : UNPACED_PROBES);
   }
 
@@ -192,7 +192,7 @@ export class PrimaryProber {
     if (this.monitor.configuredSettings !== null) this.#owner.onConfiguredSettings(this.monitor.configuredSettings);
     this.#owner.lag.recordPrimaryLsn(observation.position.lsn, sentAtMs);
     const previous = this.lastObservation;
-    this.lastObservation = advanceCommitBound(previous, observation, this.flushTrigger.lastCommit);
+    this.lastObservation = advanceCommitBound(previous, observation, this.flushTrigger.takeLastCommit());
     const hasFoundCommit = this.lastObservation !== previous;
     this.#probesUntilQuiet = hasFoundCommit ? PROBES_UNTIL_QUIET : Math.max(0, this.#probesUntilQuiet - 1);
     if (probeId !== null)

@@ -62,7 +62,7 @@ export class ReplicaPoller {
   async #poll(): Promise<void> {
     this.#isPolling = true;
     const { lowestAwaitedLsn } = this.#owner.waiters;
-    if (lowestAwaitedLsn !== null)
+    if (lowestAwaitedLsn !== null && this.monitor.canWaitForReplay)
       await this.monitor.waitForReplay(lowestAwaitedLsn, WAIT_FOR_LSN_TIMEOUT_MS).catch(() => null);
     const probeId = recordProbeSent(this.state.probes);
     // Read the timeline before the query. A replica only moves to newer timelines, so the returned LSN is never
@@ -76,7 +76,7 @@ export class ReplicaPoller {
     if (replay === null) return void (this.state.observedAtMs = Number.NEGATIVE_INFINITY);
     this.#startTime = replay.startTime;
     this.#owner.onReplayStatus(this.state, probeId, timeline, replay);
-    if (!replay.paused && this.#isAwaited) setTimeout(() => this.#isAwaited && this.poll(), FAST_POLL_INTERVAL_MS);
+    if (!replay.paused && this.#isAwaited()) setTimeout(() => this.#isAwaited() && this.poll(), FAST_POLL_INTERVAL_MS);
   }
 
   /** Returns true if a poll could tell nothing new to a read that needs `lsn`. This does not prove freshness. */
@@ -86,7 +86,7 @@ export class ReplicaPoller {
     return isCurrent && position.lsn >= lsn && !replayPaused && !exceedsLagLimit;
   }
 
-  get #isAwaited(): boolean {
+  #isAwaited(): boolean {
     const lsn = this.#owner.waiters.highestAwaitedLsn;
     return lsn !== null && !this.hasReplayed(lsn);
   }

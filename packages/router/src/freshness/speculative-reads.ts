@@ -62,7 +62,8 @@ export interface SpeculativeRead extends Speculation {
 /** Plans and validates a router's speculative reads. */
 export class SpeculativeReads {
   readonly #positions: Readonly<PositionTracker>;
-  readonly #credits: Record<SpeculationStage, number> = { 'before-probe': MAX_CREDIT, 'after-probe': MAX_CREDIT };
+  /** For the stages before and after the probe. */
+  readonly #credits = Float64Array.of(MAX_CREDIT, MAX_CREDIT);
   readonly #latestReports = new WeakMap<BackendConnection, PositionReport>();
   #noReportsUntilMs = 0;
   #lastId = 0;
@@ -178,7 +179,8 @@ export class SpeculativeReads {
   }
 
   #addCredit(stage: SpeculationStage, misses: number): number {
-    return (this.#credits[stage] = Math.max(-MAX_DEBT, Math.min(MAX_CREDIT, this.#credits[stage] + misses)));
+    const index = stage === 'before-probe' ? 0 : 1;
+    return (this.#credits[index] = Math.max(-MAX_DEBT, Math.min(MAX_CREDIT, this.#credits[index]! + misses)));
   }
 
   #recordMiss({ stage, wait, report, replica, knownFloor, plannedAtMs }: SpeculativeRead): void {

@@ -20,13 +20,19 @@ export class WalFlushTrigger {
   readonly #monitor: WalPositionMonitor;
   readonly #getAwaitedLsn: () => Lsn | null;
   #isScheduled = false;
-  /** The last transaction that was committed to trigger a flush. Its end does not raise the floor. */
-  lastCommit: EmptyCommit | null = null;
+  #lastCommit: EmptyCommit | null = null;
 
   /** @param getAwaitedLsn Returns the lowest position that reads need and no replica has, or null. */
   constructor(monitor: WalPositionMonitor, getAwaitedLsn: () => Lsn | null) {
     this.#monitor = monitor;
     this.#getAwaitedLsn = getAwaitedLsn;
+  }
+
+  /** Returns the last transaction that was committed to trigger a flush, once. Its end does not raise the floor. */
+  takeLastCommit(): EmptyCommit | null {
+    const commit = this.#lastCommit;
+    this.#lastCommit = null;
+    return commit;
   }
 
   /** Call this when a read starts to wait. */
@@ -40,7 +46,7 @@ export class WalFlushTrigger {
   async #flushIfStillNeeded(lsn: Lsn): Promise<void> {
     const isStillNeeded = this.#getAwaitedLsn() === lsn;
     // If this fails, the reads go to the primary when they time out.
-    if (isStillNeeded) this.lastCommit = (await this.#monitor.requestFlush(lsn).catch(() => null)) ?? this.lastCommit;
+    if (isStillNeeded) this.#lastCommit = (await this.#monitor.requestFlush(lsn).catch(() => null)) ?? this.#lastCommit;
     this.#isScheduled = false;
     if (!isStillNeeded) this.schedule();
   }

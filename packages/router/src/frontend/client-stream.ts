@@ -50,6 +50,7 @@ export class ClientStream {
   /** The parameter values for which `#canScanAnySql` was last computed; see {@link canScanSql}. */
   #scanCheckedParameters: ReportedParameters = NO_REPORTED_PARAMETERS;
   #canScanAnySql = true;
+  #isUtf8 = false;
   readonly #deferredNotifications: (() => void)[] = [];
   #deferredBytes = 0;
   /** The process ID that the client received in BackendKeyData. */
@@ -230,16 +231,13 @@ export class ClientStream {
   canScanSql(text: Buffer, start: number, end: number): boolean {
     if (this.#scanCheckedParameters !== this.#reportedParameters) {
       this.#scanCheckedParameters = this.#reportedParameters;
+      this.#isUtf8 = this.#reportedParameters.get('client_encoding') === 'UTF8';
       this.#canScanAnySql = canScanSqlBytes(
         this.#reportedParameters.get('client_encoding') ?? '',
         this.#reportedParameters.get('standard_conforming_strings') ?? 'on',
       );
     }
-    if (this.#canScanAnySql)
-      return (
-        this.#reportedParameters.get('client_encoding') === 'UTF8' ||
-        !SETS_NON_ASCII_NAME.test(text.toString('latin1', start, end))
-      );
+    if (this.#canScanAnySql) return this.#isUtf8 || !SETS_NON_ASCII_NAME.test(text.toString('latin1', start, end));
     for (let i = start; i < end; i++) if ((text[i] as number) >= 128 || text[i] === BACKSLASH) return false;
     return true;
   }

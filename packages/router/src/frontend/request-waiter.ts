@@ -69,16 +69,22 @@ export class RequestWaiter {
    */
   blockOnCancellable(request: ClientRequest, condition: Promise<void>): 'blocked' {
     if (this.#components.inFlight.size > 0) return this.blockOn(condition);
-    return this.blockOn(
-      new Promise(resolve => {
-        const cancel = (this.#cancel = () => finish(this.abortStatement(request, queryCanceledError())));
-        const finish = (outcome: Promise<void> | void): void => {
-          if (this.#cancel === cancel) this.#cancel = null;
-          resolve(outcome);
-        };
-        condition.then(finish, () => finish(condition));
-      }),
-    );
+    let isCancelled = false;
+    const cancel = (): void => {
+      isCancelled = true;
+      this.#cancel = null;
+      this.blockOn(this.abortStatement(request, queryCanceledError()));
+    };
+    const finish = (outcome: unknown): void => {
+      if (isCancelled) return;
+      if (this.#cancel === cancel) this.#cancel = null;
+      if (outcome instanceof Error) this.#onFailure(outcome);
+      else this.#resume();
+    };
+    this.#cancel = cancel;
+    this.isWaiting = true;
+    condition.then(finish, finish);
+    return 'blocked';
   }
 
   /**

@@ -217,10 +217,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     const isCheap = this.#laneCount < CHEAP_LANES && !this.#budget.isCrowded;
     if (!isCheap && this.busyCount <= this.#laneCount * 2 + 1) return false;
     if (this.waitingCount > 0) return (this.#laneCount + 1) * LANE_SHARE_DIVISOR <= this.size;
-    return this.#idle.all.length > 0 || (this.size < this.#maxSize / 2 && !this.isExhausted);
+    return this.#idle.all.length > 0 || (this.size < this.#getMaxSize() / 2 && !this.isExhausted);
   }
 
-  get #maxSize(): number {
+  #getMaxSize(): number {
     const [pool, role, database, server] = this.limits;
     return Math.min(pool.max, role.max, database.max, server.max);
   }
@@ -252,7 +252,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       this.#idle.findBest(criteria, settings, this.#hasSequenceAffinity ? 'oldest' : 'newest');
     const belongsToOther =
       found !== undefined && found.leftovers.sequenceOwner !== session && !hasNoSequenceOwner(found);
-    return belongsToOther && this.#growsForAffinity ? null : this.#take(found, criteria);
+    return belongsToOther && this.#growsForAffinity() ? null : this.#take(found, criteria);
   }
 
   #mustQueue({ isFallbackRead }: CheckoutCriteria): boolean {
@@ -261,8 +261,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   /** True if the pool is small enough to reserve each connection for the session that last wrote on it. */
-  get #growsForAffinity(): boolean {
-    if (this.size >= Math.floor(this.#maxSize / 2)) return false;
+  #growsForAffinity(): boolean {
+    if (this.size >= Math.floor(this.#getMaxSize() / 2)) return false;
     if (this.#hasSequenceAffinity) return true;
     return this.size < DEFAULT_AFFINITY_MAX_POOL_SIZE && (this.#hasPidAffinity || !this.#budget.isCrowded);
   }
@@ -288,7 +288,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
 
   #opensUnixSocket({ isLane = false }: CheckoutCriteria): boolean {
     if (!isLane || this.key.server.socket === undefined) return false;
-    return this.#onlyForLanes.size < CHEAP_LANES && this.size < this.#maxSize && !this.#budget.isCrowded;
+    return this.#onlyForLanes.size < CHEAP_LANES && this.size < this.#getMaxSize() && !this.#budget.isCrowded;
   }
 
   #take(connection: BackendConnection | undefined, criteria: CheckoutCriteria): BackendConnection | null {
@@ -347,7 +347,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
         unservedMs: queue.getUnservedMs(nowMs),
         isFallbackRead: criteria.isFallbackRead === true,
         mayOpen: this.#openBackoff === null && this.#pendingOpens.size < MAX_CONCURRENT_OPENS,
-        prefersNew: criteria.prefersNew === true && this.#growsForAffinity,
+        prefersNew: criteria.prefersNew === true && this.#growsForAffinity(),
         reservedSlots: this.#reservedSlots.availableSlots(queuedAtMs, this.key.user.profile.reservedSlots),
         accepts: connection => this.#satisfies(connection, criteria),
         reuse: connection => {
@@ -402,7 +402,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       return connection.destroy(new Error('the connection cannot be used again'));
     if (this.#isExpired(connection, connection.idleSinceMs) || !this.#mayKeepIdle(this.#idle.all.length + 1))
       return connection.end();
-    connection.socket.resume();
+    if (connection.socket.isPaused()) connection.socket.resume();
     this.#endFallbackRead(connection);
     this.#idle.add(connection);
     this.#budget.addIdle(this, connection);

@@ -104,7 +104,7 @@ export class SessionAuditor {
     this.#needsSettingsReadBack = false;
     if (connection.role === 'primary') this.#afterPrimaryTransaction(connection);
     else this.#afterReplicaTransaction(connection);
-    this.#unauditedRequests.length = 0;
+    if (this.#unauditedRequests.length > 0) this.#unauditedRequests.length = 0;
     this.#finishedUnauditedCount = 0;
   }
 

@@ -51,10 +51,10 @@ export class ConnectionReleaser implements ReclaimableSession {
    */
   release(): void {
     const { backends, state } = this.#components;
-    if (this.#isBusy) return;
+    if (this.#isBusy()) return;
     this.#loop.flushClient();
     // The reader may have resumed, and dispatched another request.
-    if (this.#isBusy) return;
+    if (this.#isBusy()) return;
     const { primary, replica } = backends;
     const connectionToRollBack = this.#ifAbandoned(replica) ?? this.#ifAbandoned(primary);
     if (connectionToRollBack && !this.#waiter.isWaiting)
@@ -68,7 +68,7 @@ export class ConnectionReleaser implements ReclaimableSession {
   }
 
   /** Sessions that kept one connection while they wait for another could deadlock. */
-  get #isBusy(): boolean {
+  #isBusy(): boolean {
     const { inFlight, backends, snapshots } = this.#components;
     return (
       inFlight.size > 0 || this.#loop.ended || (this.#waiter.isWaiting && !backends.isQueued && !snapshots.awaitsHolder)

@@ -187,7 +187,7 @@ export class RequestDispatcher {
         responder.fail(request, diskFullError(plan.member));
         return 'dispatched';
       case 'move':
-        return this.#replicaTransaction.moveToPrimary(request, this.#transactionConnection!, plan.reason);
+        return this.#replicaTransaction.moveToPrimary(request, this.#getTransactionConnection()!, plan.reason);
       default:
         return plan satisfies never;
     }
@@ -198,7 +198,7 @@ export class RequestDispatcher {
     if (route.kind === 'primary') return this.#primary.dispatch(plan, route.reason);
     this.#keepalive.onRequestElsewhere();
     if (route.kind === 'read') return this.#reads.dispatch(plan, route.level);
-    const connection = this.#transactionConnection!;
+    const connection = this.#getTransactionConnection()!;
     const preparation = this.#components.inFlight.size === 0 ? this.#checkout.prepare(plan, connection) : null;
     return preparation
       ? this.#waiter.blockOn(preparation)
@@ -206,7 +206,7 @@ export class RequestDispatcher {
   }
 
   /** The connection on which a transaction will be open after the in-flight requests, or null. */
-  get #transactionConnection(): BackendConnection | null {
+  #getTransactionConnection(): BackendConnection | null {
     const { state, inFlight } = this.#components;
     if ((inFlight.last?.statusAfter ?? state.status) === 'I') return null;
     return inFlight.last?.connection ?? state.transaction?.connection ?? null;
@@ -220,7 +220,7 @@ export class RequestDispatcher {
     const facts = this.#planContext;
     facts.hasInFlight = inFlight.size > 0;
     facts.status = inFlight.last?.statusAfter ?? state.status;
-    facts.transactionServerRole = this.#transactionConnection?.role ?? null;
+    facts.transactionServerRole = this.#getTransactionConnection()?.role ?? null;
     facts.hasDedicatedBackend = backends.user.connectionSharing === 'dedicated' || options.poolMode === 'session';
     facts.hasSharedLogin = backends.user.connectionSharing === 'shared';
     facts.namesMissingObjects = names.length > 0 && !catalog.isStale && catalog.areKnownMissing(names);
@@ -254,7 +254,7 @@ export class RequestDispatcher {
     if (
       !isLoading ||
       inFlight.size > 0 ||
-      (this.#transactionConnection !== null && !mayLoseSnapshot) ||
+      (this.#getTransactionConnection() !== null && !mayLoseSnapshot) ||
       !(description.isSyntacticallyRead || request.effects.some(({ kind }) => kind === 'declare-cursor')) ||
       !request.progress.claimCatalogWait()
     )

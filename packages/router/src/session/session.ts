@@ -555,7 +555,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const shouldPause =
       queue.bytes > context.options.maxQueuedBytes ||
       this.#reader.hasDeferredMessages ||
-      inFlight.last?.connection.socket.writableNeedDrain === true;
+      inFlight.last?.connection.needsDrain === true;
     if (shouldPause === this.#isPaused || this.#ended) return;
     this.#isPaused = shouldPause;
     if (shouldPause) this.#socket.pause();

@@ -86,7 +86,7 @@ export interface InFlightRequest {
   readonly commit: PendingCommit | null;
 }
 
-/** What `planSend` has decided about a request. */
+/** The decisions of `planSend` about a request. */
 export type SendPlan = Pick<
   InFlightRequest,
   'statusBefore' | 'statusAfter' | 'commit' | 'isStandalone' | 'leadingPortal'

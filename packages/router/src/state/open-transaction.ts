@@ -208,8 +208,9 @@ class Transaction {
   }
 
   recordReplicaRead(read: ReplicaRead): void {
-    const index = this.replicaReads.findIndex(({ replica }) => replica === read.replica);
-    this.replicaReads = this.replicaReads.toSpliced(Math.max(0, index), index < 0 ? 0 : 1, read);
+    let reads: readonly ReplicaRead[] = [read];
+    for (const earlier of this.replicaReads) if (earlier.replica !== read.replica) reads = append(reads, earlier);
+    this.replicaReads = reads;
   }
 
   /** Records that the primary shows all that the replicas have shown. */

@@ -118,17 +118,18 @@ export function mayResetStartupSettingsIndirectly(
   request: ClientRequest,
   status: TransactionStatus,
   namesResetByFunctions: ReadonlySet<string> | undefined,
-  { values }: SettingValueMap,
+  { values, hasRoleOrCustomSetting }: SettingValueMap,
 ): boolean {
   const { statusAfter, callsStatefulCode, mayWrite, sideEffects } = describeRequest(request);
   const isPlain = status === 'I' && statusAfter.I === 'I' && !callsStatefulCode;
   // A switch loses the session's sequence values, so it must precede a write, and must not precede a lastval().
   const { effects, complete } = request;
-  if (!isPlain || !complete || (effects.length === 0 ? mayWrite : !effects.every(readsSequenceState)))
-    for (const name of values.keys()) if (name === 'role' || name.includes('.')) return true;
+  const mustSwitchNow = !isPlain || !complete || (effects.length === 0 ? mayWrite : !effects.every(readsSequenceState));
+  if (hasRoleOrCustomSetting && mustSwitchNow) return true;
   if (isPlain) return false;
   const resetsAny =
     namesResetByFunctions?.has('all') === true || (sideEffects === 'unknown' && request.statements.some(isDoBlock));
+  if (!resetsAny && !namesResetByFunctions?.size) return false;
   for (const name of values.keys())
     if (!PER_PROCESS_SETTINGS.has(name) && (resetsAny || namesResetByFunctions?.has(name))) return true;
   return false;

@@ -25,7 +25,10 @@ export interface ExampleCandidate extends Omit<ReadExample, 'statement'> {
 
 export class ReadRouteCounter {
   readonly #total = new Map<RouteReasonCode, number>();
-  readonly #examples = new Map<RouteReasonCode, { readonly read: ExampleCandidate; votes: number }>();
+  readonly #examples = new Map<
+    RouteReasonCode,
+    { readonly read: ExampleCandidate; votes: number; formatted?: ReadExample }
+  >();
   /** Earlier totals, oldest first. The first one is the start of the recent period. */
   readonly #snapshots: { readonly atMs: number; readonly total: ReadCountsByReason }[] = [
     { atMs: Number.NEGATIVE_INFINITY, total: {} },
@@ -55,7 +58,7 @@ export class ReadRouteCounter {
       if (reads === 0) this.#examples.delete(code);
       else recent[code] = reads;
       const example = this.#examples.get(code);
-      if (example !== undefined) examples[code] = formatExample(example.read);
+      if (example !== undefined) examples[code] = example.formatted ??= formatExample(example.read);
     }
     return { total, recent, examples };
   }

@@ -28,3 +28,24 @@ test.each([
   expect((await buffer(far)).equals(Buffer.concat(sent))).toBe(true);
   server.close();
 });
+
+test('output for a destroyed socket does not reach the socket that inherits its descriptor', async () => {
+  const server = createServer().listen(0, '127.0.0.1');
+  await once(server, 'listening');
+  const open = async (): Promise<[Socket, Socket]> => {
+    const near = connect((server.address() as AddressInfo).port, '127.0.0.1');
+    const [[far]] = await Promise.all([once(server, 'connection') as Promise<[Socket]>, once(near, 'connect')]);
+    return [near, far];
+  };
+  const [first, firstPeer] = await open();
+  const sink = new WriteBuffer(first);
+  sink.add(Buffer.from('early'));
+  sink.flush();
+  first.destroy();
+  const [second, secondPeer] = await open();
+  sink.add(Buffer.from('late'));
+  sink.flush();
+  second.end('own');
+  expect([`${await buffer(firstPeer)}`, `${await buffer(secondPeer)}`]).toEqual(['early', 'own']);
+  server.close();
+});

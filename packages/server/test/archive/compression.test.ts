@@ -6,7 +6,7 @@ import { decompressZstdInThread } from '../../src/archive/zstd-fallback.ts';
 
 /** Larger than the fallback's first output buffer. */
 const CONTENT = Buffer.alloc(17 * 1024 ** 2, 'some WAL');
-/** What `compressArchiveObject` made of that content. */
+/** The output of `compressArchiveObject` for that content. */
 const ZSTD = readFileSync(new URL('written-by-node-24.zst', import.meta.url));
 /** Only the checksum reveals this change. */
 const ALTERED = Buffer.from(ZSTD.toString('latin1').replace('WAL', 'LAW'), 'latin1');

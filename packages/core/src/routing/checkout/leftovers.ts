@@ -46,6 +46,14 @@ export const NO_LEFTOVERS: ConnectionLeftovers = {
   mayHavePlans: false,
 };
 
+/**
+ * Every checkout reads these objects. With a spread, V8 11 would give each copy of a copy a hidden class of its own,
+ * and look up each field in a hash table.
+ */
+function update(old: ConnectionLeftovers, changes: Partial<ConnectionLeftovers>): ConnectionLeftovers {
+  return Object.assign({}, old, changes);
+}
+
 /** Returns the leftovers after `session` has sent a request under the search path with this key. */
 export function withUse(
   leftovers: ConnectionLeftovers,
@@ -59,13 +67,12 @@ export function withUse(
     (leftovers.onlySession === session || leftovers.onlySession === SEVERAL)
   )
     return leftovers;
-  return {
-    ...leftovers,
+  return update(leftovers, {
     lastSession: session,
     mayHavePlans: true,
     onlySession: (leftovers.onlySession ?? session) === session ? session : SEVERAL,
     searchPathKey: (leftovers.searchPathKey ?? searchPathKey) === searchPathKey ? searchPathKey : SEVERAL,
-  };
+  });
 }
 
 /** Owns sequence values that no session may read, because they may not all be its own. */
@@ -81,14 +88,14 @@ function withoutOwner(
   field: OwnerField,
   session: SessionIdentity,
 ): ConnectionLeftovers {
-  return leftovers[field] === session ? { ...leftovers, [field]: ENDED_SESSION } : leftovers;
+  return leftovers[field] === session ? update(leftovers, { [field]: ENDED_SESSION }) : leftovers;
 }
 
 /** Returns the leftovers after these settings were set. Names without a dot are built in, and leave nothing. */
 export function withSettingNames(leftovers: ConnectionLeftovers, names: Iterable<string>): ConnectionLeftovers {
   const customNames = [...names].filter(name => name.includes('.') && !leftovers.customSettingNames.has(name));
   if (customNames.length === 0) return leftovers;
-  return { ...leftovers, customSettingNames: new Set([...leftovers.customSettingNames, ...customNames]) };
+  return update(leftovers, { customSettingNames: new Set([...leftovers.customSettingNames, ...customNames]) });
 }
 
 /** Something that has happened on a backend and changes its leftovers. */
@@ -119,22 +126,22 @@ export function applyLeftoverEvent(leftovers: ConnectionLeftovers, event: Leftov
       return withoutOwner(leftovers, event.field, event.session);
     case 'sequences-used':
       if (leftovers.sequenceOwner === event.session) return leftovers;
-      return { ...leftovers, sequenceOwner: leftovers.sequenceOwner === null ? event.session : MIXED_SESSIONS };
+      return update(leftovers, { sequenceOwner: leftovers.sequenceOwner === null ? event.session : MIXED_SESSIONS });
     case 'discard-sequences':
-      return { ...leftovers, sequenceOwner: event.session };
+      return update(leftovers, { sequenceOwner: event.session });
     case 'reset-settings':
-      return { ...leftovers, hasStalePlans: false, mayHaveUntrackedSettings: false, lastSession: event.session };
+      return update(leftovers, { hasStalePlans: false, mayHaveUntrackedSettings: false, lastSession: event.session });
     case 'discard-plans':
-      return { ...leftovers, hasStalePlans: false, mayHavePlans: false, lastSession: event.session };
+      return update(leftovers, { hasStalePlans: false, mayHavePlans: false, lastSession: event.session });
     case 'search-path-changed':
-      return { ...leftovers, searchPathKey: SEVERAL };
+      return update(leftovers, { searchPathKey: SEVERAL });
     case 'untracked-code-ran':
-      return { ...leftovers, mayHaveUntrackedSettings: true };
+      return update(leftovers, { mayHaveUntrackedSettings: true });
     case 'plans-became-stale':
-      return { ...leftovers, hasStalePlans: true };
+      return update(leftovers, { hasStalePlans: true });
     case 'stale-plans-discarded':
-      return { ...leftovers, hasStalePlans: false };
+      return update(leftovers, { hasStalePlans: false });
     case 'all-discarded':
-      return { ...leftovers, mayHaveUntrackedSettings: false };
+      return update(leftovers, { mayHaveUntrackedSettings: false });
   }
 }

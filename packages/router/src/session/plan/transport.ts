@@ -40,7 +40,7 @@ export interface TransportContext {
   readonly sendContext: SendContext;
 }
 
-/** What has been planned for a read before its transport. */
+/** The parts of a read's plan on which its transport depends. */
 interface PlannedRead {
   readonly request: ClientRequest;
   readonly description: RequestDescription;
