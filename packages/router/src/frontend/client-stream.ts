@@ -160,6 +160,10 @@ export class ClientStream {
     return this.#out.flushSoon() || this.#recording !== null;
   }
 
+  get needsDrain(): boolean {
+    return this.#out.needsDrain;
+  }
+
   /** Writes the buffered output at once. */
   flush(): void {
     this.#out.flush();

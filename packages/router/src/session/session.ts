@@ -336,7 +336,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const request = queue.head ?? queueReplayTrigger(this.#components);
     if (request === undefined || !canDispatch) return false;
     // Start no new request while the client is not reading its responses. Other clients must not wait for that.
-    if (request.progress.sentMessageCount === 0 && this.#socket.writableNeedDrain) {
+    if (request.progress.sentMessageCount === 0 && this.#components.client.needsDrain) {
       this.#dispatcher.postpone(request);
       return false;
     }
