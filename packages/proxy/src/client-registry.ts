@@ -5,7 +5,7 @@ import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { TLSSocket } from 'node:tls';
 import type { RouterTraffic } from '@understudy/core/routing';
-import type { RouterFailure, Session } from '@understudy/router';
+import { type RouterFailure, type Session, terminatedDuringRequestError, terminatedError } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
 import type { BackendClient, ClientTableRow } from './admin/tables.ts';
 import type { WorkerContext } from './workers/worker-context.ts';
@@ -16,6 +16,12 @@ import type { WorkerContext } from './workers/worker-context.ts';
  * the two ranges do not overlap, a client never mistakes another session's notification for its own.
  */
 const MAX_REAL_PROCESS_ID = 4_194_304;
+
+/** Selects the clients that match every field that is given. */
+export interface ClientFilter {
+  readonly role?: string | undefined;
+  readonly database?: string | undefined;
+}
 
 /** A client that has logged in. */
 export interface ConnectedClient {
@@ -70,6 +76,16 @@ export class ClientRegistry {
   /** Disconnects the clients that have no running or waiting statement and no open transaction. */
   endIdle(failure: RouterFailure): void {
     for (const client of this.#clients.values()) if (client.session?.activity === 'idle') client.end(failure);
+  }
+
+  /** Disconnects the matching clients, and returns their number. */
+  terminate({ role, database }: ClientFilter): number {
+    const matching = [...this.#clients.values()].filter(
+      client => client.user === (role ?? client.user) && client.database === (database ?? client.database),
+    );
+    for (const { session, end } of matching)
+      end(session?.activity === 'active' ? terminatedDuringRequestError() : terminatedError());
+    return matching.length;
   }
 
   all(): IterableIterator<ConnectedClient> {

@@ -14,3 +14,4 @@ export {
   type WorkerPeerRequest,
   type WorkerPeerResponse,
 } from './workers/worker-context.ts';
+export type { ClientFilter } from './client-registry.ts';

@@ -1,13 +1,15 @@
 // The TCP server of one proxy worker. It accepts PostgreSQL clients, authenticates them, and gives each client a router
 // session.
 
+import { FailedLoginLog, type LoginAttempt } from './auth/failed-login-log.ts';
+import { PendingSockets } from './auth/pending-sockets.ts';
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import type { AccessRule } from '@understudy/core/cluster';
 import { histogramCount, mergePoolUsage, type RoutableServer } from '@understudy/core/routing';
 import type { RouterEvent, SessionContext, TopologySource } from '@understudy/router';
 import {
-  encodeStartupError,
+  toStartupFailure,
   loadSqlParser,
   markSettingsNeededAtLogin,
   noServerAvailableError,
@@ -19,7 +21,7 @@ import {
   shutdownDuringRequestError,
   shutdownError,
 } from '@understudy/router';
-import { backend } from '@understudy/wire';
+import { type BackendCancelKey, backend } from '@understudy/wire';
 import { AdminConsole } from './admin/console.ts';
 import { explainForRole } from './admin/explain.ts';
 import type { AdminRowProviders, BackendClient, ServerTableRow } from './admin/tables.ts';
@@ -27,7 +29,7 @@ import { type AuthenticatedClient, ClientAcceptor } from './auth/client-acceptor
 import { ClientTls } from './auth/client-tls.ts';
 import { pipeReplicationClientToPrimary } from './auth/replication-passthrough.ts';
 import { ScramVerifierStore } from './auth/verifier-store.ts';
-import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
+import { type ClientFilter, ClientRegistry, type ConnectedClient } from './client-registry.ts';
 import { drainClients } from './drain.ts';
 import type { ProxyOptions } from './options.ts';
 import type { ProxyStats } from './proxy-stats.ts';
@@ -53,6 +55,8 @@ export class ProxyServer {
   readonly #worker: WorkerContext;
   readonly #clients: ClientRegistry;
   readonly #sockets = new Set<Socket>();
+  readonly #pendingSockets: PendingSockets;
+  readonly #failedLogins: FailedLoginLog;
   #unixServer: Server | null = null;
   #components: {
     readonly server: Server;
@@ -66,12 +70,15 @@ export class ProxyServer {
     topologySource: TopologyWithAccessRules,
     onEvent: (event: RouterEvent) => void = () => undefined,
     workerContext: WorkerContext = createSingleWorkerContext(),
+    log: (line: string) => void = () => undefined,
   ) {
     this.#options = { ...options };
     this.#topologySource = topologySource;
     this.#onEvent = onEvent;
     this.#worker = workerContext;
     this.#clients = new ClientRegistry(workerContext);
+    this.#pendingSockets = new PendingSockets(this.#options);
+    this.#failedLogins = new FailedLoginLog(log);
   }
 
   /**
@@ -176,6 +183,7 @@ export class ProxyServer {
     this.#clients.endIdle(shutdownError());
     this.#clients.endAll(shutdownDuringRequestError());
     for (const socket of this.#sockets) socket.destroySoon();
+    this.#failedLogins.endWindow();
     components.verifiers.end();
     components.router.stop();
     await closed;
@@ -227,6 +235,11 @@ export class ProxyServer {
     return this.#clients.listBackendClients();
   }
 
+  /** Disconnects this worker's matching clients, and returns their number. */
+  terminateClients(filter: ClientFilter): number {
+    return this.#clients.terminate(filter);
+  }
+
   #createAdminRowProviders(context: () => SessionContext): AdminRowProviders {
     const stats = this.#stats;
     return {
@@ -263,11 +276,9 @@ export class ProxyServer {
 
   async #serve(socket: Socket): Promise<void> {
     const components = this.#components;
-    // Limit the number of sockets, including unauthenticated ones, because each holds memory until the login timeout.
-    if (components === null || this.#sockets.size >= this.#options.maxClients * 2) {
-      socket.destroy();
-      return;
-    }
+    if (components === null) return void socket.destroy();
+    this.#pendingSockets.makeRoom();
+    this.#pendingSockets.add(socket);
     this.#sockets.add(socket);
     socket.on('close', () => this.#sockets.delete(socket));
     socket.on('error', () => socket.destroy());
@@ -275,20 +286,16 @@ export class ProxyServer {
       const result = await components.acceptor.accept(socket);
       switch (result.kind) {
         case 'session':
-          return await this.#startSession(result).catch(
-            (error: unknown) => void result.socket.end(encodeStartupError(error as Error)),
-          );
         case 'replication':
-          return await this.#startReplication(result).catch(
-            (error: unknown) => void result.socket.end(encodeStartupError(error as Error)),
-          );
+          return await this.#admit(socket, result);
+        case 'refused':
+          return this.#refuse(result.socket, result.attempt, result.error);
         case 'cancel':
           await this.#clients.cancel(result.key);
           // Like PostgreSQL, close the connection without a response once the cancel has been sent.
-          result.socket.end();
-          return;
+          return result.socket.destroySoon();
         case 'closed':
-          return;
+          return void socket.destroy();
         default:
           result satisfies never;
       }
@@ -298,11 +305,38 @@ export class ProxyServer {
     }
   }
 
-  async #startSession(authenticated: AuthenticatedClient): Promise<void> {
-    const { socket, identity, login, protocolMinorVersion, parameters, requestedSettings, unreadBytes } = authenticated;
+  /** Like PostgreSQL, closes the connection without waiting for the peer. */
+  #refuse(socket: Socket, attempt: LoginAttempt, error: Error): void {
+    const failure = toStartupFailure(error);
+    this.#failedLogins.record(attempt, failure.fields);
+    if (socket.writable) socket.write(failure.toErrorResponse());
+    socket.destroySoon();
+  }
+
+  /** An open socket is always either a client's or pending, so one of the two limits applies to it. */
+  async #admit(plainSocket: Socket, client: AuthenticatedClient & { readonly kind: 'session' | 'replication' }): Promise<void> {
+    const { socket, address, identity, database, protocolMinorVersion } = client;
+    // A closed socket emits no further event that would release what is taken below.
+    if (socket.destroyed || plainSocket.destroyed) return;
+    const key = this.#clients.createCancelKey(protocolMinorVersion);
+    const onEnd = (): void => {
+      this.#clients.remove(key);
+      this.#pendingSockets.add(plainSocket);
+    };
+    this.#pendingSockets.remove(plainSocket);
+    try {
+      if (client.kind === 'session') await this.#startSession(client, key, onEnd);
+      else await this.#startReplication(client, key, onEnd);
+    } catch (error) {
+      onEnd();
+      this.#refuse(socket, { host: address.host, user: identity.user, database }, error as Error);
+    }
+  }
+
+  async #startSession(authenticated: AuthenticatedClient, key: BackendCancelKey, onEnd: () => void): Promise<void> {
+    const { socket, identity, database, login, parameters, requestedSettings, unreadBytes } = authenticated;
     const components = this.#components;
     if (components === null) throw shutdownError();
-    const key = this.#clients.createCancelKey(protocolMinorVersion);
     const { settings, startupOnly: startupOnlyParameters } = markSettingsNeededAtLogin(
       parseStartupSettings(parameters),
       login,
@@ -311,7 +345,7 @@ export class ProxyServer {
       socket,
       user: components.router.poolUsers.resolve(
         identity,
-        parameters.get('database') ?? identity.user,
+database,
         startupOnlyParameters,
         login,
       ),
@@ -323,26 +357,23 @@ export class ProxyServer {
         ? { ...requestedSettings.routerSettings, route: 'primary' }
         : requestedSettings.routerSettings,
       token: requestedSettings.token,
-      onEnd: () => this.#clients.remove(key),
+      onEnd,
     });
     this.#clients.add({ ...toClientInfo(authenticated, key), session, end: failure => session.fail(failure) });
-    try {
-      await session.begin(backend.encodeBackendKeyData(key), unreadBytes);
-    } catch (error) {
-      this.#clients.remove(key);
-      throw error;
-    }
+    await session.begin(backend.encodeBackendKeyData(key), unreadBytes);
   }
 
   /** Connects a replication client directly to the primary. */
-  async #startReplication(authenticated: AuthenticatedClient): Promise<void> {
+  async #startReplication(authenticated: AuthenticatedClient, key: BackendCancelKey, onEnd: () => void): Promise<void> {
     const { socket, identity, parameters, unreadBytes } = authenticated;
     const components = this.#components;
     if (components === null) throw shutdownError();
     const { topologyTracker } = components.router.context;
     const { primary } = topologyTracker.topology;
     if (primary.kind !== 'open') throw noServerAvailableError(topologyTracker.noPrimaryReason);
-    const server = await pipeReplicationClientToPrimary({
+    this.#clients.add({ ...toClientInfo(authenticated, key), session: null, end: () => socket.destroy() });
+    socket.once('close', onEnd);
+    await pipeReplicationClientToPrimary({
       client: socket,
       buffered: unreadBytes,
       server: primary.server,
@@ -351,20 +382,17 @@ export class ProxyServer {
       tls: this.#options.serverTls,
       timeoutMs: this.#options.connectTimeoutMs,
     });
-    const key = this.#clients.createCancelKey(0);
-    this.#clients.add({ ...toClientInfo(authenticated, key), session: null, end: () => socket.destroy() });
-    server.once('close', () => this.#clients.remove(key));
   }
 }
 
 function toClientInfo(
-  { socket, address, identity, parameters }: AuthenticatedClient,
+  { socket, address, identity, database, parameters }: AuthenticatedClient,
   cancelKey: ConnectedClient['cancelKey'],
 ): Omit<ConnectedClient, 'session' | 'end'> {
   return {
     cancelKey,
     user: identity.user,
-    database: parameters.get('database') ?? identity.user,
+    database,
     applicationName: parameters.get('application_name') ?? '',
     socket,
     clientAddress: `${address.host}:${address.port}`,

@@ -19,6 +19,8 @@ export {
   roleConnectionLimitError,
   shutdownDuringRequestError,
   shutdownError,
+  terminatedError,
+  terminatedDuringRequestError,
   tlsRequiredError,
   tooManyClientsError,
   tooManyFailedLoginsError,
@@ -30,7 +32,7 @@ export { type ClientSocket } from './frontend/client-stream.ts';
 export { type ClientActivity } from './frontend/client-timeouts.ts';
 export { type RouteListener } from './frontend/session-components.ts';
 export { type ExplainRequest, type RouterPeerMessage, type SessionContext } from './frontend/session-context.ts';
-export { encodeStartupError } from './frontend/session-startup.ts';
+export { toStartupFailure } from './frontend/session-startup.ts';
 export { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from './options.ts';
 export { connectAsRouterRole, tryEachPassword } from './pool/internal-connection.ts';
 export {

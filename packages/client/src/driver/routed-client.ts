@@ -3,7 +3,7 @@
 
 import { createSessionConsistencyState, type SessionConsistencyState } from '@understudy/core/routing';
 import type { RouteListener, Session as RouterSession } from '@understudy/router';
-import { encodeStartupError, SettingValueMap } from '@understudy/router';
+import { toStartupFailure, SettingValueMap } from '@understudy/router';
 import { backend, readStartupPacket } from '@understudy/wire';
 import pg from 'pg';
 import { firstConfiguredAddress, pgConfigForServer } from '../config.ts';
@@ -279,6 +279,6 @@ function failConnection(routerSide: RouterSideSocket, error: Error): void {
   const { cause, name } = error;
   if (cause instanceof Error) return routerSide.destroy(cause);
   if (name === 'Error' || name === 'AggregateError') return routerSide.destroy(error);
-  routerSide.write(encodeStartupError(error));
+  routerSide.write(toStartupFailure(error).toErrorResponse());
   routerSide.end();
 }

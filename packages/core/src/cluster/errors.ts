@@ -121,6 +121,11 @@ export const ERROR_CATALOG = {
     action: '`understudy activity list` lists what runs now.',
     exit: 'refused',
   },
+  'clients-not-terminated': {
+    message: 'Clients of {id} may still be connected: {why}.',
+    action: 'See `understudy status`. The command can be repeated.',
+    exit: 'error',
+  },
   'statistics-unavailable': {
     message: 'There are no statement statistics: {why}.',
     action: '`understudy extension add pg_stat_statements` turns them on.',

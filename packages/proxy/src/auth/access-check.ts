@@ -6,7 +6,6 @@ import { TLSSocket } from 'node:tls';
 import {
   type AccessRule,
   findAccessRule,
-  MAX_NAME_BYTES,
   OWN_ROLES,
   usesRoleMembership,
 } from '@understudy/core/cluster';
@@ -22,6 +21,8 @@ export interface LoginRequest {
   readonly user: string;
   readonly database: string;
   readonly isPhysicalReplication: boolean;
+  /** True if the router presents its machine's certificate to the servers. */
+  readonly hasMachineTls: boolean;
 }
 
 export const accessDeniedError = (message: string, hint?: string): RouterFailure =>
@@ -31,7 +32,7 @@ export const accessDeniedError = (message: string, hint?: string): RouterFailure
  * Returns how the client must authenticate. For `cert`, the certificate has been checked. Throws RouterFailure if the
  * rules do not admit the client.
  *
- * @param rules Null if the cluster has none. Every role may then log in with SCRAM.
+ * @param rules Null if the cluster has none. Every role but Understudy's own may then log in with SCRAM.
  */
 export async function checkAccess(
   rules: readonly AccessRule[] | null,
@@ -39,10 +40,15 @@ export async function checkAccess(
   lookupGroups: (user: string) => Promise<readonly string[]>,
 ): Promise<AuthenticationMethod> {
   const { socket, host, user, database, isPhysicalReplication } = request;
-  if (rules === null || OWN_ROLES.includes(user)) return 'scram-sha-256';
-  // The rules must see the same names as the server, which shortens long ones.
-  if ([user, database].some(name => Buffer.byteLength(name) > MAX_NAME_BYTES))
-    throw accessDeniedError(`the name of a role or database has at most ${MAX_NAME_BYTES} bytes`);
+  // The members ask for a machine's certificate in these cases, and would take the router's for the client's.
+  if (OWN_ROLES.includes(user))
+    throw accessDeniedError(`role "${user}" belongs to Understudy, and cannot log in through the router`, 'Connect to a member.');
+  if (rules === null && isPhysicalReplication && request.hasMachineTls)
+    throw accessDeniedError(
+      'physical replication through the router needs an access rule',
+      'Add a rule for the database `replication` with `understudy config access set`.',
+    );
+  if (rules === null) return 'scram-sha-256';
   const groups = usesRoleMembership(rules)
     ? await lookupGroups(user).catch((error: Error) => Promise.reject(authUnavailableError(error.message)))
     : [];

@@ -5,7 +5,7 @@ import { randomBytes, timingSafeEqual } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
 import type { BackendCredential, ClientIdentity, LoginProfile } from '@understudy/router';
-import { authUnavailableError, protocolViolationError, readNextSocketChunk } from '@understudy/router';
+import { protocolViolationError, readNextSocketChunk } from '@understudy/router';
 import {
   backend,
   computeMd5Response,
@@ -17,7 +17,7 @@ import {
   ScramServer,
 } from '@understudy/wire';
 import { type AuthenticationMethod, accessDeniedError, type LoginRequest } from './access-check.ts';
-import type { ScramVerifierStore } from './verifier-store.ts';
+import type { RoleLookupResult } from './verifier-store.ts';
 
 /** No legitimate password message is larger than this. */
 const MAX_PASSWORD_MESSAGE_BYTES = 10_000;
@@ -36,21 +36,17 @@ export interface AuthenticationResult {
  * psql does when it has no password yet.
  *
  * @param certificateBinding Channel binding data for TLS connections, or null to offer no channel binding.
- * @throws RouterFailure on a protocol violation, or if the role's verifier cannot be looked up.
+ * @throws RouterFailure on a protocol violation.
  */
 export async function authenticateClient(
-  { socket, user, database }: LoginRequest,
+  { socket, user }: LoginRequest,
   method: AuthenticationMethod,
-  verifiers: ScramVerifierStore,
+  role: RoleLookupResult,
   certificateBinding: Buffer | null,
   buffered: Buffer,
 ): Promise<AuthenticationResult | 'refused' | null> {
   const messages = new PasswordMessageReader(socket, buffered);
-  const role = await verifiers.lookup(user, database).catch((error: Error) => {
-    throw authUnavailableError(error.message);
-  });
   if (method === 'cert' && !role.exists) throw accessDeniedError(`role "${user}" does not exist`);
-  if (method === 'scram-sha-256' && role.md5Hash !== null) verifiers.warnAboutMd5Role(user);
   const exchange = async (): Promise<ExchangeOutcome> => {
     if (method === 'cert') return { kind: 'none' };
     // As in PostgreSQL, `md5` uses SCRAM unless the role's password is stored as an MD5 hash.

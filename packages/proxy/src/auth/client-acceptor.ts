@@ -1,18 +1,19 @@
 // Takes a new client connection through TLS, the startup message and authentication, and enforces the connection
 // limits.
 
+import { LookupQueue } from './lookup-queue.ts';
+import type { LoginAttempt } from './failed-login-log.ts';
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { AccessRule } from '@understudy/core/cluster';
+import { type AccessRule, MAX_NAME_BYTES } from '@understudy/core/cluster';
 import type { ClientIdentity, LoginProfile } from '@understudy/router';
 import {
   invalidStartupParameterError,
   type LoginSettingsResult,
   missingUserError,
-  noServerAvailableError,
+  authUnavailableError,
   protocolViolationError,
-  RouterFailure,
   resolveLoginSettings,
   roleConnectionLimitError,
   tooManyClientsError,
@@ -35,6 +36,7 @@ export interface AuthenticatedClient {
   readonly socket: Socket;
   readonly address: ClientAddress;
   readonly identity: ClientIdentity;
+  readonly database: string;
   /** The server-side properties of the client's role and database, such as their default settings. */
   readonly login: LoginProfile;
   /** The negotiated minor version of protocol 3. */
@@ -47,14 +49,12 @@ export interface AuthenticatedClient {
   readonly unreadBytes: Buffer;
 }
 
-/**
- * The outcome for a new connection. `closed` means that the connection has already been closed, after an error response
- * if there was one to send.
- */
+/** The outcome for a new connection. `closed` means that the peer has left or is not a PostgreSQL client. */
 export type AcceptResult =
   | ({ readonly kind: 'session' } & AuthenticatedClient)
   | ({ readonly kind: 'replication' } & AuthenticatedClient)
   | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendCancelKey }
+  | { readonly kind: 'refused'; readonly socket: Socket; readonly attempt: LoginAttempt; readonly error: Error }
   | { readonly kind: 'closed' };
 
 /**
@@ -76,7 +76,7 @@ export interface ClientAcceptorOptions {
   readonly onRefusedLogin: (address: string, user: string) => void;
 }
 
-/** Turns accepted sockets into authenticated clients, within limits on time, message size and number of connections. */
+/** Turns accepted sockets into authenticated clients, within limits on message size and the number of clients. */
 export class ClientAcceptor {
   readonly #options: ProxyOptions;
   #tls: ClientTls | null;
@@ -85,8 +85,7 @@ export class ClientAcceptor {
   readonly #onRefusedLogin: ClientAcceptorOptions['onRefusedLogin'];
   readonly #accessRules: ClientAcceptorOptions['accessRules'];
   readonly #throttle: LoginThrottle;
-  /** Connections that have not finished logging in, oldest first. */
-  readonly #pendingLogins = new Set<Socket>();
+  readonly #lookups = new LookupQueue();
 
   constructor({ options, tls, verifiers, accessRules, clients, onRefusedLogin }: ClientAcceptorOptions) {
     this.#options = options;
@@ -98,47 +97,38 @@ export class ClientAcceptor {
     this.#throttle = new LoginThrottle({ ...DEFAULT_LOGIN_THROTTLE, delayMs: options.failureDelayMs });
   }
 
-  /**
-   * Runs the handshake and authentication. If the client misbehaves, the promise resolves to `closed` instead of
-   * rejecting.
-   */
+  /** Runs the handshake and authentication. The caller is responsible for the timeout, and closes the socket. */
   async accept(socket: Socket): Promise<AcceptResult> {
-    this.#evictOldestIfFull();
-    this.#pendingLogins.add(socket);
-    const timer = setTimeout(() => socket.destroy(), this.#options.loginTimeoutMs);
+    // A client of the Unix socket counts as one from the loopback address. As in PostgreSQL, it is not offered TLS.
+    const isUnix = !socket.destroyed && socket.localAddress === undefined;
+    const peer = {
+      host: isUnix ? '127.0.0.1' : normalizeAddress(socket.remoteAddress ?? ''),
+      port: socket.remotePort ?? 0,
+    };
     try {
-      // A client of the Unix socket counts as one from the loopback address. As in PostgreSQL, it is not offered TLS.
-      const isUnix = !socket.destroyed && socket.localAddress === undefined;
-      const peer = {
-        host: isUnix ? '127.0.0.1' : normalizeAddress(socket.remoteAddress ?? ''),
-        port: socket.remotePort ?? 0,
-      };
       const header =
         !isUnix && this.#options.trustedProxies.some(network => isInNetwork(peer.host, network))
           ? await readProxyHeader(socket)
           : { source: null, unreadBytes: Buffer.alloc(0) };
       if (header === null) return CLOSED;
+      const address = header.source ?? peer;
       const handshake = await performHandshake(socket, isUnix ? null : this.#tls, header.unreadBytes);
-      if (handshake.kind !== 'startup') return toAcceptResult(handshake);
-      return await this.#login(handshake, header.source ?? peer);
+      switch (handshake.kind) {
+        case 'startup':
+          return await this.#login(handshake, address);
+        case 'cancel':
+          return handshake;
+        case 'refused':
+          return refuseUnnamed(handshake.socket, address, handshake.failure);
+        case 'disconnected':
+          return CLOSED;
+        default:
+          return handshake satisfies never;
+      }
     } catch (error) {
       if (!(error instanceof ProtocolError)) throw error;
-      return toAcceptResult({ kind: 'refused', socket, failure: protocolViolationError(error.message) });
-    } finally {
-      clearTimeout(timer);
-      this.#pendingLogins.delete(socket);
+      return refuseUnnamed(socket, peer, protocolViolationError(error.message));
     }
-  }
-
-  /**
-   * Drops the oldest pending login once `maxClients` logins are pending, so that stalled logins cannot lock other
-   * clients out.
-   */
-  #evictOldestIfFull(): void {
-    if (this.#pendingLogins.size < this.#options.maxClients) return;
-    const [oldest] = this.#pendingLogins;
-    oldest?.destroy();
-    if (oldest !== undefined) this.#pendingLogins.delete(oldest);
   }
 
   async #login(
@@ -146,19 +136,20 @@ export class ClientAcceptor {
     address: ClientAddress,
   ): Promise<AcceptResult> {
     const { socket, parameters } = handshake;
+    const user = truncateName(parameters.get('user') ?? '');
+    // PostgreSQL also takes an empty name to mean the role's name.
+    const database = truncateName(parameters.get('database') || user);
+    const attempt = { host: address.host, user, database };
     try {
       const negotiated = negotiateProtocol(handshake.protocolMinorVersion, parameters);
       if (negotiated.mustNotifyClient)
         socket.write(backend.encodeNegotiateProtocolVersion(negotiated.minor, negotiated.unknownOptions));
       const kind = isReplication(parameters.get('replication')) ? 'replication' : 'session';
-      const user = parameters.get('user');
-      if (user === undefined || user === '') throw missingUserError();
+      if (user === '') throw missingUserError();
       if (this.#clients.totalAcrossWorkers >= this.#options.maxClients + MAX_RESERVED_SLOTS)
         throw tooManyClientsError();
-      // PostgreSQL also takes an empty name to mean the role's name.
-      const database = parameters.get('database') || user;
       const isPhysicalReplication = kind === 'replication' && parameters.get('replication') !== 'database';
-      const request = { socket, host: address.host, user, database, isPhysicalReplication };
+      const request = { ...attempt, socket, isPhysicalReplication, hasMachineTls: this.#options.serverTls !== null };
       const result = await this.#authenticate(request, handshake.unreadBytes);
       if (result === null) return CLOSED;
       const { identity, login, unreadBytes, connectionLimit } = result;
@@ -177,17 +168,15 @@ export class ClientAcceptor {
         socket,
         address,
         identity,
+        database,
         login,
         protocolMinorVersion,
-        parameters: filterServerParameters(parameters, kind),
+        parameters: new Map([...filterServerParameters(parameters, kind), ['user', user], ['database', database]]),
         requestedSettings,
         unreadBytes,
       };
     } catch (error) {
-      socket.end(
-        (error instanceof RouterFailure ? error : noServerAvailableError((error as Error).message)).toErrorResponse(),
-      );
-      return CLOSED;
+      return { kind: 'refused', socket, attempt, error: error as Error };
     }
   }
 
@@ -202,13 +191,15 @@ export class ClientAcceptor {
   }
 
   async #authenticate(request: LoginRequest, buffered: Buffer): Promise<AuthenticationResult | null> {
-    const { host: address, user } = request;
+    const { socket, host: address, user, database } = request;
     if (this.#throttle.isBlocked(address, user, performance.now())) throw tooManyFailedLoginsError();
-    const method = await checkAccess(this.#accessRules(), request, role => this.#verifiers.lookupGroups(role));
+    const method = await checkAccess(this.#accessRules(), request, name => this.#lookups.run(socket, () => this.#verifiers.lookupGroups(name)));
+    const role = await this.#lookups.run(socket, () => this.#verifiers.lookup(user, database)).catch((error: Error) => Promise.reject(authUnavailableError(error.message)));
+    if (method === 'scram-sha-256' && role.md5Hash !== null) this.#verifiers.warnAboutMd5Role(user);
     const result = await authenticateClient(
       request,
       method,
-      this.#verifiers,
+      role,
       this.#tls?.channelBinding ?? null,
       buffered,
     );
@@ -220,18 +211,13 @@ export class ClientAcceptor {
   }
 }
 
-function toAcceptResult(handshake: Exclude<HandshakeResult, { kind: 'startup' }>): AcceptResult {
-  switch (handshake.kind) {
-    case 'cancel':
-      return handshake;
-    case 'refused':
-      handshake.socket.end(handshake.failure.toErrorResponse());
-      return CLOSED;
-    case 'disconnected':
-      return CLOSED;
-    default:
-      return handshake satisfies never;
-  }
+function refuseUnnamed(socket: Socket, { host }: ClientAddress, error: Error): AcceptResult {
+  return { kind: 'refused', socket, attempt: { host, user: '', database: '' }, error };
+}
+
+/** Rules and limits must see the same name as the server, which shortens a long one. No character is split. */
+function truncateName(name: string): string {
+  return name.slice(0, new TextEncoder().encodeInto(name, new Uint8Array(MAX_NAME_BYTES)).read);
 }
 
 function filterServerParameters(

@@ -58,6 +58,7 @@ export class ClientTls {
    * handshake fails.
    */
   upgrade(plainSocket: Socket, buffered: Buffer, alpn: 'alpn-required' | 'alpn-optional'): Promise<TLSSocket | null> {
+    if (plainSocket.destroyed) return Promise.resolve(null);
     const handshakeKey = connectionKey(plainSocket);
     if (buffered.length > 0) plainSocket.unshift(buffered);
     return new Promise(resolve => {

@@ -67,7 +67,6 @@ export async function performHandshake(
       if (error instanceof InvalidStartupPacketError) {
         // The bytes are not a startup packet, so close without an error message. node-postgres, for example, sends such
         // bytes when a client is ended before it has connected.
-        socket.end();
         return { kind: 'disconnected' };
       }
       const failure =

@@ -19,17 +19,18 @@ interface PrimaryLogin {
 const [AUTHENTICATION, DATA_ROW, READY_FOR_QUERY] = [0x52, 0x44, 0x5a];
 
 /**
- * Logs in to the primary and then pipes bytes unchanged in both directions. Resolves with the socket to the primary
- * once the pipe is set up. Rejects with LoginRefused or the socket's error.
+ * Logs in to the primary and then pipes bytes unchanged in both directions. Resolves once the pipe is set up.
+ * Rejects with LoginRefused or the socket's error.
  *
  * Replication commands and bidirectional COPY cannot be routed, so the client's connection does not survive a failover.
  * It closes together with the connection to the primary.
  */
 export async function pipeReplicationClientToPrimary(
   request: PrimaryLogin & { readonly client: Socket; readonly buffered: Buffer },
-): Promise<Socket> {
+): Promise<void> {
   const { client, buffered } = request;
   const { server, messagesForClient } = await logIn(request);
+  if (client.destroyed) return void server.destroy();
   const toServer = new Transform({
     transform: (chunk: Buffer, _encoding, forward) => {
       const slot = findStartedLogicalSlot(chunk);
@@ -49,7 +50,6 @@ export async function pipeReplicationClientToPrimary(
     socket.on('error', () => socket.destroy());
     socket.on('close', () => peerSocket.destroy());
   }
-  return server;
 }
 
 /** Returns the slot's name if the chunk begins with a Query message that starts logical replication. */

@@ -10,6 +10,7 @@ import {
   LOGIN_PROFILE_COLUMNS,
   type LoginProfile,
   parseLoginProfile,
+  StatementRefused,
   UNKNOWN_LOGIN_PROFILE,
 } from '@understudy/router';
 import { isMd5Hash, parseScramVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
@@ -67,7 +68,8 @@ interface CacheEntry {
 /** A verifier that was derived from a password in the users file. It is null if the servers rejected the password. */
 interface DerivedVerifier {
   readonly password: string;
-  readonly verifier: ScramVerifier | null;
+  /** Concurrent logins share the derivation, because it takes a server connection. */
+  readonly verifier: Promise<ScramVerifier | null>;
   readonly atMs: number;
 }
 
@@ -302,9 +304,8 @@ export class ScramVerifierStore {
     const atMs = performance.now();
     const cached = this.#derivedVerifiers.get(user);
     if (cached?.password === password && atMs - cached.atMs <= this.#options.secretTtlMs) return cached.verifier;
-    const verifier =
-      parseScramVerifier(password) ??
-      (await deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options));
+    const verifier = Promise.resolve(parseScramVerifier(password) ?? deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options));
+    verifier.catch(() => this.#derivedVerifiers.delete(user));
     this.#derivedVerifiers.set(user, { password, verifier, atMs });
     return verifier;
   }
@@ -324,7 +325,8 @@ export class ScramVerifierStore {
     if (this.#connection !== null) {
       try {
         return await this.#queryWithTimeout(this.#connection, sql);
-      } catch {
+      } catch (error) {
+        if (isCausedByName(error)) throw error;
         this.#connection?.destroy(new Error('asked in vain'));
         this.#connection = null;
       }
@@ -334,6 +336,7 @@ export class ScramVerifierStore {
       try {
         return await this.#queryWithTimeout(await this.#open(address), sql);
       } catch (error) {
+        if (isCausedByName(error)) throw error;
         failure = error as Error;
       }
     }
@@ -368,6 +371,7 @@ export class ScramVerifierStore {
 
   async #connect(address: ServerAddress, signal: AbortSignal): Promise<BackendConnection> {
     const connection = await connectAsRouterRole(address, this.#options, { signal });
+    this.#connection?.end();
     this.#connection = connection;
     connection.socket.once('close', () => {
       if (this.#connection === connection) this.#connection = null;
@@ -375,6 +379,10 @@ export class ScramVerifierStore {
     return connection;
   }
 }
+
+/** True if the database's encoding cannot hold a client's text. That must not cost other logins their connection. */
+const isCausedByName = (error: unknown): boolean =>
+  error instanceof StatementRefused && /^(?:22|0A)/.test(error.fields.code);
 
 const cacheKey = (user: string, database: string): string => JSON.stringify([user, database]);
 

@@ -36,6 +36,8 @@ export class WorkerPeerHandler implements PeerMessageHandler {
         return { kind: 'table', rows: this.#adminConsole.localRows(request.table) };
       case 'backend-clients':
         return { kind: 'backend-clients', clients: this.#clients.listBackendClients() };
+      case 'terminate':
+        return { kind: 'terminate', clients: this.#clients.terminate(request.filter) };
       case 'role':
         return { kind: 'role', clients: this.#clients.countLocalByRole(request.user) };
       case 'cancel':

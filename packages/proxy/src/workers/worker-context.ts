@@ -1,5 +1,6 @@
 // Defines what a proxy worker shares with the other workers, and the messages that they exchange.
 
+import type { ClientFilter } from '../client-registry.ts';
 import type { RouterTableName } from '@understudy/core/sql';
 import type { RouterPeerMessage } from '@understudy/router';
 import { SharedCommitCounter } from '@understudy/router';
@@ -11,6 +12,7 @@ import { PerWorkerCounter } from './shared-counts.ts';
 export type WorkerPeerRequest =
   | { readonly kind: 'table'; readonly table: RouterTableName }
   | { readonly kind: 'backend-clients' }
+  | { readonly kind: 'terminate'; readonly filter: ClientFilter }
   /** Asks how many clients are logged in as this PostgreSQL role. */
   | { readonly kind: 'role'; readonly user: string }
   /**
@@ -22,6 +24,7 @@ export type WorkerPeerResponse =
   | { readonly kind: 'table'; readonly rows: readonly AdminRowByTable[RouterTableName][] }
   | { readonly kind: 'backend-clients'; readonly clients: readonly BackendClient[] }
   | { readonly kind: 'role'; readonly clients: number }
+  | { readonly kind: 'terminate'; readonly clients: number }
   | { readonly kind: 'cancel' };
 
 /** A one-way message from one worker to all others. */

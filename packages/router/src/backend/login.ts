@@ -28,6 +28,16 @@ export class LoginRefused extends Error {
 }
 
 /**
+ * SQLSTATEs for: wrong password, role or address not allowed to log in, database not accepting connections, and no
+ * CONNECT privilege.
+ */
+const LOGIN_REVOKED_CODES: ReadonlySet<string> = new Set(['28P01', '28000', '55000', '42501']);
+
+/** True if a working server does not admit this role with this credential. */
+export const isLoginRevoked = (error: unknown): boolean =>
+  error instanceof LoginRefused && LOGIN_REVOKED_CODES.has(error.fields.code);
+
+/**
  * The proof for a login to a server. `md5` holds the role's stored hash. `none` is for a client that authenticated with
  * a certificate: the server must then recognize the router by its certificate or by the Unix socket.
  */

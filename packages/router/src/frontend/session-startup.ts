@@ -25,12 +25,12 @@ export function isPermanentLoginError(error: unknown): error is LoginRefused | S
   return error instanceof StatementRefused || error instanceof RouterFailure;
 }
 
-/** Encodes the FATAL ErrorResponse for a session that could not start. */
-export function encodeStartupError(error: Error): Buffer {
+/** Returns the FATAL error for a session that could not start. */
+export function toStartupFailure(error: Error): RouterFailure {
   const hasFields =
     error instanceof RouterFailure || error instanceof LoginRefused || error instanceof StatementRefused;
   const { fields } = hasFields ? error : noServerAvailableError(error.message);
-  return new RouterFailure({ ...fields, severity: 'FATAL' }).toErrorResponse();
+  return new RouterFailure({ ...fields, severity: 'FATAL' });
 }
 
 /**

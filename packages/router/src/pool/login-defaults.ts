@@ -140,10 +140,7 @@ export class LoginDefaults {
   async readFromConnection(connection: BackendConnection, expectedDatabaseOid: string): Promise<void> {
     const [[version = null, databaseOid, hasCache, ...connectionInfo] = []] =
       await connection.query(DEFAULTS_VERSION_SQL);
-    if (expectedDatabaseOid !== '' && databaseOid !== expectedDatabaseOid) {
-      connection.end();
-      throw new DatabaseReplacedError();
-    }
+    if (expectedDatabaseOid !== '' && databaseOid !== expectedDatabaseOid) throw new DatabaseReplacedError();
     // Record the connection's network path (direct, or through a proxy or NAT) right away. If the connection is lost
     // during its first commit, the router uses the path to decide whether all of the backend's output has arrived.
     recordAddressAndServerRunId(connection, connectionInfo);

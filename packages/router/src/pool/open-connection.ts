@@ -1,5 +1,6 @@
 // Opens a new connection for a pool, and defines the errors that make a session route its request again.
 
+import { LoginRefused } from '../backend/login.ts';
 import type { ReadBarrier, RoutableServer } from '@understudy/core/routing';
 import { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
@@ -64,7 +65,7 @@ export async function openPooledConnection(
     member: server.id,
     role,
     term,
-    parameters: new Map([['user', user.identity.user], ['database', user.database], ...user.startupParameters]),
+    parameters: buildStartupParameters(user),
     credential,
     tls: options.serverTls,
     connect: options.connect,
@@ -74,6 +75,17 @@ export async function openPooledConnection(
   if (user.connectionSharing === 'shared') await readLoginDefaults(connection, user, options.connectTimeoutMs, signal);
   if (connection.isLost) throw new Error('the connection was lost right after the login');
   return connection;
+}
+
+/**
+ * A client's settings share the startup message with the fields that say who logs in. No setting has the name of such
+ * a field, so the client gets the server's error for an unknown setting.
+ */
+function buildStartupParameters({ identity, database, startupParameters }: PoolUser): ReadonlyMap<string, string> {
+  const name = ['user', 'database', 'replication'].find(each => startupParameters.has(each));
+  if (name !== undefined)
+    throw new LoginRefused({ severity: 'FATAL', code: '42704', message: `unrecognized configuration parameter "${name}"` });
+  return new Map([['user', identity.user], ['database', database], ...startupParameters]);
 }
 
 /**
@@ -95,7 +107,9 @@ async function readLoginDefaults(
   } catch (error) {
     // A restricted role may not be allowed to run these queries. Its clients then get whatever defaults the connection
     // has.
-    if (!(error instanceof StatementRefused)) throw error;
+    if (error instanceof StatementRefused) return;
+    connection.destroy(error as Error);
+    throw error;
   } finally {
     clearTimeout(timer);
     signal.removeEventListener('abort', abort);

@@ -1,5 +1,6 @@
 // Creates and owns the connection pools of all servers, and keeps them in step with the topology.
 
+import { type EndClients, RevokedLogins } from './revoked-logins.ts';
 import { performance } from 'node:perf_hooks';
 import {
   listTopTenants,
@@ -67,9 +68,11 @@ export class PoolManager {
    * server accepts writes.
    */
   readonly #usersToPrewarm = new Map<string, PoolUser>();
+  readonly #revokedLogins: RevokedLogins;
   #idleSweepTimer: NodeJS.Timeout;
 
-  constructor(options: RouterOptions, waitForReplay: WaitForReplicaReplay, queryServer: QueryServer) {
+  constructor(options: RouterOptions, waitForReplay: WaitForReplicaReplay, queryServer: QueryServer, endClients: EndClients) {
+    this.#revokedLogins = new RevokedLogins(this.#pools, this.getPool.bind(this), endClients);
     this.#queryServer = queryServer;
     this.#options = options;
     this.#waitForReplay = waitForReplay;
@@ -106,9 +109,12 @@ export class PoolManager {
   }
 
   #createPool(key: PoolKey): BackendPool {
-    return new BackendPool(key, this.#options, this.#getServer(key.server).budget, this.#waitForReplay, () => {
+    return new BackendPool(key, this.#options, this.#getServer(key.server).budget, this.#waitForReplay, {
+ onServerFailure: () => {
       for (const other of this.#pools.values())
         if (other.key.server.id === key.server.id) other.invalidateConnections();
+},
+ onLoginRevoked: error => this.#revokedLogins.onRefused(key, error),
     });
   }
 
@@ -155,6 +161,7 @@ export class PoolManager {
    * connections to the new primary in advance.
    */
   onTopology(topology: Topology): void {
+    this.#revokedLogins.onTopology(topology);
     for (const [key, pool] of this.#pools) {
       const { server, role, term, user } = pool.key;
       const isCurrent =
@@ -242,6 +249,7 @@ export class PoolManager {
   }
 
   stop(): void {
+    this.#revokedLogins.stop();
     clearInterval(this.#idleSweepTimer);
     for (const [key, pool] of this.#pools) this.#remove(key, pool);
     this.#shareBudgetsOf([]);

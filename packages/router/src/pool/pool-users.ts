@@ -1,6 +1,7 @@
 // Groups clients into pool users. Clients whose logins produce equivalent sessions get the same `PoolUser`, and so
 // share backend connections.
 
+import { createHash } from 'node:crypto';
 import type { ReadBarrier } from '@understudy/core/routing';
 import { LRUCache } from 'lru-cache';
 import type { BackendCredential } from '../backend/login.ts';
@@ -14,19 +15,11 @@ export interface ClientIdentity {
 }
 
 /**
- * A role with its most recently verified credential. After a password change, the new one is also used to open
- * connections for clients that logged in earlier.
- */
-interface RoleIdentity {
-  readonly user: string;
-  credential: BackendCredential;
-}
-
-/**
  * The role, database and startup parameters with which a pool's connections log in. A pool is identified by a
  * `PoolUser` and a server. Clients with equivalent logins share one `PoolUser`.
  */
 export interface PoolUser {
+  /** Only this user and those derived from it have this object. */
   readonly identity: ClientIdentity;
   readonly database: string;
   /** Parameters, besides user and database, that every connection of the pool sends in its startup message. */
@@ -50,8 +43,8 @@ export interface PoolUser {
   /** Tracks whether the default settings of this user's connections have changed since the first one was opened. */
   readonly defaults: LoginDefaults;
   /**
-   * False once new clients with the same login get a different `PoolUser`, for example after ALTER ROLE … SET. From
-   * then on, this instance serves only the clients that were already connected.
+   * False once new clients with the same login get a different `PoolUser`, after ALTER ROLE … SET or a new password.
+   * From then on, this instance serves only the clients that were already connected.
    */
   isCurrent: boolean;
   /** Number of connected sessions. */
@@ -85,7 +78,6 @@ export class PoolUserRegistry {
   readonly #bySignature = new LRUCache<string, PoolUser>({ max: MAX_ENTRIES });
   /** The most recent user for each combination of role, database and startup parameters. */
   readonly #latestByLogin = new LRUCache<string, PoolUser>({ max: MAX_ENTRIES });
-  readonly #roles = new LRUCache<string, RoleIdentity>({ max: MAX_ENTRIES });
   readonly #createLoginBarrier: () => ReadBarrier | null;
   #lastId = 0;
 
@@ -104,7 +96,6 @@ export class PoolUserRegistry {
     startupParameters: ReadonlyMap<string, string>,
     profile: LoginProfile,
   ): PoolUser {
-    const role = this.#getRoleIdentity(identity, profile);
     const loginKey = JSON.stringify([
       identity.user,
       identity.credential.kind === 'none',
@@ -112,7 +103,7 @@ export class PoolUserRegistry {
       ...startupParameters,
     ]);
     const commonFields = {
-      identity: role,
+      identity: { ...identity },
       database,
       startupParameters,
       profile,
@@ -130,8 +121,11 @@ export class PoolUserRegistry {
         loginBarrier: this.#createLoginBarrier(),
       };
     }
+    // A client must never use a connection that logged in with a password which that client has not proved.
+    const credentialDigest = createHash('sha256').update(JSON.stringify(identity.credential)).digest('base64');
     const signature = `${profile.signature} ${loginKey}`;
-    let user = this.#bySignature.get(signature);
+    const key = `${credentialDigest} ${signature}`;
+    let user = this.#bySignature.get(key);
     // Also create a new pool user if the defaults have changed. This covers a role change that was later reverted: the
     // signature is the same as before, but connections opened in between have the changed defaults and must not serve
     // new clients.
@@ -143,7 +137,7 @@ export class PoolUserRegistry {
         connectionSharing: 'shared',
         loginBarrier: this.#createLoginBarrier(),
       };
-      this.#bySignature.set(signature, user);
+      this.#bySignature.set(key, user);
     }
     const previous = this.#latestByLogin.get(loginKey);
     if (previous !== user) {
@@ -153,15 +147,5 @@ export class PoolUserRegistry {
     }
     user.profile = profile;
     return user;
-  }
-
-  #getRoleIdentity({ user, credential }: ClientIdentity, profile: LoginProfile): ClientIdentity {
-    // A role that was dropped and recreated has a new OID. Including the OID keeps clients of the old role from using
-    // the new role's password. Clients with a certificate must not replace the password of the others.
-    const roleKey = `${profile.roleOid} ${credential.kind === 'none'} ${user}`;
-    let role = this.#roles.get(roleKey);
-    if (role === undefined) this.#roles.set(roleKey, (role = { user, credential }));
-    role.credential = credential;
-    return role;
   }
 }

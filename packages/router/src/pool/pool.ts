@@ -6,7 +6,7 @@ import { once } from 'node:events';
 import { performance } from 'node:perf_hooks';
 import { hasRoomForRead, type SessionIdentity } from '@understudy/core/routing';
 import type { BackendConnection, BackendConnectionPool, ReclaimableSession } from '../backend/connection.ts';
-import { LoginRefused } from '../backend/login.ts';
+import { isLoginRevoked, LoginRefused } from '../backend/login.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { poolQueueFullError, poolQueueTimeoutError } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
@@ -45,6 +45,13 @@ export interface CheckoutCriteria {
 }
 
 type PoolWaiter = Waiter<BackendConnection, CheckoutCriteria>;
+
+export interface PoolObserver {
+  /** A connection has closed in a way that suggests that the server is dying. */
+  onServerFailure(): void;
+  /** The server no longer admits the pool's login. */
+  onLoginRevoked(error: LoginRefused): void;
+}
 
 /** A pending checkout of a connection. */
 export interface PendingCheckout {
@@ -86,17 +93,11 @@ const OPEN_REFUSED_BACKOFF_MS = 500;
  */
 const BACKEND_EXIT_WAIT_MS = 20;
 /**
- * If a client's role can no longer log in, no new connection can be opened for that client. The client then waits this
- * long for an existing connection. The wait is limited because the sessions that hold those connections may never
- * return them.
+ * If a replica no longer admits a login, its reads wait this long for an existing connection before they use the
+ * primary. The pool also waits this long before it tries that login again.
  */
 const REVOKED_LOGIN_WAIT_MS = 1_000;
 const TOO_MANY_CONNECTIONS = '53300';
-/**
- * SQLSTATEs for: wrong password, role or address not allowed to log in, database not accepting connections, and no
- * CONNECT privilege.
- */
-const LOGIN_REVOKED_CODES: ReadonlySet<string | null> = new Set(['28P01', '28000', '55000', '42501']);
 
 /** The field of an error that names the C function which raised it. Unlike the message, it is never translated. */
 const ROUTINE_FIELD = 0x52;
@@ -110,7 +111,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   readonly limits: readonly [pool: CountedLimit, role: CountedLimit, database: CountedLimit, server: CountedLimit];
   readonly #options: RouterOptions;
   readonly #budget: ServerBudget;
-  readonly #onServerFailure: () => void;
+  readonly #observer: PoolObserver;
   readonly #waitForReplay: WaitForReplicaReplay;
   readonly #idle: IdleConnections<BackendConnection, CheckoutCriteria>;
   /** Fallback reads have the second queue, so that writes do not wait behind them. */
@@ -127,6 +128,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   #closed = false;
   /** Runs while the pool opens no connection, because the server has refused one. */
   #openBackoff: NodeJS.Timeout | null = null;
+  /** Set while the server does not admit the pool's login. */
+  #revocation: { readonly error: Error; readonly atMs: number } | null = null;
   #laneCount = 0;
   /** True once a client of this pool has run a request that may call currval() or lastval(). */
   #hasSequenceAffinity = false;
@@ -134,20 +137,19 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   #hasPidAffinity = false;
   readonly #reservedSlots = new ReservedConnectionSlots(() => this.#budget.allocate());
 
-  /** @param onServerFailure Called when a connection has closed in a way that suggests that the server is dying. */
   constructor(
     key: PoolKey,
     options: RouterOptions,
     budget: ServerBudget,
     waitForReplay: WaitForReplicaReplay,
-    onServerFailure: () => void,
+    observer: PoolObserver,
   ) {
     this.key = key;
     this.#idle = new IdleConnections(key.user, this.#satisfies.bind(this));
     this.#options = options;
     this.#budget = budget;
     this.#waitForReplay = waitForReplay;
-    this.#onServerFailure = onServerFailure;
+    this.#observer = observer;
     this.limits = [
       createLimit('poolSize', () => options.poolSize + this.#setAside.size, true),
       budget.getTenantLimit('roleConnections', key.user.identity.user),
@@ -159,6 +161,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   /** Number of connections that are open or being opened. */
   get size(): number {
     return this.limits[0].used;
+  }
+
+  get openCount(): number {
+    return this.size - this.#pendingOpens.size;
   }
 
   get idleCount(): number {
@@ -429,12 +435,16 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   /**
-   * True if the connection has exceeded its lifetime. After a newer pool has replaced this one for new logins
-   * (`isCurrent` is false), connections never expire. A new connection would start with the changed role or database
-   * defaults, which the remaining clients did not log in with.
+   * True if the pool's clients depend on its present connections, which then are not closed for their age. A new one
+   * would be refused, or would have defaults that these clients did not log in with.
    */
+  get #hasIrreplaceableConnections(): boolean {
+    const { isCurrent, clientCount } = this.key.user;
+    return clientCount > 0 && (!isCurrent || this.#revocation !== null);
+  }
+
   #isExpired({ openedAtMs }: BackendConnection, nowMs: number): boolean {
-    return this.key.user.isCurrent && nowMs - openedAtMs > this.#options.serverLifetimeMs;
+    return nowMs - openedAtMs > this.#options.serverLifetimeMs && !this.#hasIrreplaceableConnections;
   }
 
   /**
@@ -442,7 +452,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * more than the remaining clients can use.
    */
   closeStaleIdleConnections(idleCutoffMs: number): void {
-    for (const idle of this.#idle.all.slice())
+    for (const idle of this.#hasIrreplaceableConnections ? [] : this.#idle.all.slice())
       if (idle.idleSinceMs < idleCutoffMs || this.#isExpired(idle, performance.now())) this.#closeIdle(idle);
     this.closeSurplusIdle();
   }
@@ -452,7 +462,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     this.#closed = true;
     for (const waiter of this.#queues.flatMap(queue => queue.clear())) waiter.settle(new CheckoutSuperseded());
     for (const abort of this.#pendingOpens) abort.abort();
-    this.closeStaleIdleConnections(Number.POSITIVE_INFINITY);
+    this.invalidateConnections();
   }
 
   async #open(waiter: PoolWaiter, hasRoom: Promise<unknown>): Promise<void> {
@@ -466,7 +476,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     try {
       await Promise.race([hasRoom, once(signal, 'abort')]);
       signal.throwIfAborted();
+      const revocation = this.key.role === 'replica' ? this.#revocation : null;
+      if (revocation !== null && performance.now() - revocation.atMs < REVOKED_LOGIN_WAIT_MS) throw revocation.error;
       const connection = await openPooledConnection(this.key, transport, this.#options, this.#waitForReplay, signal);
+      this.#pendingOpens.delete(abort);
+      this.#revocation = null;
       connection.joinPool(this);
       this.#reusableConnections.add(connection);
       if (transport === 'unix-socket') this.#onlyForLanes.add(connection);
@@ -475,11 +489,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       if (waiter.isDone) this.release(connection);
       else waiter.settle(connection);
     } catch (error) {
+      this.#pendingOpens.delete(abort);
       this.#countConnection(-1);
       if (criteria.isFallbackRead) this.#countFallbackRead(-1);
       this.#onOpenFailed(waiter, error as Error);
     } finally {
-      this.#pendingOpens.delete(abort);
       this.#budget.allocate(this);
     }
   }
@@ -489,14 +503,19 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * or make room for it later. Otherwise the waiter fails with the error.
    */
   #onOpenFailed(waiter: PoolWaiter, error: Error): void {
+    if (isLoginRevoked(error) && !this.#closed && error !== this.#revocation?.error) {
+      this.#revocation = { error, atMs: performance.now() };
+      this.#observer.onLoginRevoked(error as LoginRefused);
+    }
     if (this.#closed || waiter.isDone) return waiter.settle(new CheckoutSuperseded());
     const code = error instanceof LoginRefused ? error.fields.code : null;
     // As in PostgreSQL, clients stay logged in when their password or privileges are revoked. No new connection can be
     // opened for them, so they wait for one of the existing connections.
     const waitsForExisting =
-      LOGIN_REVOKED_CODES.has(code) &&
-      this.size > this.#laneCount &&
-      performance.now() - waiter.queuedAtMs < REVOKED_LOGIN_WAIT_MS;
+      isLoginRevoked(error) &&
+      this.busyCount > 0 &&
+      this.openCount > this.#onlyForLanes.size &&
+      (this.key.role === 'primary' || performance.now() - waiter.queuedAtMs < REVOKED_LOGIN_WAIT_MS);
     const canUseIdle = this.#idle.all.some(idle => this.#satisfies(idle, waiter.criteria));
     const full = code === TOO_MANY_CONNECTIONS && !canUseIdle ? this.#getScopeOfRefusal(error as LoginRefused) : null;
     if (!canUseIdle && !waitsForExisting && !full?.used) return waiter.settle(error);
@@ -523,7 +542,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    */
   invalidateConnections(): void {
     this.#reusableConnections = new WeakSet();
-    this.closeStaleIdleConnections(Number.POSITIVE_INFINITY);
+    for (const idle of this.#idle.all.slice()) this.#closeIdle(idle);
   }
 
   onConnectionClosed(connection: BackendConnection, isUnexpected: boolean): void {
@@ -533,7 +552,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     if (this.#setAside.delete(connection)) this.limits[0].updateMax();
     this.#endFallbackRead(connection);
     this.#countConnection(-1);
-    if (isUnexpected && !wasIdle) this.#onServerFailure();
+    if (isUnexpected && !wasIdle) this.#observer.onServerFailure();
     this.#budget.allocate();
   }
 

@@ -13,7 +13,7 @@ import {
   STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
-import { LoginRefused } from '../backend/login.ts';
+import { isLoginRevoked, LoginRefused } from '../backend/login.ts';
 import {
   consistencyUnsupportedOnStandbyError,
   noServerAvailableError,
@@ -248,7 +248,8 @@ export class ReadDispatcher {
         request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('replica-lacks-role', server.id) });
       if (error instanceof CheckoutSuperseded) return;
       if (error instanceof RouterFailure) return this.#waiter.fail(request, error);
-      this.#components.context.freshness.onReadFailed(server.id, 'not-started');
+      // One client's old password must not keep the others away from this replica.
+      if (!isLoginRevoked(error)) this.#components.context.freshness.onReadFailed(server.id, 'not-started');
       request.progress.recordAttempt({ kind: 'no-connection' });
       const shouldGiveUp = request.progress.isOutOfConnectAttempts || error instanceof LoginRefused;
       if (shouldGiveUp)

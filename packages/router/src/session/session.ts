@@ -494,6 +494,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.end();
   }
 
+  get isStarting(): boolean {
+    return this.#isStarting;
+  }
+
   get ended(): boolean {
     return this.#ended;
   }

@@ -1,6 +1,7 @@
 // The interface between the HTTP API and the running cluster. The API depends only on `ClusterFacade`, so tests and the
 // dashboard's development server can supply a fake.
 
+import type { ClientFilter } from '@understudy/proxy';
 import type { ClusterEvent, ClusterState, MemberId, SettingChanges } from '@understudy/core/cluster';
 import type { OperationPlan, OperationRequest } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
@@ -150,4 +151,6 @@ export interface ActivityController {
   list(): Promise<ActivityResponse>;
   /** `id` is from the list, or `member/pid` for whatever that process runs now. Throws `session-not-stopped`. */
   stop(action: ActivityAction, id: string): Promise<OperationResult>;
+  /** Ends the matching sessions on all routers and members, idle ones too. Throws `clients-not-terminated`. */
+  terminateClients(filter: ClientFilter): Promise<OperationResult>;
 }

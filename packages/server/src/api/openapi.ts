@@ -225,7 +225,7 @@ function operationPaths(): Json {
         responses: { 200: jsonResponse('Activity', 'The sessions, the oldest first.'), default: ERROR_RESPONSE },
       },
       post: {
-        summary: 'Cancel a statement, or terminate a session.',
+        summary: 'Cancel a statement, or terminate a session or all sessions of a role or database.',
         security,
         requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(stopActivitySchema) } } },
         responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },

@@ -81,7 +81,7 @@ export async function superviseMember(
     localMember: name,
     agentOptions: () => buildAgentOptionsForAllSecrets(config, resources),
     remoteRouters: routers,
-    listRemoteClients: () => requestRouterClients(store, name, routers.size),
+    askRemoteRouters: request => requestRouterClients(store, name, routers.size, request),
     infrastructureProbes: {
       certificates: () =>
         [machineTls, config.etcdTls]

@@ -168,7 +168,7 @@ async function superviseProxy(
       secrets.otherGenerations.map(({ router }) => router),
     ),
   );
-  const stopServingClients = serveRouterClients(store, name, () => proxy.listClients());
+  const stopServingClients = serveRouterClients(store, name, request => proxy.askClients(request));
   try {
     await proxy.listening;
     info(`Proxy ${name} listens on port ${settings.port}${socket === null ? '' : ', which systemd holds open'}.`);

@@ -35,7 +35,7 @@ import { claimMemberPort } from '../provision/cluster-ports.ts';
 import { restorePaths, setMemberDataAside, swapInMemberData } from '../provision/member-data.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import { findUnconfirmedUpgrade } from '../provision/upgrade/record.ts';
-import { type RouterClients, UNKNOWN_CLIENTS } from '../proxy/messages.ts';
+import { type AskRouters, UNKNOWN_CLIENTS } from '../proxy/messages.ts';
 import { describeUnappliedSettings } from '../settings/changes.ts';
 import { DEFAULT_CONFIG_FILE } from '../settings/file.ts';
 import { type ReloadCause, watchDirectory } from '../settings/reloads.ts';
@@ -93,7 +93,7 @@ export interface SupervisorOptions extends PostgresInstallation {
   /** The routers that run as services of their own, or null if the supervisor runs the proxy. */
   readonly remoteRouters: RouterRegistry | null;
   /** Asks those routers for their clients. */
-  readonly listRemoteClients?: () => Promise<RouterClients>;
+  readonly askRemoteRouters?: AskRouters;
   readonly infrastructureProbes: InfrastructureProbes;
   /** The certificate for connections to other machines, if those are encrypted. */
   readonly machineTls: TlsFiles | null;
@@ -185,7 +185,7 @@ export class Supervisor {
       topology: () => this.#view.topology(),
       stop: () => void this.stop(),
       setDataAside: (id, check) => this.#setDataAside(id, check),
-      listRouterClients: options.listRemoteClients ?? (async () => this.#proxy?.listClients() ?? UNKNOWN_CLIENTS),
+      askRouters: options.askRemoteRouters ?? (async request => this.#proxy?.askClients(request) ?? UNKNOWN_CLIENTS),
       watchStatements: listener => this.#proxy?.watchStatements(listener) ?? (() => undefined),
     });
   }

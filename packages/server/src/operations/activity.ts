@@ -1,7 +1,8 @@
 // Lists what runs on all members, with the clients behind the routers, and cancels or terminates it.
 
-import { AGENT_ROLE, type MemberId, REPLICATION_ROLE, ROUTER_ROLE, UnderstudyError } from '@understudy/core/cluster';
-import type { BackendClient } from '@understudy/proxy';
+import { SerialQueue } from '../waiting.ts';
+import { type MemberId, OWN_ROLES, UnderstudyError } from '@understudy/core/cluster';
+import type { BackendClient, ClientFilter } from '@understudy/proxy';
 import pg from 'pg';
 import type { ActivityController, OperationResult } from '../api/facade.ts';
 import type { ActivityAction, ActivityResponse, MemberStatus, SessionActivity } from '../api/types.ts';
@@ -9,12 +10,12 @@ import { formatHostPort } from '../cluster-dir/ports.ts';
 import { type Endpoint, type QueryRow, withConnection } from '../postgres/client/connection.ts';
 import { redactStatement } from '../postgres/client/statement-text.ts';
 import { parseStartupProcess, STARTUP_PROCESS_SQL } from '../postgres/instance/replay-wait.ts';
-import type { RouterClients } from '../proxy/messages.ts';
+import type { AskRouters } from '../proxy/messages.ts';
 import type { OperationContext } from './context.ts';
 
 const OPTIONS = { timeoutMs: 3000 };
-const IS_USERS_SQL = `backend_type IN ('client backend', 'autovacuum worker')
-  AND coalesce(usename, '') NOT IN (${[AGENT_ROLE, REPLICATION_ROLE, ROUTER_ROLE].map(pg.escapeLiteral).join()})`;
+const IS_USERS_ROLE_SQL = `coalesce(usename, '') NOT IN (${OWN_ROLES.map(pg.escapeLiteral).join()})`;
+const IS_USERS_SQL = `backend_type IN ('client backend', 'autovacuum worker') AND ${IS_USERS_ROLE_SQL}`;
 const STARTED_AT_SQL = 'coalesce(xact_start, state_change, backend_start)';
 /** Tells one transaction of a backend from the next, which in a pool may be another client's. */
 const TAG_SQL = `right(to_hex((extract(epoch FROM ${STARTED_AT_SQL}) * 1000000)::int8), 5)`;
@@ -27,17 +28,18 @@ const SESSIONS_SQL = `SELECT pid, ${TAG_SQL} AS tag, usename, datname, applicati
 export class ClusterActivity implements ActivityController {
   readonly #context: OperationContext;
   readonly #endpointOf: (member: MemberStatus) => Endpoint;
-  readonly #listRouterClients: () => Promise<RouterClients>;
+  readonly #askRouters: AskRouters;
   #pendingList: Promise<ActivityResponse> | null = null;
 
   constructor(
     context: OperationContext,
     endpointOf: (member: MemberStatus) => Endpoint,
-    listRouterClients: () => Promise<RouterClients>,
+    askRouters: AskRouters,
   ) {
     this.#context = context;
     this.#endpointOf = endpointOf;
-    this.#listRouterClients = listRouterClients;
+    const queue = new SerialQueue();
+    this.#askRouters = request => queue.run(() => askRouters(request));
   }
 
   /** Concurrent callers share one result, which limits the load on routers and servers. */
@@ -51,7 +53,7 @@ export class ClusterActivity implements ActivityController {
   async #list(): Promise<ActivityResponse> {
     const { members } = this.#context.status;
     const askedAtMs = performance.now();
-    const { clients, isComplete } = await this.#listRouterClients();
+    const { clients, isComplete } = await this.#askRouters({ kind: 'backend-clients' });
     const results = await Promise.allSettled(
       members.map(async member => {
         const [rows = [], [startup] = []] = await this.#query(member, `${SESSIONS_SQL}; ${STARTUP_PROCESS_SQL}`);
@@ -93,6 +95,28 @@ export class ClusterActivity implements ActivityController {
     const message =
       action === 'cancel' ? `The statement of ${process} was cancelled.` : `The session of ${process} was terminated.`;
     return { ...this.#context.buildResult(message), member: member.id };
+  }
+
+  async terminateClients(filter: ClientFilter): Promise<OperationResult> {
+    const { role, database } = filter;
+    const id = [role && `role ${role}`, database && `database ${database}`].filter(Boolean).join(' in ');
+    const refusal = (why: string): UnderstudyError => new UnderstudyError('clients-not-terminated', { id, why });
+    if (OWN_ROLES.includes(role ?? '')) throw refusal('the role belongs to Understudy');
+    // The routers come first, because they would open new connections for their clients.
+    const { terminated = 0, isComplete } = await this.#askRouters({ kind: 'terminate', filter });
+    const matches = (column: string, name: string | undefined): string =>
+      name === undefined ? 'true' : `${column} = ${pg.escapeLiteral(name)}`;
+    const sql = `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+      WHERE backend_type IN ('client backend', 'walsender') AND ${IS_USERS_ROLE_SQL} AND pid <> pg_backend_pid()
+        AND ${matches('usename', role)} AND ${matches('datname', database)}`;
+    const { members } = this.#context.status;
+    const results = await Promise.allSettled(members.map(member => this.#query(member, sql)));
+    const backends = results.flatMap(each => (each.status === 'fulfilled' ? each.value[0]! : [])).length;
+    const counts = `clients of routers: ${terminated}, server processes: ${backends}`;
+    const missing = members.filter((_, i) => results[i]!.status === 'rejected').map(member => member.id);
+    if (!isComplete) missing.push('a router');
+    if (missing.length > 0) throw refusal(`${missing.join(' and ')} did not answer. The others have ended theirs (${counts})`);
+    return this.#context.buildResult(`The sessions of ${id} were terminated (${counts}).`);
   }
 
   #query(member: MemberStatus, sql: string): Promise<readonly (readonly QueryRow[])[]> {

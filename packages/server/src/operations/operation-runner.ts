@@ -33,7 +33,7 @@ import { validateSettings } from '../postgres/config/validate.ts';
 import { listSwitchoverWarnings } from '../postgres/instance/unlogged.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } from '../provision/standby-source.ts';
-import type { RouterClients } from '../proxy/messages.ts';
+import type { AskRouters } from '../proxy/messages.ts';
 import { type InfrastructureProbes, ResourceUsageCache } from '../status/resource-usage-cache.ts';
 import { Tour } from '../tour/tour.ts';
 import { ClusterActivity } from './activity.ts';
@@ -82,7 +82,7 @@ export interface OperationRunnerDeps extends OperationContextDeps {
   readonly software: () => SoftwareList;
   readonly topology: () => Topology;
   readonly stop: () => void;
-  readonly listRouterClients: () => Promise<RouterClients>;
+  readonly askRouters: AskRouters;
   readonly watchStatements: (listener: (sample: StatementSample) => void) => () => void;
 }
 
@@ -152,7 +152,7 @@ export class OperationRunner implements ClusterFacade {
     this.activity = new ClusterActivity(
       this.#context,
       member => this.#urls.memberEndpoint(member),
-      deps.listRouterClients,
+      deps.askRouters,
     );
     this.extensions = {
       add: (request, timeoutMs) =>

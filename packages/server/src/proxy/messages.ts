@@ -3,7 +3,7 @@
 
 import type { FailoverConfig, UnsavedEvent } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
-import type { BackendClient, ProxyStats } from '@understudy/proxy';
+import type { BackendClient, ClientFilter, ProxyStats } from '@understudy/proxy';
 import type { ProxyOptions } from '@understudy/proxy/options';
 import type { ServerDiscoveryConfig } from '@understudy/router';
 
@@ -47,7 +47,7 @@ export type MessageToProxy =
   /** Asks for a `pong`, which shows that the event loop is running. */
   | { readonly kind: 'ping' }
   /** Asks for `clients`. */
-  | { readonly kind: 'list-clients'; readonly id: string }
+  | { readonly kind: 'ask-clients'; readonly id: string; readonly request: ClientsRequest }
   /** Starts or stops the sampling of routed statements. */
   | { readonly kind: 'watch'; readonly active: boolean }
   /**
@@ -73,7 +73,14 @@ export type MessageFromProxy =
   /** The new options were rejected. The proxy keeps running with its previous options. */
   | { readonly kind: 'reload-failed'; readonly message: string };
 
+/** Asks the routers which client uses which backend, or to disconnect clients. */
+export type ClientsRequest = { readonly kind: 'backend-clients' } | { readonly kind: 'terminate'; readonly filter: ClientFilter };
+
+export type AskRouters = (request: ClientsRequest) => Promise<RouterClients>;
+
 export interface RouterClients {
+  /** The number of clients that a `terminate` request has disconnected. */
+  readonly terminated?: number;
   readonly clients: readonly BackendClient[];
   /** False if clients may be missing, because a router or a worker did not answer or had too many. */
   readonly isComplete: boolean;

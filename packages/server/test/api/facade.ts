@@ -144,6 +144,7 @@ export class FakeClusterFacade implements ClusterFacade {
   }
 
   readonly activity: ClusterFacade['activity'] = {
+    terminateClients: () => Promise.reject(new Error('not used')),
     list: async () => ({ sessions: [], missingMembers: [], hasAllClients: true }),
     stop: async () => ({ message: 'Stopped.', member: null, term: null }),
   };

@@ -83,7 +83,7 @@ async function serve({ state, reports, where = 'here' }: Cluster) {
     topology: () => view.topology(),
     software: () => [],
     stop: () => undefined,
-    listRouterClients: async () => ({ clients: [], isComplete: true }),
+    askRouters: async () => ({ clients: [], isComplete: true }),
     watchStatements: () => () => undefined,
   });
   const app = createApi(runner, { host: '127.0.0.1', dashboardDirectory: null, version: '0' });

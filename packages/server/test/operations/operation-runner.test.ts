@@ -50,7 +50,7 @@ async function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1', 
     topology: () => ({ term: 0, primary: { kind: 'absent', reason: 'not asked' }, replicas: [], history: [] }),
     software: () => software,
     stop: () => undefined,
-    listRouterClients: async () => ({ clients: [], isComplete: true }),
+    askRouters: async () => ({ clients: [], isComplete: true }),
     watchStatements: () => () => undefined,
   });
   return { operator: made, store, events };

@@ -59,13 +59,13 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
   const activity = program.command('activity').description('Show what runs on all members, and stop it.');
   const loadActivity = () => import('../commands/workload/activity.ts');
   define(activity, 'list', 'List the sessions that are running a statement or a transaction.', loadActivity);
-  for (const [action, description] of [
-    ['cancel', 'Cancel a statement.'],
-    ['terminate', 'End a session.'],
-  ] as const)
-    define(activity, action, description, loadActivity)
-      .argument('<id>', 'an ID from the list, or MEMBER/PID')
-      .setOptionValue('action', action);
+  const idHelp = 'an ID from the list, or MEMBER/PID';
+  define(activity, 'cancel', 'Cancel a statement.', loadActivity).argument('<id>', idHelp).setOptionValue('action', 'cancel');
+  define(activity, 'terminate', 'End a session, or all sessions of a role or database.', loadActivity)
+    .argument('[id]', idHelp)
+    .option('--role <name>', 'end the sessions of this role on every router and member, idle ones too')
+    .option('--database <name>', 'the same for a database; with --role, only the sessions that match both')
+    .setOptionValue('action', 'terminate');
   define(
     activity,
     'statements',

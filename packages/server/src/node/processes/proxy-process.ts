@@ -12,6 +12,7 @@ import type { RouterStatus } from '../../api/types.ts';
 import {
   type MessageFromProxy,
   type MessageToProxy,
+  type ClientsRequest,
   type RouterClients,
   UNKNOWN_CLIENTS,
 } from '../../proxy/messages.ts';
@@ -76,7 +77,7 @@ export class ProxyProcess {
   #isListening = false;
   #watchdog: Watchdog | null = null;
   #hasUnresponsiveWorker = false;
-  /** Emits each response to `list-clients` under the ID of its request. */
+  /** Emits each response to `ask-clients` under the ID of its request. */
   readonly #clientLists = new EventEmitter();
   readonly #statementListeners = new Set<(sample: StatementSample) => void>();
 
@@ -178,10 +179,10 @@ export class ProxyProcess {
     };
   }
 
-  /** Asks the router which client uses which backend. Never rejects. */
-  listClients(): Promise<RouterClients> {
+  /** Never rejects. */
+  askClients(request: ClientsRequest): Promise<RouterClients> {
     const id = randomUUID();
-    this.#controlChannel?.send({ kind: 'list-clients', id } satisfies MessageToProxy);
+    this.#controlChannel?.send({ kind: 'ask-clients', id, request } satisfies MessageToProxy);
     return once(this.#clientLists, id, { signal: AbortSignal.timeout(LIST_CLIENTS_TIMEOUT_MS) }).then(
       ([list]) => list,
       () => UNKNOWN_CLIENTS,

@@ -11,7 +11,7 @@ import { programUrl } from '../../program-url.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import { serveStore } from '../../store/serve.ts';
-import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
+import type { ClientsRequest, MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
 import { Watchdog } from '../watchdog.ts';
 import { WorkerDrainTracker, WorkerEventDeduplicator, WorkerStatsAggregator } from './aggregate.ts';
 import { SharedListeningSocket } from './listening-socket.ts';
@@ -134,8 +134,8 @@ export class WorkerCoordinator {
           task: findCurrentTask(),
           hasUnresponsiveWorker: [...this.#workers.values()].some(({ watchdog }) => watchdog.isUnresponsive),
         });
-      case 'list-clients':
-        return this.#listClients(incoming.id);
+      case 'ask-clients':
+        return this.#askClients(incoming.id, incoming.request);
       case 'watch':
         this.#isSamplingStatements = incoming.active;
         return this.#broadcast(incoming);
@@ -148,15 +148,16 @@ export class WorkerCoordinator {
     }
   }
 
-  #listClients(listId: string): void {
+  #askClients(listId: string, clientsRequest: ClientsRequest): void {
     this.#peerRequests.request(
       [...this.#workers.keys()],
-      { kind: 'backend-clients' },
+      clientsRequest,
       (workerIndex, id, request) => this.#sendToWorker(workerIndex, { kind: 'peer-request', id, request }),
       responses => {
         const clients = responses.flatMap(response => (response.kind === 'backend-clients' ? response.clients : []));
+        const terminated = responses.reduce((sum, each) => sum + (each.kind === 'terminate' ? each.clients : 0), 0);
         const isComplete = responses.length >= this.#workers.size;
-        this.#sendToSupervisor({ kind: 'clients', id: listId, list: { clients, isComplete } });
+        this.#sendToSupervisor({ kind: 'clients', id: listId, list: { clients, terminated, isComplete } });
       },
     );
   }

@@ -12,7 +12,7 @@ import { findCurrentTask } from '../../postgres/os/process-stats.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import { monotonicMs } from '../../waiting.ts';
-import type { MessageFromProxy, MessageToProxy, ProxyStartMessage, RouterClients } from '../messages.ts';
+import type { ClientsRequest, MessageFromProxy, MessageToProxy, ProxyStartMessage, RouterClients } from '../messages.ts';
 import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
 import { StoreTopologySource } from '../topology/store-topology.ts';
 
@@ -57,10 +57,10 @@ export function runProxyWorker(
       case 'ping':
         send({ kind: 'pong', task: findCurrentTask(), hasUnresponsiveWorker: false });
         return;
-      case 'list-clients':
+      case 'ask-clients':
         // A failed start is reported above.
         runningProxy.then(
-          server => send({ kind: 'clients', id: incoming.id, list: server.listClients() }),
+          server => send({ kind: 'clients', id: incoming.id, list: server.askClients(incoming.request) }),
           () => undefined,
         );
         return;
@@ -86,7 +86,7 @@ function ageMs(atNs: bigint): number {
 }
 
 interface RunningProxy {
-  listClients(): RouterClients;
+  askClients(request: ClientsRequest): RouterClients;
   reload(options: ProxyOptions): Promise<void>;
   stop(drainMs: number): Promise<void>;
 }
@@ -153,7 +153,7 @@ async function startProxy(
 ): Promise<RunningProxy> {
   const onEvent = (event: RouterEvent): void =>
     send({ kind: 'event', event: toUnsavedEvent(event, topology.current().term) });
-  const server = new ProxyServer(options, topology, onEvent, workerContext);
+  const server = new ProxyServer(options, topology, onEvent, workerContext, line => process.stderr.write(`${line}\n`));
   await topology.start();
   const address = await server.start();
   send({ kind: 'listening', ...address, task: findCurrentTask() });
@@ -161,7 +161,7 @@ async function startProxy(
   const stopDrainReports = startDrainReports(topology, server, send);
   const stopStatementReports = startStatementReports(server.statements, sampling, send);
   return {
-    listClients: () => ({ clients: server.listBackendClients(), isComplete: true }),
+    askClients: request => request.kind === 'terminate' ? { clients: [], terminated: server.terminateClients(request.filter), isComplete: true } : { clients: server.listBackendClients(), isComplete: true },
     reload: next => server.reload(next),
     stop: async drainMs => {
       await server.drain(drainMs);

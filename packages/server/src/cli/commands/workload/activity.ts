@@ -40,13 +40,13 @@ const COLUMNS = [
 
 export async function run(
   context: CommandContext,
-  options: CommonCliOptions & { readonly action?: ActivityAction; readonly id?: string },
+  options: CommonCliOptions & { readonly action?: ActivityAction; readonly id?: string; readonly role?: string; readonly database?: string },
 ): Promise<ExitCode> {
   const { terminal } = context;
-  const { action, id, json } = options;
+  const { action, id, role, database, json } = options;
   const client = await connectToApi(context, options, 'activity');
   if (action !== undefined) {
-    const result = await client.performOperation('POST', '/activity', { action, id }, TIMEOUT_MS);
+    const result = await client.performOperation('POST', '/activity', { action, id, role, database }, TIMEOUT_MS);
     terminal.out(`${json ? JSON.stringify(result) : result.message}\n`);
     return EXIT_CODES.ok;
   }

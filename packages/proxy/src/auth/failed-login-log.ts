@@ -1,0 +1,58 @@
+// Logs failed logins, one line each and at a limited rate. docs/operating/access.md describes the format.
+
+import { toCustomerNetwork } from './addresses.ts';
+
+const WINDOW_MS = 10_000;
+const MAX_LINES_PER_WINDOW = 500;
+/** Enough for a ban, and one address cannot hide the others. */
+const MAX_LINES_PER_ADDRESS = 20;
+const MAX_VALUE_LENGTH = 300;
+
+/** `user` and `database` are empty if the client has not named them. */
+export interface LoginAttempt {
+  readonly host: string;
+  readonly user: string;
+  readonly database: string;
+}
+
+export class FailedLoginLog {
+  readonly #write: (line: string) => void;
+  readonly #linesByAddress = new Map<string, number>();
+  #lines = 0;
+  #omitted = 0;
+  #timer: NodeJS.Timeout | undefined;
+
+  constructor(write: (line: string) => void) {
+    this.#write = line => write(`${new Date().toISOString()} ${line}`);
+  }
+
+  record({ host, user, database }: LoginAttempt, { code, message }: { code: string; message: string }): void {
+    this.#timer ??= setTimeout(() => this.endWindow(), WINDOW_MS).unref();
+    const network = toCustomerNetwork(host);
+    const lines = this.#linesByAddress.get(network) ?? 0;
+    if (lines >= MAX_LINES_PER_ADDRESS || this.#lines >= MAX_LINES_PER_WINDOW) {
+      this.#omitted += 1;
+      return;
+    }
+    this.#linesByAddress.set(network, lines + 1);
+    this.#lines += 1;
+    const reason = quote(message.replaceAll('"', "'"));
+    this.#write(`login failed: address=${host} code=${code} role=${quote(user)} database=${quote(database)} reason=${reason}`);
+  }
+
+  /** Reports the failures that exceeded the rate. */
+  endWindow(): void {
+    if (this.#omitted > 0) this.#write(`${this.#omitted} more failed logins were not logged`);
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
+    this.#linesByAddress.clear();
+    this.#lines = 0;
+    this.#omitted = 0;
+  }
+}
+
+/** Percent-encodes whatever would let a client's text pass for another field or line. */
+function quote(text: string): string {
+  const encode = (character: string): string => Buffer.from(character).toString('hex').replace(/../g, '%$&');
+  return `"${text.slice(0, MAX_VALUE_LENGTH).replace(/["=%\\\p{C}\p{Zl}\p{Zp}]/gu, encode)}"`;
+}
