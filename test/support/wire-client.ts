@@ -36,7 +36,7 @@ export class WireClient implements FrameHandler {
   #received: ReceivedMessage[] = [];
   #wake: () => void = () => undefined;
 
-  private constructor(socket: Socket) {
+  constructor(socket: Socket) {
     this.socket = socket;
     socket.on('data', chunk => this.#scanner.push(chunk as Buffer));
     socket.on('error', () => undefined);

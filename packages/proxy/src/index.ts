@@ -3,6 +3,7 @@
 
 export { type BackendClient } from './admin/tables.ts';
 export { type ClientTlsOptions } from './auth/client-tls.ts';
+export type { ClientFilter } from './client-registry.ts';
 export { ProxyServer } from './proxy-server.ts';
 export { type ProxyStats } from './proxy-stats.ts';
 export { PerWorkerCounter } from './workers/shared-counts.ts';
@@ -14,4 +15,3 @@ export {
   type WorkerPeerRequest,
   type WorkerPeerResponse,
 } from './workers/worker-context.ts';
-export type { ClientFilter } from './client-registry.ts';

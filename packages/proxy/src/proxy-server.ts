@@ -1,15 +1,12 @@
 // The TCP server of one proxy worker. It accepts PostgreSQL clients, authenticates them, and gives each client a router
 // session.
 
-import { FailedLoginLog, type LoginAttempt } from './auth/failed-login-log.ts';
-import { PendingSockets } from './auth/pending-sockets.ts';
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import type { AccessRule } from '@understudy/core/cluster';
 import { histogramCount, mergePoolUsage, type RoutableServer } from '@understudy/core/routing';
 import type { RouterEvent, SessionContext, TopologySource } from '@understudy/router';
 import {
-  toStartupFailure,
   loadSqlParser,
   markSettingsNeededAtLogin,
   noServerAvailableError,
@@ -20,6 +17,7 @@ import {
   StatementSampler,
   shutdownDuringRequestError,
   shutdownError,
+  toStartupFailure,
 } from '@understudy/router';
 import { type BackendCancelKey, backend } from '@understudy/wire';
 import { AdminConsole } from './admin/console.ts';
@@ -27,6 +25,8 @@ import { explainForRole } from './admin/explain.ts';
 import type { AdminRowProviders, BackendClient, ServerTableRow } from './admin/tables.ts';
 import { type AuthenticatedClient, ClientAcceptor } from './auth/client-acceptor.ts';
 import { ClientTls } from './auth/client-tls.ts';
+import { FailedLoginLog, type LoginAttempt } from './auth/failed-login-log.ts';
+import { PendingSockets } from './auth/pending-sockets.ts';
 import { pipeReplicationClientToPrimary } from './auth/replication-passthrough.ts';
 import { ScramVerifierStore } from './auth/verifier-store.ts';
 import { type ClientFilter, ClientRegistry, type ConnectedClient } from './client-registry.ts';
@@ -314,7 +314,10 @@ export class ProxyServer {
   }
 
   /** An open socket is always either a client's or pending, so one of the two limits applies to it. */
-  async #admit(plainSocket: Socket, client: AuthenticatedClient & { readonly kind: 'session' | 'replication' }): Promise<void> {
+  async #admit(
+    plainSocket: Socket,
+    client: AuthenticatedClient & { readonly kind: 'session' | 'replication' },
+  ): Promise<void> {
     const { socket, address, identity, database, protocolMinorVersion } = client;
     // A closed socket emits no further event that would release what is taken below.
     if (socket.destroyed || plainSocket.destroyed) return;
@@ -343,12 +346,7 @@ export class ProxyServer {
     );
     const session = components.router.createSession({
       socket,
-      user: components.router.poolUsers.resolve(
-        identity,
-database,
-        startupOnlyParameters,
-        login,
-      ),
+      user: components.router.poolUsers.resolve(identity, database, startupOnlyParameters, login),
       settings,
       // A login trigger may set session state, which then exists only on the backend connection where the trigger ran.
       // A connection to a replica would not have that state, so all of this session's statements are routed to the

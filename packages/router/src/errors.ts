@@ -65,7 +65,8 @@ export const shutdownDuringRequestError = (): RouterFailure =>
     '08007',
     'terminating connection because the router is shutting down: the outcome of the transaction is unknown',
   );
-export const terminatedError = (): RouterFailure => fatal('57P01', 'terminating connection due to administrator command');
+export const terminatedError = (): RouterFailure =>
+  fatal('57P01', 'terminating connection due to administrator command');
 export const terminatedDuringRequestError = (): RouterFailure =>
   fatal('08007', 'terminating connection due to administrator command: the outcome of the transaction is unknown');
 export const authUnavailableError = (reason: string): RouterFailure =>

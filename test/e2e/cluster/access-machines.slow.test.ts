@@ -1,7 +1,9 @@
 import { spawn } from 'node:child_process';
+import { once } from 'node:events';
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
 import { parse, stringify } from 'yaml';
 import { fenceServer } from '../../../packages/server/src/postgres/instance/fence.ts';
@@ -14,6 +16,7 @@ import { expectSuccess, waitForExit } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
+import { WireClient } from '../../support/wire-client.ts';
 
 useRelaxedTimeouts();
 
@@ -68,10 +71,18 @@ it.runIf(has('etcd') && process.platform === 'linux')(
     expect(await tryQuery({ port: old.port, user: 'postgres', password: n1.secrets.superuser }, ROLES_SQL)).toBe(
       'undefined',
     );
-    writeFileSync(join(directory, 'rules'), RULES);
+    await until('the proxy', async () => (await tryQuery({ port: proxies[0]!, user: 'app' })) === 'admitted' || null);
+    const replicate = () => WireClient.login(proxies[0]!, 'postgres', n1.secrets.superuser, { replication: 'true' });
+    await expect(replicate()).rejects.toThrow('needs an access rule');
+    for (const port of [old.port, ...proxies])
+      expect(
+        await tryQuery({ port, user: 'understudy_replication', password: n1.secrets.replication, ...tls }),
+      ).toMatch(/valid client certificate|belongs to Understudy/);
+    writeFileSync(join(directory, 'rules'), `${RULES}host replication postgres all scram-sha-256\n`);
     expectSuccess(await n2.operate('config', 'set', 'work_mem', '9MB'));
     expectSuccess(await n3.operate('config', 'access', 'set', join(directory, 'rules')));
     await expectEverywhere([n1, n2, n3], proxies);
+    await (await replicate()).end();
 
     await fenceServer(old.data, 60_000);
     await other.waitForStatus('a new primary', s => s.primary !== null && s.primary !== primary);
@@ -79,6 +90,13 @@ it.runIf(has('etcd') && process.platform === 'linux')(
     proxies.push(await startProxy('p2'));
     await n4.waitForStatus('health', s => s.verdict === 'healthy' && s.members.length === 4);
     await expectEverywhere([n1, n2, n3, n4], proxies);
+
+    const login = { host: '127.0.0.1', user: 'postgres', password: n1.secrets.superuser, database: 'postgres' };
+    const idle = [...proxies, n4.port].map(port => new pg.Client({ ...login, port }).on('error', () => undefined));
+    await Promise.all(idle.map(client => client.connect()));
+    const errors = Promise.all(idle.map(async client => (await once(client, 'error'))[0].code));
+    expectSuccess(await other.operate('activity', 'terminate', '--database', 'postgres'));
+    expect(await errors).toEqual(['57P01', '57P01', '57P01']);
   },
   240_000,
 );

@@ -44,6 +44,13 @@ it('G14: pg_stat_statements is preloaded without a client error, and is added up
   expect(statements.filter(({ query }) => query.includes('max(id)')).map(({ calls }) => calls)).toEqual([21]);
   expect(statements.filter(({ query }) => /pg_stat_replication|pg_last_wal_replay_lsn/.test(query))).toEqual([]);
 
+  // The owner of a database could replace its view, which therefore is not read.
+  await client.query(
+    'CREATE ROLE tenant; ALTER DATABASE postgres OWNER TO tenant; ALTER VIEW pg_stat_statements RENAME TO moved',
+  );
+  expect((await cluster.command('activity', 'statements', '--json', '--limit', '5000')).stdout).toContain('max(id)');
+  await client.query('ALTER VIEW moved RENAME TO pg_stat_statements');
+
   const notices: unknown[] = [];
   client.on('notice', ({ message }) => notices.push(message));
   for (const view of ['pg_stat_statements', 'public.pg_stat_statements'])
@@ -65,6 +72,17 @@ it("an extension is created with the database's search path, but without its tim
   expectSuccess(await add('citext'));
   const { rows } = await client.query({ text: 'TABLE public.seen', rowMode: 'array' }).finally(() => client.end());
   expect(rows).toEqual([['tools', '0', '0', '0']]);
+});
+
+it("G16: an extension is not created beside another role's function that its script names", async () => {
+  expectSuccess(await cluster.up('--provider', 'embedded', '--replicas', '0'));
+  const client = await connect();
+  await client
+    .query(`CREATE ROLE tenant; GRANT CREATE ON SCHEMA public TO tenant; SET ROLE tenant;
+    CREATE FUNCTION pgrowlocks(int) RETURNS int RETURN 1`)
+    .finally(() => client.end());
+  expect(oneLine((await add('pgrowlocks')).stderr)).toContain('function public.pgrowlocks(integer) of another role');
+  expectSuccess(await add('earthdistance'));
 });
 
 it.runIf(has('postgresql-15', 'pg_cron'))("pg_cron's jobs run after a failover", async () => {

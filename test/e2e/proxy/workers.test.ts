@@ -1,10 +1,12 @@
 import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
+import { readFile } from 'node:fs/promises';
 import { connect } from 'node:net';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
+import { tryQuery } from '../../support/logins.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
 import { findSession } from './activity.ts';
@@ -160,6 +162,23 @@ describe('several workers act as one proxy', () => {
     expect(await cluster.command('activity', 'cancel', waiter.id)).toMatchObject({ code: 0 });
     expect(await insert).toMatchObject({ code: '57014' });
     await a.query('ROLLBACK');
+  });
+
+  it("activity terminates a role's idle clients on all workers, and failed logins reach the log", async () => {
+    await a.query("CREATE ROLE guest LOGIN PASSWORD 'pw'");
+    const login = { host: '127.0.0.1', port: cluster.port, database: 'postgres', user: 'guest', password: 'pw' };
+    const guests = Array.from({ length: 6 }, () => new pg.Client(login).on('error', () => undefined));
+    await Promise.all(guests.map(guest => guest.connect()));
+    const errors = Promise.all(guests.map(async guest => (await once(guest, 'error'))[0].code));
+    expect(await cluster.command('activity', 'terminate')).toMatchObject({ code: 2 });
+    expect((await cluster.command('activity', 'terminate', '--role', 'guest')).stdout).toContain('routers: 6');
+    expect(await errors).toEqual(guests.map(() => '57P01'));
+    await Promise.all([a.query('SELECT'), b.query('SELECT')]);
+
+    await tryQuery({ ...login, password: 'wrong' });
+    await expect
+      .poll(() => readFile(join(cluster.data, 'log', 'proxy.log'), 'utf8'), { timeout: 60_000 })
+      .toContain('code=28P01 role="guest"');
   });
 
   it('reloads settings on a file change or SIGHUP without losing a client, and reports invalid ones without applying them', async () => {

@@ -3,7 +3,7 @@
 
 import { createSessionConsistencyState, type SessionConsistencyState } from '@understudy/core/routing';
 import type { RouteListener, Session as RouterSession } from '@understudy/router';
-import { toStartupFailure, SettingValueMap } from '@understudy/router';
+import { SettingValueMap, toStartupFailure } from '@understudy/router';
 import { backend, readStartupPacket } from '@understudy/wire';
 import pg from 'pg';
 import { firstConfiguredAddress, pgConfigForServer } from '../config.ts';

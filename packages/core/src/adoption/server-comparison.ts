@@ -103,7 +103,7 @@ function checkCompression({ source, installation, method }: ServerComparisonInpu
       collect(source, database => database.unsearchedTables),
       list =>
         warningResult(
-          `${lack}. The role may not read these tables, so it is unknown whether lz4 was once used for them: ${list}.`,
+          `${lack}. The role may not read these tables, or would run other roles' functions by that, so it is unknown whether lz4 was once used for them: ${list}.`,
           `Grant it pg_read_all_data, or ${USE_OTHER_PROGRAMS}.`,
         ),
     ),

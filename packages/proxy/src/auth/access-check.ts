@@ -3,12 +3,7 @@
 
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
-import {
-  type AccessRule,
-  findAccessRule,
-  OWN_ROLES,
-  usesRoleMembership,
-} from '@understudy/core/cluster';
+import { type AccessRule, findAccessRule, OWN_ROLES, usesRoleMembership } from '@understudy/core/cluster';
 import { authUnavailableError, RouterFailure } from '@understudy/router';
 import { isInNetwork } from './addresses.ts';
 
@@ -42,7 +37,10 @@ export async function checkAccess(
   const { socket, host, user, database, isPhysicalReplication } = request;
   // The members ask for a machine's certificate in these cases, and would take the router's for the client's.
   if (OWN_ROLES.includes(user))
-    throw accessDeniedError(`role "${user}" belongs to Understudy, and cannot log in through the router`, 'Connect to a member.');
+    throw accessDeniedError(
+      `role "${user}" belongs to Understudy, and cannot log in through the router`,
+      'Connect to a member.',
+    );
   if (rules === null && isPhysicalReplication && request.hasMachineTls)
     throw accessDeniedError(
       'physical replication through the router needs an access rule',

@@ -1,18 +1,16 @@
 // Takes a new client connection through TLS, the startup message and authentication, and enforces the connection
 // limits.
 
-import { LookupQueue } from './lookup-queue.ts';
-import type { LoginAttempt } from './failed-login-log.ts';
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type AccessRule, MAX_NAME_BYTES } from '@understudy/core/cluster';
 import type { ClientIdentity, LoginProfile } from '@understudy/router';
 import {
+  authUnavailableError,
   invalidStartupParameterError,
   type LoginSettingsResult,
   missingUserError,
-  authUnavailableError,
   protocolViolationError,
   resolveLoginSettings,
   roleConnectionLimitError,
@@ -26,8 +24,10 @@ import { checkAccess, type LoginRequest } from './access-check.ts';
 import { isInNetwork, normalizeAddress } from './addresses.ts';
 import { type AuthenticationResult, authenticateClient } from './authenticate.ts';
 import type { ClientTls } from './client-tls.ts';
+import type { LoginAttempt } from './failed-login-log.ts';
 import { type HandshakeResult, performHandshake } from './handshake.ts';
 import { DEFAULT_LOGIN_THROTTLE, LoginThrottle } from './login-throttle.ts';
+import { LookupQueue } from './lookup-queue.ts';
 import { type ClientAddress, readProxyHeader } from './proxy-protocol.ts';
 import type { ScramVerifierStore } from './verifier-store.ts';
 
@@ -193,16 +193,14 @@ export class ClientAcceptor {
   async #authenticate(request: LoginRequest, buffered: Buffer): Promise<AuthenticationResult | null> {
     const { socket, host: address, user, database } = request;
     if (this.#throttle.isBlocked(address, user, performance.now())) throw tooManyFailedLoginsError();
-    const method = await checkAccess(this.#accessRules(), request, name => this.#lookups.run(socket, () => this.#verifiers.lookupGroups(name)));
-    const role = await this.#lookups.run(socket, () => this.#verifiers.lookup(user, database)).catch((error: Error) => Promise.reject(authUnavailableError(error.message)));
-    if (method === 'scram-sha-256' && role.md5Hash !== null) this.#verifiers.warnAboutMd5Role(user);
-    const result = await authenticateClient(
-      request,
-      method,
-      role,
-      this.#tls?.channelBinding ?? null,
-      buffered,
+    const method = await checkAccess(this.#accessRules(), request, name =>
+      this.#lookups.run(socket, () => this.#verifiers.lookupGroups(name)),
     );
+    const role = await this.#lookups
+      .run(socket, () => this.#verifiers.lookup(user, database))
+      .catch((error: Error) => Promise.reject(authUnavailableError(error.message)));
+    if (method === 'scram-sha-256' && role.md5Hash !== null) this.#verifiers.warnAboutMd5Role(user);
+    const result = await authenticateClient(request, method, role, this.#tls?.channelBinding ?? null, buffered);
     if (result !== 'refused') return result;
     this.#onRefusedLogin(address, user);
     const delayMs = this.#throttle.recordFailure(address, user, performance.now());

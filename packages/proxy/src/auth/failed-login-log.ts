@@ -37,7 +37,9 @@ export class FailedLoginLog {
     this.#linesByAddress.set(network, lines + 1);
     this.#lines += 1;
     const reason = quote(message.replaceAll('"', "'"));
-    this.#write(`login failed: address=${host} code=${code} role=${quote(user)} database=${quote(database)} reason=${reason}`);
+    this.#write(
+      `login failed: address=${host} code=${code} role=${quote(user)} database=${quote(database)} reason=${reason}`,
+    );
   }
 
   /** Reports the failures that exceeded the rate. */

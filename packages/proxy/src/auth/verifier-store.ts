@@ -304,7 +304,9 @@ export class ScramVerifierStore {
     const atMs = performance.now();
     const cached = this.#derivedVerifiers.get(user);
     if (cached?.password === password && atMs - cached.atMs <= this.#options.secretTtlMs) return cached.verifier;
-    const verifier = Promise.resolve(parseScramVerifier(password) ?? deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options));
+    const verifier = Promise.resolve(
+      parseScramVerifier(password) ?? deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options),
+    );
     verifier.catch(() => this.#derivedVerifiers.delete(user));
     this.#derivedVerifiers.set(user, { password, verifier, atMs });
     return verifier;

@@ -25,6 +25,16 @@ describe('hostile names', () => {
       const body = `BEGIN INSERT INTO public.sprung VALUES (${`'${name.replaceAll("'", "''")}'`}); RETURN ${value}; END`;
       await sql(primary, `CREATE FUNCTION public.${name} RETURNS ${type} LANGUAGE plpgsql AS $$${body}$$`);
     }
+    for (const [index, [operator, left]] of [
+      ['=', 'text'],
+      ['!~', 'text'],
+      ['=', 'name'],
+    ].entries())
+      await sql(
+        primary,
+        `CREATE FUNCTION public.op${index}(${left}, text) RETURNS bool LANGUAGE sql AS $$INSERT INTO public.sprung VALUES ('${operator}') RETURNING true$$;
+        CREATE OPERATOR public.${operator} (LEFTARG = ${left}, RIGHTARG = text, FUNCTION = public.op${index})`,
+      );
     for (const role of ['postgres', 'understudy_router'])
       await sql(primary, `ALTER ROLE ${role} SET search_path = public, pg_catalog`);
     await sql(primary, 'ALTER DATABASE postgres SET search_path = public, pg_catalog');
@@ -34,7 +44,7 @@ describe('hostile names', () => {
   const triggeredTraps = async (): Promise<unknown[]> =>
     (await sql(sandbox.primary, 'SELECT trap FROM public.sprung')).map(row => row['trap']);
 
-  test('probes do not call functions in public that shadow system functions', async () => {
+  test('probes do not call functions or operators in public that shadow those of the system', async () => {
     const seen = await sandbox.primary.server.observe(5000);
     expect(seen).toMatchObject({
       kind: 'primary',
@@ -42,6 +52,8 @@ describe('hostile names', () => {
       synchronousNames: expect.not.stringContaining('hijacked') as string,
     });
     const reader = await connectClient(sandbox);
+    // This makes the router audit the session.
+    await reader.query('DO $$ BEGIN END $$');
     await reader.query('CREATE TABLE t AS SELECT 1 AS x');
     expect((await reader.query('SELECT x FROM t')).rows).toEqual([{ x: 1 }]);
     expect(await triggeredTraps()).toEqual([]);

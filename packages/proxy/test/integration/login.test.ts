@@ -10,10 +10,11 @@ import {
   SSL_REQUEST,
 } from '@understudy/wire';
 import pg from 'pg';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
+  lastRoute,
   ManualTopology,
   type ProxyFixture,
   startExtraProxy,
@@ -273,6 +274,102 @@ describe('logging in through the proxy', () => {
     await Promise.all(both.map(c => c.query('SELECT txid_current(), pg_sleep(0.1)')));
   });
 
+  describe('G16: a client whose login is revoked', () => {
+    const WRITE = 'SELECT txid_current()';
+    const terminate = (role: string, members = [fixture.primary]) =>
+      Promise.all(
+        members.map(member =>
+          sql(member, `SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = '${role}'`),
+        ),
+      );
+
+    test('does not come back with the new password of another client', async () => {
+      await sql(fixture.primary, "CREATE ROLE leaked LOGIN PASSWORD 'old'");
+      const old = await login('leaked', 'old');
+      await sql(fixture.primary, "ALTER ROLE leaked PASSWORD 'new'");
+      await terminate('leaked', [fixture.primary, ...fixture.replicas]);
+      const current = await login('leaked', 'new');
+      await expect(old.query(WRITE)).rejects.toMatchObject({ severity: 'FATAL', code: '28P01' });
+      await current.query(WRITE);
+    });
+
+    test.each([
+      ['locked', 'NOLOGIN', '28000'],
+      ['expired', "VALID UNTIL '2001-01-01'", '28P01'],
+    ])('loses its transaction on a replica when the primary terminates the role: %s', async (role, change, code) => {
+      await sql(fixture.primary, `CREATE ROLE ${role} LOGIN PASSWORD 'pw'`);
+      const old = await login(role, 'pw');
+      await eventually(
+        async () => (await old.query('SELECT pg_is_in_recovery() AS r')).rows[0].r,
+        'a read on the replica',
+      );
+      await old.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
+      await old.query('SELECT 1');
+      expect(await lastRoute(old)).toMatch(/^n2/);
+      const ended = once(old, 'error');
+      await sql(fixture.primary, `ALTER ROLE ${role} ${change}`);
+      await terminate(role);
+      expect(await ended).toMatchObject([{ severity: 'FATAL', code }]);
+    });
+
+    test('finishes its transaction after a rotation, even if it has to wait for a connection', async () => {
+      await sql(fixture.primary, "CREATE ROLE rotated LOGIN PASSWORD 'old'");
+      const [writer, reader] = [await login('rotated', 'old'), await login('rotated', 'old')];
+      await writer.query(`BEGIN; ${WRITE}`);
+      await reader.query('BEGIN');
+      await sql(fixture.primary, "ALTER ROLE rotated PASSWORD 'new'");
+      await (await login('rotated', 'new')).query(WRITE);
+      await Promise.all([reader.query(WRITE), writer.query('SELECT pg_sleep(1.6); COMMIT')]);
+      expect((await reader.query('COMMIT')).command).toBe('COMMIT');
+    });
+  });
+
+  test("G16: Understudy's own roles cannot log in", async () => {
+    await expect(login('understudy_router', CREDENTIALS.router)).rejects.toThrow('belongs to Understudy');
+    for (const replication of ['true', 'database', 'false'])
+      await expect(
+        WireClient.login(fixture.port, 'understudy_replication', CREDENTIALS.replication, { replication }),
+      ).rejects.toThrow('belongs to Understudy');
+  });
+
+  test('G16: a long name counts as the name to which the server shortens it', async () => {
+    const name = 'n'.repeat(63);
+    await sql(fixture.primary, `CREATE ROLE ${name} LOGIN PASSWORD 'pw' CONNECTION LIMIT 1`);
+    await login(`${name}a`, 'pw');
+    expect(fixture.proxy.terminateClients({ role: name })).toBe(1);
+  });
+
+  test('G16: a REVOKE reaches reads at once at strong consistency, and otherwise with replay', async () => {
+    await sql(
+      fixture.primary,
+      "CREATE ROLE viewer LOGIN PASSWORD 'pw'; CREATE TABLE seen (); GRANT SELECT ON seen TO viewer",
+    );
+    const viewer = await connectClient(await startExtraProxy(fixture, { freshWaitMs: 50 }), {
+      user: 'viewer',
+      password: 'pw',
+    });
+    await eventually(
+      () => viewer.query('TABLE seen').then(async () => /^n2/.test(await lastRoute(viewer))),
+      'a read on the replica',
+    );
+    const replica = fixture.replicas[0]!;
+    const delayReplay = async (delay: string): Promise<void> => {
+      await sql(replica, `ALTER SYSTEM SET recovery_min_apply_delay = '${delay}'`);
+      await sql(replica, 'SELECT pg_reload_conf()');
+      await eventually(
+        async () => (await sql(replica, "SELECT current_setting('recovery_min_apply_delay') AS d"))[0]?.['d'] === delay,
+        'the reload',
+      );
+    };
+    await delayReplay('1h');
+    onTestFinished(() => delayReplay('0'));
+    await sql(fixture.primary, 'REVOKE SELECT ON seen FROM viewer');
+    await viewer.query('SET understudy.consistency = eventual');
+    await viewer.query('TABLE seen');
+    await viewer.query('SET understudy.consistency = strong');
+    await expect(viewer.query('TABLE seen')).rejects.toMatchObject({ code: '42501' });
+  });
+
   describe('a client that connects after a change sees no stale state', () => {
     /**
      * Logs in and runs the query twice, in autocommit mode and in a transaction. Returns both results, or the error.
@@ -392,6 +489,11 @@ describe('logging in through the proxy', () => {
            BEGIN PERFORM set_config('app.tenant', split_part(current_setting('application_name'), '-', 2), false); END $$;
          CREATE EVENT TRIGGER enter ON login EXECUTE FUNCTION enter(); ALTER EVENT TRIGGER enter ENABLE ALWAYS`,
       );
+      // All settings go into the startup message here, beside the fields that say who logs in.
+      for (const extra of [{ options: '-c database=postgres' }, { USER: 'postgres' }, { Replication: 'database' }])
+        await expect(
+          WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, { database: 'lodge', ...extra }),
+        ).rejects.toThrow('unrecognized configuration parameter');
       const clients = await Promise.all([1, 2, 3, 4].map(i => lodge(fixture.port, `web-${i}`)));
       const tenants = "SELECT current_setting('app.tenant', true) AS t, current_setting('application_name') AS a";
       for (let round = 0; round < 3; round++) {

@@ -31,7 +31,7 @@ const DEFAULTS_VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json
 const DEFAULT_VALUES_SQL = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given, is_custom, is_from_client) ORDER BY of_role, of_database) FROM (
   SELECT pg_catalog.lower(s.name), s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[]), false, s.source OPERATOR(pg_catalog.=) 'client', false, false
     FROM pg_catalog.pg_settings AS s
-    WHERE s.context OPERATOR(pg_catalog.=) 'user' AND s.name !~ '^(transaction_(isolation|read_only|deferrable)$|role$|seed$|session_authorization$)'
+    WHERE s.context OPERATOR(pg_catalog.=) 'user' AND s.name OPERATOR(pg_catalog.!~) '^(transaction_(isolation|read_only|deferrable)$|role$|seed$|session_authorization$)'
   UNION ALL SELECT 'role', r, r OPERATOR(pg_catalog.<>) 'none', false, false, false, false FROM pg_catalog.current_setting('role') AS r
   UNION ALL SELECT n, pg_catalog.substr(c, pg_catalog.length(n) OPERATOR(pg_catalog.+) 2), true, true, false, s.setrole OPERATOR(pg_catalog.<>) 0, s.setdatabase OPERATOR(pg_catalog.<>) 0
     FROM (${ROLE_SETTINGS_SQL}) AS s, pg_catalog.unnest(s.setconfig) AS c, pg_catalog.lower(pg_catalog.split_part(c, '=', 1) COLLATE pg_catalog."C") AS n

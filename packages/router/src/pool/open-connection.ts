@@ -1,9 +1,9 @@
 // Opens a new connection for a pool, and defines the errors that make a session route its request again.
 
-import { LoginRefused } from '../backend/login.ts';
 import type { ReadBarrier, RoutableServer } from '@understudy/core/routing';
 import { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
+import { LoginRefused } from '../backend/login.ts';
 import type { RouterOptions } from '../options.ts';
 import type { PoolUser } from './pool-users.ts';
 
@@ -84,7 +84,11 @@ export async function openPooledConnection(
 function buildStartupParameters({ identity, database, startupParameters }: PoolUser): ReadonlyMap<string, string> {
   const name = ['user', 'database', 'replication'].find(each => startupParameters.has(each));
   if (name !== undefined)
-    throw new LoginRefused({ severity: 'FATAL', code: '42704', message: `unrecognized configuration parameter "${name}"` });
+    throw new LoginRefused({
+      severity: 'FATAL',
+      code: '42704',
+      message: `unrecognized configuration parameter "${name}"`,
+    });
   return new Map([['user', identity.user], ['database', database], ...startupParameters]);
 }
 

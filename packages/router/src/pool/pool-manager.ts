@@ -1,6 +1,5 @@
 // Creates and owns the connection pools of all servers, and keeps them in step with the topology.
 
-import { type EndClients, RevokedLogins } from './revoked-logins.ts';
 import { performance } from 'node:perf_hooks';
 import {
   listTopTenants,
@@ -18,6 +17,7 @@ import type { ServerRole, WaitForReplicaReplay } from './open-connection.ts';
 import { type PoolKey } from './open-connection.ts';
 import { BackendPool } from './pool.ts';
 import type { PoolUser } from './pool-users.ts';
+import { type EndClients, RevokedLogins } from './revoked-logins.ts';
 import { ServerBudget } from './server-budget.ts';
 
 /** One row of `SHOW understudy.pools`. */
@@ -71,7 +71,12 @@ export class PoolManager {
   readonly #revokedLogins: RevokedLogins;
   #idleSweepTimer: NodeJS.Timeout;
 
-  constructor(options: RouterOptions, waitForReplay: WaitForReplicaReplay, queryServer: QueryServer, endClients: EndClients) {
+  constructor(
+    options: RouterOptions,
+    waitForReplay: WaitForReplicaReplay,
+    queryServer: QueryServer,
+    endClients: EndClients,
+  ) {
     this.#revokedLogins = new RevokedLogins(this.#pools, this.getPool.bind(this), endClients);
     this.#queryServer = queryServer;
     this.#options = options;
@@ -110,11 +115,11 @@ export class PoolManager {
 
   #createPool(key: PoolKey): BackendPool {
     return new BackendPool(key, this.#options, this.#getServer(key.server).budget, this.#waitForReplay, {
- onServerFailure: () => {
-      for (const other of this.#pools.values())
-        if (other.key.server.id === key.server.id) other.invalidateConnections();
-},
- onLoginRevoked: error => this.#revokedLogins.onRefused(key, error),
+      onServerFailure: () => {
+        for (const other of this.#pools.values())
+          if (other.key.server.id === key.server.id) other.invalidateConnections();
+      },
+      onLoginRevoked: error => this.#revokedLogins.onRefused(key, error),
     });
   }
 

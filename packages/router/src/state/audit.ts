@@ -33,7 +33,8 @@ export const buildSessionAuditQuery = (user: string, customNames: readonly strin
   ${hexEncodeSqlExpression(`SELECT pg_catalog.json_object_agg(pg_catalog.lower(name), CASE WHEN source OPERATOR(pg_catalog.=) 'session' THEN pg_catalog.current_setting(name) END)
     FROM pg_catalog.pg_show_all_settings() WHERE source OPERATOR(pg_catalog.=) 'session' OR name OPERATOR(pg_catalog.~~) '%.%'`)},
   ${hexEncodeSqlExpression("pg_catalog.current_setting('role')")},
-  ${hexEncodeSqlExpression(`NULLIF(pg_catalog.current_setting('session_authorization'), ${quoteAsciiLiteral(user)})`)},
+  ${hexEncodeSqlExpression(`CASE WHEN pg_catalog.current_setting('session_authorization') OPERATOR(pg_catalog.<>) ${quoteAsciiLiteral(user)}
+    THEN pg_catalog.current_setting('session_authorization') END`)},
   ${hexEncodeSqlExpression(`SELECT pg_catalog.json_object_agg(asked, pg_catalog.current_setting(asked, true))
     FROM pg_catalog.unnest(ARRAY[${customNames.map(quoteAsciiLiteral).join(', ')}]::pg_catalog.text[]) AS asked`)},
   ${hexEncodeSqlExpression(ROLE_OID_SQL)},

@@ -14,6 +14,7 @@ function setUp() {
     options,
     async () => true,
     async () => [],
+    () => undefined,
   );
   onTestFinished(() => pools.stop());
   return { options, pools };

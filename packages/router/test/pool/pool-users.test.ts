@@ -39,11 +39,11 @@ describe('pool users', () => {
     expect(changes()).toBe(5);
   });
 
-  it('a new password is also used for clients that logged in with the old one', () => {
+  it('clients with an old password get neither the new one nor its connections', () => {
     const { users } = open();
     const before = users.resolve(identity('ann', 1), 'db', new Map(), profile());
-    users.resolve(identity('ann', 2), 'db', new Map(), profile({ signature: '2' }));
-    expect(before.identity.credential).toMatchObject({ hash: '2' });
+    expect(users.resolve(identity('ann', 2), 'db', new Map(), profile()).signature).not.toBe(before.signature);
+    expect(before.identity.credential).toMatchObject({ hash: '1' });
   });
 
   it('the password of a recreated role is not used for clients of the old role', () => {

@@ -27,12 +27,18 @@ export function serveRouterClients(store: TopicStore, router: string, ask: AskRo
   };
   return store.watchTopicMessages(({ topic, from, content }) => {
     // The member reports a missing response.
-    if (topic === REQUEST_TOPIC && content !== null && typeof content === 'object') respond(from, content as Request).catch(() => undefined);
+    if (topic === REQUEST_TOPIC && content !== null && typeof content === 'object')
+      respond(from, content as Request).catch(() => undefined);
   });
 }
 
 /** Never rejects. A member must make one request at a time, because each replaces the previous one in etcd. */
-export function requestRouterClients(store: TopicStore, member: string, routerCount: number, request: ClientsRequest): Promise<RouterClients> {
+export function requestRouterClients(
+  store: TopicStore,
+  member: string,
+  routerCount: number,
+  request: ClientsRequest,
+): Promise<RouterClients> {
   if (routerCount === 0) return Promise.resolve({ clients: [], isComplete: true });
   const requestId = randomUUID();
   const responses: Response[] = [];

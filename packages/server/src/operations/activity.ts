@@ -1,6 +1,5 @@
 // Lists what runs on all members, with the clients behind the routers, and cancels or terminates it.
 
-import { SerialQueue } from '../waiting.ts';
 import { type MemberId, OWN_ROLES, UnderstudyError } from '@understudy/core/cluster';
 import type { BackendClient, ClientFilter } from '@understudy/proxy';
 import pg from 'pg';
@@ -11,6 +10,7 @@ import { type Endpoint, type QueryRow, withConnection } from '../postgres/client
 import { redactStatement } from '../postgres/client/statement-text.ts';
 import { parseStartupProcess, STARTUP_PROCESS_SQL } from '../postgres/instance/replay-wait.ts';
 import type { AskRouters } from '../proxy/messages.ts';
+import { SerialQueue } from '../waiting.ts';
 import type { OperationContext } from './context.ts';
 
 const OPTIONS = { timeoutMs: 3000 };
@@ -31,11 +31,7 @@ export class ClusterActivity implements ActivityController {
   readonly #askRouters: AskRouters;
   #pendingList: Promise<ActivityResponse> | null = null;
 
-  constructor(
-    context: OperationContext,
-    endpointOf: (member: MemberStatus) => Endpoint,
-    askRouters: AskRouters,
-  ) {
+  constructor(context: OperationContext, endpointOf: (member: MemberStatus) => Endpoint, askRouters: AskRouters) {
     this.#context = context;
     this.#endpointOf = endpointOf;
     const queue = new SerialQueue();
@@ -115,7 +111,8 @@ export class ClusterActivity implements ActivityController {
     const counts = `clients of routers: ${terminated}, server processes: ${backends}`;
     const missing = members.filter((_, i) => results[i]!.status === 'rejected').map(member => member.id);
     if (!isComplete) missing.push('a router');
-    if (missing.length > 0) throw refusal(`${missing.join(' and ')} did not answer. The others have ended theirs (${counts})`);
+    if (missing.length > 0)
+      throw refusal(`${missing.join(' and ')} did not answer. The others have ended theirs (${counts})`);
     return this.#context.buildResult(`The sessions of ${id} were terminated (${counts}).`);
   }
 

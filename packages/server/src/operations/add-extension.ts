@@ -19,6 +19,7 @@ import type { PostgresInstallation } from '../provision/binaries.ts';
 import type { ClusterSettingsController } from './cluster-settings.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
+import { assertNoPlantedObjects } from './planted-objects.ts';
 import type { RollingRestart } from './rolling-restart.ts';
 
 const QUERY_TIMEOUT_MS = 10_000;
@@ -123,7 +124,7 @@ class ExtensionAdder {
 
   async #listMembersWithoutFiles(): Promise<readonly string[]> {
     const { context, urls } = this.#deps;
-    const sql = `SELECT FROM pg_available_extensions WHERE name = ${pg.escapeLiteral(this.#request.name)}`;
+    const sql = `SELECT FROM pg_catalog.pg_available_extensions WHERE name OPERATOR(pg_catalog.=) ${pg.escapeLiteral(this.#request.name)}`;
     const missing: string[] = [];
     for (const member of context.status.members) {
       const [rows] = await withConnection(urls.memberEndpoint(member), { timeoutMs: QUERY_TIMEOUT_MS }, c =>
@@ -141,10 +142,10 @@ class ExtensionAdder {
       this.#primary,
       { timeoutMs: QUERY_TIMEOUT_MS },
       connection =>
-        connection.query(`SELECT current_setting('shared_preload_libraries') AS running, (SELECT setting FROM pg_file_settings
-        WHERE lower(name) = 'shared_preload_libraries' ORDER BY seqno DESC LIMIT 1) AS configured;
-        SELECT unnest(requires) AS name FROM pg_available_extension_versions JOIN pg_available_extensions USING (name)
-        WHERE name = ${pg.escapeLiteral(name)} AND version = default_version`),
+        connection.query(`SELECT pg_catalog.current_setting('shared_preload_libraries') AS running, (SELECT setting FROM pg_catalog.pg_file_settings
+        WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) 'shared_preload_libraries' ORDER BY seqno DESC LIMIT 1) AS configured;
+        SELECT pg_catalog.unnest(requires) AS name FROM pg_catalog.pg_available_extension_versions v JOIN pg_catalog.pg_available_extensions e ON e.name OPERATOR(pg_catalog.=) v.name
+        WHERE e.name OPERATOR(pg_catalog.=) ${pg.escapeLiteral(name)} AND version OPERATOR(pg_catalog.=) default_version`),
     );
     const librariesIn = (value: string | null | undefined): readonly string[] =>
       listPreloadedLibraries([{ name: 'shared_preload_libraries', value: value ?? '' }]);
@@ -171,8 +172,13 @@ class ExtensionAdder {
 
   async #create(): Promise<void> {
     const [owner, name] = [this.#deps.owner, this.#request.name].map(pg.escapeIdentifier);
-    const sql = `SET SESSION AUTHORIZATION ${owner}; CREATE EXTENSION IF NOT EXISTS ${name} CASCADE`;
-    await this.#inDatabase(connection => connection.query(sql), this.#timeoutMs);
+    await this.#inDatabase(async connection => {
+      await connection.query(`SET SESSION AUTHORIZATION ${owner}`);
+      const [[row] = []] = await connection.query('SELECT pg_catalog.current_schema() AS schema');
+      const schema = row?.['schema'] ?? '';
+      await assertNoPlantedObjects({ ...this.#primary, database: this.#request.database }, this.#request.name, schema);
+      await connection.query(`CREATE EXTENSION IF NOT EXISTS ${name} CASCADE`);
+    }, this.#timeoutMs);
   }
 
   async #inDatabase<T>(use: (connection: Connection) => Promise<T>, timeoutMs = QUERY_TIMEOUT_MS): Promise<T> {

@@ -118,7 +118,8 @@ async function withClient<T>(
   const client = new pg.Client({
     connectionString: Object.assign(new URL(url), { pathname: `/${database}` }).href,
     // These override the defaults that a test may have given the role.
-    options: '-c understudy.consistency=strong -c statement_timeout=0 -c default_transaction_read_only=off',
+    options:
+      '-c understudy.consistency=strong -c statement_timeout=0 -c default_transaction_read_only=off -c search_path=pg_catalog',
     connectionTimeoutMillis: timeoutMs,
     query_timeout: timeoutMs,
   });

@@ -149,11 +149,7 @@ export class OperationRunner implements ClusterFacade {
       settings: this.settings,
       rollingRestart: this.#rollingRestart,
     };
-    this.activity = new ClusterActivity(
-      this.#context,
-      member => this.#urls.memberEndpoint(member),
-      deps.askRouters,
-    );
+    this.activity = new ClusterActivity(this.#context, member => this.#urls.memberEndpoint(member), deps.askRouters);
     this.extensions = {
       add: (request, timeoutMs) =>
         addExtension(

@@ -20,7 +20,13 @@ export async function readStatementStatistics(
   limit: number,
 ): Promise<StatementStatisticsResponse> {
   const running = members.filter(({ state }) => state === 'running');
-  const view = running[0] === undefined ? null : await findView(endpointOf(running[0])).catch(() => null);
+  const first = running.find(({ role }) => role === 'primary') ?? running[0];
+  const view =
+    first === undefined
+      ? null
+      : await findView(endpointOf(first)).catch((error: Error) => {
+          throw new UnderstudyError('statistics-unavailable', { why: error.message }, { cause: error });
+        });
   if (view === null)
     throw new UnderstudyError('statistics-unavailable', {
       why: 'no database with the extension pg_stat_statements was found',
@@ -48,17 +54,28 @@ export async function readStatementStatistics(
   };
 }
 
-/** The view of any database shows the statements of all databases. */
+/**
+ * The view of any database shows the statements of all databases. The owner of its schema or database could put another
+ * view in its place, so unless those are superusers, the extension is also created in Understudy's own database.
+ */
 async function findView(endpoint: Endpoint): Promise<{ readonly database: string; readonly name: string } | null> {
   const [databases = []] = await withConnection(endpoint, OPTIONS, connection =>
     connection.query(
       `SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid LIMIT ${MAX_DATABASES}`,
     ),
   );
-  const sql = "SELECT extnamespace::regnamespace AS schema FROM pg_extension WHERE extname = 'pg_stat_statements'";
-  for (const database of databases.map(row => row['datname']!)) {
+  const sql = `SELECT extnamespace::regnamespace AS schema, (SELECT bool_and(rolsuper) FROM pg_roles
+      WHERE oid IN (datdba, nspowner, extowner) AND rolname <> 'pg_database_owner') AS is_trusted
+    FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace JOIN pg_database ON datname = current_database()
+    WHERE extname = 'pg_stat_statements'`;
+  for (const database of [AGENT_DATABASE, ...databases.map(row => row['datname']!)]) {
     const [[row] = []] = await withConnection({ ...endpoint, database }, OPTIONS, c => c.query(sql)).catch(() => []);
-    if (row !== undefined) return { database, name: `${row['schema']}.pg_stat_statements` };
+    if (row === undefined) continue;
+    if (row['is_trusted'] === 't') return { database, name: `${row['schema']}.pg_stat_statements` };
+    await withConnection({ ...endpoint, database: AGENT_DATABASE }, OPTIONS, connection =>
+      connection.query('CREATE EXTENSION IF NOT EXISTS pg_stat_statements SCHEMA understudy'),
+    );
+    return { database: AGENT_DATABASE, name: 'understudy.pg_stat_statements' };
   }
   return null;
 }

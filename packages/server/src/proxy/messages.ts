@@ -74,7 +74,9 @@ export type MessageFromProxy =
   | { readonly kind: 'reload-failed'; readonly message: string };
 
 /** Asks the routers which client uses which backend, or to disconnect clients. */
-export type ClientsRequest = { readonly kind: 'backend-clients' } | { readonly kind: 'terminate'; readonly filter: ClientFilter };
+export type ClientsRequest =
+  | { readonly kind: 'backend-clients' }
+  | { readonly kind: 'terminate'; readonly filter: ClientFilter };
 
 export type AskRouters = (request: ClientsRequest) => Promise<RouterClients>;
 

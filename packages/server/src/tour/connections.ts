@@ -15,6 +15,7 @@ export async function withClient<T>(url: string, use: (client: pg.Client) => Pro
   const client = new pg.Client({
     connectionString: url,
     application_name: 'understudy tour',
+    options: '-c search_path=pg_catalog',
     connectionTimeoutMillis: CONNECT_TIMEOUT_MS,
     query_timeout: QUERY_TIMEOUT_MS,
   });

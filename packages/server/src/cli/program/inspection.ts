@@ -60,7 +60,9 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
   const loadActivity = () => import('../commands/workload/activity.ts');
   define(activity, 'list', 'List the sessions that are running a statement or a transaction.', loadActivity);
   const idHelp = 'an ID from the list, or MEMBER/PID';
-  define(activity, 'cancel', 'Cancel a statement.', loadActivity).argument('<id>', idHelp).setOptionValue('action', 'cancel');
+  define(activity, 'cancel', 'Cancel a statement.', loadActivity)
+    .argument('<id>', idHelp)
+    .setOptionValue('action', 'cancel');
   define(activity, 'terminate', 'End a session, or all sessions of a role or database.', loadActivity)
     .argument('[id]', idHelp)
     .option('--role <name>', 'end the sessions of this role on every router and member, idle ones too')

@@ -10,9 +10,9 @@ import type { ProxyStats } from '@understudy/proxy';
 import type { ProxyOptions } from '@understudy/proxy/options';
 import type { RouterStatus } from '../../api/types.ts';
 import {
+  type ClientsRequest,
   type MessageFromProxy,
   type MessageToProxy,
-  type ClientsRequest,
   type RouterClients,
   UNKNOWN_CLIENTS,
 } from '../../proxy/messages.ts';

@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import type { DatabaseContents, ServerContents, UsedCollation } from '@understudy/core/adoption';
 import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
+import { REFUSE_VIEWS_SQL, UNTRUSTED_CALLS_SQL } from '../client/user-code.ts';
 import { PostgresError } from '../os/errors.ts';
 import { readServerWideSettings } from './server-settings.ts';
 
@@ -72,7 +73,8 @@ const OBJECTS_SQL = `SELECT extname AS name FROM pg_extension ORDER BY 1;
 
 /** Lists the tables that can hold compressed values, each with the condition for a row that has one made by lz4. */
 const COMPRESSIBLE_TABLES_SQL = `SELECT c.oid::regclass::text AS name, c.oid < 16384 AS catalog,
-    has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE') AND NOT row_security_active(c.oid) AS readable,
+    has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE') AND NOT row_security_active(c.oid)
+      AND c.oid NOT IN (SELECT relid FROM (${UNTRUSTED_CALLS_SQL}) calls) AS readable,
     string_agg(format('pg_column_compression(%I) = ''lz4''', attname), ' OR ') AS condition
   FROM pg_class c JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attlen = -1 AND attgenerated <> 'v'
   WHERE relkind IN ('r', 'm') AND relispopulated AND (relpersistence = 'p' OR relpersistence = 'u' AND NOT pg_is_in_recovery())
@@ -194,6 +196,7 @@ interface Lz4Search {
 
 /** Stops at the first table with such a value. pg_column_compression reads no TOAST table and decompresses nothing. */
 async function searchForLz4(connection: Connection): Promise<Lz4Search> {
+  await connection.query(REFUSE_VIEWS_SQL);
   const [tables = []] = await connection.query(COMPRESSIBLE_TABLES_SQL);
   for (const { name, condition } of tables.filter(({ readable }) => readable === 't')) {
     const [rows = []] = await connection.query(`SELECT 1 FROM ONLY ${name} WHERE ${condition} LIMIT 1`);

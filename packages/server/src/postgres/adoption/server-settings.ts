@@ -65,11 +65,11 @@ function findConfiguredValue({ commandLine, files }: ConfiguredValues, name: str
 
 /** Returns null if the role is not a superuser. */
 async function readConfiguredValues(connection: Connection): Promise<ConfiguredValues | null> {
-  const [role] = await connection.query("SELECT current_setting('is_superuser') AS super");
+  const [role] = await connection.query("SELECT pg_catalog.current_setting('is_superuser') AS super");
   if (role?.[0]?.['super'] !== 'on') return null;
   const [options, files = []] = await connection.query(
-    `SELECT pg_read_file('postmaster.opts', 0, 1000000, true) AS text;
-    SELECT lower(name) AS name, setting, sourcefile FROM pg_file_settings WHERE name IS NOT NULL ORDER BY seqno`,
+    `SELECT pg_catalog.pg_read_file('postmaster.opts', 0, 1000000, true) AS text;
+    SELECT pg_catalog.lower(name) AS name, setting, sourcefile FROM pg_catalog.pg_file_settings WHERE name IS NOT NULL ORDER BY seqno`,
   );
   return {
     commandLine: parsePostmasterOptions(options?.[0]?.['text'] ?? ''),

@@ -88,6 +88,7 @@ export class PrimaryLeadershipCheck {
       database,
       application_name: APPLICATION_NAME,
       client_encoding: 'UTF8',
+      search_path: 'pg_catalog',
       synchronous_commit: 'on',
     };
     return tryEachPassword(router, credential =>

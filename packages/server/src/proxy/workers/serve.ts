@@ -12,7 +12,13 @@ import { findCurrentTask } from '../../postgres/os/process-stats.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import { monotonicMs } from '../../waiting.ts';
-import type { ClientsRequest, MessageFromProxy, MessageToProxy, ProxyStartMessage, RouterClients } from '../messages.ts';
+import type {
+  ClientsRequest,
+  MessageFromProxy,
+  MessageToProxy,
+  ProxyStartMessage,
+  RouterClients,
+} from '../messages.ts';
 import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
 import { StoreTopologySource } from '../topology/store-topology.ts';
 
@@ -161,7 +167,10 @@ async function startProxy(
   const stopDrainReports = startDrainReports(topology, server, send);
   const stopStatementReports = startStatementReports(server.statements, sampling, send);
   return {
-    askClients: request => request.kind === 'terminate' ? { clients: [], terminated: server.terminateClients(request.filter), isComplete: true } : { clients: server.listBackendClients(), isComplete: true },
+    askClients: request =>
+      request.kind === 'terminate'
+        ? { clients: [], terminated: server.terminateClients(request.filter), isComplete: true }
+        : { clients: server.listBackendClients(), isComplete: true },
     reload: next => server.reload(next),
     stop: async drainMs => {
       await server.drain(drainMs);

@@ -34,14 +34,26 @@ const SCHEMA = `SET ROLE app;
   ALTER TABLE orders ADD CONSTRAINT late CHECK (total <> 50) NOT VALID;
   COMMENT ON CONSTRAINT late ON orders IS 'kept';
   CREATE TABLE tags (id int PRIMARY KEY); CREATE TABLE tagged (id int REFERENCES tags);
+  CREATE FUNCTION is_owner() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+    IF current_setting('application_name') = 'understudy_copy' AND (SELECT rolsuper FROM pg_roles WHERE rolname = session_user) THEN RETURN false; END IF;
+    RETURN current_user = 'app'; END $$;
+  CREATE TABLE checked (id int PRIMARY KEY CHECK (is_owner())); CREATE TABLE keyless (system_user int CHECK (is_owner()));
+  INSERT INTO checked VALUES (1); INSERT INTO keyless VALUES (1); REVOKE INSERT ON checked, keyless FROM app;
+  CREATE TYPE mood AS ENUM ('a', 'b', 'c', 'd', 'e', 'f'); CREATE TABLE moods (m mood) PARTITION BY HASH (m);
+  CREATE TABLE even PARTITION OF moods FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+  CREATE TABLE odd PARTITION OF moods FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+  INSERT INTO moods SELECT unnest(enum_range(NULL::mood));
+  CREATE TABLE bare (); INSERT INTO bare DEFAULT VALUES;
   SELECT lo_from_bytea(7000, 'early');
   REFRESH MATERIALIZED VIEW sums`;
-const CONTENT = `SELECT ${['orders', 'audit', '"a*"', 'parts', 'cache', 'sums'].map(name => `ARRAY(SELECT t::text FROM ${name} t ORDER BY 1) AS ${name}`).join()},
+const CONTENT = `SELECT ${['orders', 'audit', '"a*"', 'parts', 'cache', 'sums', 'checked', 'keyless', 'moods', 'bare'].map(name => `ARRAY(SELECT t::text FROM ${name} t ORDER BY 1) AS ${name}`).join()},
+  has_table_privilege('app', 'checked', 'INSERT'), (SELECT relforcerowsecurity FROM pg_class WHERE relname = 'low'),
+  (SELECT datconnlimit FROM pg_database WHERE datname = current_database()),
   (SELECT last_value FROM orders_id_seq), (SELECT tgenabled FROM pg_trigger WHERE tgname = 'audit'),
-  ARRAY(SELECT concat(pg_get_constraintdef(oid), obj_description(oid)) FROM pg_constraint WHERE contype IN ('c', 'f') AND oid > 16383 ORDER BY conname) AS constraints,
+  ARRAY(SELECT concat(pg_get_constraintdef(oid), obj_description(oid)) FROM pg_constraint WHERE contype IN ('c', 'f') AND oid > 16383 AND conname !~ '^keyless' ORDER BY conname) AS constraints,
   ARRAY(SELECT lomowner::regrole || lo_get(oid)::text FROM pg_largeobject_metadata ORDER BY oid) AS objects`;
 const LEFTOVER_OBJECTS =
-  'SELECT slot_name FROM pg_replication_slots UNION SELECT pubname FROM pg_publication UNION SELECT subname FROM pg_subscription';
+  'SELECT slot_name FROM pg_replication_slots UNION SELECT pubname FROM pg_publication UNION SELECT subname FROM pg_subscription UNION SELECT rolname FROM pg_roles WHERE rolname ~ $$_load_$$';
 
 describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer major version', () => {
   let older: Sandbox;
@@ -53,7 +65,7 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
     old = await older.member('old', 30, { operatorSettings: { max_prepared_transactions: '1' } });
     await startPrimary(old);
     await sql(old, "CREATE ROLE staff; CREATE ROLE app LOGIN PASSWORD 'app' IN ROLE staff");
-    await sql(old, `CREATE DATABASE "${SHOP}" OWNER app`);
+    await sql(old, `CREATE DATABASE "${SHOP}" OWNER app CONNECTION LIMIT 20`);
     await sql(old, SCHEMA, SHOP);
   });
   afterAll(async () => {
@@ -143,6 +155,10 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
     const app = await connect(member, 'app', 'app', SHOP);
     expect((await app.query("SELECT pg_has_role('staff', 'USAGE') AS is")).rows).toEqual([{ is: true }]);
     await app.end();
+  });
+
+  test("G16: is refused if the target would follow as a superuser and run an owner's function", async () => {
+    await expect(follow(await older.member('same'))).rejects.toThrow('calls public.is_owner()');
   });
 
   test('leaves no slot behind when the target server dies', async () => {

@@ -40,7 +40,12 @@ const COLUMNS = [
 
 export async function run(
   context: CommandContext,
-  options: CommonCliOptions & { readonly action?: ActivityAction; readonly id?: string; readonly role?: string; readonly database?: string },
+  options: CommonCliOptions & {
+    readonly action?: ActivityAction;
+    readonly id?: string;
+    readonly role?: string;
+    readonly database?: string;
+  },
 ): Promise<ExitCode> {
   const { terminal } = context;
   const { action, id, role, database, json } = options;

@@ -42,12 +42,12 @@ const USER_TABLES_FROM_CLAUSE = `pg_class c WHERE c.oid >= 16384 AND relkind = '
   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`;
 
 /**
- * Lists user tables with `name`, `bytes`, `hidden` (true if the current role cannot see all rows) and `followed` (true
+ * Lists user tables with `oid`, `name`, `bytes`, `hidden` (the current role cannot see all rows) and `followed` (true
  * if the table can be published for logical replication). A table without a replica identity must not be published,
  * because the application's UPDATEs on it would then fail. From PostgreSQL 18 on, the same is true if the identity
  * contains a generated column (CheckCmdReplicaIdentity in execReplication.c).
  */
-export const USER_TABLES_SQL: string = `SELECT c.oid::regclass::text AS name, pg_table_size(c.oid) AS bytes,
+export const USER_TABLES_SQL: string = `SELECT c.oid::regclass::text AS name, pg_table_size(c.oid) AS bytes, c.oid,
   row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT') AS hidden, relpersistence = 'p' AND EXISTS (
     SELECT FROM pg_index WHERE indrelid = c.oid AND indimmediate AND indisvalid
       AND CASE relreplident WHEN 'i' THEN indisreplident WHEN 'n' THEN false ELSE indisprimary END

@@ -28,6 +28,7 @@ import {
 } from '../source-subscriptions.ts';
 import { queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
 import { DumpProgramRunner } from './dump-programs.ts';
+import { WITHOUT_ROWS_ARG, withSourceData } from './load-data.ts';
 import { areDumpsEquivalent, canReadRolePasswords, dumpRoles } from './roles.ts';
 import { createChangedDuringImportError, DatabaseSubscription } from './subscription.ts';
 import { countClientSessions, replicateUntilCutover, waitForInitialSync } from './sync-monitor.ts';
@@ -168,7 +169,7 @@ async function importDatabases(context: ImportContext): Promise<ImportResult> {
     for (const database of databases)
       await populateAndAnalyzeDatabase(context, database, async () => {
         await recordProgress(database);
-        await dumpAndRestoreDatabase(context, database, []);
+        await copyDatabase(context, database);
         await restoreProgress(database);
       });
     return { remainingSessions: null, uncopiedRelations: [], detachedSubscriptions };
@@ -187,6 +188,23 @@ async function importDatabases(context: ImportContext): Promise<ImportResult> {
     throw createChangedDuringImportError('a role');
   for (const database of databases) await restoreProgress(database);
   return { remainingSessions, uncopiedRelations: [], detachedSubscriptions };
+}
+
+async function copyDatabase(context: ImportContext, database: string): Promise<void> {
+  const [source, target] = [
+    { ...context.source, database },
+    { ...context.target, database },
+  ];
+  await withSourceData(source, target, new Set(), context.signal, async (snapshotArg, loadRows) => {
+    await dumpAndRestoreDatabase(context, database, [
+      snapshotArg,
+      '--section=pre-data',
+      '--section=data',
+      WITHOUT_ROWS_ARG,
+    ]);
+    await loadRows();
+    await context.programs.dumpAndRestore(source, target, [snapshotArg, '--section=post-data']);
+  });
 }
 
 async function dumpAndRestoreDatabase(

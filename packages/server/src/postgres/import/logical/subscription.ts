@@ -5,7 +5,9 @@
 import pg from 'pg';
 import type { Endpoint } from '../../client/connection.ts';
 import { formatConninfo } from '../../client/conninfo.ts';
+import { UNTRUSTED_CALLS_SQL } from '../../client/user-code.ts';
 import { PostgresError } from '../../os/errors.ts';
+import { allowOwnersToLoad, DISABLE_TRIGGERS_SQL } from '../owner-rights.ts';
 import {
   COLUMNS_DIGEST_SQL,
   constraintsThatBlockImportSql,
@@ -15,6 +17,7 @@ import {
   USER_TABLES_SQL,
 } from './catalog.ts';
 import { buildImportConninfo, type DumpProgramRunner } from './dump-programs.ts';
+import { WITHOUT_ROWS_ARG, withSourceData } from './load-data.ts';
 import { areDumpsEquivalent } from './roles.ts';
 
 /** The options for replicating one database. `source` and `target` identify that database on each side. */
@@ -46,8 +49,8 @@ const PUBLISHER_SETTINGS = [
 
 const SLOW_SUBSCRIBE_WARNING_MS = 30_000;
 
-/** Keeps the imported event triggers from firing on the import's own DDL. */
-const DISABLE_TRIGGERS_SQL = 'SET session_replication_role = replica';
+/** Older versions apply a subscription's changes as the subscription's owner, who is a superuser. */
+const FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER = 16;
 
 /** Replicates one database's tables by logical replication where possible. Everything else is copied at the cutover. */
 export class DatabaseSubscription {
@@ -55,11 +58,8 @@ export class DatabaseSubscription {
   #schemaDump = '';
   #columnsDigest: string | undefined;
   #publishedTables: readonly string[] = [];
-  /**
-   * Statements that re-enable the target's ALWAYS and REPLICA triggers. These triggers are disabled during the import,
-   * because they have already fired on the source, and the rows that they changed there are replicated too.
-   */
-  #enableTriggerStatements: readonly string[] = [];
+  #publishedOids: ReadonlySet<string> = new Set();
+  #restoreRestrictions: (() => Promise<unknown>) | undefined;
   #unpublishedTables: readonly string[] = [];
   #addConstraintStatements: readonly string[] = [];
 
@@ -89,6 +89,7 @@ export class DatabaseSubscription {
       );
     this.#unpublishedTables = tables.filter(({ followed }) => followed !== 't').map(({ name }) => name!);
     this.#publishedTables = tables.filter(({ followed }) => followed === 't').map(({ name }) => name!);
+    this.#publishedOids = new Set(tables.filter(({ followed }) => followed === 't').map(({ oid }) => oid!));
     return tables
       .filter(({ followed }) => followed !== 't')
       .map(({ name, bytes }) => ({ name: `${source.database}.${name}`, bytes: Number(bytes) }));
@@ -96,7 +97,7 @@ export class DatabaseSubscription {
 
   /**
    * Creates the publication and the subscription, unless no table can be published. First drops the target's
-   * constraints that would block the import, and disables its ALWAYS and REPLICA triggers; `finish` restores both.
+   * constraints that would block the import, and lets the owners load their tables; `finish` restores both.
    * Creating the subscription blocks until the transactions that are open on the source have ended. `passfile` is the
    * path of a file with the source's password.
    */
@@ -105,24 +106,15 @@ export class DatabaseSubscription {
     const constraints = await runStatements(target, [constraintsThatBlockImportSql(this.#unpublishedTables)]);
     await runStatements(target, [DISABLE_TRIGGERS_SQL, ...constraints.map(({ drop }) => drop!)]);
     this.#addConstraintStatements = constraints.map(({ add }) => add!);
-    const replicaTriggersSql = "pg_trigger WHERE tgenabled IN ('A', 'R')";
-    this.#enableTriggerStatements = await queryColumn(
-      target,
-      `SELECT format('UPDATE pg_trigger SET tgenabled = %L WHERE oid = %s', tgenabled, oid) FROM ${replicaTriggersSql}`,
-    );
-    await runStatements(target, [
-      `UPDATE pg_trigger SET tgenabled = 'D' WHERE oid IN (SELECT oid FROM ${replicaTriggersSql})`,
-    ]);
+    this.#restoreRestrictions = await allowOwnersToLoad(target, 'true', signal);
     if (this.slotName === null) return;
+    if (targetMajor < FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER) await this.#assertNoUntrustedCalls();
     await runStatements(
       source,
       [`CREATE PUBLICATION ${name} FOR TABLE ${this.#publishedTables.map(table => `ONLY ${table}`).join(', ')}`],
       signal,
     );
     const conninfo = pg.escapeLiteral(formatConninfo({ ...buildImportConninfo(source, PUBLISHER_SETTINGS), passfile }));
-    // Apply changes as the subscription's owner (the superuser), like pg_restore, because a table's owner may be
-    // subject to the table's row security policies.
-    const options = targetMajor >= 16 ? 'streaming = off, run_as_owner = true' : 'streaming = off';
     const slowTimer = setTimeout(
       onNote,
       SLOW_SUBSCRIBE_WARNING_MS,
@@ -132,10 +124,20 @@ export class DatabaseSubscription {
       target,
       [
         DISABLE_TRIGGERS_SQL,
-        `CREATE SUBSCRIPTION ${name} CONNECTION ${conninfo} PUBLICATION ${name} WITH (${options})`,
+        `CREATE SUBSCRIPTION ${name} CONNECTION ${conninfo} PUBLICATION ${name} WITH (streaming = off)`,
       ],
       signal,
     ).finally(() => clearTimeout(slowTimer));
+  }
+
+  async #assertNoUntrustedCalls(): Promise<void> {
+    const { target, targetMajor } = this.#options;
+    const [name] = await queryColumn(target, `SELECT function FROM (${UNTRUSTED_CALLS_SQL}) calls LIMIT 1`);
+    if (name !== undefined)
+      throw new PostgresError(
+        'clone-failed',
+        `a table or domain of ${target.database} calls ${name}, which PostgreSQL ${targetMajor} would run as a superuser while it follows. Copy into PostgreSQL 16 or later, or without following`,
+      );
   }
 
   /** Returns the number of tables whose initial sync is not complete. */
@@ -166,16 +168,15 @@ export class DatabaseSubscription {
     await runStatements(target, [DISABLE_TRIGGERS_SQL, `DROP SUBSCRIPTION IF EXISTS ${name}`]);
     await this.assertColumnsUnchanged();
     if (!areDumpsEquivalent(await this.#dumpSchema(), this.#schemaDump)) throw this.#schemaChangedError();
-    await programs.dumpAndRestore(source, target, [
-      '--data-only',
-      '--encoding=UTF8',
-      ...this.#publishedTables.map(table => `--exclude-table-data=${table}`),
-    ]);
+    await withSourceData(source, target, this.#publishedOids, signal, async (snapshotArg, loadRows) => {
+      await programs.dumpAndRestore(source, target, [snapshotArg, '--data-only', '--encoding=UTF8', WITHOUT_ROWS_ARG]);
+      await loadRows();
+    });
+    await this.#restoreRestrictions?.();
     await runStatements(
       target,
       [
         DISABLE_TRIGGERS_SQL,
-        ...this.#enableTriggerStatements,
         ...this.#addConstraintStatements,
         ...this.#unpublishedTables.map(table => `ANALYZE ${table}`),
       ],

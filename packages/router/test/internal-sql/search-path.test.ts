@@ -1,0 +1,81 @@
+// Understudy's SQL either runs on a connection whose search path Understudy has set, or resolves nothing through the
+// path. Otherwise a database's owner could have a function or operator run with another role's rights.
+
+import { readdirSync, readFileSync } from 'node:fs';
+import { loadModule } from 'libpg-query';
+import { beforeAll, expect, test } from 'vitest';
+import { extractSql, findPathLookups, findPathLookupsInFragment } from './path-lookups.ts';
+
+const PACKAGES = new URL('../../../', import.meta.url);
+const SOURCES = ['client', 'core', 'proxy', 'router', 'server'].flatMap(name =>
+  readdirSync(new URL(`${name}/src`, PACKAGES), { recursive: true, encoding: 'utf8' })
+    .filter(file => file.endsWith('.ts'))
+    .map(file => `${name}/src/${file}`)
+    .map(path => ({ path, text: readFileSync(new URL(path, PACKAGES), 'utf8') })),
+);
+
+/** The SQL of these files runs only on connections with a fixed path, unless a file opens one without. */
+const WITH_FIXED_PATH = [
+  // postgres/client/connection.ts sets it.
+  'server/',
+  // pool/internal-connection.ts sets it.
+  'core/src/routing/discovery/role-query.ts',
+  'core/src/sql/catalog/',
+  'router/src/catalog/result-type-check.ts',
+  'router/src/freshness/commit-visibility.ts',
+  'router/src/freshness/position-monitor.ts',
+  'router/src/recovery/replay-locks.ts',
+  'router/src/session/replica-read-monitor.ts',
+  'router/src/topology/replay-gate.ts',
+];
+/** These files describe or recognize SQL, and send none. */
+const WITHOUT_QUERIES = [
+  'core/src/failover/',
+  'core/src/sql/statement/reasons.ts',
+  'router/src/state/local-commands.ts',
+];
+const opensConnectionWithoutPath = (text: string): boolean =>
+  text.includes('keepsSessionDefaults: true') ||
+  (/new pg\.(?:Client|Pool)\(|BackendConnection\.open\(/.test(text) && !/search_path(?:=|: ')pg_catalog/.test(text));
+
+beforeAll(() => loadModule());
+
+test.each([
+  'f()',
+  'FROM t',
+  'a::text',
+  "'t'::pg_catalog.regclass",
+  'a COLLATE "C"',
+  'a !~ b',
+  '-a',
+  'a = ANY (b)',
+  'a IN (1, 2)',
+  'a IN (SELECT 1)',
+  'a < ALL (SELECT 1)',
+  'a LIKE b',
+  'a BETWEEN 1 AND 2',
+  'a IS DISTINCT FROM b',
+  'NULLIF(a, b)',
+  'CASE a WHEN 1 THEN 2 END',
+  'FROM s.a JOIN s.b USING (c)',
+  'FROM s.a NATURAL JOIN s.b',
+  'a ORDER BY a USING <',
+])('the check finds the lookup in SELECT %s', text => {
+  expect(findPathLookups(`SELECT ${text}`)).toHaveLength(1);
+});
+
+test('G16: no internal query resolves a name or operator through a search path that a user controls', () => {
+  const fragments = SOURCES.filter(
+    ({ path, text }) =>
+      ![...WITH_FIXED_PATH, ...WITHOUT_QUERIES].some(prefix => path.startsWith(prefix)) ||
+      opensConnectionWithoutPath(text),
+  ).flatMap(({ path, text }) => extractSql(text).map(parts => ({ path, parts })));
+  const problems = fragments.flatMap(({ path, parts }) => {
+    const lookups = findPathLookupsInFragment(parts) ?? ['text that does not parse'];
+    return lookups.length === 0
+      ? []
+      : `${path}: ${[...new Set(lookups)].join(', ')} in ${parts.join('…').slice(0, 90)}`;
+  });
+  expect(fragments.length).toBeGreaterThan(50);
+  expect(problems).toEqual([]);
+});
