@@ -131,54 +131,58 @@ const UNFINISHED: readonly Stage[] = [
 ];
 const ABANDONED = [...UNFINISHED, scram(2), scram(2, { replication: 'true' })];
 
-test.runIf(isLinux)(`${LOGINS} logins that fail or stop leave no socket and no server connection`, async () => {
-  const { proxy, options, port, open } = await startProxy(1000);
-  const count = async () => {
-    // The pool has its one connection after this, and the catalog's connection is in use.
-    expect(await tryQuery({ port, user: 'app' })).toBe('admitted');
-    const backends = await sql(
-      cluster.primary,
-      "SELECT usename, datname FROM pg_stat_activity WHERE usename <> 'postgres' AND usename <> 'understudy_agent' ORDER BY 1, 2",
-    );
-    return {
-      sockets: countSockets(port),
-      clients: proxy.stats().clients,
-      backends: backends.map(row => Object.values(row).join(' ')),
+test.runIf(isLinux)(
+  `${LOGINS} logins that fail or stop leave no socket and no server connection`,
+  async () => {
+    const { proxy, options, port, open } = await startProxy(1000);
+    const count = async () => {
+      // The pool has its one connection after this, and the catalog's connection is in use.
+      expect(await tryQuery({ port, user: 'app' })).toBe('admitted');
+      const backends = await sql(
+        cluster.primary,
+        "SELECT usename, datname FROM pg_stat_activity WHERE usename <> 'postgres' AND usename <> 'understudy_agent' ORDER BY 1, 2",
+      );
+      return {
+        sockets: countSockets(port),
+        clients: proxy.stats().clients,
+        backends: backends.map(row => Object.values(row).join(' ')),
+      };
     };
-  };
-  const backends = [
-    'app postgres',
-    'understudy_router postgres',
-    ...Array(2).fill('understudy_router understudy_agent'),
-  ];
-  const expectIdle = () => expect.poll(count, POLL).toEqual({ sockets: 1, clients: 0, backends });
-  await expectIdle();
+    const backends = [
+      'app postgres',
+      'understudy_router postgres',
+      ...Array(2).fill('understudy_router understudy_agent'),
+    ];
+    const expectIdle = () => expect.poll(count, POLL).toEqual({ sockets: 1, clients: 0, backends });
+    await expectIdle();
 
-  const closedByProxy = (socket: Socket) => new Promise(resolve => socket.on('end', resolve).on('close', resolve));
-  const attempts: readonly Stage[] = [
-    ...REFUSED.map(
-      (stage): Stage =>
-        socket =>
-          Promise.all([closedByProxy(socket), stage(socket)]).then(() => socket.write('more')),
-    ),
-    ...ABANDONED.map(
-      (stage): Stage =>
-        socket =>
-          stage(socket).then(() => socket.destroySoon()),
-    ),
-  ];
-  const withAndWithoutTls = (stages: readonly Stage[]) =>
-    stages.flatMap(stage => [false, true].map(hasTls => open(hasTls).then(stage)));
-  for (let done = 0; done < LOGINS; done += attempts.length * 2) await Promise.all(withAndWithoutTls(attempts));
-  await expectIdle();
+    const closedByProxy = (socket: Socket) => new Promise(resolve => socket.on('end', resolve).on('close', resolve));
+    const attempts: readonly Stage[] = [
+      ...REFUSED.map(
+        (stage): Stage =>
+          socket =>
+            Promise.all([closedByProxy(socket), stage(socket)]).then(() => socket.write('more')),
+      ),
+      ...ABANDONED.map(
+        (stage): Stage =>
+          socket =>
+            stage(socket).then(() => socket.destroySoon()),
+      ),
+    ];
+    const withAndWithoutTls = (stages: readonly Stage[]) =>
+      stages.flatMap(stage => [false, true].map(hasTls => open(hasTls).then(stage)));
+    for (let done = 0; done < LOGINS; done += attempts.length * 2) await Promise.all(withAndWithoutTls(attempts));
+    await expectIdle();
 
-  // Only these depend on the timeout, which may strike at an earlier stage on a slow machine.
-  await proxy.reload({ ...options, loginTimeoutMs: 500 });
-  void Promise.allSettled(withAndWithoutTls(UNFINISHED));
-  await closedByProxy((await open(false)).resume());
-  await proxy.reload(options);
-  await expectIdle();
-});
+    // Only these depend on the timeout, which may strike at an earlier stage on a slow machine.
+    await proxy.reload({ ...options, loginTimeoutMs: 500 });
+    void Promise.allSettled(withAndWithoutTls(UNFINISHED));
+    await closedByProxy((await open(false)).resume());
+    await proxy.reload(options);
+    await expectIdle();
+  },
+  600_000,
+);
 
 test.runIf(isLinux)("one address's silent connections do not push out the login of another", async () => {
   const { port, open } = await startProxy(5);

@@ -173,6 +173,10 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
       old,
       'CREATE UNLOGGED TABLE secret AS SELECT 1 AS n; CREATE UNLOGGED TABLE open AS SELECT 2 AS n; GRANT SELECT ON open TO copier',
     );
+    await sql(
+      old,
+      "CREATE ROLE keeper; ALTER TABLE open OWNER TO keeper, ADD CHECK (current_user = 'keeper') NOT VALID",
+    );
     const member = await sandboxes.system.member('new');
     expect(await copy(member, undefined, endpointOf(old, 'copier', 'c'))).toMatch(
       /EMPTY here: public.secret \(database postgres\) \(.*permission denied/,

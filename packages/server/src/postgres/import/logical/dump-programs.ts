@@ -91,12 +91,17 @@ export class DumpProgramRunner {
 
   /** Returns a dump as an SQL script. */
   async dump(name: 'pg_dump' | 'pg_dumpall', from: Endpoint, args: readonly string[]): Promise<string> {
-    const { output, exited } = this.#start(name, from, [], ['--encoding=UTF8', ...args], Readable.from([]));
-    const [chunks] = await Promise.all([output.toArray(), exited]);
-    return Buffer.concat(chunks).toString();
+    return (await this.dumpBytes(name, from, ['--encoding=UTF8', ...args])).toString();
   }
 
-  async runScript(to: Endpoint, script: string): Promise<void> {
+  /** Like `dump`, but in the database's own encoding. */
+  async dumpBytes(name: 'pg_dump' | 'pg_dumpall', from: Endpoint, args: readonly string[]): Promise<Buffer> {
+    const { output, exited } = this.#start(name, from, [], args, Readable.from([]));
+    const [chunks] = await Promise.all([output.toArray(), exited]);
+    return Buffer.concat(chunks);
+  }
+
+  async runScript(to: Endpoint, script: string | Buffer): Promise<void> {
     const { output, exited } = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, Readable.from([script]));
     output.resume();
     await exited;

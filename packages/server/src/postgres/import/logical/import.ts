@@ -195,16 +195,20 @@ async function copyDatabase(context: ImportContext, database: string): Promise<v
     { ...context.source, database },
     { ...context.target, database },
   ];
-  await withSourceData(source, target, new Set(), context.signal, async (snapshotArg, loadRows) => {
-    await dumpAndRestoreDatabase(context, database, [
-      snapshotArg,
-      '--section=pre-data',
-      '--section=data',
-      WITHOUT_ROWS_ARG,
+  const { programs, signal } = context;
+  let postData: Buffer = Buffer.alloc(0);
+  await withSourceData(source, target, new Set(), signal, async (snapshotArgs, loadRows) => {
+    // Both dumps take their locks before the long part of the copy, during which a migration may begin to wait.
+    postData = await programs.dumpBytes('pg_dump', source, [
+      ...snapshotArgs,
+      '--no-tablespaces',
+      '--section=post-data',
     ]);
+    const sections = ['--section=pre-data', '--section=data'];
+    await dumpAndRestoreDatabase(context, database, [...snapshotArgs, ...sections, WITHOUT_ROWS_ARG]);
     await loadRows();
-    await context.programs.dumpAndRestore(source, target, [snapshotArg, '--section=post-data']);
   });
+  await programs.runScript(target, postData);
 }
 
 async function dumpAndRestoreDatabase(

@@ -11,15 +11,15 @@ import { allowOwnersToLoad } from '../owner-rights.ts';
 export const WITHOUT_ROWS_ARG = '--exclude-table-data=*.*';
 
 /**
- * Calls `use` with pg_dump's option for a snapshot of the source, and with a function that copies the sequences and the
- * tables of that snapshot, except `skippedOids`. Throws `clone-failed`, and the errors of withConnection.
+ * Calls `use` with pg_dump's options for a snapshot of the source, and with a function that copies the sequences and
+ * the tables of that snapshot, except `skippedOids`. Throws `clone-failed`, and the errors of withConnection.
  */
 export async function withSourceData(
   source: Endpoint,
   target: Endpoint,
   skippedOids: ReadonlySet<string>,
   signal: AbortSignal,
-  use: (snapshotArg: string, loadRows: () => Promise<void>) => Promise<void>,
+  use: (snapshotArgs: readonly string[], loadRows: () => Promise<void>) => Promise<void>,
 ): Promise<void> {
   const list = async () => (await listRelations(source, 'logical')).filter(({ oid }) => !skippedOids.has(oid));
   const relations = await list();
@@ -33,7 +33,8 @@ export async function withSourceData(
         'clone-failed',
         `the tables of ${source.database} changed as the copy began. Start again`,
       );
-    await use(`--snapshot=${snapshot!['id']}`, async () => {
+    // pg_dump could wait for ever behind a migration that waits for this session's locks.
+    await use([`--snapshot=${snapshot!['id']}`, '--lock-wait-timeout=60000'], async () => {
       const restore = await allowOwnersToLoad(target, 'true', signal);
       await copyRelations(from, target, relations, signal, ({ name }, error) => {
         if (error !== null) throw new PostgresError('clone-failed', `${source.database}.${name}: ${error.message}`);

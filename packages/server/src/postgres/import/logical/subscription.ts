@@ -168,8 +168,13 @@ export class DatabaseSubscription {
     await runStatements(target, [DISABLE_TRIGGERS_SQL, `DROP SUBSCRIPTION IF EXISTS ${name}`]);
     await this.assertColumnsUnchanged();
     if (!areDumpsEquivalent(await this.#dumpSchema(), this.#schemaDump)) throw this.#schemaChangedError();
-    await withSourceData(source, target, this.#publishedOids, signal, async (snapshotArg, loadRows) => {
-      await programs.dumpAndRestore(source, target, [snapshotArg, '--data-only', '--encoding=UTF8', WITHOUT_ROWS_ARG]);
+    await withSourceData(source, target, this.#publishedOids, signal, async (snapshotArgs, loadRows) => {
+      await programs.dumpAndRestore(source, target, [
+        ...snapshotArgs,
+        '--data-only',
+        '--encoding=UTF8',
+        WITHOUT_ROWS_ARG,
+      ]);
       await loadRows();
     });
     await this.#restoreRestrictions?.();
