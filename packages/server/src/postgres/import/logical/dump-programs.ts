@@ -74,6 +74,9 @@ export function buildImportConninfo(
  */
 const RESTORE_SETTINGS = ['session_replication_role=replica', 'default_transaction_read_only=off'];
 
+/** The paths of tablespaces belong to another machine, and the target may have more keywords than pg_dump knows. */
+export const PORTABLE_DUMP_ARGS: readonly string[] = ['--no-tablespaces', '--quote-all-identifiers'];
+
 const PSQL_ARGS = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
 
 /**
@@ -107,12 +110,9 @@ export class DumpProgramRunner {
     await exited;
   }
 
-  /**
-   * Pipes pg_dump into psql. pg_restore is not used, because pg_restore 18 rejects a newer server. Tablespaces are
-   * omitted, since their paths belong to another machine.
-   */
+  /** Pipes pg_dump into psql. pg_restore is not used, because pg_restore 18 rejects a newer server. */
   async dumpAndRestore(from: Endpoint, to: Endpoint, dumpArgs: readonly string[]): Promise<void> {
-    const dump = this.#start('pg_dump', from, [], ['--no-tablespaces', ...dumpArgs], Readable.from([]));
+    const dump = this.#start('pg_dump', from, [], [...PORTABLE_DUMP_ARGS, ...dumpArgs], Readable.from([]));
     const restore = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, dump.output);
     restore.output.resume();
     const restored = restore.exited.then(

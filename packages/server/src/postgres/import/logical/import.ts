@@ -27,7 +27,7 @@ import {
   type SubscriptionProgress,
 } from '../source-subscriptions.ts';
 import { queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
-import { DumpProgramRunner } from './dump-programs.ts';
+import { DumpProgramRunner, PORTABLE_DUMP_ARGS } from './dump-programs.ts';
 import { WITHOUT_ROWS_ARG, withSourceData } from './load-data.ts';
 import { areDumpsEquivalent, canReadRolePasswords, dumpRoles } from './roles.ts';
 import { createChangedDuringImportError, DatabaseSubscription } from './subscription.ts';
@@ -201,7 +201,7 @@ async function copyDatabase(context: ImportContext, database: string): Promise<v
     // Both dumps take their locks before the long part of the copy, during which a migration may begin to wait.
     postData = await programs.dumpBytes('pg_dump', source, [
       ...snapshotArgs,
-      '--no-tablespaces',
+      ...PORTABLE_DUMP_ARGS,
       '--section=post-data',
     ]);
     const sections = ['--section=pre-data', '--section=data'];
