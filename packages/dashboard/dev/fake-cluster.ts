@@ -53,6 +53,7 @@ export const refuse = (): Promise<never> =>
  */
 export class FakeCluster implements ClusterFacade {
   readonly activity: ClusterFacade['activity'] = {
+    terminateClients: async () => ({ message: 'The sessions were terminated.', member: null, term: null }),
     list: async () => ({ sessions: [], missingMembers: [], hasAllClients: true }),
     stop: async () => ({ message: 'Stopped.', member: null, term: null }),
   };

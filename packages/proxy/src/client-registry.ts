@@ -4,6 +4,7 @@ import { randomBytes, randomInt, timingSafeEqual } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { TLSSocket } from 'node:tls';
+import type { ClientFilter } from '@understudy/core/cluster';
 import type { RouterTraffic } from '@understudy/core/routing';
 import { type RouterFailure, type Session, terminatedDuringRequestError, terminatedError } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
@@ -16,12 +17,6 @@ import type { WorkerContext } from './workers/worker-context.ts';
  * the two ranges do not overlap, a client never mistakes another session's notification for its own.
  */
 const MAX_REAL_PROCESS_ID = 4_194_304;
-
-/** Selects the clients that match every field that is given. */
-export interface ClientFilter {
-  readonly role?: string | undefined;
-  readonly database?: string | undefined;
-}
 
 /** A client that has logged in. */
 export interface ConnectedClient {

@@ -3,7 +3,6 @@
 
 export { type BackendClient } from './admin/tables.ts';
 export { type ClientTlsOptions } from './auth/client-tls.ts';
-export type { ClientFilter } from './client-registry.ts';
 export { ProxyServer } from './proxy-server.ts';
 export { type ProxyStats } from './proxy-stats.ts';
 export { PerWorkerCounter } from './workers/shared-counts.ts';

@@ -3,7 +3,7 @@
 
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
-import type { AccessRule } from '@understudy/core/cluster';
+import type { AccessRule, ClientFilter } from '@understudy/core/cluster';
 import { histogramCount, mergePoolUsage, type RoutableServer } from '@understudy/core/routing';
 import type { RouterEvent, SessionContext, TopologySource } from '@understudy/router';
 import {
@@ -29,7 +29,7 @@ import { FailedLoginLog, type LoginAttempt } from './auth/failed-login-log.ts';
 import { PendingSockets } from './auth/pending-sockets.ts';
 import { pipeReplicationClientToPrimary } from './auth/replication-passthrough.ts';
 import { ScramVerifierStore } from './auth/verifier-store.ts';
-import { type ClientFilter, ClientRegistry, type ConnectedClient } from './client-registry.ts';
+import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
 import { drainClients } from './drain.ts';
 import type { ProxyOptions } from './options.ts';
 import type { ProxyStats } from './proxy-stats.ts';

@@ -75,3 +75,9 @@ function matchesRole(entry: AccessName, { user, groups }: LoginAttempt): boolean
   if (entry.kind === 'group') return groups.includes(entry.name);
   return entry.kind === 'name' ? entry.name === user : entry.kind === 'all';
 }
+
+/** Selects the clients that match every field that is given. */
+export interface ClientFilter {
+  readonly role?: string | undefined;
+  readonly database?: string | undefined;
+}

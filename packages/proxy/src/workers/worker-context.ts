@@ -1,11 +1,11 @@
 // Defines what a proxy worker shares with the other workers, and the messages that they exchange.
 
+import type { ClientFilter } from '@understudy/core/cluster';
 import type { RouterTableName } from '@understudy/core/sql';
 import type { RouterPeerMessage } from '@understudy/router';
 import { SharedCommitCounter } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
 import type { AdminRowByTable, BackendClient } from '../admin/tables.ts';
-import type { ClientFilter } from '../client-registry.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
 
 /** A request from one worker to others. */

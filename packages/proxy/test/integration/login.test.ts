@@ -349,7 +349,7 @@ describe('logging in through the proxy', () => {
       password: 'pw',
     });
     await eventually(
-      () => viewer.query('TABLE seen').then(async () => /^n2/.test(await lastRoute(viewer))),
+      () => viewer.query('TABLE seen').then(async () => (await lastRoute(viewer)).startsWith('n2')),
       'a read on the replica',
     );
     const replica = fixture.replicas[0]!;

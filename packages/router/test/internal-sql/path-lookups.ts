@@ -15,14 +15,14 @@ function* walk(node: Node, key = ''): Generator<readonly [key: string, node: Nod
 /** Returns the names and operators without a schema, including the operators that a construct implies. */
 export function findPathLookups(sql: string): string[] {
   const nodes = [...walk(parseSql(sql))];
-  const localNames = [PLACEHOLDER, ...nodes.map(([, node]) => node.ctename)];
+  const localNames = new Set([PLACEHOLDER, ...nodes.map(([, node]) => node.ctename)]);
   const unqualified = (name: Node[] | undefined): string[] => (name?.length === 1 ? [name[0].String.sval] : []);
   return nodes
     .flatMap(([key, node]) => [
       ...[node.funcname, node.names, node.collname, node.operName, node.useOp].flatMap(unqualified),
       // Besides plain operators: IN, LIKE, BETWEEN, NULLIF and IS DISTINCT FROM.
       ...(key === 'A_Expr' ? unqualified(node.name) : []),
-      ...(node.relname && !node.schemaname && !localNames.includes(node.relname) ? [node.relname] : []),
+      ...(node.relname && !node.schemaname && !localNames.has(node.relname) ? [node.relname] : []),
       ...(key === 'CaseExpr' && node.arg ? ['= of CASE'] : []),
       ...(node.usingClause || node.isNatural ? ['= of JOIN'] : []),
       ...(node.subLinkType === 'ANY_SUBLINK' && !node.operName ? ['= of IN'] : []),

@@ -1,7 +1,6 @@
 // The HTTP routes for running statements. The list needs the token too, because it reveals what an application does.
 
-import { MAX_NAME_BYTES } from '@understudy/core/cluster';
-import type { ClientFilter } from '@understudy/proxy';
+import { type ClientFilter, MAX_NAME_BYTES } from '@understudy/core/cluster';
 import type { Hono } from 'hono';
 import * as z from 'zod';
 import type { ClusterFacade } from './facade.ts';

@@ -1,10 +1,9 @@
 // The interface between the HTTP API and the running cluster. The API depends only on `ClusterFacade`, so tests and the
 // dashboard's development server can supply a fake.
 
-import type { ClusterEvent, ClusterState, MemberId, SettingChanges } from '@understudy/core/cluster';
+import type { ClientFilter, ClusterEvent, ClusterState, MemberId, SettingChanges } from '@understudy/core/cluster';
 import type { OperationPlan, OperationRequest } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
-import type { ClientFilter } from '@understudy/proxy';
 import type { ServerStatistics } from '../postgres/instance/statistics.ts';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type {

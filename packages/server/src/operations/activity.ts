@@ -1,7 +1,7 @@
 // Lists what runs on all members, with the clients behind the routers, and cancels or terminates it.
 
-import { type MemberId, OWN_ROLES, UnderstudyError } from '@understudy/core/cluster';
-import type { BackendClient, ClientFilter } from '@understudy/proxy';
+import { type ClientFilter, type MemberId, OWN_ROLES, UnderstudyError } from '@understudy/core/cluster';
+import type { BackendClient } from '@understudy/proxy';
 import pg from 'pg';
 import type { ActivityController, OperationResult } from '../api/facade.ts';
 import type { ActivityAction, ActivityResponse, MemberStatus, SessionActivity } from '../api/types.ts';

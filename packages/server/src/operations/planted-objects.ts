@@ -26,7 +26,7 @@ const plantedObjectsSql = (extension: string, schema: string): string => `WITH R
       OR n.oid IN (SELECT extnamespace FROM pg_extension JOIN needed ON extname = name))
     THEN EXISTS (SELECT FROM scripts WHERE strpos(script, call) > 0) END LIMIT 1`;
 
-/** Throws `extension-failed` if creating the extension in `schema` could run the code of a role that is no superuser. */
+/** Throws `extension-failed` if creating the extension in `schema` could run an ordinary role's code. */
 export async function assertNoPlantedObjects(endpoint: Endpoint, name: string, schema: string): Promise<void> {
   const sql = plantedObjectsSql(pg.escapeLiteral(name), pg.escapeLiteral(schema));
   const [[row] = []] = await withConnection(endpoint, { timeoutMs: TIMEOUT_MS }, connection => connection.query(sql));

@@ -1,9 +1,9 @@
 // The IPC messages between a proxy and its supervisor. Worker threads exchange the same messages with their coordinator
 // (the proxy's main thread).
 
-import type { FailoverConfig, UnsavedEvent } from '@understudy/core/cluster';
+import type { ClientFilter, FailoverConfig, UnsavedEvent } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
-import type { BackendClient, ClientFilter, ProxyStats } from '@understudy/proxy';
+import type { BackendClient, ProxyStats } from '@understudy/proxy';
 import type { ProxyOptions } from '@understudy/proxy/options';
 import type { ServerDiscoveryConfig } from '@understudy/router';
 
