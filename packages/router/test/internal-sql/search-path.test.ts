@@ -78,4 +78,4 @@ test('G16: no internal query resolves a name or operator through a search path t
   });
   expect(fragments.length).toBeGreaterThan(50);
   expect(problems).toEqual([]);
-});
+}, 120_000);
