@@ -11,19 +11,17 @@ jobs:
   test:
     uses: ./.github/workflows/full.yml
 
-  publish:
+  # This job runs the dependencies' code, so it has no right to publish.
+  build:
     needs: test
     runs-on: ubuntu-24.04
-    permissions:
-      contents: write
-      packages: write
-      id-token: write
     steps:
       - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
       - uses: actions/setup-node@v5
         with:
           node-version: 24
-          registry-url: https://registry.npmjs.org
       - uses: azure/setup-helm@v4
 
       - name: Compare the tag with the packages and the changelog
@@ -48,17 +46,50 @@ jobs:
           test "$(docker run --rm --entrypoint understudy "$IMAGE:$VERSION" --version)" = "$VERSION"
           yq -i '.image.repository = strenv(IMAGE)' packaging/helm/understudy/values.yaml
           helm package packaging/helm/understudy --version "$VERSION" --app-version "$VERSION"
+          docker save --output image.tar "$IMAGE:$VERSION"
+
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release
+          if-no-files-found: error
+          path: |
+            *.tgz
+            understudy-packages/*.tgz
+            image.tar
+            notes.txt
+
+  # This job only uploads what was built. It has no checkout, and installs no package.
+  publish:
+    needs: build
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+      packages: write
+      id-token: write
+    steps:
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 24
+          registry-url: https://registry.npmjs.org
+      - uses: azure/setup-helm@v4
+      - uses: actions/download-artifact@v5
+        with:
+          name: release
+          path: release
 
       - name: Publish
         env:
+          GH_REPO: ${{ github.repository }}
           GH_TOKEN: ${{ github.token }}
           NODE_AUTH_TOKEN: ${{ secrets.NPM_TOKEN }}
         run: |
+          VERSION=${GITHUB_REF_NAME#v} IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}
+          docker load --input release/image.tar
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker push "$IMAGE:$VERSION"
-          helm push "understudy-$VERSION.tgz" "oci://$IMAGE/charts"
-          for tarball in ./understudy-packages/*.tgz ./understudy-client-*.tgz; do
-            npm publish "$tarball" --provenance --access public
+          helm push "release/understudy-$VERSION.tgz" "oci://$IMAGE/charts"
+          for tarball in ./release/understudy-packages/*.tgz ./release/understudy-client-*.tgz; do
+            npm publish "$tarball" --ignore-scripts --provenance --access public
           done
-          gh release create "$GITHUB_REF_NAME" --notes-file notes.txt ./*.tgz understudy-packages/*.tgz
+          gh release create "$GITHUB_REF_NAME" --notes-file release/notes.txt release/*.tgz release/understudy-packages/*.tgz
