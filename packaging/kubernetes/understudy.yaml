@@ -95,6 +95,9 @@ data:
       - https://understudy-etcd-1:2379
       - https://understudy-etcd-2:2379
       key: machine.key
+      manageRoles: true
+      passwordFile: etcd.password
+      user: root
     httpHost: 0.0.0.0
     httpTls: machine
     machineTls:
@@ -126,6 +129,9 @@ data:
       - https://understudy-etcd-1:2379
       - https://understudy-etcd-2:2379
       key: machine.key
+      manageRoles: true
+      passwordFile: etcd.password
+      user: root
     httpHost: 0.0.0.0
     httpTls: machine
     machineTls:
@@ -158,6 +164,9 @@ data:
       - https://understudy-etcd-1:2379
       - https://understudy-etcd-2:2379
       key: machine.key
+      manageRoles: false
+      passwordFile: etcd.password
+      user: proxy
     host: 0.0.0.0
     machineTls:
       ca: ca.crt
@@ -208,6 +217,7 @@ rules:
       - understudy-ca
       - understudy-passwords
       - understudy-app
+      - understudy-etcd
       - understudy-etcd-tls
       - understudy-member-tls
       - understudy-proxy-tls
@@ -338,7 +348,7 @@ spec:
         app.kubernetes.io/instance: understudy
         app.kubernetes.io/component: proxy
       annotations:
-        checksum/config: 5d38b966ed109772888fb02f40b9b0b194418c832c3a68aa8504e09171a8e630
+        checksum/config: 000fb1070e0c54761d605af09939d12d2af30a46a3617ff3d5d10ddf12e265ac
     spec:
       enableServiceLinks: false
       securityContext:
@@ -420,6 +430,9 @@ spec:
               - secret:
                   name: understudy-passwords
                   items: [{ key: proxy.json, path: secrets.json }]
+              - secret:
+                  name: understudy-etcd
+                  items: [{ key: etcd-proxy.password, path: etcd.password }]
 
 ---
 apiVersion: apps/v1
@@ -491,7 +504,7 @@ spec:
           args:
             - |
               data=/var/lib/postgresql/etcd state=existing
-              [ -d $data/member/wal ] || state=`understudy machine chart-task --task '{"endpoints":["https://understudy-etcd-0:2379","https://understudy-etcd-1:2379","https://understudy-etcd-2:2379"],"kind":"etcd","name":"$(POD)","peerUrl":"https://$(POD):2380","tls":{"ca":"ca.crt","cert":"tls.crt","key":"tls.key"}}'`
+              [ -d $data/member/wal ] || state=`understudy machine chart-task --task '{"endpoints":["https://understudy-etcd-0:2379","https://understudy-etcd-1:2379","https://understudy-etcd-2:2379"],"kind":"etcd","name":"$(POD)","passwordFile":"etcd-root.password","peerUrl":"https://$(POD):2380","tls":{"ca":"ca.crt","cert":"tls.crt","key":"tls.key"}}'`
               exec etcd --name $POD --data-dir $data --logger zap --log-level warn \
                 --initial-cluster understudy-etcd-0=https://understudy-etcd-0:2380,understudy-etcd-1=https://understudy-etcd-1:2380,understudy-etcd-2=https://understudy-etcd-2:2380 \
                 --initial-cluster-state $state --initial-cluster-token understudy \
@@ -499,9 +512,10 @@ spec:
                 --listen-peer-urls https://0.0.0.0:2380 --initial-advertise-peer-urls https://$POD:2380 \
                 --listen-metrics-urls http://0.0.0.0:2381 \
                 --client-cert-auth --trusted-ca-file ca.crt --cert-file tls.crt --key-file tls.key \
-                --peer-client-cert-auth --peer-trusted-ca-file ca.crt --peer-cert-file tls.crt --peer-key-file tls.key \
+                --peer-client-cert-auth --peer-trusted-ca-file etcd-peer-ca.crt \
+                --peer-cert-file etcd-peer.crt --peer-key-file etcd-peer.key \
                 --experimental-peer-skip-client-san-verification \
-                --pre-vote --auto-compaction-retention 10m --snapshot-count 10000
+                --bcrypt-cost 4 --pre-vote --auto-compaction-retention 10m --snapshot-count 10000
           readinessProbe: { httpGet: { path: /health, port: 2381 }, periodSeconds: 2, timeoutSeconds: 2 }
           livenessProbe: { httpGet: { path: /metrics, port: 2381 }, timeoutSeconds: 5, failureThreshold: 12 }
           volumeMounts:
@@ -509,7 +523,11 @@ spec:
             - { name: files, mountPath: /etc/understudy }
       volumes:
         - name: files
-          secret: { secretName: understudy-etcd-tls, defaultMode: 0440 }
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret: { name: understudy-etcd-tls }
+              - secret: { name: understudy-etcd }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:
@@ -540,7 +558,7 @@ spec:
         app.kubernetes.io/instance: understudy
         app.kubernetes.io/component: member
       annotations:
-        checksum/config: bae5ca4cad4fb034868092f62534058582bc094873b3aef61cce2b68b605d61d
+        checksum/config: af06bbf90a989914e7cc0a542a7be0a0b965322c1733de8166a010e4a9d34c49
     spec:
       enableServiceLinks: false
       securityContext:
@@ -626,6 +644,9 @@ spec:
               - secret:
                   name: understudy-passwords
                   items: [{ key: member.json, path: secrets.json }]
+              - secret:
+                  name: understudy-etcd
+                  items: [{ key: etcd-root.password, path: etcd.password }]
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:
@@ -656,7 +677,7 @@ spec:
         app.kubernetes.io/instance: understudy
         app.kubernetes.io/component: replica
       annotations:
-        checksum/config: 7ae684fe00ae7e83619ebc609de7d7c787d94b160f8481d33be0b40b41799d73
+        checksum/config: 44eda5cf1f1a857dbe70266aa2101a7410f17559aceb5fb4c1ea2a3c714bdd1e
     spec:
       enableServiceLinks: false
       securityContext:
@@ -742,6 +763,9 @@ spec:
               - secret:
                   name: understudy-passwords
                   items: [{ key: member.json, path: secrets.json }]
+              - secret:
+                  name: understudy-etcd
+                  items: [{ key: etcd-root.password, path: etcd.password }]
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:
@@ -752,7 +776,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: understudy-secrets-f299166c
+  name: understudy-secrets-335bbb54
   labels:
     app.kubernetes.io/name: understudy
     app.kubernetes.io/instance: understudy
@@ -789,7 +813,7 @@ spec:
               machine,
               chart-task,
               --task,
-              '{"application":{"database":"app","host":"understudy.default.svc","port":"5432","username":"app"},"certificates":{"understudy-etcd-tls":["understudy-etcd-0","understudy-etcd-1","understudy-etcd-2"],"understudy-member-tls":["understudy-members"],"understudy-proxy-tls":["understudy-proxy"],"understudy-server-tls":["understudy","understudy.default","understudy.default.svc","understudy.default.svc.cluster.local"]},"kind":"secrets","release":"understudy","serverSecret":"understudy-server-tls"}',
+              '{"application":{"database":"app","host":"understudy.default.svc","port":"5432","username":"app"},"certificates":{"understudy-etcd-tls":["understudy-etcd-0","understudy-etcd-1","understudy-etcd-2"],"understudy-member-tls":["understudy-members"],"understudy-proxy-tls":["understudy-proxy"],"understudy-server-tls":["understudy","understudy.default","understudy.default.svc","understudy.default.svc.cluster.local"]},"etcdHosts":["understudy-etcd-0","understudy-etcd-1","understudy-etcd-2"],"kind":"secrets","release":"understudy","serverSecret":"understudy-server-tls"}',
             ]
 ---
 apiVersion: batch/v1
@@ -837,5 +861,5 @@ spec:
                   machine,
                   chart-task,
                   --task,
-                  '{"application":{"database":"app","host":"understudy.default.svc","port":"5432","username":"app"},"certificates":{"understudy-etcd-tls":["understudy-etcd-0","understudy-etcd-1","understudy-etcd-2"],"understudy-member-tls":["understudy-members"],"understudy-proxy-tls":["understudy-proxy"],"understudy-server-tls":["understudy","understudy.default","understudy.default.svc","understudy.default.svc.cluster.local"]},"kind":"secrets","release":"understudy","serverSecret":"understudy-server-tls"}',
+                  '{"application":{"database":"app","host":"understudy.default.svc","port":"5432","username":"app"},"certificates":{"understudy-etcd-tls":["understudy-etcd-0","understudy-etcd-1","understudy-etcd-2"],"understudy-member-tls":["understudy-members"],"understudy-proxy-tls":["understudy-proxy"],"understudy-server-tls":["understudy","understudy.default","understudy.default.svc","understudy.default.svc.cluster.local"]},"etcdHosts":["understudy-etcd-0","understudy-etcd-1","understudy-etcd-2"],"kind":"secrets","release":"understudy","serverSecret":"understudy-server-tls"}',
                 ]

@@ -33,7 +33,17 @@ export async function install(): Promise<void> {
   const { superuser, replication, token } = JSON.parse((await readSecret('db-passwords'))['member.json']!);
   const proxyFiles = await readFiles('deploy/db-proxy');
   assert((await readFiles('db-member-0')).includes(memberKey));
-  for (const secret of [caKey, memberKey, superuser, replication, token]) assert(!proxyFiles.includes(secret.trim()));
+  const etcd = await readSecret('db-etcd');
+  for (const secret of [
+    caKey,
+    memberKey,
+    etcd['etcd-root.password'],
+    etcd['etcd-peer.key'],
+    superuser,
+    replication,
+    token,
+  ])
+    assert(!proxyFiles.includes(secret.trim()));
   for (const pod of ['db-member-0', 'db-etcd-0']) assert(!(await readFiles(pod)).includes(caKey.trim()));
   await assert.rejects(sh('kubectl get secret db-ca --as system:serviceaccount:default:db-member'), /Forbidden/);
   for (const pod of ['db-member-0', 'deploy/db-proxy']) await sh(`kubectl exec ${pod} -- healthcheck.sh`);
@@ -69,6 +79,8 @@ export async function restore(): Promise<void> {
 export async function applyTemplate(): Promise<void> {
   const render = `helm template own packaging/helm/understudy --no-hooks --set member.replicas=1,proxy.replicas=1 \
     --set 'etcd.endpoints={https://db-etcd-0:2379}',etcd.clientSecret=db-proxy-tls,networkPolicy.enabled=true \
+    --set etcd.logins.member.user=root,etcd.logins.member.secret=db-etcd,etcd.logins.member.key=etcd-root.password \
+    --set etcd.logins.proxy.user=root,etcd.logins.proxy.secret=db-etcd,etcd.logins.proxy.key=etcd-root.password \
     --set tls.secrets.member=db-member-tls,tls.secrets.proxy=db-proxy-tls,tls.secrets.server=db-server-tls`;
   await assert.rejects(sh(`${render} --set settings.port=6432`), /the chart determines it/);
   await assert.rejects(sh(render.replace('own', 'o'.repeat(33))), /at most 32/);

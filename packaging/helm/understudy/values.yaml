@@ -97,6 +97,9 @@ etcd:
   endpoints: []
   # For your own etcd over HTTPS: a Secret with a client's tls.crt and tls.key, and etcd's ca.crt.
   clientSecret: ""
+  # The users of that etcd, each with the Secret that has its password. docs/security.md says what a proxy needs.
+  # For example: { member: { user: db, secret: etcd-users, key: db }, proxy: { user: … } }
+  logins: {}
   storage: { size: 4Gi, className: "" }
   resources:
     requests: { cpu: 100m, memory: 256Mi }

@@ -63,6 +63,18 @@ export async function issueRouterCertificate(
 }
 
 /**
+ * Issues the certificate with which an etcd node talks to the others. Its authority must not be the cluster's, because
+ * etcd applies no roles to a peer. Nothing watches this certificate's expiry, so it lasts as long as its authority.
+ */
+export async function issueEtcdPeerCertificate(
+  authority: CertificateWithKey,
+  names: readonly string[],
+  nowMs: number,
+): Promise<CertificateWithKey> {
+  return issue(authority, { subject: 'O=Understudy, OU=etcd peer', names, days: AUTHORITY_VALIDITY_DAYS }, nowMs);
+}
+
+/**
  * Issues one machine's certificate, usable for both TLS servers and TLS clients, and valid for the machine's address
  * and for localhost. The certificate has no common name, because etcd's JSON gateway rejects client certificates that
  * have one.

@@ -22,6 +22,9 @@ export interface ClusterSecrets {
   readonly application?: ApplicationLogin | undefined;
 }
 
+/** All that a proxy gets of them. */
+export type ProxySecrets = Pick<ClusterSecrets, 'router'>;
+
 /** The login in the URLs that Understudy shows. */
 export interface ApplicationLogin {
   readonly user: string;
@@ -33,12 +36,12 @@ export interface ApplicationLogin {
 export const UNQUOTED_ROLE_NAME_PATTERN: RegExp = /^[a-z_][a-z0-9_]{0,62}$/;
 
 /** The content of a secrets file. Each rotation adds a generation: a new set of passwords and a new token. */
-export interface SecretGenerations {
+export interface SecretGenerations<Secrets = ClusterSecrets> {
   /** The generation number of `newest`. It starts at 0 and increases with each rotation. */
   readonly generation: number;
-  readonly newest: ClusterSecrets;
+  readonly newest: Secrets;
   /** Previous generations, newest first. The cluster may still be using one of them. */
-  readonly earlier: readonly ClusterSecrets[];
+  readonly earlier: readonly Secrets[];
 }
 
 const MAX_EARLIER_GENERATIONS = 4;
@@ -55,6 +58,17 @@ const secretsFileSchema = generationSchema.extend({
   generation: z.number().int().nonnegative().default(0),
   earlier: z.array(generationSchema).max(MAX_EARLIER_GENERATIONS).default([]),
 });
+/** Drops all other keys, so it also accepts a member's file. */
+const proxyGenerationSchema = z.object({ router: generationSchema.shape.router });
+const proxyFileSchema = proxyGenerationSchema.extend({
+  generation: secretsFileSchema.shape.generation,
+  earlier: z.array(proxyGenerationSchema).default([]),
+});
+
+/** Returns the text of a proxy's secrets file, given that of a member's. */
+export function extractProxySecrets(secretsJson: string): string {
+  return `${JSON.stringify(proxyFileSchema.parse(JSON.parse(secretsJson)), null, 2)}\n`;
+}
 
 /** Generates 144 random bits as letters and digits, so that a URL needs no escaping. */
 export function generatePassword(): string {
@@ -136,10 +150,10 @@ export async function rotateSecrets(
  * Returns the secrets of the generation that the cluster state marks as active. Falls back to the newest secrets if the
  * file does not contain that generation.
  */
-export function selectActiveSecrets(
-  { generation, newest, earlier }: SecretGenerations,
+export function selectActiveSecrets<Secrets>(
+  { generation, newest, earlier }: SecretGenerations<Secrets>,
   { secretsGeneration = 0 }: Pick<ClusterState, 'secretsGeneration'>,
-): ClusterSecrets {
+): Secrets {
   return earlier[generation - secretsGeneration - 1] ?? newest;
 }
 
@@ -150,10 +164,20 @@ export async function readSecrets(path: string): Promise<ClusterSecrets> {
 
 /** Reads all generations. Throws `state-corrupt` if the file is missing or unreadable. */
 export async function readSecretGenerations(path: string): Promise<SecretGenerations> {
+  const { generation, earlier, ...newest } = await readSecretsFile(path, secretsFileSchema);
+  return { generation, newest, earlier };
+}
+
+/** Like `readSecretGenerations`, for a proxy. */
+export async function readProxySecretGenerations(path: string): Promise<SecretGenerations<ProxySecrets>> {
+  const { generation, earlier, ...newest } = await readSecretsFile(path, proxyFileSchema);
+  return { generation, newest, earlier };
+}
+
+async function readSecretsFile<Content>(path: string, schema: z.ZodType<Content>): Promise<Content> {
   try {
     if (!(await isAccessible(path))) throw new Error('it is missing');
-    const { generation, earlier, ...newest } = secretsFileSchema.parse(JSON.parse(await readFile(path, 'utf8')));
-    return { generation, newest, earlier };
+    return schema.parse(JSON.parse(await readFile(path, 'utf8')));
   } catch (error) {
     // Do not pass on a JSON.parse error message, because it quotes the file and would leak secrets.
     throw new UnderstudyError('state-corrupt', {

@@ -1,16 +1,18 @@
 // Creates the Secrets of a Helm release, and renews its certificates. A Job does this instead of the chart's templates,
 // because `helm template` would generate new values each time, and `helm uninstall` would delete them.
 
-import { createHash, X509Certificate } from 'node:crypto';
+import { X509Certificate } from 'node:crypto';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { deriveStatusToken } from '../api/security.ts';
 import {
   type CertificateWithKey,
   createCertificateAuthority,
   getSubjectAltNames,
+  issueEtcdPeerCertificate,
   issueMachineCertificate,
 } from '../certificates/authority.ts';
-import { generatePassword } from '../cluster-dir/secrets.ts';
+import { extractProxySecrets, generatePassword } from '../cluster-dir/secrets.ts';
+import { deriveEtcdProxyPassword } from '../store/etcd/roles.ts';
 import { callKubernetes } from './api.ts';
 
 const RENEW_BEFORE_MS = 180 * 86_400_000;
@@ -23,6 +25,8 @@ export interface SecretsRequest {
   readonly certificates: Readonly<Record<string, readonly [string, ...string[]]>>;
   /** The Secret with the certificate that clients see. It may be the user's own. */
   readonly serverSecret: string;
+  /** The names of the chart's etcd nodes. Absent if the user has an etcd. */
+  readonly etcdHosts?: readonly string[];
   readonly application: Readonly<Record<'username' | 'database' | 'host' | 'port', string>>;
 }
 
@@ -33,9 +37,15 @@ type SecretsByName = Readonly<Record<string, SecretData | undefined>>;
  * Creates what is missing, and never replaces a password or the authority. Throws `bad-config` or `kubernetes-failed`.
  */
 export async function ensureSecrets(request: SecretsRequest, log: (message: string) => void): Promise<void> {
-  const { release, certificates, serverSecret, application } = request;
+  const { release, certificates, serverSecret, etcdHosts, application } = request;
   const existing: Record<string, SecretData | undefined> = {};
-  for (const name of [`${release}-ca`, `${release}-passwords`, `${release}-app`, ...Object.keys(certificates)])
+  for (const name of [
+    `${release}-ca`,
+    `${release}-passwords`,
+    `${release}-app`,
+    `${release}-etcd`,
+    ...Object.keys(certificates),
+  ])
     existing[name] = (await readSecret(name))?.data;
   const refuse = (why: string | null): void => {
     if (why !== null) throw new UnderstudyError('bad-config', { path: `of the release ${release}`, why });
@@ -55,10 +65,14 @@ export async function ensureSecrets(request: SecretsRequest, log: (message: stri
     const text = current['member.json'] ?? JSON.stringify(Object.fromEntries(keys.map(k => [k, generatePassword()])));
     return {
       'member.json': text,
-      'proxy.json': maskForProxy(text),
+      'proxy.json': extractProxySecrets(text),
       'status-token': deriveStatusToken(JSON.parse(text).token),
     };
   });
+  if (etcdHosts)
+    await updateSecret(`${release}-etcd`, log, async current =>
+      current['etcd-root.password'] ? {} : await createEtcdSecrets(etcdHosts, Date.now()),
+    );
   const server = await readSecret(serverSecret);
   if (server === null) throw new UnderstudyError('kubernetes-failed', { why: `there is no Secret ${serverSecret}` });
   await updateSecret(`${release}-app`, log, async ({ password = generatePassword() }) => {
@@ -78,11 +92,16 @@ export function findAuthorityConflict(
 }
 
 /** Returns why the logins that would be written are unknown to the existing cluster, or null. */
-export function findLoginConflict({ release, application }: SecretsRequest, existing: SecretsByName): string | null {
+export function findLoginConflict(
+  { release, application, etcdHosts }: SecretsRequest,
+  existing: SecretsByName,
+): string | null {
   const { url, username, database } = existing[`${release}-app`] ?? {};
   if (url === undefined) return null;
   if (!existing[`${release}-passwords`])
     return `the Secret ${release}-passwords is missing. Restore its key member.json from /etc/understudy/secrets.json of a member`;
+  if (etcdHosts && !existing[`${release}-etcd`])
+    return `the Secret ${release}-etcd is missing. Restore its keys from the files /etc/understudy/etcd-* of an etcd pod`;
   return username === application.username && database === application.database
     ? null
     : `\`application\` applies only to a new cluster, and the Secret ${release}-app names the role ${username} and the database ${database}. Set the values back, or create the new ones with SQL and enter them in that Secret`;
@@ -105,11 +124,18 @@ export async function renewIfDue(
   return { ...toTlsData(await issueMachineCertificate(authority, host, nowMs, otherHosts)), 'ca.crt': authority.cert };
 }
 
-/** Keeps only the router's password. With any other secret, a proxy could read the members' files. */
-function maskForProxy(secretsJson: string): string {
-  return JSON.stringify(JSON.parse(secretsJson), (key, value) =>
-    ['superuser', 'replication', 'token'].includes(key) ? createHash('sha256').update(value).digest('hex') : value,
-  );
+/** Returns the passwords of etcd's users, and the nodes' peer certificate, whose authority is used only once. */
+async function createEtcdSecrets(hosts: readonly string[], nowMs: number): Promise<SecretData> {
+  const authority = await createCertificateAuthority('etcd peers', nowMs);
+  const { cert, key } = await issueEtcdPeerCertificate(authority, hosts, nowMs);
+  const password = generatePassword();
+  return {
+    'etcd-root.password': password,
+    'etcd-proxy.password': deriveEtcdProxyPassword(password),
+    'etcd-peer-ca.crt': authority.cert,
+    'etcd-peer.crt': cert,
+    'etcd-peer.key': key,
+  };
 }
 
 const toTlsData = ({ cert, key }: CertificateWithKey): SecretData => ({ 'tls.crt': cert, 'tls.key': key });

@@ -4,6 +4,18 @@ import { isIP } from 'node:net';
 import type { Settings } from '@understudy/core/cluster';
 import { stringify } from 'yaml';
 import { formatHostPort } from '../cluster-dir/ports.ts';
+import { ETCD_PROXY_USER, ETCD_ROOT_USER } from '../store/etcd/roles.ts';
+
+/** The files that only one of a machine's services may read. */
+export const SECRET_FILE_READERS = {
+  'secrets.json': 'member',
+  'etcd-root.password': 'member',
+  'proxy-secrets.json': 'proxy',
+  'etcd-proxy.password': 'proxy',
+  'etcd-peer-ca.crt': 'etcd',
+  'etcd-peer.crt': 'etcd',
+  'etcd-peer.key': 'etcd',
+} as const;
 
 /** The address of each etcd node, member and proxy. One machine may run several of them. */
 export interface ClusterLayout {
@@ -45,12 +57,12 @@ function generateEtcdConfig(layout: ClusterLayout, address: string, name: string
   // etcd can only listen on IP addresses. A host name may resolve to loopback on the machine itself, so for a host name
   // etcd listens on all interfaces.
   const listenHost = isIP(address) === 0 ? '0.0.0.0' : address;
-  const tlsConfig = {
-    'cert-file': 'machine.crt',
-    'key-file': 'machine.key',
-    'trusted-ca-file': 'ca.crt',
+  const tlsConfig = (certificate: string, authority: string): object => ({
+    'cert-file': `${certificate}.crt`,
+    'key-file': `${certificate}.key`,
+    'trusted-ca-file': `${authority}.crt`,
     'client-cert-auth': true,
-  };
+  });
   return toYamlWithHeader(`etcd node ${name}; run it in this directory: etcd --config-file etcd.yaml`, {
     name,
     'data-dir': `${layout.dataDirectory}/${name}`,
@@ -77,14 +89,21 @@ function generateEtcdConfig(layout: ClusterLayout, address: string, name: string
     'enable-grpc-gateway': true,
     logger: 'zap',
     'log-level': 'warn',
-    'client-transport-security': tlsConfig,
-    'peer-transport-security': tlsConfig,
+    // The passwords are long and random, so a slow hash would only delay a login during a failover.
+    'bcrypt-cost': 4,
+    'client-transport-security': tlsConfig('machine', 'ca'),
+    'peer-transport-security': tlsConfig('etcd-peer', 'etcd-peer-ca'),
   });
 }
 
 function generateMemberConfig(layout: ClusterLayout, address: string, name: string): string {
   return toYamlWithHeader(`member ${name}; run it with: understudy member --config member.yaml`, {
-    ...commonSettings(layout, address, name),
+    ...commonSettings(layout, address, name, {
+      user: ETCD_ROOT_USER,
+      passwordFile: 'etcd-root.password',
+      manageRoles: true,
+    }),
+    secrets: 'secrets.json',
     memberPort: 5433,
     httpHost: address,
     httpPort: 8008,
@@ -97,24 +116,30 @@ function generateMemberConfig(layout: ClusterLayout, address: string, name: stri
 
 function generateProxyConfig(layout: ClusterLayout, address: string, name: string): string {
   return toYamlWithHeader(`proxy ${name}; run it with: understudy proxy --config proxy.yaml`, {
-    ...commonSettings(layout, address, name),
+    ...commonSettings(layout, address, name, { user: ETCD_PROXY_USER, passwordFile: 'etcd-proxy.password' }),
+    secrets: 'proxy-secrets.json',
     port: 5432,
   });
 }
 
-function commonSettings(layout: ClusterLayout, address: string, name: string): Record<string, unknown> {
+function commonSettings(
+  layout: ClusterLayout,
+  address: string,
+  name: string,
+  etcdLogin: object,
+): Record<string, unknown> {
   return {
     cluster: layout.cluster,
     name,
     data: `${layout.dataDirectory}/${name}`,
     host: address,
-    secrets: 'secrets.json',
     machineTls: { ca: 'ca.crt', cert: 'machine.crt', key: 'machine.key' },
     etcd: {
       endpoints: layout.etcd.map(etcdAddress => `https://${formatHostPort(etcdAddress, 2379)}`),
       ca: 'ca.crt',
       cert: 'machine.crt',
       key: 'machine.key',
+      ...etcdLogin,
     },
   };
 }

@@ -3,7 +3,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { parseDocument } from 'yaml';
-import { EtcdError, type EtcdTls } from '../store/etcd/gateway.ts';
+import { type EtcdCredentials, EtcdError } from '../store/etcd/gateway.ts';
 import { callEtcd, type EtcdMember, listEtcdMembers } from '../store/etcd/nodes.ts';
 import { type EtcdJoinPlan, formatInitialCluster, planEtcdJoin } from './etcd-join-plan.ts';
 import type { EtcdNodeConfig, MachineConfig } from './files.ts';
@@ -18,12 +18,16 @@ const RETRY_MS = 500;
 
 /** Asks the other etcd nodes for the current membership, and decides what this machine's node must do to join them. */
 export async function planEtcdJoinFromLiveMembership(
-  { etcdNode, etcdEndpoints, tls }: MachineConfig,
+  { etcdNode, etcdEndpoints, credentials }: MachineConfig,
   mayReplace: boolean,
 ): Promise<EtcdJoinPlan> {
   if (etcdNode === null) return { kind: 'no-change' };
   const otherEndpoints = etcdEndpoints.filter(endpoint => endpoint !== etcdNode.clientUrl);
-  return planEtcdJoin(etcdNode, etcdNode.hasData ? null : await listEtcdMembers(otherEndpoints, tls), mayReplace);
+  return planEtcdJoin(
+    etcdNode,
+    etcdNode.hasData ? null : await listEtcdMembers(otherEndpoints, credentials),
+    mayReplace,
+  );
 }
 
 /**
@@ -31,13 +35,13 @@ export async function planEtcdJoinFromLiveMembership(
  * configuration file, so that the node starts as part of the existing cluster. Throws `store-unreachable`.
  */
 export async function joinEtcd(
-  { etcdEndpoints, tls }: MachineConfig,
+  { etcdEndpoints, credentials }: MachineConfig,
   node: EtcdNodeConfig,
   plan: Extract<EtcdJoinPlan, { kind: 'join-existing' }>,
 ): Promise<void> {
   const otherEndpoints = etcdEndpoints.filter(endpoint => endpoint !== node.clientUrl);
-  await registerEtcdNode(otherEndpoints, tls, node.peerUrl, plan);
-  const members = await listEtcdMembers(otherEndpoints, tls);
+  await registerEtcdNode(otherEndpoints, credentials, node.peerUrl, plan);
+  const members = await listEtcdMembers(otherEndpoints, credentials);
   if (members === null)
     throw new UnderstudyError('store-unreachable', { why: `none of ${otherEndpoints.join(', ')} answers` });
   const document = parseDocument(readFileSync(node.file, 'utf8'));
@@ -49,13 +53,13 @@ export async function joinEtcd(
 /** Makes the plan's changes to the membership. Throws `store-unreachable`. */
 export async function registerEtcdNode(
   endpoints: readonly string[],
-  tls: EtcdTls,
+  credentials: EtcdCredentials,
   peerUrl: string,
   { nodeToRemove, mustAdd }: Extract<EtcdJoinPlan, { kind: 'join-existing' }>,
 ): Promise<void> {
-  if (nodeToRemove) await removeEtcdNode(endpoints, tls, nodeToRemove.ID);
+  if (nodeToRemove) await removeEtcdNode(endpoints, credentials, nodeToRemove.ID);
   if (mustAdd)
-    await applyMembershipChange(endpoints, tls, {
+    await applyMembershipChange(endpoints, credentials, {
       path: 'cluster/member/add',
       body: { peerURLs: [peerUrl] },
       isDone: members => members.some(({ peerURLs }) => peerURLs.includes(peerUrl)),
@@ -63,8 +67,12 @@ export async function registerEtcdNode(
 }
 
 /** Removes the node with this etcd member ID. Throws `store-unreachable`. */
-export async function removeEtcdNode(endpoints: readonly string[], tls: EtcdTls, id: string): Promise<void> {
-  await applyMembershipChange(endpoints, tls, {
+export async function removeEtcdNode(
+  endpoints: readonly string[],
+  credentials: EtcdCredentials,
+  id: string,
+): Promise<void> {
+  await applyMembershipChange(endpoints, credentials, {
     path: 'cluster/member/remove',
     body: { ID: id },
     isDone: members => !members.some(({ ID }) => ID === id),
@@ -84,17 +92,17 @@ interface MembershipChange {
  */
 async function applyMembershipChange(
   endpoints: readonly string[],
-  tls: EtcdTls,
+  credentials: EtcdCredentials,
   { path, body, isDone }: MembershipChange,
 ): Promise<void> {
   const deadlineAtMs = performance.now() + CHANGE_TIMEOUT_MS;
   for (;;) {
     try {
-      await callEtcd(endpoints, tls, path, body);
+      await callEtcd(endpoints, credentials, path, body);
       return;
     } catch (error) {
       if (!(error instanceof EtcdError)) throw error;
-      const members = await listEtcdMembers(endpoints, tls);
+      const members = await listEtcdMembers(endpoints, credentials);
       if (members !== null && isDone(members)) return;
       if (performance.now() > deadlineAtMs)
         throw new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });

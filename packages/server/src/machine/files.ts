@@ -2,11 +2,12 @@
 // reach etcd.
 
 import { existsSync } from 'node:fs';
-import { join } from 'node:path';
+import { join, resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { parseDocument } from 'yaml';
 import { readReferencedFile } from '../settings/file.ts';
-import type { EtcdTls } from '../store/etcd/gateway.ts';
+import type { EtcdCredentials } from '../store/etcd/gateway.ts';
+import { ETCD_PROXY_USER, ETCD_ROOT_USER } from '../store/etcd/roles.ts';
 import type { LocalEtcdNode } from './etcd-join-plan.ts';
 
 /**
@@ -20,11 +21,18 @@ export type MachineComponent = (typeof MACHINE_COMPONENTS)[number];
 export interface MachineConfig {
   readonly directory: string;
   readonly components: readonly MachineComponent[];
-  readonly tls: EtcdTls;
+  readonly dataDirectories: ReadonlyMap<MachineComponent, string>;
+  readonly credentials: EtcdCredentials;
   /** Null if etcd does not run on this machine. */
   readonly etcdNode: EtcdNodeConfig | null;
   /** The client URLs (`https://host:2379`) of all etcd nodes named in the files. */
   readonly etcdEndpoints: readonly string[];
+}
+
+/** A pending change to the machine. */
+export interface MachineSetupStep {
+  readonly description: string;
+  run(): void | Promise<void>;
 }
 
 export interface EtcdNodeConfig extends LocalEtcdNode {
@@ -42,6 +50,7 @@ interface EtcdYaml {
 }
 
 interface MemberOrProxyYaml {
+  readonly data?: string;
   readonly etcd: { readonly endpoints: readonly string[] };
 }
 
@@ -55,12 +64,25 @@ export async function readMachineConfig(directory: string): Promise<MachineConfi
     ? (await readYaml<MemberOrProxyYaml>(join(directory, `${service}.yaml`))).etcd.endpoints
     : await deriveClientUrls(etcdNode!);
   const readText = (name: string): Promise<string> => readReferencedFile(join(directory, name));
+  const dataDirectories = new Map<MachineComponent, string>();
+  for (const component of components) {
+    const path =
+      component === 'etcd'
+        ? etcdNode!.dataDirectory
+        : (await readYaml<MemberOrProxyYaml>(join(directory, `${component}.yaml`))).data;
+    if (path !== undefined) dataDirectories.set(component, resolve(directory, path));
+  }
+  const user = [ETCD_ROOT_USER, ETCD_PROXY_USER].find(name => existsSync(join(directory, `etcd-${name}.password`)));
   return {
     directory,
+    dataDirectories,
     components,
     etcdNode,
     etcdEndpoints,
-    tls: { ca: await readText('ca.crt'), cert: await readText('machine.crt'), key: await readText('machine.key') },
+    credentials: {
+      login: user === undefined ? null : { user, password: (await readText(`etcd-${user}.password`)).trim() },
+      tls: { ca: await readText('ca.crt'), cert: await readText('machine.crt'), key: await readText('machine.key') },
+    },
   };
 }
 

@@ -1,12 +1,14 @@
-// Plans the steps of `understudy machine join` and `machine replace`: file permissions, etcd membership and systemd
-// units.
+// Plans the steps of `understudy machine join` and `machine replace`: accounts, file permissions, etcd membership and
+// systemd units.
 
 import { chmodSync, existsSync, mkdirSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { planServiceAccounts } from './accounts.ts';
+import { SECRET_FILE_READERS } from './config-files.ts';
 import type { EtcdJoinPlan } from './etcd-join-plan.ts';
 import { joinEtcd, planEtcdJoinFromLiveMembership } from './etcd-nodes.ts';
-import type { EtcdNodeConfig, MachineConfig } from './files.ts';
+import type { EtcdNodeConfig, MachineConfig, MachineSetupStep } from './files.ts';
 import {
   checkUnitFiles,
   enableAndStartServices,
@@ -15,12 +17,6 @@ import {
   hasSystemd,
   installUnits,
 } from './systemd.ts';
-
-/** A pending change to the machine. */
-export interface MachineSetupStep {
-  readonly description: string;
-  run(): void | Promise<void>;
-}
 
 export interface MachineJoinPlan {
   /** The steps in execution order. Empty if the machine is already set up. */
@@ -45,7 +41,7 @@ export async function planMachineJoin(machine: MachineConfig, mayReplace: boolea
       url: etcdPlan.existingNode.peerURLs[0] ?? '',
     });
   const preparationSteps = [
-    ...filePermissionSteps(machine),
+    ...(hasSystemd() ? planServiceAccounts(machine) : filePermissionSteps(machine)),
     ...(etcdNode && etcdPlan.kind === 'join-existing' ? [etcdJoinStep(machine, etcdNode, etcdPlan)] : []),
   ];
   if (!hasSystemd())
@@ -79,13 +75,13 @@ export async function planMachineJoin(machine: MachineConfig, mayReplace: boolea
 }
 
 /**
- * Returns those of the following steps that are still needed:
+ * Returns those of the following steps that a machine without systemd still needs:
  *
  * - Make the secret files readable only by their owner, because copying may have loosened their mode.
  * - Create the parent of the data directories, with a mode that lets PostgreSQL's OS account traverse it.
  */
 function filePermissionSteps({ directory, etcdNode }: MachineConfig): readonly MachineSetupStep[] {
-  const exposedFiles = ['machine.key', 'secrets.json']
+  const exposedFiles = ['machine.key', ...Object.keys(SECRET_FILE_READERS)]
     .map(name => join(directory, name))
     .filter(path => existsSync(path) && (statSync(path).mode & 0o077) !== 0);
   const dataParentDirectory = etcdNode === null ? null : dirname(etcdNode.dataDirectory);

@@ -4,8 +4,7 @@ import { rmSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { listEtcdMembers } from '../store/etcd/nodes.ts';
 import { removeEtcdNode } from './etcd-nodes.ts';
-import type { MachineConfig } from './files.ts';
-import type { MachineSetupStep } from './join.ts';
+import type { MachineConfig, MachineSetupStep } from './files.ts';
 import { disableAndStopUnits, findRunningOrEnabledUnits, hasSystemd } from './systemd.ts';
 
 /**
@@ -23,8 +22,8 @@ export async function planMachineLeave(
   machine: MachineConfig,
   removeMember: RemoveMemberCallback | null,
 ): Promise<readonly MachineSetupStep[]> {
-  const { etcdNode, etcdEndpoints, tls, components } = machine;
-  const etcdMembers = etcdNode?.hasData ? await listEtcdMembers(etcdEndpoints, tls) : [];
+  const { etcdNode, etcdEndpoints, credentials, components } = machine;
+  const etcdMembers = etcdNode?.hasData ? await listEtcdMembers(etcdEndpoints, credentials) : [];
   if (etcdMembers === null)
     throw new UnderstudyError('store-unreachable', { why: `none of ${etcdEndpoints.join(', ')} answers` });
   const localEtcdMember = etcdMembers.find(({ peerURLs }) => etcdNode !== null && peerURLs.includes(etcdNode.peerUrl));
@@ -44,7 +43,7 @@ export async function planMachineLeave(
       ? [
           {
             description: `Take ${etcdNode.name} out of etcd.`,
-            run: () => removeEtcdNode(otherEndpoints, tls, localEtcdMember.ID),
+            run: () => removeEtcdNode(otherEndpoints, credentials, localEtcdMember.ID),
           },
         ]
       : []),

@@ -2,16 +2,18 @@
 // certificate and secrets.
 
 import { createHash } from 'node:crypto';
-import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { chmodSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import {
   type CertificateWithKey,
   createCertificateAuthority,
+  issueEtcdPeerCertificate,
   issueMachineCertificate,
 } from '../certificates/authority.ts';
-import { createSecrets, rotateSecrets } from '../cluster-dir/secrets.ts';
-import { type ClusterLayout, generateConfigFiles, listMachineAddresses } from './config-files.ts';
+import { createSecrets, extractProxySecrets, generatePassword, rotateSecrets } from '../cluster-dir/secrets.ts';
+import { deriveEtcdProxyPassword } from '../store/etcd/roles.ts';
+import { type ClusterLayout, generateConfigFiles, listMachineAddresses, SECRET_FILE_READERS } from './config-files.ts';
 
 export interface GeneratedMachineDirectories {
   readonly addresses: readonly string[];
@@ -54,6 +56,8 @@ export async function generateMachineDirectories(
   }
   if (mode === 'rotate') await rotateSecrets(secretsPath, 'except-superuser');
   if (mode === 'rotate-all') await rotateSecrets(secretsPath, 'all');
+  const secretsJson = readFileSync(secretsPath, 'utf8');
+  const etcd = await ensureEtcdSecrets(join(directory, 'ca'));
   const addresses = listMachineAddresses(layout);
   const files = new EditPreservingFileWriter(directory);
   for (const address of addresses) {
@@ -63,11 +67,57 @@ export async function generateMachineDirectories(
     writeFileSync(join(machineDirectory, 'ca.crt'), authority.cert);
     writeFileSync(join(machineDirectory, 'machine.crt'), cert);
     writeSecret(join(machineDirectory, 'machine.key'), key);
-    writeSecret(join(machineDirectory, 'secrets.json'), readFileSync(secretsPath, 'utf8'));
+    // The machine may have had other components before.
+    for (const name of Object.keys(SECRET_FILE_READERS)) rmSync(join(machineDirectory, name), { force: true });
+    for (const [name, text] of Object.entries(await selectSecretFiles(layout, address, secretsJson, etcd)))
+      writeSecret(join(machineDirectory, name), text);
     for (const [name, text] of generateConfigFiles(layout, address)) files.write(join(address, name), text);
   }
   writeFileSync(layoutPath(directory), `${JSON.stringify(layout, null, 2)}\n`);
   return { addresses, editedFiles: files.finish() };
+}
+
+interface EtcdSecrets {
+  readonly peerAuthority: CertificateWithKey;
+  readonly rootPassword: string;
+}
+
+async function ensureEtcdSecrets(caDirectory: string): Promise<EtcdSecrets> {
+  const paths = { cert: join(caDirectory, 'etcd-peer-ca.crt'), key: join(caDirectory, 'etcd-peer-ca.key') };
+  const passwordPath = join(caDirectory, 'etcd-root.password');
+  if (!existsSync(paths.key)) {
+    const { cert, key } = await createCertificateAuthority('etcd peers', Date.now());
+    writeFileSync(paths.cert, cert);
+    writeSecret(paths.key, key);
+  }
+  if (!existsSync(passwordPath)) writeSecret(passwordPath, generatePassword());
+  return { peerAuthority: readKeyPair(paths), rootPassword: readFileSync(passwordPath, 'utf8').trim() };
+}
+
+/** Returns the secrets that the components of one machine need, by file name. */
+async function selectSecretFiles(
+  { etcd, members, proxies }: ClusterLayout,
+  address: string,
+  secretsJson: string,
+  { peerAuthority, rootPassword }: EtcdSecrets,
+): Promise<Partial<Record<keyof typeof SECRET_FILE_READERS, string>>> {
+  const peer =
+    etcd.includes(address) &&
+    (await issueEtcdPeerCertificate(peerAuthority, [address, '127.0.0.1', '::1'], Date.now()));
+  return {
+    ...(members.includes(address) && { 'secrets.json': secretsJson, 'etcd-root.password': rootPassword }),
+    ...(proxies.includes(address) && {
+      'proxy-secrets.json': extractProxySecrets(secretsJson),
+      'etcd-proxy.password': deriveEtcdProxyPassword(rootPassword),
+    }),
+    ...(peer && {
+      // `machine join` and `machine leave` change etcd's membership.
+      'etcd-root.password': rootPassword,
+      'etcd-peer-ca.crt': peerAuthority.cert,
+      'etcd-peer.crt': peer.cert,
+      'etcd-peer.key': peer.key,
+    }),
+  };
 }
 
 const layoutPath = (directory: string): string => join(directory, 'ca', 'layout.json');

@@ -89,10 +89,21 @@ export function disableAndStopUnits(components: readonly MachineComponent[]): vo
   if (names.length > 0) systemctl('disable', '--now', ...names);
 }
 
-/** Runs systemctl. Throws `systemd-refused` if it fails. */
-function systemctl(...args: readonly string[]): void {
-  const { status, stderr, error } = spawnSync('systemctl', args, { encoding: 'utf8' });
+/** Creates a group, and an account that cannot log in for each key of `homes`. Throws `systemd-refused`. */
+export function createSystemAccounts(homes: Readonly<Record<string, string>>, group: string): void {
+  runSystemdTool('systemd-sysusers', [
+    '--inline',
+    `g ${group} -`,
+    ...Object.entries(homes).map(([name, home]) => `u ${name} - - ${home}`),
+  ]);
+}
+
+const systemctl = (...args: readonly string[]): void => runSystemdTool('systemctl', args);
+
+/** Throws `systemd-refused` if the program fails. */
+function runSystemdTool(program: string, args: readonly string[]): void {
+  const { status, stderr, error } = spawnSync(program, args, { encoding: 'utf8' });
   if (status === 0) return;
   const reason = (stderr ?? error?.message ?? '').trim().split('\n')[0] ?? '';
-  throw new UnderstudyError('systemd-refused', { command: `systemctl ${args.join(' ')}`, why: reason });
+  throw new UnderstudyError('systemd-refused', { command: `${program} ${args.join(' ')}`, why: reason });
 }

@@ -3,7 +3,7 @@
 
 import {
   type ClusterSecrets,
-  readSecretGenerations,
+  type ProxySecrets,
   type SecretGenerations,
   selectActiveSecrets,
 } from '../cluster-dir/secrets.ts';
@@ -13,37 +13,50 @@ import type { EtcdStore } from '../store/etcd/store.ts';
 
 const POLL_INTERVAL_MS = 2000;
 
+type SecretsReader<Secrets> = (path: string) => Promise<SecretGenerations<Secrets>>;
+
 /**
  * The secrets of a running service. A new generation may be added to the secrets file at any time. The cluster state
  * determines which generation is in use (the current generation).
  */
-export class MachineSecrets {
+export class MachineSecrets<Secrets extends ProxySecrets = ClusterSecrets> {
   readonly #path: string;
   readonly #store: EtcdStore;
-  #generations: SecretGenerations;
+  readonly #read: SecretsReader<Secrets>;
+  #generations: SecretGenerations<Secrets>;
 
   /** Throws `state-corrupt` if the file cannot be read. */
-  static async open(path: string, store: EtcdStore): Promise<MachineSecrets> {
-    return new MachineSecrets(path, store, await readSecretGenerations(path));
+  static async open<Secrets extends ProxySecrets>(
+    path: string,
+    store: EtcdStore,
+    read: SecretsReader<Secrets>,
+  ): Promise<MachineSecrets<Secrets>> {
+    return new MachineSecrets(path, store, read, await read(path));
   }
 
-  private constructor(path: string, store: EtcdStore, generations: SecretGenerations) {
+  private constructor(
+    path: string,
+    store: EtcdStore,
+    read: SecretsReader<Secrets>,
+    generations: SecretGenerations<Secrets>,
+  ) {
+    this.#read = read;
     this.#path = path;
     this.#store = store;
     this.#generations = generations;
   }
 
-  get current(): ClusterSecrets {
+  get current(): Secrets {
     return selectActiveSecrets(this.#generations, this.#store.current.state);
   }
 
   /** All generations in the file except the current one, both newer and older, newest first. */
-  get otherGenerations(): readonly ClusterSecrets[] {
+  get otherGenerations(): readonly Secrets[] {
     return [this.#generations.newest, ...this.#generations.earlier].filter(secrets => secrets !== this.current);
   }
 
   /** Only the generations that are older than the current one, newest first. */
-  get olderGenerations(): readonly ClusterSecrets[] {
+  get olderGenerations(): readonly Secrets[] {
     return this.#generations.earlier.slice(this.#generations.earlier.indexOf(this.current) + 1);
   }
 
@@ -70,11 +83,11 @@ export class MachineSecrets {
     });
     const unwatchFile = watchFiles(this.#generations, {
       read: async () => {
-        const file = await readSecretGenerations(this.#path);
+        const file = await this.#read(this.#path);
         // Reject a file that lacks the secrets in use, such as an outdated file or another cluster's file. With the
         // wrong secrets, this machine could not log in to the other members. If this machine runs the primary, it would
         // also set the roles' passwords from the wrong file, which would lock out all other machines.
-        if (![file.newest, ...file.earlier].some(({ replication }) => replication === this.current.replication))
+        if (![file.newest, ...file.earlier].some(({ router }) => router === this.current.router))
           throw new Error(`${this.#path} does not follow from the secrets that are in use`);
         return file;
       },

@@ -87,8 +87,7 @@ export async function superviseMember(
         [machineTls, config.etcdTls]
           .flatMap(files => (files === null ? [] : [files.ca, files.cert]))
           .filter(file => file !== null),
-      etcd: async () =>
-        fetchEtcdNodeStatus(config.etcd.endpoints, (await etcdOptionsWithCurrentCertificates(config)).tls),
+      etcd: async () => fetchEtcdNodeStatus(config.etcd.endpoints, await etcdOptionsWithCurrentCertificates(config)),
     },
     apiTls: config.httpTls === 'machine' && machineTls ? { files: machineTls, warn } : null,
     storeContact: () => ({

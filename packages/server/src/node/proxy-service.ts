@@ -6,7 +6,7 @@ import type { BackendTlsCredentials } from '@understudy/router';
 import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
-import { readSecrets } from '../cluster-dir/secrets.ts';
+import { type ProxySecrets, readProxySecretGenerations } from '../cluster-dir/secrets.ts';
 import { mirrorRouterViewToDisk, readRouterView } from '../cluster-dir/state-copy.ts';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
 import { watchFiles } from '../cluster-dir/watch-files.ts';
@@ -45,7 +45,7 @@ export async function runProxy(
 ): Promise<void> {
   const paths = clusterPaths(config.settings.data);
   // Fail on unreadable secrets before creating directories or waiting for the store.
-  await readSecrets(config.secretsPath);
+  await readProxySecretGenerations(config.secretsPath);
   for (const folder of [paths.root, paths.run, paths.log]) await ensureTraversableDirectory(folder);
   const lock = await lockDirectory(paths.lock);
   try {
@@ -67,7 +67,7 @@ export async function runProxy(
         config,
         context,
         store,
-        await MachineSecrets.open(config.secretsPath, store),
+        await MachineSecrets.open(config.secretsPath, store, readProxySecretGenerations),
         paths,
         readConfig,
       );
@@ -85,7 +85,7 @@ async function superviseProxy(
   { name, configPath, settings: configuredSettings, viewTtlMs, machineTls, advertiseHost }: ServiceSettings,
   { stopSignal, info, log, socket, version }: ProxyServiceContext,
   store: EtcdStore,
-  secrets: MachineSecrets,
+  secrets: MachineSecrets<ProxySecrets>,
   paths: ClusterPaths,
   readConfig: () => Promise<ServiceSettings>,
 ): Promise<void> {

@@ -16,7 +16,7 @@ import { lockDirectory } from '../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { isPortFree } from '../cluster-dir/ports.ts';
 import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
-import { readSecrets } from '../cluster-dir/secrets.ts';
+import { readSecretGenerations, readSecrets } from '../cluster-dir/secrets.ts';
 import { readAdoptionRecord } from '../postgres/index.ts';
 import { isAccessible } from '../postgres/os/files.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
@@ -80,7 +80,7 @@ export async function runMemberService(
       await requireFreePortIfNoData(paths, config);
       await superviseMember(config, context, {
         paths,
-        secrets: await MachineSecrets.open(config.secretsPath, store),
+        secrets: await MachineSecrets.open(config.secretsPath, store, readSecretGenerations),
         provider,
         account,
         listenHost,

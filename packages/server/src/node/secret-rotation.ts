@@ -73,7 +73,7 @@ export async function runSecretRotation(
     // set the roles' new passwords.
     if (pendingRotation === null || state.rule?.primary !== memberId || state.paused) return;
     if (pendingRotation.machinesWithoutSecrets.length > 0) {
-      const message = `New passwords for Understudy's own roles (generation ${pendingRotation.generation}) are not in use yet, because some machines lack them. The old ones keep working. Copy secrets.json to the machines of ${pendingRotation.machinesWithoutSecrets.join(', ')}.`;
+      const message = `New passwords for Understudy's own roles (generation ${pendingRotation.generation}) are not in use yet, because some machines lack them. The old ones keep working. Copy secrets.json (for a proxy, proxy-secrets.json) to the machines of ${pendingRotation.machinesWithoutSecrets.join(', ')}.`;
       if (message !== lastMessage) onEvent(createUnsavedEvent('secrets-waiting', memberId, message));
       lastMessage = message;
     } else if (

@@ -29,8 +29,8 @@ name: ${kind === 'member' ? 'n1' : 'p1'}
 data: /var/lib/understudy/${kind === 'member' ? 'n1' : 'p1'}
 # Address on which it listens and under which the others reach it.
 host: 10.0.0.1
-# Passwords of the cluster's own roles and the token for operations, the same on all machines; made by \`understudy init\`.
-secrets: secrets.json
+# ${kind === 'member' ? "Passwords of the cluster's own roles and the token for operations" : "Password of the router's role"}; made by \`understudy init\`.
+secrets: ${kind === 'member' ? '' : 'proxy-'}secrets.json
 # Certificates between the machines. Without them nothing is encrypted.
 machineTls:
   ca: ca.crt
@@ -43,9 +43,9 @@ ${kind === 'member' ? API_TLS_EXAMPLE : ''}etcd:
   cert: machine.crt
   key: machine.key
   # etcd's own authentication, if it is on.
-  # user: understudy
-  # passwordFile: etcd-password
-`;
+  # user: ${kind === 'member' ? 'root' : 'proxy'}
+  # passwordFile: etcd-${kind === 'member' ? 'root' : 'proxy'}.password
+${kind === 'member' ? '  # Turns it on, with a restricted user for the proxies. Only for an etcd that serves nothing else.\n  # manageRoles: true\n' : ''}`;
 
 const MEMBER_EXAMPLE = `# A new cluster is created when so many members have started, and none has data. Without it, no empty cluster is created.
 initialMembers: 3

@@ -43,14 +43,20 @@ const serviceKeysSchema = z.strictObject({
     .string('must be the name of this member or proxy, e.g. n1')
     .refine(isMemberId, 'must be a lower-case letter, then letters and digits'),
   secrets: path,
-  etcd: z.strictObject({
-    endpoints: z.array(endpoint).min(1, 'must not be empty').max(15),
-    ca: path.optional(),
-    cert: path.optional(),
-    key: path.optional(),
-    user: z.string().min(1).optional(),
-    passwordFile: path.optional(),
-  }),
+  etcd: z
+    .strictObject({
+      endpoints: z.array(endpoint).min(1, 'must not be empty').max(15),
+      ca: path.optional(),
+      cert: path.optional(),
+      key: path.optional(),
+      user: z.string().min(1).optional(),
+      passwordFile: path.optional(),
+      manageRoles: z.boolean().default(false),
+    })
+    .refine(
+      ({ manageRoles, user, passwordFile }) => !manageRoles || (user === 'root' && passwordFile),
+      'needs the user root and a passwordFile for manageRoles',
+    ),
   machineTls: z.strictObject({ ca: path, cert: path, key: path }).optional(),
   httpTls: z.enum(['off', 'machine'], 'must be off or machine').default('off'),
   advertiseHost: z.string().min(1).nullable().default(null),
@@ -221,6 +227,7 @@ export async function loadServiceSettings(
         etcd.user === undefined || etcd.passwordFile === undefined
           ? null
           : { user: etcd.user, password: (await readReferencedFile(resolvePath(etcd.passwordFile))).trim() },
+      manageRoles: etcd.manageRoles,
       attemptTimeoutMs: Math.ceil(settings.failover.leaseMs / ATTEMPTS_PER_LEASE),
     },
     etcdTls,

@@ -14,14 +14,20 @@ test('a certificate is kept until it is old, lacks a name, or has another author
 
 test('a lost Secret or a changed login does not replace what a cluster relies on', () => {
   const application = { username: 'app', database: 'app', host: 'db', port: '5432' };
-  const request = { release: 'db', certificates: { 'db-tls': ['db'] }, serverSecret: 'db-tls', application } as const;
+  const request = {
+    release: 'db',
+    certificates: { 'db-tls': ['db'] },
+    serverSecret: 'db-tls',
+    etcdHosts: ['e'],
+    application,
+  } as const;
   const findConflict = (existing: Parameters<typeof findLoginConflict>[1]) =>
     findAuthorityConflict(request, existing) ?? findLoginConflict(request, existing);
   const app = { ...application, url: 'postgresql://' };
-  const all = { 'db-ca': { 'tls.key': 'key' }, 'db-tls': {}, 'db-passwords': {}, 'db-app': app };
+  const all = { 'db-ca': { 'tls.key': 'key' }, 'db-tls': {}, 'db-passwords': {}, 'db-etcd': {}, 'db-app': app };
   for (const existing of [{}, { 'db-app': { password: 'own' } }, all, { ...all, 'db-tls': undefined }])
     expect(findConflict(existing)).toBeNull();
-  for (const name of ['db-ca', 'db-passwords'])
+  for (const name of ['db-ca', 'db-passwords', 'db-etcd'])
     expect(findConflict({ ...all, [name]: undefined })).toContain(`${name} is missing`);
   for (const key of ['username', 'database'])
     expect(findConflict({ ...all, 'db-app': { ...app, [key]: 'old' } })).toContain('a new cluster');

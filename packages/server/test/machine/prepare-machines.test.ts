@@ -4,6 +4,7 @@ import { isIP } from 'node:net';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { expect, test } from 'vitest';
+import { readProxySecretGenerations, readSecretGenerations, readSecrets } from '../../src/cluster-dir/secrets.ts';
 import { type ClusterLayout } from '../../src/machine/config-files.ts';
 import { generateMachineDirectories } from '../../src/machine/prepare-machines.ts';
 import { loadServiceSettings } from '../../src/settings/service.ts';
@@ -24,12 +25,14 @@ test('each address gets the files of its components, and a certificate from the 
     addresses: ['10.0.0.1', '10.0.0.2', '10.0.0.3', 'db3.example'],
     editedFiles: [],
   });
-  const trust = ['ca.crt', 'machine.crt', 'machine.key', 'secrets.json'];
+  const trust = ['ca.crt', 'machine.crt', 'machine.key', 'etcd-root.password'];
+  const etcd = ['etcd.yaml', 'etcd-peer-ca.crt', 'etcd-peer.crt', 'etcd-peer.key'];
+  const member = ['member.yaml', 'secrets.json'];
   expect(readdirSync(join(directory, '10.0.0.1')).sort()).toEqual(
-    [...trust, 'etcd.yaml', 'member.yaml', 'proxy.yaml'].sort(),
+    [...trust, ...etcd, ...member, 'proxy.yaml', 'proxy-secrets.json', 'etcd-proxy.password'].sort(),
   );
-  expect(readdirSync(join(directory, '10.0.0.3')).sort()).toEqual([...trust, 'etcd.yaml'].sort());
-  expect(readdirSync(join(directory, 'db3.example')).sort()).toEqual([...trust, 'member.yaml'].sort());
+  expect(readdirSync(join(directory, '10.0.0.3')).sort()).toEqual([...trust, ...etcd].sort());
+  expect(readdirSync(join(directory, 'db3.example')).sort()).toEqual([...trust, ...member].sort());
   const ca = new X509Certificate(readFileSync(join(directory, 'ca', 'ca.crt')));
   for (const address of ['10.0.0.1', 'db3.example']) {
     const certificate = new X509Certificate(readFileSync(join(directory, address, 'machine.crt')));
@@ -38,7 +41,8 @@ test('each address gets the files of its components, and a certificate from the 
     expect(certificate.subject).not.toContain('CN=');
     expect(certificate.keyUsage).toEqual(['1.3.6.1.5.5.7.3.1', '1.3.6.1.5.5.7.3.2']);
   }
-  for (const secret of ['ca/ca.key', 'ca/secrets.json', '10.0.0.1/machine.key', '10.0.0.1/secrets.json'])
+  const files = readdirSync(directory, { recursive: true, encoding: 'utf8' });
+  for (const secret of files.filter(name => /(key|password|secrets\.json)$/.test(name)))
     expect(statSync(join(directory, secret)).mode & 0o077, secret).toBe(0);
 });
 
@@ -57,7 +61,25 @@ test('the services accept the generated files and agree on the cluster', async (
     settings: { host: '10.0.0.2', port: 5432, data: '/var/lib/understudy/p2' },
   });
   expect(proxy.etcd.endpoints).toEqual(member.etcd.endpoints);
-  expect(readFileSync(proxy.secretsPath)).toEqual(readFileSync(member.secretsPath));
+  expect((await readProxySecretGenerations(proxy.secretsPath)).newest).toEqual({
+    router: (await readSecrets(member.secretsPath)).router,
+  });
+});
+
+test("a proxy's machine gets only the router's passwords, also after a rotation or if it had a member", async () => {
+  const directory = testDirectory();
+  await generateMachineDirectories(directory, LAYOUT, 'new');
+  await generateMachineDirectories(directory, { ...LAYOUT, members: ['10.0.0.1'], proxies: ['db3.example'] }, 'rotate');
+  const read = (...path: string[]): string => readFileSync(join(directory, ...path), 'utf8');
+  const all = readdirSync(join(directory, 'db3.example'))
+    .map(name => read('db3.example', name))
+    .join();
+  const { newest, earlier } = await readSecretGenerations(join(directory, 'ca', 'secrets.json'));
+  for (const { router, superuser, replication, token } of [newest, ...earlier]) {
+    expect(all).toContain(router);
+    for (const secret of [superuser, replication, token, read('ca', 'etcd-root.password')])
+      expect(all).not.toContain(secret);
+  }
 });
 
 test('an existing authority is never overwritten, and renewing keeps it and the secrets', async () => {

@@ -25,13 +25,13 @@ describe('packaging files', () => {
     if (understudy !== undefined) expect(commands).toContain(understudy);
     const text = read(`systemd/${unit}`);
     expect(text).toMatch(/^WorkingDirectory=\/etc\/understudy$/m);
-    // The first machine starts before the others, so its units must retry indefinitely. PostgreSQL's account must be
-    // able to traverse the state directory.
+    // The first machine starts before the others, so its units must retry indefinitely.
     expect(text).toMatch(/^Type=exec$/m);
     expect(text).toMatch(/^StartLimitIntervalSec=0$/m);
     // By default systemd waits for 90 s.
     expect(text).toMatch(/^TimeoutStopSec=\d+$/m);
-    expect(text).toMatch(/^StateDirectory=understudy\nStateDirectoryMode=0711$/m);
+    expect(text).toMatch(/^User=(postgres|understudy-\w+)$/m);
+    expect(text).toContain('NoNewPrivileges=yes\nCapabilityBoundingSet=\nProtectSystem=full\n');
   });
 
   test("the proxy's socket unit has the port that init writes, and the service requires it", () => {
@@ -49,6 +49,15 @@ describe('packaging files', () => {
     const service = read('systemd/understudy-proxy.service');
     expect(service).toMatch(/^Requires=understudy-proxy\.socket$/m);
     expect(service).toMatch(/^Also=understudy-proxy\.socket$/m);
+  });
+
+  test('the job that may publish has no checkout, and runs no code of a dependency', () => {
+    const { permissions, jobs } = parse(read('../.github/workflows/release.yml'));
+    const { publish, ...others } = jobs;
+    expect(JSON.stringify([permissions, others])).not.toMatch(/write|secrets/);
+    expect(JSON.stringify(publish)).not.toMatch(
+      /checkout|npx |node |npm (?!publish \S+ --ignore-scripts)|docker (build|run)/,
+    );
   });
 
   test('the image does not run as root, and pins its base image', () => {
@@ -106,11 +115,14 @@ describe('packaging files', () => {
     );
     expect(files).toHaveLength(3);
     const directory = testDirectory();
-    for (const name of ['ca.crt', 'machine.crt', 'machine.key', 'application-password'])
+    for (const name of ['ca.crt', 'machine.crt', 'machine.key', 'application-password', 'etcd.password'])
       writeFileSync(join(directory, name), 'content');
     for (const [file, text] of files) {
       writeFileSync(join(directory, file), text);
-      expect(await loadServiceSettings(directory, file, { UNDERSTUDY_NAME: 'm0' })).toMatchObject({ name: 'm0' });
+      expect(await loadServiceSettings(directory, file, { UNDERSTUDY_NAME: 'm0' })).toMatchObject({
+        name: 'm0',
+        etcd: file === 'proxy.yaml' ? { login: { user: 'proxy' } } : { manageRoles: true },
+      });
     }
   });
 });

@@ -49,6 +49,23 @@ labels:
 {{- merge $own (deepCopy .Values.settings) (dict "cluster" .Release.Name) | toYaml -}}
 {{- end -}}
 
+{{- /* An entry of etcd.logins, or its equivalent for the chart's own etcd. Takes (list ROOT member|proxy). */ -}}
+{{- define "understudy.etcdLogin" -}}
+{{- $user := eq (last .) "member" | ternary "root" "proxy" -}}
+{{- if (first .).Values.etcd.endpoints -}}
+{{ get (first .).Values.etcd.logins (last .) | default dict | toYaml }}
+{{- else -}}
+{ user: {{ $user }}, secret: {{ (first .).Release.Name }}-etcd, key: etcd-{{ $user }}.password, manageRoles: {{ eq $user "root" }} }
+{{- end -}}
+{{- end -}}
+
+{{- /* That login as a part of the configuration. Takes the same list. */ -}}
+{{- define "understudy.etcdLoginConfig" -}}
+{{- with include "understudy.etcdLogin" . | fromYaml -}}
+etcd: {{ merge (dict "passwordFile" "etcd.password") (pick . "user" "manageRoles") | toJson }}
+{{- end -}}
+{{- end -}}
+
 {{- /* The sources of /etc/understudy, which has the same files as on a machine. Takes (list ROOT member|proxy). */ -}}
 {{- define "understudy.files" -}}
 - secret:
@@ -57,6 +74,11 @@ labels:
 - secret:
     name: {{ (first .).Release.Name }}-passwords
     items: [{ key: {{ last . }}.json, path: secrets.json }]
+{{- with include "understudy.etcdLogin" . | fromYaml }}
+- secret:
+    name: {{ .secret }}
+    items: [{ key: {{ .key }}, path: etcd.password }]
+{{- end }}
 {{- with (first .).Values.etcd.clientSecret }}
 - secret:
     name: {{ . }}

@@ -16,7 +16,7 @@ spec:
 {{- end }}
 {{- $tls := dict "ca" "ca.crt" "cert" "tls.crt" "key" "tls.key" }}
 {{- $endpoints := include "understudy.etcdEndpoints" . | fromJsonArray }}
-{{- $task := dict "kind" "etcd" "name" "$(POD)" "peerUrl" "https://$(POD):2380" "endpoints" $endpoints "tls" $tls }}
+{{- $task := dict "kind" "etcd" "name" "$(POD)" "peerUrl" "https://$(POD):2380" "endpoints" $endpoints "tls" $tls "passwordFile" "etcd-root.password" }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "understudy.metadata" (list . "etcd") | nindent 2 }}
@@ -53,9 +53,10 @@ spec:
                 --listen-peer-urls https://0.0.0.0:2380 --initial-advertise-peer-urls https://$POD:2380 \
                 --listen-metrics-urls http://0.0.0.0:2381 \
                 --client-cert-auth --trusted-ca-file ca.crt --cert-file tls.crt --key-file tls.key \
-                --peer-client-cert-auth --peer-trusted-ca-file ca.crt --peer-cert-file tls.crt --peer-key-file tls.key \
+                --peer-client-cert-auth --peer-trusted-ca-file etcd-peer-ca.crt \
+                --peer-cert-file etcd-peer.crt --peer-key-file etcd-peer.key \
                 --experimental-peer-skip-client-san-verification \
-                --pre-vote --auto-compaction-retention 10m --snapshot-count 10000
+                --bcrypt-cost 4 --pre-vote --auto-compaction-retention 10m --snapshot-count 10000
           readinessProbe: { httpGet: { path: /health, port: 2381 }, periodSeconds: 2, timeoutSeconds: 2 }
           livenessProbe: { httpGet: { path: /metrics, port: 2381 }, timeoutSeconds: 5, failureThreshold: 12 }
           volumeMounts:
@@ -63,6 +64,10 @@ spec:
             - { name: files, mountPath: /etc/understudy }
       volumes:
         - name: files
-          secret: { secretName: {{ include "understudy.tlsSecret" (list . "etcd") }}, defaultMode: 0440 }
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret: { name: {{ include "understudy.tlsSecret" (list . "etcd") }} }
+              - secret: { name: {{ .Release.Name }}-etcd }
   {{- include "understudy.claim" $values.storage | nindent 2 }}
 {{- end }}

@@ -4,6 +4,7 @@
 {{- $shared := omit (include "understudy.config" . | fromYaml) "postgres" "backups" "memory" "repository" }}
 {{- $config := merge (dict "host" "0.0.0.0" "advertiseHost" (include "understudy.host" .) "tls" $tls) $shared }}
 {{- $config = merge $config (dict "proxy" (dict "drainTimeoutMs" 60000)) }}
+{{- $config = merge $config (include "understudy.etcdLoginConfig" (list . "proxy") | fromYaml) }}
 apiVersion: v1
 kind: Service
 metadata:

@@ -20,8 +20,9 @@
 {{- $server := include "understudy.tlsSecret" (list . "server") }}
 {{- $login := dict "username" .Values.application.user "database" .Values.application.database "host" $host "port" "5432" }}
 {{- $task := dict "kind" "secrets" "release" $name "certificates" $certificates "serverSecret" $server "application" $login }}
+{{- with $hosts.etcd }}{{ $_ := set $task "etcdHosts" . }}{{ end }}
 {{- $template := include "understudy.task" (list . $task) }}
-{{- $own := concat (list (print $name "-ca") (print $name "-passwords") (print $name "-app")) (keys $certificates | sortAlpha) }}
+{{- $own := concat (list (print $name "-ca") (print $name "-passwords") (print $name "-app") (print $name "-etcd")) (keys $certificates | sortAlpha) }}
 {{- $secrets := dict "apiGroups" (list "") "resources" (list "secrets") }}
 {{- $rules := list
   (merge (dict "verbs" (list "create")) $secrets)

@@ -23,6 +23,9 @@ export interface EtcdOptions {
   readonly attemptTimeoutMs: number;
 }
 
+/** What a client presents to etcd. */
+export type EtcdCredentials = Pick<EtcdOptions, 'tls' | 'login'>;
+
 /**
  * A failed etcd request, of one of two kinds:
  * - `unreachable`: no node returned a result. The request may have taken effect, or may still take effect later.
@@ -54,14 +57,17 @@ const NON_RETRYABLE_CODES: ReadonlySet<number> = new Set([GRPC_INVALID_ARGUMENT,
  * roles last changed.
  */
 const STALE_TOKEN_ERROR = /auth token|revision of auth store is old|user name is empty/;
+/** With a client certificate, etcd takes a request without a token for one of a user without a name. */
+const NO_LOGIN_ERROR = /permission denied|user name not found|user not found/;
 
 const MAX_RESPONSE_BYTES = 8 * 1024 * 1024;
 /**
- * The path of the login request. This request has its own timeout, `LOGIN_TIMEOUT_MS`, because etcd checks the password
- * with bcrypt, which is slow on purpose.
+ * The path of the login request. This request gets extra time, because etcd checks the password with bcrypt, which is
+ * slow on purpose. The extra time follows the last login's duration, because a failover may be waiting for a login that
+ * was lost with etcd's leader.
  */
 const LOGIN_PATH = 'auth/authenticate';
-const LOGIN_TIMEOUT_MS = 5000;
+const MAX_EXTRA_LOGIN_MS = 5000;
 
 /** Callbacks for a streaming response, which has one JSON document per line. */
 export interface EtcdStreamHandlers {
@@ -85,6 +91,7 @@ export class EtcdGateway {
   #endpoints: readonly string[];
   readonly #streams = new Set<EtcdStream>();
   #token: string | null = null;
+  #lastLoginMs = Number.POSITIVE_INFINITY;
   #closed = false;
 
   constructor(options: EtcdOptions) {
@@ -179,11 +186,10 @@ export class EtcdGateway {
 
   /**
    * Opens a stream to the currently preferred node. The caller should call `deprioritize` if that node turns out not to
-   * work.
+   * work. The stream uses the login of the last `call`.
    */
   async stream(path: string, body: object, handlers: EtcdStreamHandlers): Promise<EtcdStream> {
     const endpoint = this.#endpoints[0]!;
-    if (this.#options.login && this.#token === null) await this.#withAuthToken(endpoint, () => Promise.resolve(null));
     const request = this.#createRequest(endpoint, path, this.#token, false);
     let ended = false;
     const end = (error: Error): void => {
@@ -224,25 +230,31 @@ export class EtcdGateway {
     this.#httpAgent.destroy();
   }
 
-  /** Runs a request with the auth token. Logs in again, once, if the token has expired or the node was restarted. */
+  /**
+   * Runs a request with the auth token. Logs in, once, if etcd asks for that: at first, and after the token has expired
+   * or the node was restarted. Requests that need no login thus work without a quorum, and before there are users.
+   */
   async #withAuthToken<Result>(endpoint: string, send: (token: string | null) => Promise<Result>): Promise<Result> {
     const { login } = this.#options;
     if (!login) return await send(null);
     const cachedToken = this.#token;
-    if (cachedToken !== null) {
-      try {
-        return await send(cachedToken);
-      } catch (error) {
-        const { status, message } = error as EtcdError;
-        if (status !== GRPC_UNAUTHENTICATED && !STALE_TOKEN_ERROR.test(message)) throw error;
-      }
+    try {
+      return await send(cachedToken);
+    } catch (error) {
+      const { status, message } = error as EtcdError;
+      const lacksLogin = cachedToken === null && NO_LOGIN_ERROR.test(message);
+      if (status !== GRPC_UNAUTHENTICATED && !STALE_TOKEN_ERROR.test(message) && !lacksLogin) throw error;
     }
+    if (this.#token === cachedToken) this.#token = null;
+    const startedAtMs = performance.now();
     const { token } = await this.#post<{ token: string }>(
       endpoint,
       LOGIN_PATH,
       { name: login.user, password: login.password },
       null,
-    );
+    ).finally(() => {
+      this.#lastLoginMs = performance.now() - startedAtMs;
+    });
     this.#token = token;
     return await send(token);
   }
@@ -251,7 +263,9 @@ export class EtcdGateway {
     if (this.#closed) return Promise.reject(new EtcdError('unreachable', 'the store is closed'));
     return new Promise((resolve, reject) => {
       const request = this.#createRequest(endpoint, path, token, true);
-      const timeoutMs = path === LOGIN_PATH ? LOGIN_TIMEOUT_MS : this.#options.attemptTimeoutMs;
+      const timeoutMs =
+        this.#options.attemptTimeoutMs +
+        (path === LOGIN_PATH ? Math.min(2 * this.#lastLoginMs, MAX_EXTRA_LOGIN_MS) : 0);
       const fail = (error: Error): void => {
         clearTimeout(timer);
         request.destroy();

@@ -86,23 +86,20 @@ export class EtcdKeyCache {
       ...this.#topicMessages.keys(),
     ].filter(relativeKey => !presentKeys.has(relativeKey));
     for (const relativeKey of removed) this.#remove(relativeKey);
-    for (const keyValue of keyValues) {
-      const relativeKey = this.#relativeKey(keyValue);
-      if (isFirstSnapshot && relativeKey.startsWith('news/'))
-        this.#lastWriteByKey.set(relativeKey, decodeEtcdValue(keyValue.value ?? '').stamp);
-      else this.applyEvent({ keyValue, deleted: false });
-    }
+    for (const keyValue of keyValues) this.applyEvent({ keyValue, deleted: false }, isFirstSnapshot);
   }
 
   /**
    * Applies one watch event. A value that cannot be decoded is logged and ignored, so a running process continues with
    * the last readable state. Throws `state-newer` only if the state has a newer schema and no state is cached yet.
    */
-  applyEvent({ keyValue, deleted }: EtcdKeyEvent): void {
+  applyEvent({ keyValue, deleted }: EtcdKeyEvent, skipsBroadcasts: boolean = false): void {
     const relativeKey = this.#relativeKey(keyValue);
     try {
       if (deleted) this.#remove(relativeKey);
       else if (relativeKey === 'state') this.cache.applyState(this.decodeState(keyValue));
+      else if (skipsBroadcasts && relativeKey.startsWith('news/'))
+        this.#lastWriteByKey.set(relativeKey, decodeEtcdValue(keyValue.value ?? '').stamp);
       else this.#applyValue(relativeKey, decodeEtcdValue(keyValue.value ?? ''));
     } catch (error) {
       const isNewerSchema = error instanceof UnderstudyError;

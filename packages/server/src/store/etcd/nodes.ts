@@ -1,6 +1,6 @@
 // Administrative queries about the etcd cluster itself: its members and their health.
 
-import { EtcdGateway, type EtcdTls } from './gateway.ts';
+import { type EtcdCredentials, EtcdGateway } from './gateway.ts';
 
 const ATTEMPT_TIMEOUT_MS = 2000;
 
@@ -17,11 +17,11 @@ export interface EtcdMember {
 /** Sends a single request to etcd through the given endpoints. Throws `EtcdError`. */
 export async function callEtcd<Result>(
   endpoints: readonly string[],
-  tls: EtcdTls | null,
+  credentials: EtcdCredentials,
   path: string,
   body: object,
 ): Promise<Result> {
-  const gateway = new EtcdGateway({ endpoints, tls, login: null, attemptTimeoutMs: ATTEMPT_TIMEOUT_MS });
+  const gateway = new EtcdGateway({ ...credentials, endpoints, attemptTimeoutMs: ATTEMPT_TIMEOUT_MS });
   try {
     return await gateway.call<Result>(path, body);
   } finally {
@@ -32,10 +32,10 @@ export async function callEtcd<Result>(
 /** Returns etcd's member list, or null if no node responds. */
 export async function listEtcdMembers(
   endpoints: readonly string[],
-  tls: EtcdTls | null,
+  credentials: EtcdCredentials,
 ): Promise<readonly EtcdMember[] | null> {
   if (endpoints.length === 0) return null;
-  return await callEtcd<{ members: readonly EtcdMember[] }>(endpoints, tls, 'cluster/member/list', {}).then(
+  return await callEtcd<{ members: readonly EtcdMember[] }>(endpoints, credentials, 'cluster/member/list', {}).then(
     ({ members }) => members,
     () => null,
   );
@@ -67,14 +67,14 @@ interface StatusResponse {
  */
 export async function fetchEtcdNodeStatus(
   endpoints: readonly string[],
-  tls: EtcdTls | null,
+  credentials: EtcdCredentials,
 ): Promise<readonly EtcdNodeStatus[]> {
   const members =
-    (await listEtcdMembers(endpoints, tls)) ??
+    (await listEtcdMembers(endpoints, credentials)) ??
     endpoints.map(url => ({ ID: '', name: '', peerURLs: [], clientURLs: [url] }));
   const { alarms = [] } = await callEtcd<{ alarms?: readonly { memberID: string; alarm: string }[] }>(
     endpoints,
-    tls,
+    credentials,
     'maintenance/alarm',
     {
       action: 'GET',
@@ -91,7 +91,7 @@ export async function fetchEtcdNodeStatus(
       try {
         const { leader, version, dbSize, header } = await callEtcd<StatusResponse>(
           [url],
-          tls,
+          credentials,
           'maintenance/status',
           {},
         );

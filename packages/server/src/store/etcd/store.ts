@@ -26,6 +26,7 @@ import { EtcdError, EtcdGateway, type EtcdOptions, type EtcdStream, type EtcdTls
 import { EtcdKeyCache, type StoredState, type TopicMessageListener } from './key-cache.ts';
 import { EtcdLease } from './lease.ts';
 import { WatchRevisionTracker } from './progress.ts';
+import { ensureEtcdRoles } from './roles.ts';
 import {
   decodeEtcdValue,
   type EtcdKeyValue,
@@ -57,6 +58,8 @@ const MAX_QUEUED_BROADCASTS = 1000;
 export interface EtcdStoreOptions extends EtcdOptions {
   /** Prefix of all the cluster's keys, ending with a slash. */
   readonly prefix: string;
+  /** If true, `login` is that of etcd's root, and `open` sets up etcd's access control (see roles.ts). */
+  readonly manageRoles?: boolean;
 }
 
 type WatchRestart = 'resume' | 'reread-all';
@@ -121,6 +124,7 @@ export class EtcdStore implements Store {
   ): Promise<EtcdStore | null> {
     const store = new EtcdStore(options);
     try {
+      if (options.manageRoles) await ensureEtcdRoles(store.#gateway, options.prefix, options.login!.password);
       await store.#readAll();
       if (store.#keyCache.cache.state === null) {
         if (!createInitialState) {

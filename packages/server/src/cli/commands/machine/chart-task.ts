@@ -5,8 +5,10 @@ import { ensureSecrets, type SecretsRequest } from '../../../kubernetes/secrets.
 import { resizeVolumes } from '../../../kubernetes/volumes.ts';
 import { planEtcdJoin } from '../../../machine/etcd-join-plan.ts';
 import { registerEtcdNode } from '../../../machine/etcd-nodes.ts';
+import { readReferencedFile } from '../../../settings/file.ts';
 import { readTlsFiles, type TlsFiles } from '../../../settings/service.ts';
 import { listEtcdMembers } from '../../../store/etcd/nodes.ts';
+import { ETCD_ROOT_USER } from '../../../store/etcd/roles.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 
 interface EmptyEtcdNode {
@@ -14,6 +16,7 @@ interface EmptyEtcdNode {
   readonly peerUrl: string;
   readonly endpoints: readonly string[];
   readonly tls: TlsFiles;
+  readonly passwordFile: string;
 }
 
 type Task =
@@ -45,9 +48,10 @@ export async function run(
 
 /** Registers a node anew if it has lost its volume. Returns the node's `initial-cluster-state`. */
 async function prepareEtcdNode(node: EmptyEtcdNode): Promise<'new' | 'existing'> {
-  const tls = await readTlsFiles(node.tls);
-  const plan = planEtcdJoin({ ...node, hasData: false }, await listEtcdMembers(node.endpoints, tls), true);
+  const login = { user: ETCD_ROOT_USER, password: await readReferencedFile(node.passwordFile) };
+  const credentials = { tls: await readTlsFiles(node.tls), login };
+  const plan = planEtcdJoin({ ...node, hasData: false }, await listEtcdMembers(node.endpoints, credentials), true);
   if (plan.kind !== 'join-existing') return 'new';
-  await registerEtcdNode(node.endpoints, tls, node.peerUrl, plan);
+  await registerEtcdNode(node.endpoints, credentials, node.peerUrl, plan);
   return 'existing';
 }

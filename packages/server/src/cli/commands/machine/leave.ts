@@ -35,7 +35,7 @@ export async function run(context: CommandContext, options: MachineCommandOption
  */
 async function planMemberRemoval(
   { env }: CommandContext,
-  { directory, components, tls }: MachineConfig,
+  { directory, components, credentials }: MachineConfig,
 ): Promise<RemoveMemberCallback | null> {
   if (!components.includes('member')) return null;
   const { name, httpTls, secretsPath, settings } = await loadServiceSettings(
@@ -48,7 +48,7 @@ async function planMemberRemoval(
     new ApiClient(
       `${httpTls === 'machine' ? 'https' : 'http'}://${formatHostPort(host, settings.httpPort)}`,
       token,
-      tls.ca,
+      credentials.tls!.ca,
     );
   // Removing a member deletes its directory. If the directory is missing, the member was already removed, and its API
   // can no longer be queried.

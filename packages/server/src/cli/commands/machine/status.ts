@@ -27,8 +27,8 @@ const COLUMNS: readonly TableColumn<EtcdNodeStatus>[] = [
 
 /** Exits with 3 if a node has a problem or an alarm, and with 4 if etcd has no leader. */
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const { etcdEndpoints, tls } = await loadMachineConfig(context, options);
-  const nodes = await fetchEtcdNodeStatus(etcdEndpoints, tls);
+  const { etcdEndpoints, credentials } = await loadMachineConfig(context, options);
+  const nodes = await fetchEtcdNodeStatus(etcdEndpoints, credentials);
   const { terminal } = context;
   terminal.out(
     options.json

@@ -2,8 +2,7 @@
 
 import { resolve } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { type MachineConfig, readMachineConfig } from '../../../machine/files.ts';
-import type { MachineSetupStep } from '../../../machine/join.ts';
+import { type MachineConfig, type MachineSetupStep, readMachineConfig } from '../../../machine/files.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 
 export interface MachineCommandOptions extends CommonCliOptions {
