@@ -1,5 +1,5 @@
 import { X509Certificate } from 'node:crypto';
-import { mkdirSync, readFileSync, renameSync, symlinkSync } from 'node:fs';
+import { readFileSync, renameSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { ROUTER_ROLE } from '@understudy/core/cluster';
@@ -69,7 +69,7 @@ describeOnMachines('the three-machine guide', [], () => {
   beforeAll(async () => {
     installFromLockFile(OLDER);
     await Promise.all([reader.begin([1, 2, 3]), installPostgres(OLDER)]);
-    mkdirSync(join(layer, 'archive'));
+    expectSuccess(await run('/usr/bin/install', ['-d', '-o', 'postgres', join(layer, 'archive')]));
   });
   afterAll(async () => {
     // Do not await the writer, which may be blocked on broken machines.
@@ -101,6 +101,24 @@ describeOnMachines('the three-machine guide', [], () => {
       [5432],
     );
     await writer.start();
+  });
+
+  it('no service runs as root, and each can read only its own secrets and change none', async () => {
+    const secretsOf = {
+      etcd: ['understudy-etcd', 'etcd-peer.key', 'machine.key'],
+      member: ['postgres', 'secrets.json', 'etcd-root.password', 'machine.key'],
+      proxy: ['understudy-proxy', 'proxy-secrets.json', 'etcd-proxy.password', 'machine.key'],
+    };
+    for (const [service, expected] of Object.entries(secretsOf)) {
+      const output = await typeOn(
+        1,
+        `user=$(ps -o user:32= -p "$(systemctl show --value -p MainPID understudy-${service})"); echo $user
+        cd /etc/understudy
+        as() { setpriv --reuid $user --regid $user --groups understudy "$@"; }
+        as find *.json *.password *.key -readable; as find . -writable`,
+      );
+      expect(output.trim().split('\n')).toEqual(expected);
+    }
   });
 
   it("the primary's machine is destroyed, and a new one replaces its member, its etcd node and its proxy", async () => {

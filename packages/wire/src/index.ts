@@ -9,6 +9,7 @@ export * from './frames.ts';
 export type { BindMessageNames, DescribeOrCloseTarget, ExecuteMessage, ParseMessage } from './frontend.ts';
 export * as frontend from './frontend.ts';
 export * from './md5.ts';
+export { saslprep } from './saslprep.ts';
 export * from './scram-client.ts';
 export * from './scram-keys.ts';
 export * from './scram-server.ts';

@@ -3,6 +3,7 @@
 import { createRequire } from 'node:module';
 
 const ASCII = /^[\0-\x7f]*$/;
+let prepare: ((text: string) => string) | undefined;
 
 /**
  * Normalizes a password (RFC 4013). As in PostgreSQL (src/common/saslprep.c), a password is returned unchanged if it is
@@ -11,8 +12,7 @@ const ASCII = /^[\0-\x7f]*$/;
 export function saslprep(password: string): string {
   if (ASCII.test(password)) return password;
   // The library's tables are large, so load it only when a password needs it.
-  const require = createRequire(import.meta.url);
-  const prepare = require('@mongodb-js/saslprep') as (text: string) => string;
+  prepare ??= createRequire(import.meta.url)('@mongodb-js/saslprep') as (text: string) => string;
   try {
     return prepare(password);
   } catch {

@@ -1,3 +1,5 @@
+import { appendFileSync, readFileSync, rmSync, statSync, symlinkSync } from 'node:fs';
+import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
@@ -105,6 +107,35 @@ describe('one command starts a cluster', () => {
     const outcome = await cluster.command('psql', '--', '-Atc', 'select 6 * 7');
     expect([outcome.code, outcome.stdout.trim()]).toEqual([0, '42']);
   });
+
+  it('a report of doctor has the logs, but no secret', async () => {
+    const { superuserRole: _name, ...secrets } = JSON.parse(readFileSync(join(cluster.data, 'secrets.json'), 'utf8'));
+    appendFileSync(join(cluster.data, 'members/n2/postgres.log'), `logged by mistake: ${Object.values(secrets)}\n`);
+    const file = join(cluster.parent, 'report');
+    await cluster.command('doctor', '--report', file);
+    const report = readFileSync(file, 'utf8');
+    expect(report).toContain('logged by mistake');
+    for (const secret of Object.values(secrets)) expect(report).not.toContain(secret);
+  });
+
+  it('only their owners can read the secrets and enter the directory of a member', () => {
+    for (const name of ['secrets.json', 'run/supervisor.json', 'members/n1', 'members/n2'])
+      expect(statSync(join(cluster.data, name)).mode & 0o077, name).toBe(0);
+  });
+
+  it.runIf(has('root'))(
+    "under root, agents and commands have only the rights of PostgreSQL's account",
+    async () => {
+      const member = join(cluster.data, 'members', 'n3');
+      const { uid } = statSync(member);
+      for (const { agentPid } of (await cluster.status()).members)
+        expect(readFileSync(`/proc/${agentPid}/status`, 'utf8')).toContain(`Uid:${`\t${uid}`.repeat(4)}`);
+      symlinkSync(join(cluster.data, 'secrets.json'), join(member, 'postgres.log.1'));
+      const outcome = await cluster.command('logs', 'n3', '--lines', '1000');
+      rmSync(join(member, 'postgres.log.1'));
+      expect(outcome).toMatchObject({ stdout: '', stderr: expect.stringContaining('EACCES') });
+    },
+  );
 
   it('keeps its data across down and up', async () => {
     const down = await cluster.command('down');

@@ -1,22 +1,24 @@
 // Entry point of the agent process. The agent exits when its supervisor exits. PostgreSQL keeps running in that case,
 // and the next agent attaches to the running postmaster.
 
+import { chmod } from 'node:fs/promises';
+import { dirname } from 'node:path';
+import { saslprep } from '@understudy/wire';
 import {
   choosePostgresOsAccount,
-  embeddedPackageJsonPath,
-  inspectSystemInstallation,
   installTlsFiles,
   type OsAccount,
-  type PostgresProvider,
   PostgresServer,
-  prepareEmbeddedInstallation,
   readAdoptionRecord,
-  type TlsFilePaths,
 } from '../postgres/index.ts';
+import { becomeAccount } from '../postgres/os/account.ts';
+import { makePrivateDirectory } from '../postgres/os/files.ts';
+import { isControlledBy } from '../postgres/os/root/account-paths.ts';
 import { openChannel } from '../store/link.ts';
 import { createLinkToParent } from '../store/process-link.ts';
 import { RemoteStore } from '../store/remote.ts';
 import { Agent } from './agent.ts';
+import { type MachineFiles, openMachineFiles, requestMachineFiles } from './machine-files.ts';
 import type { AgentOptions, MessageFromAgent, MessageToAgent } from './messages.ts';
 import { prepareServerSpec } from './server-spec.ts';
 import { InstalledBinaries } from './state/installed-binaries.ts';
@@ -39,7 +41,7 @@ function main(): void {
     const command = message as MessageToAgent;
     switch (command.kind) {
       case 'begin':
-        agent = startAgent(command.options, store, send);
+        agent = startAgent(command.options, store, requestMachineFiles(openChannel(link, 'files')), send);
         agent.catch((error: Error) => exitWithError(error, send));
         return;
       case 'drained':
@@ -77,20 +79,18 @@ function main(): void {
 async function startAgent(
   options: AgentOptions,
   store: RemoteStore,
+  supervisorFiles: MachineFiles,
   send: (message: MessageFromAgent) => void,
 ): Promise<Agent> {
   const account = await choosePostgresOsAccount();
-  const { provider: providerOption, directory } = options;
-  const findProvider = (): Promise<PostgresProvider> =>
-    providerOption.kind === 'embedded'
-      ? prepareEmbeddedInstallation({ account, copyDirectory: options.binaryCopyDirectory })
-      : inspectSystemInstallation(providerOption.binDirectory, account);
-  const provider = await findProvider();
-  const binaries = new InstalledBinaries(provider, findProvider, ({ postgres }) =>
-    providerOption.kind === 'embedded' ? embeddedPackageJsonPath() : postgres,
-  );
+  const { directory } = options;
+  const ownFiles = openMachineFiles(options);
+  const provider = await ownFiles.findProvider();
+  if (account) await dropRoot(account, options);
+  const files = account ? supervisorFiles : ownFiles;
+  const binaries = new InstalledBinaries(provider, files.findProvider, files.fingerprintBinaries);
   await binaries.refresh();
-  const spec = await prepareServerSpec(options, provider, account, await readAdoptionRecord(directory));
+  const spec = await prepareServerSpec(options, provider, null, await readAdoptionRecord(directory), files);
   const server: PostgresServer = new PostgresServer(spec, exit => agent.onPostmasterExit(exit));
   const agent = new Agent(options, {
     store,
@@ -103,23 +103,30 @@ async function startAgent(
     onReleased: () => send({ kind: 'released' }),
   });
   const { tlsDirectory } = spec.settings;
-  if (options.tls && tlsDirectory) watchCertificate(account, options.tls, tlsDirectory, server);
+  if (tlsDirectory) watchCertificate(files, tlsDirectory, server);
   agent.run().catch((error: Error) => exitWithError(error, send));
   return agent;
+}
+
+/** Gives the member's directory to PostgreSQL's account, and continues as that account. */
+async function dropRoot(account: OsAccount, { directory, credentials }: AgentOptions): Promise<void> {
+  if (!(await isControlledBy(account.uid, dirname(directory)))) {
+    await makePrivateDirectory(account, directory);
+    // An agent lists the other members of its machine, to keep out of their tablespaces.
+    await chmod(dirname(directory), 0o755);
+  }
+  // This loads the library that a password outside ASCII needs.
+  saslprep(JSON.stringify(credentials));
+  becomeAccount(account);
 }
 
 /**
  * Watches the certificate files and installs a renewed certificate while the server runs. Existing connections
  * continue, and new connections get the new certificate.
  */
-function watchCertificate(
-  account: OsAccount | null,
-  tlsFiles: TlsFilePaths,
-  directory: string,
-  server: PostgresServer,
-): void {
+function watchCertificate(files: MachineFiles, directory: string, server: PostgresServer): void {
   const reloadIfChanged = async (): Promise<void> => {
-    if ((await installTlsFiles(account, tlsFiles, directory)) && server.pid !== null) server.reload();
+    if ((await installTlsFiles(null, files.readTls, directory)) && server.pid !== null) server.reload();
   };
   setInterval(
     () => void reloadIfChanged().catch((error: Error) => process.stderr.write(`certificate: ${error.message}\n`)),

@@ -18,6 +18,7 @@ import {
   type ServerSpec,
 } from '../postgres/index.ts';
 import { getSharedMemoryBytes } from '../postgres/os/disk.ts';
+import { type MachineFiles, openMachineFiles } from './machine-files.ts';
 import type { AgentOptions } from './messages.ts';
 
 /**
@@ -30,12 +31,15 @@ export async function prepareServerSpec(
   provider: PostgresProvider,
   account: OsAccount | null,
   adoption: AdoptionRecord | null,
+  files: MachineFiles = openMachineFiles(options),
 ): Promise<ServerSpec> {
   const { directory, port, host, applyDelayMs, postgres, credentials } = options;
   await mkdir(directory, { recursive: true, mode: 0o700 });
   await chownToAccount(account, directory);
+  // The server's Unix socket is in this directory, which a Kubernetes volume or an operator may have opened.
+  await restrictPermissions(directory, 0o700);
   const tlsDirectory = options.tls ? join(directory, 'tls') : null;
-  if (options.tls && tlsDirectory) await installTlsFiles(account, options.tls, tlsDirectory);
+  if (tlsDirectory) await installTlsFiles(account, files.readTls, tlsDirectory);
   const paths = memberPaths(directory, adoption && getAdoptedServerPaths(adoption));
   await restrictPermissions(paths.dataDirectory, 0o750);
   const settings = {

@@ -27,6 +27,7 @@ import { type ClusterState, formatLsn, type Lsn, parseLsn, type TimelineHistory 
 import { timelineHistoryFileName, walSegmentStart } from '@understudy/core/wal';
 import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
+import { parseRecord } from './records.ts';
 import { ArchiveError, type ArchiveStorage, nullIfDamaged } from './storage/storage.ts';
 import { findSystemAt, periodObjectName, storageOfSystem } from './systems.ts';
 
@@ -155,7 +156,9 @@ export class Archive {
 
   static async #open(storage: ArchiveStorage): Promise<Archive | null> {
     const content = await storage.read(OWNER_FILE);
-    return content === null ? null : new Archive(storage, readJson<ArchivedClusterIdentity>(OWNER_FILE, content));
+    return content === null
+      ? null
+      : new Archive(storage, parseRecord<ArchivedClusterIdentity>('owner', OWNER_FILE, content));
   }
 
   /**
@@ -187,7 +190,7 @@ export class Archive {
 
   async readPosition(): Promise<ArchivedPosition | null> {
     const content = await this.storage.read(POSITION_FILE);
-    return content === null ? null : positionFromJson(readJson<PositionJson>(POSITION_FILE, content));
+    return content === null ? null : positionFromJson(parseRecord<PositionJson>('position', POSITION_FILE, content));
   }
 
   /** Records how far the archive is complete. */
@@ -347,11 +350,11 @@ export class Archive {
   }
 
   async readTestRestoreRecord(): Promise<TestRestoreRecord> {
-    return await this.#readReplaceableRecord<TestRestoreRecord>(VERIFICATION_FILE, { atMs: null });
+    return await this.#readReplaceableRecord<TestRestoreRecord>('testRestore', VERIFICATION_FILE, { atMs: null });
   }
 
   async readDamageRecord(): Promise<DamageRecord> {
-    return await this.#readReplaceableRecord<DamageRecord>(DAMAGE_FILE, { backupIds: [], walNames: [] });
+    return await this.#readReplaceableRecord<DamageRecord>('damage', DAMAGE_FILE, { backupIds: [], walNames: [] });
   }
 
   async recordDamage(damage: DamageRecord): Promise<void> {
@@ -359,9 +362,9 @@ export class Archive {
   }
 
   /** Reads a record that the next check writes again, and whose loss must therefore not stop the archiver. */
-  async #readReplaceableRecord<T>(name: string, empty: T): Promise<T> {
+  async #readReplaceableRecord<T>(kind: 'testRestore' | 'damage', name: string, empty: T): Promise<T> {
     const record = await this.#readRequired(name)
-      .then(content => readJson<T>(name, content))
+      .then(content => parseRecord<T>(kind, name, content))
       .catch(nullIfDamaged);
     return { ...empty, ...record };
   }
@@ -401,7 +404,7 @@ export class Archive {
         'history/',
         (name, content) => [Number.parseInt(name.slice('history/'.length), 16), parseHistory(content)] as const,
       ),
-      read('set-back/', readJson<InPlaceRestoreRecord>),
+      read('set-back/', (name, content) => parseRecord<InPlaceRestoreRecord>('restore', name, content)),
     ]);
     const histories = new Map(files.filter(([, history]) => history.length > 0));
     // History files have no checksum. The position repeats those of its own past, and cannot be truncated unnoticed.
@@ -476,11 +479,8 @@ export function toArchivedBackup({
 
 function parseBackupRecord(name: string, content: Buffer): BackupRecord | null {
   try {
-    const record = readJson<BackupRecord>(name, content);
-    const { id, timeline, endedAtMs } = toArchivedBackup(record);
-    return id === backupIdFromName(name) && [timeline, endedAtMs, record.pieces.length].every(Number.isFinite)
-      ? record
-      : null;
+    const record = parseRecord<BackupRecord>('backup', name, content);
+    return name === `base/${record.id}/backup.json` ? record : null;
   } catch {
     return null;
   }
@@ -533,12 +533,4 @@ const positionFromJson = ({ timeline, lsn, history, atMs, sinceLsn, writer }: Po
 
 function toJson(value: object): Buffer {
   return Buffer.from(`${JSON.stringify(value, null, 2)}\n`);
-}
-
-function readJson<T>(name: string, content: Buffer): T {
-  try {
-    return JSON.parse(content.toString('utf8')) as T;
-  } catch (error) {
-    throw new ArchiveError('archive-damaged', `${name} cannot be read: ${(error as Error).message}`, { cause: error });
-  }
 }

@@ -1,6 +1,7 @@
 // Entry point of the archiver process. The archiver is a separate process so that slow or hung storage blocks nothing
 // else. The process exits when its supervisor exits.
 
+import { confineRootFileAccess } from '../postgres/os/root/confine.ts';
 import { openChannel } from '../store/link.ts';
 import { createLinkToParent } from '../store/process-link.ts';
 import { Archiver } from './archiver.ts';
@@ -19,7 +20,8 @@ function main(): void {
     switch (command.kind) {
       case 'begin':
         servers = command.servers;
-        openArchiveStorage(command.options.location, { onHungCall: killSelf })
+        confineRootFileAccess()
+          .then(() => openArchiveStorage(command.options.location, { onHungCall: killSelf }))
           .then(storage => {
             archiver = new Archiver(command.options, storage, servers, send);
             return archiver.run();

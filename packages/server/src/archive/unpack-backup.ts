@@ -65,6 +65,8 @@ export async function unpackBackup(
     onProgress(bytesDone, record.bytes + (fullBackup?.bytes ?? 0));
   };
   const paths = await unpackSingleBackup(archive, record, tempPath, account, onBytes);
+  // PostgreSQL would link the tablespaces to the paths in this file. Understudy's backups have none.
+  await rm(join(tempPath, 'tablespace_map'), { force: true });
   if (fullBackup !== null) {
     // Unpack the full backup into a subdirectory of `tempPath`, so that deleting `tempPath` after a failed restore
     // removes both backups.

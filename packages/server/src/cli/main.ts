@@ -4,6 +4,7 @@ import { realpathSync } from 'node:fs';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { type Command, CommanderError } from 'commander';
 import { flushLogs } from '../log/background-writer.ts';
+import { confineRootFileAccess } from '../postgres/os/root/confine.ts';
 import type { CommandContext } from './context/command-context.ts';
 import { detectProgramName, findFlagValue } from './context/command-hints.ts';
 import { withRewrittenCommandHints } from './context/hint-terminal.ts';
@@ -80,6 +81,7 @@ export async function main(): Promise<never> {
   process.stdout.on('error', error =>
     process.exit((error as NodeJS.ErrnoException).code === 'EPIPE' ? EXIT_CODES.ok : EXIT_CODES.error),
   );
+  await confineRootFileAccess();
   const context = {
     terminal: createProcessTerminal(),
     env: process.env,

@@ -2,12 +2,14 @@
 
 import { join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
+import { userCacheDirectory } from '../postgres/install/cache-directory.ts';
 
 /**
  * Where the embedded PostgreSQL binaries are copied if the OS account that runs PostgreSQL cannot access them in their
  * original location.
  */
-export const COPIED_BINARIES_DIRECTORY = '/var/lib/understudy/bin';
+export const copiedBinariesDirectory = (): string =>
+  join(process.getuid?.() === 0 ? '/var/lib/understudy' : userCacheDirectory(), 'bin');
 
 /** The paths within one cluster's directory. */
 export interface ClusterPaths {

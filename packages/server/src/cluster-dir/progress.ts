@@ -25,7 +25,7 @@ export interface ProgressEvent {
   readonly kind: 'step';
   readonly member?: MemberId;
   readonly step: ClusterStartupStep;
-  readonly state: 'begin' | 'progress' | 'done' | 'failed';
+  readonly state: 'begin' | 'progress' | 'done' | 'warning' | 'failed';
   readonly bytesDone?: number;
   /** Absent until PostgreSQL has reported the total size. */
   readonly bytesTotal?: number;

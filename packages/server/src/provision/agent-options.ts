@@ -1,7 +1,7 @@
 // Builds the options of the agent process of a member.
 
 import type { AgentOptions } from '../agent/messages.ts';
-import { type ClusterPaths, COPIED_BINARIES_DIRECTORY, memberDirectory } from '../cluster-dir/paths.ts';
+import { type ClusterPaths, copiedBinariesDirectory, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { Credentials, PostgresProvider } from '../postgres/index.ts';
 import type { ServiceSettings } from '../settings/service.ts';
@@ -38,7 +38,7 @@ export function buildAgentOptions(
     directory: memberDirectory(paths, name),
     provider:
       provider.kind === 'embedded' ? { kind: 'embedded' } : { kind: 'system', binDirectory: provider.binDirectory },
-    binaryCopyDirectory: COPIED_BINARIES_DIRECTORY,
+    binaryCopyDirectory: copiedBinariesDirectory(),
     credentials: {
       superuser,
       superuserRole,

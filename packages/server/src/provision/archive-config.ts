@@ -18,7 +18,7 @@ import {
 import { Archive } from '../archive/archive.ts';
 import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress } from '../archive/messages.ts';
 import { openArchiveStorage } from '../archive/storage/open.ts';
-import { type ClusterPaths, COPIED_BINARIES_DIRECTORY } from '../cluster-dir/paths.ts';
+import { type ClusterPaths, copiedBinariesDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
@@ -95,7 +95,7 @@ export function buildArchiverOptions(
           ? { kind: 'embedded', major: provider.version.major }
           : { kind: 'system', binDirectory: provider.binDirectory },
       postgresSettings: postgres,
-      binaryCopyDirectory: COPIED_BINARIES_DIRECTORY,
+      binaryCopyDirectory: copiedBinariesDirectory(),
     },
   };
 }

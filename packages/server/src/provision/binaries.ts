@@ -4,10 +4,11 @@
 import { delimiter, dirname, isAbsolute, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import type { MarkerFileContent } from '../cluster-dir/directory.ts';
-import { COPIED_BINARIES_DIRECTORY } from '../cluster-dir/paths.ts';
-import type { ProgressListener } from '../cluster-dir/progress.ts';
+import { copiedBinariesDirectory } from '../cluster-dir/paths.ts';
+import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
 import { toUserError } from '../cluster-dir/user-errors.ts';
 import { condaEnvironmentPath, ensureCondaBinaries, findCondaInstaller } from '../postgres/install/conda.ts';
+import { describeOutdatedMinor } from '../postgres/install/minor-releases.ts';
 import {
   inspectSystemInstallation,
   type PostgresProvider,
@@ -97,7 +98,7 @@ export async function findOrInstallPostgres(
   progress: ProgressListener = () => undefined,
   check: (installation: PostgresInstallation) => Promise<void> = () => Promise.resolve(),
 ): Promise<FoundInstallation> {
-  const report = (state: 'begin' | 'progress' | 'done', message: string): void =>
+  const report = (state: ProgressEvent['state'], message: string): void =>
     progress({ kind: 'step', step: 'install', state, message });
   try {
     const account = await choosePostgresOsAccount();
@@ -110,6 +111,8 @@ export async function findOrInstallPostgres(
         if (settings.provider === 'auto')
           report('done', `using PostgreSQL ${provider.version.text} from ${SOURCE_NAMES[source]}`);
         await check({ account, provider });
+        const outdated = describeOutdatedMinor(provider.version);
+        if (outdated !== null) report('warning', outdated);
         return { account, provider, source };
       } catch (error) {
         if (error instanceof UnfitInstallationError) firstUnfit ??= error;
@@ -163,7 +166,7 @@ async function prepareBinaries(
   if (source === 'embedded')
     return await prepareEmbeddedInstallation({
       account,
-      copyDirectory: COPIED_BINARIES_DIRECTORY,
+      copyDirectory: copiedBinariesDirectory(),
       major: postgresMajor ?? undefined,
     });
   if (source === 'system') {

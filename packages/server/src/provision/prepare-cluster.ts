@@ -42,6 +42,7 @@ import { memberPaths } from '../postgres/formats/layout.ts';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import { chownToAccount, type OsAccount } from '../postgres/os/account.ts';
+import { restrictPermissions } from '../postgres/os/files.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
@@ -300,6 +301,7 @@ async function prepareFirstMember(
   const [first] = Object.values(state.members);
   const directory = memberDirectory(paths, first!.id);
   await ensureTraversableDirectory(directory);
+  await restrictPermissions(directory, 0o700);
   await chownToAccount(account, directory);
   const settings = {
     ...DEFAULT_SETTINGS,

@@ -36,6 +36,7 @@ import { readControlFile } from '../postgres/formats/control-file.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import { chownToAccount } from '../postgres/os/account.ts';
+import { restrictPermissions } from '../postgres/os/files.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { binarySettingsFromMarker, findOrInstallPostgres } from './binaries.ts';
 import {
@@ -164,6 +165,7 @@ export async function stageRestore(
   );
   const directory = stagingDirectory(plan);
   await ensureTraversableDirectory(directory);
+  await restrictPermissions(directory, 0o700);
   await chownToAccount(installation.account, directory);
   const { host, port } = primaryOrFirstMember(state);
   const credentials = await readSecrets(secretsPath);

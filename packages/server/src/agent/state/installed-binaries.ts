@@ -6,27 +6,22 @@ import { type PostgresProvider, toServerVersionNum } from '../../postgres/index.
 /** The currently installed PostgreSQL binaries. A package upgrade can replace them while the server runs. */
 export class InstalledBinaries {
   readonly #findProvider: () => Promise<PostgresProvider>;
-  readonly #getSentinelPath: (provider: PostgresProvider) => string;
+  readonly #readFingerprint: () => Promise<string>;
   #provider: PostgresProvider;
-  /**
-   * Cached path of the sentinel file, a file that changes whenever the binaries do. The path is cached because locating
-   * the file is slower than a `stat` call. Null if the file must be located again.
-   */
-  #sentinelPath: string | null = null;
   #fingerprint: string | null = null;
 
   /**
    * @param findProvider Locates the installed binaries again.
-   * @param getSentinelPath Returns the path of a file that changes whenever the binaries do.
+   * @param readFingerprint Returns a text that changes whenever the binaries do.
    */
   constructor(
     provider: PostgresProvider,
     findProvider: () => Promise<PostgresProvider>,
-    getSentinelPath: (provider: PostgresProvider) => string,
+    readFingerprint: () => Promise<string>,
   ) {
     this.#provider = provider;
     this.#findProvider = findProvider;
-    this.#getSentinelPath = getSentinelPath;
+    this.#readFingerprint = readFingerprint;
   }
 
   get provider(): PostgresProvider {
@@ -43,22 +38,11 @@ export class InstalledBinaries {
     const fingerprint = await this.#readFingerprint();
     if (fingerprint === this.#fingerprint) return;
     if (this.#fingerprint !== null) this.#provider = await this.#findProvider();
-    this.#sentinelPath = null;
     this.#fingerprint = fingerprint;
-  }
-
-  async #readFingerprint(): Promise<string> {
-    this.#sentinelPath ??= this.#getSentinelPath(this.#provider);
-    try {
-      return await fingerprintFile(this.#sentinelPath);
-    } catch (error) {
-      this.#sentinelPath = null;
-      throw error;
-    }
   }
 }
 
-async function fingerprintFile(path: string): Promise<string> {
+export async function fingerprintFile(path: string): Promise<string> {
   const { ino, size, mtimeMs } = await stat(path);
   return `${ino} ${size} ${mtimeMs}`;
 }

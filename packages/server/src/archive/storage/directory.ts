@@ -1,11 +1,10 @@
 // Archive storage in a local or network file system.
 
 import { randomBytes } from 'node:crypto';
-import { createReadStream } from 'node:fs';
-import { link, mkdir, open, readdir, rename, rm, stat } from 'node:fs/promises';
+import { link, lstat, mkdir, open, readdir, rename, rm, stat } from 'node:fs/promises';
 import { dirname, join, relative, sep } from 'node:path';
 import { errnoOf } from '../../postgres/os/errors.ts';
-import { exists, syncDirectory } from '../../postgres/os/files.ts';
+import { exists, isContainedPath, syncDirectory } from '../../postgres/os/files.ts';
 import { ArchiveError, type ArchiveStorage, type StorageOptions, sliceContent } from './storage.ts';
 import { StallGuard } from './timeout.ts';
 
@@ -29,7 +28,7 @@ export class DirectoryStorage implements ArchiveStorage {
 
   async list(prefix: string): Promise<readonly string[]> {
     return await this.#withArchiveErrors(`${this.#root}/${prefix}`, async () => {
-      const folder = join(this.#root, prefix);
+      const folder = await this.#resolve(prefix);
       if (!(await exists(folder))) return [];
       const entries = await readdir(folder, { recursive: true, withFileTypes: true });
       return entries
@@ -39,8 +38,8 @@ export class DirectoryStorage implements ArchiveStorage {
   }
 
   async read(name: string): Promise<Buffer | null> {
-    return await this.#withArchiveErrors(name, onProgress =>
-      readInSlices(join(this.#root, name), onProgress).catch(nullIfMissing),
+    return await this.#withArchiveErrors(name, async onProgress =>
+      readInSlices(await this.#resolve(name), onProgress).catch(nullIfMissing),
     );
   }
 
@@ -51,7 +50,7 @@ export class DirectoryStorage implements ArchiveStorage {
    */
   async create(name: string, content: Buffer): Promise<boolean> {
     return await this.#withArchiveErrors(name, async onProgress => {
-      const path = join(this.#root, name);
+      const path = await this.#resolve(name);
       const tempPath = await this.#writeTempFile(path, content, onProgress);
       try {
         const isCreated = await linkOrRename(tempPath, path);
@@ -65,14 +64,26 @@ export class DirectoryStorage implements ArchiveStorage {
 
   async replace(name: string, content: Buffer): Promise<void> {
     await this.#withArchiveErrors(name, async onProgress => {
-      const path = join(this.#root, name);
+      const path = await this.#resolve(name);
       await rename(await this.#writeTempFile(path, content, onProgress), path);
       await syncDirectory(dirname(path));
     });
   }
 
   async remove(name: string): Promise<void> {
-    await this.#withArchiveErrors(name, () => rm(join(this.#root, name), { force: true }));
+    await this.#withArchiveErrors(name, async () => rm(await this.#resolve(name), { force: true }));
+  }
+
+  /** Returns an object's path. Throws if the name or a link in the archive could lead out of the archive. */
+  async #resolve(name: string): Promise<string> {
+    if (!isContainedPath(name)) throw new ArchiveError('archive-damaged', `${name} is outside of ${this.#root}`);
+    let path = this.#root;
+    for (const part of name.split('/').filter(Boolean)) {
+      path = join(path, part);
+      if ((await lstat(path).catch(nullIfMissing))?.isSymbolicLink())
+        throw new Error(`${path} is a symbolic link, which an archive must not contain`);
+    }
+    return path;
   }
 
   /**
@@ -117,7 +128,7 @@ export class DirectoryStorage implements ArchiveStorage {
 
 async function readInSlices(path: string, onProgress: () => void): Promise<Buffer> {
   const slices: Buffer[] = [];
-  for await (const slice of createReadStream(path, { highWaterMark: SLICE_BYTES })) {
+  for await (const slice of (await open(path)).createReadStream({ highWaterMark: SLICE_BYTES })) {
     slices.push(slice as Buffer);
     onProgress();
   }

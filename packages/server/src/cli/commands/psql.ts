@@ -2,6 +2,7 @@
 
 import type { ExitCode } from '@understudy/core/cluster';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
+import { isAccessedAsRoot } from '../../postgres/os/root/confine.ts';
 import type { ApiClient, SqlConnectionTarget } from '../client/api-client.ts';
 import { parseConnectionUrl, runConnectedProgram } from '../client/run-program.ts';
 import { connectToApi, createLocalClient, findLocalCluster, findRemoteUrl } from '../client/target.ts';
@@ -22,7 +23,11 @@ export async function run(context: CommandContext, options: PsqlOptions): Promis
   const directory = cluster && (await inspectClusterDirectory(cluster.paths));
   const marker = directory?.kind === 'ours' ? directory.marker : null;
   const major = marker?.major ?? (await fetchServerMajor(api));
-  const psql = options.builtIn ? null : await findPsql(marker, major, context.env['PATH'] ?? '');
+  // Root must not run a program that PostgreSQL's account has named.
+  const isMarkerTrusted = cluster && (process.getuid?.() !== 0 || (await isAccessedAsRoot(cluster.paths.marker)));
+  const psql = options.builtIn
+    ? null
+    : await findPsql(isMarkerTrusted ? marker : null, major, context.env['PATH'] ?? '');
   if (psql === null) {
     const { runSqlClient } = await import('../sql/client.ts');
     return (await runSqlClient(parseConnectionUrl(url), options.args, context.cwd)) as ExitCode;

@@ -6,6 +6,7 @@ import { isLoopback } from '@understudy/core/routing';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { formatHostPort, isPortFree } from '../../cluster-dir/ports.ts';
 import { choosePostgresOsAccount } from '../../postgres/index.ts';
+import { describeOutdatedMinor } from '../../postgres/install/minor-releases.ts';
 import { findOrInstallPostgres, planCondaInstall, withRecordedBinaries } from '../../provision/binaries.ts';
 import { errorMessage } from '../output/failure.ts';
 import {
@@ -57,11 +58,18 @@ export const checkPostgresBinaries: DoctorCheck = async context => {
       );
     const { provider, source } = await findOrInstallPostgres(settings);
     const message = `PostgreSQL ${provider.version.text} in ${provider.binDirectory}`;
+    const outdated = describeOutdatedMinor(provider.version);
     if (source !== 'embedded' || isLoopback(context.cluster.runtime?.router.host ?? settings.host))
-      return passedResult('programs', message);
+      return outdated === null
+        ? passedResult('programs', message)
+        : warningResult(
+            'programs',
+            `${outdated}; it is in ${provider.binDirectory}`,
+            'Install the newer release, and run `understudy cluster upgrade`.',
+          );
     return warningResult(
       'programs',
-      `${message} serves other machines, but is a third party's build from npm whose OpenSSL 1.1 gets no security fixes`,
+      `${message} serves other machines, but is a third party's build from npm whose OpenSSL 1.1 gets no security fixes${outdated === null ? '' : `. ${outdated}`}`,
       'Start the cluster with --provider system or --provider conda.',
     );
   } catch (error) {

@@ -1,6 +1,6 @@
 // Follows a log file that its agent rotates by copying it to `.1` and truncating it.
 
-import { createReadStream } from 'node:fs';
+import { open } from 'node:fs/promises';
 import { buffer } from 'node:stream/consumers';
 import { readLogSize } from '../../postgres/instance/log-file.ts';
 
@@ -40,10 +40,10 @@ const toLines = (bytes: Buffer): string[] =>
 
 /** A member that has not started yet has no log. */
 async function readFrom(path: string, start: number): Promise<Buffer> {
-  return await buffer(createReadStream(path, { start, end: start + MAX_READ_BYTES })).catch(
-    (error: NodeJS.ErrnoException) => {
+  return await open(path)
+    .then(file => buffer(file.createReadStream({ start, end: start + MAX_READ_BYTES })))
+    .catch((error: NodeJS.ErrnoException) => {
       if (error.code === 'ENOENT') return Buffer.alloc(0);
       throw error;
-    },
-  );
+    });
 }

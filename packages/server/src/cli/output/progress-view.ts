@@ -39,7 +39,7 @@ class PlainProgress implements ProgressView {
     const nowMs = performance.now();
     if (event.state === 'progress' && nowMs - this.#printedAtMs < PLAIN_INTERVAL_MS) return;
     this.#printedAtMs = nowMs;
-    const label = { begin: '..', progress: '..', done: 'ok', failed: 'FAILED' }[event.state];
+    const label = { begin: '..', progress: '..', done: 'ok', warning: 'warning:', failed: 'FAILED' }[event.state];
     const text = event.bytesTotal
       ? `${event.message}, ${formatBytes(event.bytesDone ?? 0)} of ${formatBytes(event.bytesTotal)}`
       : event.message;
@@ -105,6 +105,7 @@ class LiveProgress implements ProgressView {
 }
 
 function finishedLine(event: ProgressEvent, { errColors }: Terminal): string {
+  if (event.state === 'warning') return `${errColors.yellow('!')} ${event.message}`;
   return event.state === 'done' ? `${errColors.green('✓')} ${event.message}` : `${errColors.red('✗')} ${event.message}`;
 }
 

@@ -3,6 +3,7 @@
 
 import { join } from 'node:path';
 import type { MemberReport, MemberSpec, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
+import { openMachineFiles, serveMachineFiles } from '../../agent/machine-files.ts';
 import type { AgentOptions, MessageFromAgent, MessageToAgent } from '../../agent/messages.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { serveStore } from '../../store/serve.ts';
@@ -142,6 +143,7 @@ export class MemberProcess {
       }
     });
     serveStore(store, openChannel(link, 'store'), this.#options.onReport);
+    serveMachineFiles(openMachineFiles(this.#agentOptions), openChannel(link, 'files'));
     control.send({ kind: 'begin', options: this.#agentOptions } satisfies MessageToAgent);
     onEvent(createUnsavedEvent('agent-started', spec.id, `The agent of ${spec.id} started (process ${pid}).`));
   }

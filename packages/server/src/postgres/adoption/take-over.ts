@@ -14,7 +14,7 @@ import type { Connection } from '../client/connection.ts';
 import type { AdoptionRecord } from '../config/adoption-record.ts';
 import { withManagedBlock } from '../config/managed-block.ts';
 import { withManagedHbaRules } from '../config/managed-hba.ts';
-import { rewriteFileAtomically } from '../config/rewrite-file.ts';
+import { requireAccountDirectory, rewriteFileAtomically } from '../config/rewrite-file.ts';
 import { type PreAdoptionSettings, quoteConfigFileValue, type ReplicationSettings } from '../config/settings.ts';
 import { writeInheritedSettingsFile } from '../config/settings-files.ts';
 import { type ServerSpec } from '../config/spec.ts';
@@ -31,6 +31,7 @@ export async function buildAdoptionRecord(
 ): Promise<AdoptionRecord> {
   const configFile = await resolveParentSymlinks(settings['config_file'] ?? join(dataDirectory, 'postgresql.conf'));
   const hbaFile = await resolveParentSymlinks(settings['hba_file'] ?? join(dataDirectory, 'pg_hba.conf'));
+  for (const file of [configFile, hbaFile]) await requireAccountDirectory(file);
   const [config, hba, auto] = await Promise.all([
     readFile(configFile, 'utf8'),
     readFile(hbaFile, 'utf8'),
@@ -105,6 +106,8 @@ export async function takeOverConfigFiles(
   connection: Connection,
 ): Promise<() => Promise<void>> {
   const { paths } = spec;
+  for (const file of [record.configFile, record.hbaFile, join(paths.dataDirectory, 'understudy.conf')])
+    await requireAccountDirectory(file);
   const [config, hba, auto] = await Promise.all([
     readFile(record.configFile, 'utf8'),
     readFile(record.hbaFile, 'utf8'),

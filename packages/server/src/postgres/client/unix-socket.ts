@@ -2,31 +2,18 @@
 
 import { Socket } from 'node:net';
 import { join } from 'node:path';
-import type { OsAccount } from '../os/account.ts';
+import { type OsAccount, runAsAccountSync } from '../os/account.ts';
 
 /**
  * Returns a socket that connects as `account`, for `peer` authentication. The effective user is switched only around
  * `connect`, which suffices because Node.js calls connect(2) synchronously and the kernel records the user at that
  * moment. If this process is not root, or `account` is null, the socket connects as the current user.
- *
- * An agent must not switch users: the C library waits until every thread has switched (nptl(7)), including one that
- * waits for a stalled disk.
  */
 export function createPeerAuthSocket(account: OsAccount | null): Socket {
   const socket = new Socket();
   if (account === null || process.geteuid?.() !== 0) return socket;
   const connect = socket.connect.bind(socket) as (...args: unknown[]) => Socket;
-  socket.connect = ((...args: unknown[]) => {
-    const gid = process.getegid!();
-    process.setegid!(account.gid);
-    process.seteuid!(account.uid);
-    try {
-      return connect(...args);
-    } finally {
-      process.seteuid!(0);
-      process.setegid!(gid);
-    }
-  }) as typeof socket.connect;
+  socket.connect = (...args: unknown[]) => runAsAccountSync(account, () => connect(...args));
   return socket;
 }
 

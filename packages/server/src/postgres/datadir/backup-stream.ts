@@ -2,6 +2,7 @@
 // and later.
 
 import type { Tablespace } from '../instance/tablespaces.ts';
+import { isContainedPath } from '../os/files.ts';
 
 /** One decoded message of a base backup. */
 export type BackupStreamEvent =
@@ -32,7 +33,7 @@ export class BackupStreamReader {
 
   /** Records a result row that announces an archive. Archives arrive in the order of these rows. */
   expectArchive(tablespace: Tablespace | null): void {
-    this.#pendingArchives.push(tablespace);
+    this.#pendingArchives.push(tablespace && requireValidTablespace(tablespace));
   }
 
   /** Handles a CopyOutResponse. */
@@ -75,7 +76,14 @@ function decodeNewArchiveMessage(message: Buffer): BackupStreamEvent {
   const nameEnd = message.indexOf(0, 1);
   const location = message.toString('utf8', nameEnd + 1, message.indexOf(0, nameEnd + 1));
   const oid = message.toString('utf8', 1, nameEnd).replace(/\.tar$/, '');
-  return { kind: 'begin', tablespace: location === '' ? null : { oid, location } };
+  return { kind: 'begin', tablespace: location === '' ? null : requireValidTablespace({ oid, location }) };
+}
+
+/** Both values become paths. A relative location is that of an in-place tablespace. Throws RangeError. */
+function requireValidTablespace(tablespace: Tablespace): Tablespace {
+  const { oid, location } = tablespace;
+  if (/^\d+$/.test(oid) && (location.startsWith('/') || isContainedPath(location))) return tablespace;
+  throw new RangeError(`invalid tablespace in a base backup: ${JSON.stringify(tablespace)}`);
 }
 
 export type BackupKind = 'full' | 'incremental';

@@ -46,8 +46,10 @@ export async function moveWalToSavedLocation(
   const movedDirectory = `${walDirectory}.moved`;
   // A backup tool may have restored the link itself.
   if ((await exists(walDirectory)) && (await realpath(walDirectory)) !== location) {
-    for (const name of await listWalEntries(location)) await rm(join(location, name), { recursive: true, force: true });
-    await copyWal(account, walDirectory, location);
+    // Through the link, root has only the rights of the account that chose the location.
+    const link = savedLinkPath(paths);
+    for (const name of await listWalEntries(link)) await rm(join(link, name), { recursive: true, force: true });
+    await copyWal(account, walDirectory, link);
     await rename(walDirectory, movedDirectory);
   }
   if (!(await exists(walDirectory))) await symlink(location, walDirectory);

@@ -9,6 +9,7 @@ import type { MemberPaths } from '../formats/layout.ts';
 import { chownToAccount, type OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
 import { makePrivateDirectory } from '../os/files.ts';
+import { isAccessedAsRoot } from '../os/root/confine.ts';
 
 /** A tablespace of a server. */
 export interface Tablespace {
@@ -67,6 +68,8 @@ async function tryClaimLocation(
 ): Promise<boolean> {
   const path = join(location, versionDirectory);
   try {
+    // Another server has named the location.
+    if (await isAccessedAsRoot(location)) return false;
     await mkdir(path, { mode: 0o700 });
     await chownToAccount(account, path);
     return true;

@@ -97,3 +97,33 @@ export async function chownToAccount(account: OsAccount | null, path: string): P
   if (info.isSymbolicLink() || (info.uid === account.uid && info.gid === account.gid)) return;
   await chown(path, account.uid, account.gid);
 }
+
+/** Node.js has this function, but its type declarations lack it. */
+const initGroups = ({ name, gid }: OsAccount): void =>
+  (process as unknown as { initgroups(user: string, group: number): void }).initgroups(name, gid);
+
+/** Gives up root for good. Afterwards this process cannot load code from a place that only root can read. */
+export function becomeAccount(account: OsAccount): void {
+  process.chdir('/');
+  initGroups(account);
+  process.setgid!(account.gid);
+  process.setuid!(account.uid);
+}
+
+/**
+ * Runs a synchronous function with the account's rights instead of root's. A process that reports health must not call
+ * this: the C library waits until every thread has switched (nptl(7)), including one that waits for a stalled disk.
+ */
+export function runAsAccountSync<Result>(account: OsAccount, work: () => Result): Result {
+  const [gid, groups] = [process.getegid!(), process.getgroups!()];
+  initGroups(account);
+  process.setegid!(account.gid);
+  process.seteuid!(account.uid);
+  try {
+    return work();
+  } finally {
+    process.seteuid!(0);
+    process.setegid!(gid);
+    process.setgroups!(groups);
+  }
+}

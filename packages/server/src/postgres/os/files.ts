@@ -122,3 +122,8 @@ export async function syncFile(path: string): Promise<void> {
     await file.close();
   }
 }
+
+/** True if a relative path from outside, such as from a server or an archive, stays below the directory it is for. */
+export function isContainedPath(path: string): boolean {
+  return !path.startsWith('/') && !path.split('/').includes('..');
+}

@@ -4,6 +4,7 @@ import { type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/clust
 import pg from 'pg';
 import type { QueryRow } from '../client/connection.ts';
 import { parseTimelineHistory } from '../formats/timeline-files.ts';
+import { isContainedPath } from '../os/files.ts';
 import { rewindImpossibleError } from './changes.ts';
 import type { BlockAndSegmentSizes, FileListing, FileRange } from './plan.ts';
 
@@ -50,11 +51,11 @@ export async function inspectRewindSource(query: SourceQueryRunner): Promise<Rew
     walSegmentBytes: Number(controlData['bytes_per_wal_segment']),
     hasChecksums: controlData['checksums'] === 'on',
     tablespaces: (await query(`SELECT pg_ls_dir('pg_tblspc') AS oid`)).map(({ oid }) => oid!).sort(),
-    tablespaceVersionDirectory: `PG_${controlData['major']}_${controlData['catalog_version_no']}`,
+    tablespaceVersionDirectory: `PG_${Number(controlData['major'])}_${Number(controlData['catalog_version_no'])}`,
   };
 }
 
-/** Recursively lists these folders of the source's data directory, following symbolic links. */
+/** Recursively lists these folders of the source's data directory, following links. Throws `rewind-impossible`. */
 export async function listSourceFiles(query: SourceQueryRunner, folders: readonly string[]): Promise<FileListing> {
   const rows = await query(`WITH RECURSIVE found (path, size, isdir) AS (
       SELECT unnest(ARRAY[${folders.map(pg.escapeLiteral).join()}]), 0::bigint, true
@@ -62,7 +63,15 @@ export async function listSourceFiles(query: SourceQueryRunner, folders: readonl
       SELECT parent.path || '/' || name, child.size, child.isdir
         FROM (SELECT path FROM found WHERE isdir OFFSET 0) parent, pg_ls_dir(parent.path, true, false) name, pg_stat_file(parent.path || '/' || name, true) child
     ) SELECT path, CASE WHEN NOT isdir THEN size END AS size FROM found WHERE isdir IS NOT NULL`);
-  return new Map(rows.map(({ path, size }) => [path!, size === null ? null : Number(size)]));
+  return new Map(
+    rows.map(({ path, size }) => [requireRequestedPath(path!, folders), size === null ? null : Number(size)]),
+  );
+}
+
+/** Returns a path from the source if it is within one of the folders. Throws `rewind-impossible`. */
+export function requireRequestedPath(path: string, folders: readonly string[]): string {
+  if (isContainedPath(path) && folders.some(folder => `${path}/`.startsWith(`${folder}/`))) return path;
+  throw rewindImpossibleError(`the source lists a file that was not asked for: ${JSON.stringify(path)}`);
 }
 
 /**

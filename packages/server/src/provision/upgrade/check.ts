@@ -19,7 +19,7 @@ import {
 } from '../../postgres/datadir/pg-upgrade.ts';
 import { memberPaths } from '../../postgres/formats/layout.ts';
 import { chownToAccount } from '../../postgres/os/account.ts';
-import { isAccessible } from '../../postgres/os/files.ts';
+import { isAccessible, restrictPermissions } from '../../postgres/os/files.ts';
 import {
   binarySettingsFromMarker,
   describeBinariesForMarker,
@@ -71,6 +71,7 @@ export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgr
   const warnings = await requireCompatibleInstallation(endpoint, options, () => undefined, Error);
   const target = await buildTargetSpec(paths, member, installation, operatorSettings);
   await ensureTraversableDirectory(target.paths.memberDirectory);
+  await restrictPermissions(target.paths.memberDirectory, 0o700);
   await chownToAccount(target.account, target.paths.memberDirectory);
   await initializeUpgradeTarget(target, format);
   const oldDataDirectory = memberPaths(memberDirectory(paths, member)).dataDirectory;

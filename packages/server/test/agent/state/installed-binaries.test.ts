@@ -1,7 +1,7 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, it } from 'vitest';
-import { InstalledBinaries } from '../../../src/agent/state/installed-binaries.ts';
+import { fingerprintFile, InstalledBinaries } from '../../../src/agent/state/installed-binaries.ts';
 import type { PostgresProvider } from '../../../src/postgres/index.ts';
 import { testDirectory } from '../../store/fixture.ts';
 
@@ -23,7 +23,7 @@ it('detects newly installed binaries, and keeps the previous ones if they are un
     return installed;
   };
   writeFileSync(file, 'one');
-  const binaries = new InstalledBinaries(await find(), find, () => file);
+  const binaries = new InstalledBinaries(await find(), find, () => fingerprintFile(file));
   await binaries.refresh();
   await binaries.refresh();
   expect([binaries.version, lookups]).toEqual([150_018, 1]);

@@ -65,7 +65,7 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
       binaries: new InstalledBinaries(
         spec.provider,
         async () => spec.provider,
-        ({ postgres }) => postgres,
+        async () => 'unchanged',
       ),
       termPromiseFile: new PromisedTermFile(directory),
       promotionMarker: new PromotionMarker(directory),

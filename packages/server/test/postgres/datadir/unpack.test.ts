@@ -31,6 +31,12 @@ describe('unpacking a tar stream', () => {
     ]);
   });
 
+  it('refuses a path outside of the directory', async () => {
+    await expect(
+      unpackArchiveStream(Readable.from(await files('../x')), join(directory, 'inner'), null),
+    ).rejects.toThrow('outside');
+  });
+
   it('rejects with the error of the source stream', async () => {
     const cut = async function* (): AsyncGenerator<Buffer> {
       yield (await files('c'))[0]!;

@@ -6,6 +6,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { Archive } from '../../../archive/archive.ts';
 import { openArchiveStorage } from '../../../archive/storage/open.ts';
 import { readStateCopy } from '../../../cluster-dir/state-copy.ts';
+import { isAccessedAsRoot } from '../../../postgres/os/root/confine.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
 import { EmbeddedStore } from '../../../store/embedded.ts';
 import { findLocalCluster } from '../../client/target.ts';
@@ -84,7 +85,7 @@ export async function requireArchive(address: string): Promise<Archive> {
 
 /** Returns why this user must not write to the archive, whose files are private to their owner, or null if it may. */
 export async function findOwnerConflict(address: string): Promise<string | null> {
-  if (address.startsWith('s3://') || process.getuid?.() !== 0) return null;
+  if (address.startsWith('s3://') || !(await isAccessedAsRoot(address))) return null;
   const { uid } = await stat(`${address}/archive.json`);
   return uid === 0 ? null : `${address} belongs to the user with ID ${uid}; run the command as that user`;
 }

@@ -1,0 +1,147 @@
+// The rule for a process that stays root: in the directories of PostgreSQL's account, it reads and changes files with
+// that account's rights. Any database superuser can put links there, which root would otherwise follow.
+//
+// An agent simply becomes the account. Commands, the supervisor and the archiver cannot, because their code, their
+// configuration and the archive may be readable only by root. The rule is applied to node:fs itself, so that no caller
+// can forget it. It does not cover metadata, or the functions with callbacks. Create a stream from an opened file, not
+// from a path.
+
+import fs, { type Stats } from 'node:fs';
+import type { FileHandle } from 'node:fs/promises';
+import { syncBuiltinESMExports } from 'node:module';
+import { dirname, join, resolve } from 'node:path';
+import { choosePostgresOsAccount, type OsAccount, runAsAccountSync } from '../account.ts';
+import { isControlledBy, isControlledBySync, nullIfMissing } from './account-paths.ts';
+import { FileHelper } from './helper.ts';
+
+/** What a function does with each argument: it uses the file that a path leads to, or an entry of its directory. */
+const PATH_ARGUMENTS: Readonly<Record<string, readonly ('file' | 'entry' | null)[]>> = {
+  appendFile: ['file'],
+  chmod: ['file'],
+  chown: ['file'],
+  copyFile: ['file', 'file'],
+  cp: ['file', 'file'],
+  lchown: ['entry'],
+  link: ['entry', 'entry'],
+  mkdir: ['entry'],
+  mkdtemp: ['entry'],
+  open: ['file'],
+  readFile: ['file'],
+  rename: ['entry', 'entry'],
+  rm: ['entry'],
+  rmdir: ['entry'],
+  symlink: [null, 'entry'],
+  truncate: ['file'],
+  unlink: ['entry'],
+  utimes: ['file'],
+  writeFile: ['file'],
+};
+
+type Functions = Record<string, (...args: unknown[]) => unknown>;
+
+const openAsRoot = fs.promises.open;
+let confinedTo: OsAccount | null = null;
+
+/** Applies the rule to this process. Does nothing unless it is root and PostgreSQL has an account. */
+export async function confineRootFileAccess(): Promise<void> {
+  const account = await choosePostgresOsAccount().catch(() => null);
+  if (account === null) return;
+  confinedTo = account;
+  const helper = new FileHelper(account);
+  const [promises, synchronous] = [fs.promises, fs] as unknown as [Functions, Functions];
+  for (const [name, kinds] of Object.entries(PATH_ARGUMENTS)) {
+    const [asRoot, asRootSync] = [promises[name]!, synchronous[`${name}Sync`]!];
+    const isPath = (arg: unknown, i: number): arg is string => Boolean(kinds[i]) && typeof arg === 'string';
+    const listPaths = (args: unknown[]): string[] =>
+      args.flatMap((arg, i) => (isPath(arg, i) ? (kinds[i] === 'entry' ? dirname(arg) : arg) : []));
+    const removesTree = (args: unknown[]): args is [string, fs.RmOptions] =>
+      name === 'rm' && (args[1] as fs.RmOptions | undefined)?.recursive === true;
+
+    promises[name] = async (...given) => {
+      const args = given.map((arg, i) => (isPath(arg, i) ? resolve(arg) : arg));
+      for (const path of listPaths(args))
+        if (await isControlledBy(account.uid, path)) return await callAsAccount(helper, name, args);
+      if (removesTree(args) && (await fs.promises.lstat(args[0]).catch(nullIfMissing))?.isDirectory())
+        return await removeDirectory(...args);
+      return await asRoot(...given);
+    };
+    synchronous[`${name}Sync`] = (...args) => {
+      if (process.geteuid!() !== 0) return asRootSync(...args);
+      if (listPaths(args).some(path => isControlledBySync(account.uid, path)))
+        return runAsAccountSync(account, () => asRootSync(...args));
+      if (removesTree(args) && fs.lstatSync(args[0], { throwIfNoEntry: false })?.isDirectory())
+        return removeDirectorySync(...args);
+      return asRootSync(...args);
+    };
+  }
+  syncBuiltinESMExports();
+}
+
+/**
+ * True if this process would use root's rights for the path. The rule cannot tell that a path was read from one of the
+ * account's links or files, so code that uses such a path must ask.
+ */
+export async function isAccessedAsRoot(path: string): Promise<boolean> {
+  return confinedTo !== null && !(await isControlledBy(confinedTo.uid, path));
+}
+
+/** Removes each entry with a call of its own, because a directory of root may contain those of the account. */
+async function removeDirectory(path: string, options: fs.RmOptions): Promise<void> {
+  for (let retries = options.maxRetries ?? 0; ; retries -= 1) {
+    for (const name of (await fs.promises.readdir(path).catch(nullIfMissing)) ?? [])
+      await fs.promises.rm(join(path, name), { ...options, force: true });
+    try {
+      return void (await fs.promises.rmdir(path).catch(nullIfMissing));
+    } catch (error) {
+      if (retries === 0) throw error;
+    }
+  }
+}
+
+function removeDirectorySync(path: string, options: fs.RmOptions): void {
+  for (const name of fs.readdirSync(path)) fs.rmSync(join(path, name), { ...options, force: true });
+  fs.rmdirSync(path);
+}
+
+/** The content of a file does not pass through the helper, which would be slow for a WAL segment. */
+async function callAsAccount(helper: FileHelper, name: string, args: readonly unknown[]): Promise<unknown> {
+  if (name === 'open') return await openAsAccount(helper, args);
+  if (name !== 'readFile' && name !== 'writeFile') return await helper.call(name, args);
+  const [path, ...rest] = args;
+  const [options, defaultFlag] = name === 'readFile' ? [rest[0], 'r'] : [rest[1], 'w'];
+  const { flag = defaultFlag, mode } = (options ?? {}) as { flag?: string; mode?: number };
+  const file = await openAsAccount(helper, [path, flag, mode]);
+  try {
+    return await Reflect.apply(file[name], file, rest);
+  } finally {
+    await file.close();
+  }
+}
+
+/** A file that is replaced atomically may change between the two calls of `openAsAccount`. */
+const OPEN_ATTEMPTS = 3;
+
+/**
+ * The helper opens the file, and creates or truncates it. Root then opens the path without either effect, and keeps the
+ * handle only if it is for the same file.
+ */
+async function openAsAccount(helper: FileHelper, args: readonly unknown[]): Promise<FileHandle> {
+  const [path, flags = 'r'] = args as [string, (string | number)?];
+  for (let attempt = 0; attempt < OPEN_ATTEMPTS; attempt += 1) {
+    const permitted = (await helper.call('open', args)) as Stats;
+    const file = await openAsRoot(path, toReopeningFlags(flags));
+    const opened = await file.stat().catch(() => null);
+    if ((['dev', 'ino', 'uid', 'gid', 'mode'] as const).every(key => opened?.[key] === permitted[key]))
+      // The right to write a file is not the right to own it. A new file belongs to the account already.
+      return Object.assign(file, { chown: () => Promise.resolve() });
+    await file.close();
+  }
+  throw new Error(`${path} was replaced while it was being opened`);
+}
+
+function toReopeningFlags(flags: string | number): number {
+  const { O_APPEND, O_CREAT, O_EXCL, O_NOCTTY, O_NONBLOCK, O_RDONLY, O_RDWR, O_SYNC, O_TRUNC, O_WRONLY } = fs.constants;
+  if (typeof flags === 'number') return (flags & ~(O_CREAT | O_EXCL | O_TRUNC)) | O_NOCTTY | O_NONBLOCK;
+  const access = flags.includes('+') ? O_RDWR : flags.includes('r') ? O_RDONLY : O_WRONLY;
+  return toReopeningFlags(access | (flags.includes('a') ? O_APPEND : 0) | (flags.includes('s') ? O_SYNC : 0));
+}

@@ -1,0 +1,102 @@
+import {
+  chmodSync,
+  chownSync,
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
+import { join } from 'node:path';
+import { describe, expect, test } from 'vitest';
+import { expectSuccess, run } from '../../../../../test/support/program.ts';
+import { has } from '../../../../../test/support/requirements.ts';
+import { choosePostgresOsAccount } from '../../../src/postgres/os/account.ts';
+import { testDirectory } from '../../store/fixture.ts';
+
+const compiled = (name: string): string => new URL(`../../../dist/postgres/${name}.js`, import.meta.url).href;
+
+/** `members/n1` belongs to the account, and has links to `private`, which only root and its group can use. */
+async function prepare(): Promise<{ at: (path: string) => string; uid: number }> {
+  const directory = testDirectory();
+  const at = (path: string): string => join(directory, path);
+  const { uid, gid } = (await choosePostgresOsAccount())!;
+  chmodSync(directory, 0o755);
+  mkdirSync(at('private'));
+  chmodSync(at('private'), 0o770);
+  writeFileSync(at('private/00000001'), 'marker');
+  mkdirSync(at('members/n1/data/pg_wal'), { recursive: true });
+  for (const path of ['', 'data', 'data/pg_wal']) chownSync(at(`members/n1/${path}`), uid, gid);
+  for (const name of ['folder', 'wal-location']) symlinkSync(at('private'), at(`members/n1/${name}`));
+  symlinkSync(at('private/00000001'), at('members/n1/file'));
+  symlinkSync('members/n1', at('alias'));
+  return { at, uid };
+}
+
+/** Returns the result or the error code of each expression. The rule changes node:fs, so it needs its own process. */
+async function evaluate(cwd: string, expressions: readonly string[]): Promise<unknown[]> {
+  const script = `
+    import * as sync from 'node:fs';
+    import * as fs from 'node:fs/promises';
+    import { rewriteFileAtomically } from '${compiled('config/rewrite-file')}';
+    import { moveWalToSavedLocation } from '${compiled('datadir/wal-location')}';
+    import { confineRootFileAccess } from '${compiled('os/root/confine')}';
+    await confineRootFileAccess();
+    const results = [];
+    for (const call of [${expressions.map(text => `async () => ${text}`)}])
+      results.push(await call().catch(error => error.code ?? error.message));
+    process.stdout.write(JSON.stringify(results), () => process.exit());`;
+  const outcome = await run(process.execPath, ['--input-type=module', '-e', script], { cwd });
+  expectSuccess(outcome);
+  return JSON.parse(outcome.stdout);
+}
+
+describe.runIf(has('root'))("root in a directory of PostgreSQL's account", () => {
+  test('follows no link to what the account cannot use', async () => {
+    const { at, uid } = await prepare();
+    const calls = [
+      "readFile('file')",
+      "open('file', 'r')",
+      "open('folder/new', 'wx')",
+      "writeFile('file', '')",
+      "appendFile('file', 'x')",
+      "truncate('file')",
+      "copyFile('file', 'copy')",
+      "chmod('folder/00000001', 0o666)",
+      `chown('file', ${uid}, 0)`,
+      "mkdir('folder/new')",
+      "symlink('x', 'folder/new')",
+      "rename('folder/00000001', 'moved')",
+      "rm('folder/00000001', { recursive: true })",
+      "readFile('../../alias/file')",
+    ].flatMap(call => [`fs.${call}`, `sync.${call.replace('(', 'Sync(')}`]);
+    calls.push("moveWalToSavedLocation(null, { memberDirectory: '.' }, 'data')");
+    expect(await evaluate(at('members/n1'), [...calls, "rewriteFileAtomically('file', '')"])).toEqual([
+      ...calls.map(() => 'EACCES'),
+      'adoption-failed',
+    ]);
+    expect(readdirSync(at('private'))).toEqual(['00000001']);
+    expect(readFileSync(at('private/00000001'), 'utf8')).toBe('marker');
+  });
+
+  test.each(['fs.rm', 'sync.rmSync'])(
+    'works as the account, stays root elsewhere, and removes both with %s',
+    async rm => {
+      const { at, uid } = await prepare();
+      const append = "fs.open('alias/new', 'a').then(file => file.writeFile('a').finally(() => file.close()))";
+      expect(
+        await evaluate(at(''), [
+          "fs.writeFile('alias/new', 'a')",
+          append,
+          "fs.readFile('alias/new', 'utf8')",
+          "sync.statSync('alias/new').uid",
+          "fs.writeFile('private/new', '')",
+          `${rm}('members', { recursive: true })`,
+        ]),
+      ).toEqual([null, null, 'aa', uid, null, null]);
+      expect([statSync(at('private/new')).uid, existsSync(at('members'))]).toEqual([0, false]);
+    },
+  );
+});
