@@ -12,7 +12,8 @@ let prepare: ((text: string) => string) | undefined;
 export function saslprep(password: string): string {
   if (ASCII.test(password)) return password;
   // The library's tables are large, so load it only when a password needs it.
-  prepare ??= createRequire(import.meta.url)('@mongodb-js/saslprep') as (text: string) => string;
+  const require = createRequire(import.meta.url);
+  prepare ??= require('@mongodb-js/saslprep') as (text: string) => string;
   try {
     return prepare(password);
   } catch {

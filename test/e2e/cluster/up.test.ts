@@ -123,19 +123,16 @@ describe('one command starts a cluster', () => {
       expect(statSync(join(cluster.data, name)).mode & 0o077, name).toBe(0);
   });
 
-  it.runIf(has('root'))(
-    "under root, agents and commands have only the rights of PostgreSQL's account",
-    async () => {
-      const member = join(cluster.data, 'members', 'n3');
-      const { uid } = statSync(member);
-      for (const { agentPid } of (await cluster.status()).members)
-        expect(readFileSync(`/proc/${agentPid}/status`, 'utf8')).toContain(`Uid:${`\t${uid}`.repeat(4)}`);
-      symlinkSync(join(cluster.data, 'secrets.json'), join(member, 'postgres.log.1'));
-      const outcome = await cluster.command('logs', 'n3', '--lines', '1000');
-      rmSync(join(member, 'postgres.log.1'));
-      expect(outcome).toMatchObject({ stdout: '', stderr: expect.stringContaining('EACCES') });
-    },
-  );
+  it.runIf(has('root'))("under root, agents and commands have only the rights of PostgreSQL's account", async () => {
+    const member = join(cluster.data, 'members', 'n3');
+    const { uid } = statSync(member);
+    for (const { agentPid } of (await cluster.status()).members)
+      expect(readFileSync(`/proc/${agentPid}/status`, 'utf8')).toContain(`Uid:${`\t${uid}`.repeat(4)}`);
+    symlinkSync(join(cluster.data, 'secrets.json'), join(member, 'postgres.log.1'));
+    const outcome = await cluster.command('logs', 'n3', '--lines', '1000');
+    rmSync(join(member, 'postgres.log.1'));
+    expect(outcome).toMatchObject({ stdout: '', stderr: expect.stringContaining('EACCES') });
+  });
 
   it('keeps its data across down and up', async () => {
     const down = await cluster.command('down');

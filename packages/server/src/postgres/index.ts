@@ -33,7 +33,6 @@ export {
 } from './formats/slot-files.ts';
 export {
   detectPostgresVersion,
-  embeddedPackageJsonPath,
   inspectSystemInstallation,
   type PostgresProvider,
   prepareEmbeddedInstallation,
