@@ -8,6 +8,7 @@ import { Socket } from 'node:net';
 export interface WritableSocket {
   readonly writable: boolean;
   readonly writableNeedDrain: boolean;
+  readonly writableCorked?: number;
   /** Returns false to signal backpressure. */
   write(bytes: Buffer): boolean;
   cork(): void;
@@ -101,7 +102,8 @@ export class WriteBuffer {
     this.#totalBytes = 0;
     this.#wasFull = false;
     if (!socket.writable) return true;
-    const written = views === null ? this.#tryWrite(bytes) : 0;
+    // A stopping proxy corks a client's socket to hold back a response.
+    const written = views === null && !socket.writableCorked ? this.#tryWrite(bytes) : 0;
     if (written === bytes) return true;
     this.#fd = NO_DESCRIPTOR;
     if (views === null) this.#wasFull = !socket.write(Buffer.from(scratch.subarray(written, bytes)));

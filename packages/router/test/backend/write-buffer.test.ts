@@ -49,3 +49,20 @@ test('output for a destroyed socket does not reach the socket that inherits its 
   expect([`${await buffer(firstPeer)}`, `${await buffer(secondPeer)}`]).toEqual(['early', 'own']);
   server.close();
 });
+
+test('a corked socket holds the output back', async () => {
+  const server = createServer().listen(0, '127.0.0.1');
+  await once(server, 'listening');
+  const near = connect((server.address() as AddressInfo).port, '127.0.0.1');
+  const [[far]] = await Promise.all([once(server, 'connection') as Promise<[Socket]>, once(near, 'connect')]);
+  const sink = new WriteBuffer(near);
+  sink.add(Buffer.from('sent, '));
+  sink.flush();
+  near.cork();
+  sink.add(Buffer.from('held'));
+  sink.flush();
+  expect(near.writableLength).toBe(4);
+  near.end();
+  expect(`${await buffer(far)}`).toBe('sent, held');
+  server.close();
+});
