@@ -17,8 +17,8 @@ export interface LoginAttempt {
 
 export class FailedLoginLog {
   readonly #write: (line: string) => void;
-  readonly #linesByAddress = new Map<string, number>();
-  #lines = 0;
+  /** The lines of this window by kind of failure, and by kind and address. */
+  readonly #lines = new Map<string, number>();
   #omitted = 0;
   #timer: NodeJS.Timeout | undefined;
 
@@ -28,14 +28,15 @@ export class FailedLoginLog {
 
   record({ host, user, database }: LoginAttempt, { code, message }: { code: string; message: string }): void {
     this.#timer ??= setTimeout(() => this.endWindow(), WINDOW_MS).unref();
-    const network = toCustomerNetwork(host);
-    const lines = this.#linesByAddress.get(network) ?? 0;
-    if (lines >= MAX_LINES_PER_ADDRESS || this.#lines >= MAX_LINES_PER_WINDOW) {
+    // Failures that lead to no ban, such as protocol errors, must not use up the lines for wrong passwords.
+    const kind = code.startsWith('28') ? 'denied' : 'other';
+    const source = `${kind} ${toCustomerNetwork(host)}`;
+    const [total, lines] = [this.#lines.get(kind) ?? 0, this.#lines.get(source) ?? 0];
+    if (lines >= MAX_LINES_PER_ADDRESS || total >= MAX_LINES_PER_WINDOW) {
       this.#omitted += 1;
       return;
     }
-    this.#linesByAddress.set(network, lines + 1);
-    this.#lines += 1;
+    this.#lines.set(kind, total + 1).set(source, lines + 1);
     const reason = quote(message.replaceAll('"', "'"));
     this.#write(
       `login failed: address=${host} code=${code} role=${quote(user)} database=${quote(database)} reason=${reason}`,
@@ -47,8 +48,7 @@ export class FailedLoginLog {
     if (this.#omitted > 0) this.#write(`${this.#omitted} more failed logins were not logged`);
     clearTimeout(this.#timer);
     this.#timer = undefined;
-    this.#linesByAddress.clear();
-    this.#lines = 0;
+    this.#lines.clear();
     this.#omitted = 0;
   }
 }

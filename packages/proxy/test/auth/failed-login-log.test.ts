@@ -25,3 +25,12 @@ test('the rate is limited for each address and in total, and the rest is counted
   ]);
   expect(logAll(Array.from({ length: 600 }, (_, i) => `10.0.${i >> 8}.${i & 255}`))).toHaveLength(501);
 });
+
+test('failures that the filter ignores cannot hide a wrong password', () => {
+  const lines: string[] = [];
+  const log = new FailedLoginLog(line => lines.push(line));
+  const fail = (host: string, code: string) => log.record({ host, user: '', database: '' }, { code, message: '' });
+  for (let i = 0; i < 600; i++) fail(`192.0.2.${i % 25}`, '08P01');
+  fail('192.0.2.1', '28P01');
+  expect(lines.at(-1)).toContain('code=28P01');
+});
