@@ -37,13 +37,35 @@ export function findPathLookups(sql: string): string[] {
 const PLACEHOLDER = 'interpolated';
 const LOOKS_LIKE_SQL =
   /pg_catalog\.|::[a-z]|^\W*(?:SELECT|select|WITH|INSERT|UPDATE|DELETE|CALL|DO|LOCK|AND|OR|WHERE|CASE)\s|^[A-Z ]+;.*SELECT|^(?:NULLIF|COALESCE|pg_\w+)\(/;
+const SETS_PATH = /^SET LOCAL search_path = pg_catalog, pg_temp;/;
 /** What an interpolation can stand for. The interpolated SQL is checked where it is written. */
 const FILLERS = [PLACEHOLDER, '', 'SELECT', 'SELECT true', "''"];
 const CONTEXTS = ['', 'SELECT ', 'SELECT FROM ', 'SELECT true '];
 
 /** Returns each string that looks like SQL or a part of it, as the texts between its interpolations. */
 export function extractSql(source: string): (readonly string[])[] {
-  return [...walk(parseTypeScript(source, { syntax: 'typescript' }))]
+  return findSql(parseTypeScript(source, { syntax: 'typescript' }));
+}
+
+/**
+ * Like {@link extractSql}, for the exported constants with these names and the constants that they use. Leaves out a
+ * query that sets the path itself.
+ */
+export function extractExportedSql(source: string, names: ReadonlySet<string>): (readonly string[])[] {
+  if (!source.match(/(?<=^export const )\w+/gm)?.some(name => names.has(name))) return [];
+  const { body }: Node = parseTypeScript(source, { syntax: 'typescript' });
+  const exported: Node[] = body.flatMap((each: Node) => each.declaration?.declarations ?? []);
+  const constants: Node[] = [...exported, ...body.flatMap((each: Node) => each.declarations ?? [])];
+  const setsPath = (node: Node) => [...walk(node)].some(([, each]) => SETS_PATH.test(each.cooked ?? ''));
+  const used = new Set(exported.filter(each => names.has(each.id.value) && !setsPath(each)));
+  for (const { init } of used)
+    for (const [, { type, value }] of walk(init))
+      if (type === 'Identifier') for (const each of constants) if (each.id.value === value) used.add(each);
+  return [...used].flatMap(findSql);
+}
+
+function findSql(tree: Node): (readonly string[])[] {
+  return [...walk(tree)]
     .map(([, node]): string[] =>
       node.type === 'StringLiteral' ? [node.value] : (node.quasis?.map((each: Node) => each.cooked) ?? []),
     )

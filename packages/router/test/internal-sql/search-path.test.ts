@@ -4,7 +4,7 @@
 import { readdirSync, readFileSync } from 'node:fs';
 import { loadModule } from 'libpg-query';
 import { beforeAll, expect, test } from 'vitest';
-import { extractSql, findPathLookups, findPathLookupsInFragment } from './path-lookups.ts';
+import { extractExportedSql, extractSql, findPathLookups, findPathLookupsInFragment } from './path-lookups.ts';
 
 const PACKAGES = new URL('../../../', import.meta.url);
 const SOURCES = ['client', 'core', 'proxy', 'router', 'server'].flatMap(name =>
@@ -19,7 +19,6 @@ const WITH_FIXED_PATH = [
   // postgres/client/connection.ts sets it.
   'server/',
   // pool/internal-connection.ts sets it.
-  'core/src/routing/discovery/role-query.ts',
   'core/src/sql/catalog/',
   'router/src/catalog/result-type-check.ts',
   'router/src/freshness/commit-visibility.ts',
@@ -65,11 +64,26 @@ test.each([
 });
 
 test('G16: no internal query resolves a name or operator through a search path that a user controls', () => {
-  const fragments = SOURCES.filter(
+  const checked = SOURCES.filter(
     ({ path, text }) =>
       ![...WITH_FIXED_PATH, ...WITHOUT_QUERIES].some(prefix => path.startsWith(prefix)) ||
       opensConnectionWithoutPath(text),
-  ).flatMap(({ path, text }) => extractSql(text).map(parts => ({ path, parts })));
+  );
+  // SQL that a checked file imports may run on that file's connections.
+  const imported = new Set(
+    checked.flatMap(
+      ({ text }) =>
+        text
+          .match(/(?<=^import \{)[^}]+/gm)
+          ?.join()
+          .match(/\w+/g) ?? [],
+    ),
+  );
+  const fragments = SOURCES.flatMap(source => {
+    const { path, text } = source;
+    const found = checked.includes(source) ? extractSql(text) : extractExportedSql(text, imported);
+    return found.map(parts => ({ path, parts }));
+  });
   const problems = fragments.flatMap(({ path, parts }) => {
     const lookups = findPathLookupsInFragment(parts) ?? ['text that does not parse'];
     return lookups.length === 0

@@ -10,17 +10,19 @@ import type { ServerRoleReport } from './infer-topology.ts';
  * restartpoint and may therefore be older than the actual one.
  */
 export const SERVER_ROLE_QUERY: string = `SELECT pg_catalog.pg_is_in_recovery(), CASE WHEN pg_catalog.pg_is_in_recovery()
-    THEN pg_catalog.pg_last_wal_replay_lsn() ELSE pg_catalog.pg_current_wal_insert_lsn() END::text,
+    THEN pg_catalog.pg_last_wal_replay_lsn() ELSE pg_catalog.pg_current_wal_insert_lsn() END::pg_catalog.text,
   CASE WHEN pg_catalog.pg_is_in_recovery()
     THEN coalesce((SELECT received_tli FROM pg_catalog.pg_stat_get_wal_receiver()), (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()))
-    ELSE ('x' || substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int END,
-  (SELECT x::text::numeric + pg_catalog.age(x::xid) FROM pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot()) x)`;
+    ELSE ('x' OPERATOR(pg_catalog.||) pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int END,
+  (SELECT x::pg_catalog.text::numeric OPERATOR(pg_catalog.+) pg_catalog.age(x::pg_catalog.xid)
+    FROM pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot()) x)`;
 
 /**
  * Returns the system identifier, which is the same on all servers of a cluster, as decimal text. The query fails for a
  * role without the required privilege.
  */
-export const SYSTEM_IDENTIFIER_QUERY: string = 'SELECT system_identifier::text FROM pg_catalog.pg_control_system()';
+export const SYSTEM_IDENTIFIER_QUERY: string =
+  'SELECT system_identifier::pg_catalog.text FROM pg_catalog.pg_control_system()';
 
 /** A server's role and WAL position. The position is the replay LSN on a replica and the insert LSN on a primary. */
 export interface ServerRoleAndWalPosition extends Pick<ServerRoleReport, 'role' | 'nextXid'>, TimelinePosition {}
