@@ -104,11 +104,7 @@ export class Router {
       (member, barrier) => freshness.waitUntilReplayed(member, barrier),
       (member, sql) =>
         positions.getMonitor(member)?.query(sql) ?? Promise.reject(new Error(`${member} is not monitored`)),
-      (identity, failure) => {
-        // A starting session reports the refusal itself.
-        for (const session of this.#sessions)
-          if (session.components.backends.user.identity === identity && !session.isStarting) session.fail(failure);
-      },
+      this.#sessions,
     );
     this.poolUsers = new PoolUserRegistry(() => {
       // A login that was not seen before may depend on a recent change to the role on the primary, such as CREATE ROLE.

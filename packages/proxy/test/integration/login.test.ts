@@ -19,6 +19,7 @@ import {
   type ProxyFixture,
   startExtraProxy,
   startProxyFixture,
+  testProxyOptions,
   topologyWithPrimary,
 } from '../../../../test/support/proxy-fixture.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
@@ -321,6 +322,52 @@ describe('logging in through the proxy', () => {
       await (await login('rotated', 'new')).query(WRITE);
       await Promise.all([reader.query(WRITE), writer.query('SELECT pg_sleep(1.6); COMMIT')]);
       expect((await reader.query('COMMIT')).command).toBe('COMMIT');
+    });
+
+    const untilDisconnected = (role: string) =>
+      eventually(
+        async () => (await sql(fixture.primary, `SELECT FROM pg_stat_activity WHERE usename = '${role}'`)).length === 0,
+        `${role} has no backend on the primary`,
+      );
+
+    test('can write in its transaction after a rotation, although unused connections are closed', async () => {
+      await sql(fixture.primary, "CREATE ROLE slow LOGIN PASSWORD 'old'; CREATE ROLE unused LOGIN PASSWORD 'pw'");
+      const extra = await startExtraProxy(fixture, {});
+      const old = await connectClient(extra, { user: 'slow', password: 'old' });
+      await old.query('BEGIN');
+      await sql(fixture.primary, "ALTER ROLE slow PASSWORD 'new'");
+      await connectClient(extra, { user: 'unused', password: 'pw' });
+      await extra.proxy.reload(testProxyOptions({ serverIdleMs: 100 }));
+      await untilDisconnected('unused');
+      await old.query(WRITE);
+      expect((await old.query('COMMIT')).command).toBe('COMMIT');
+    });
+
+    test('keeps its last connection beyond the lifetime after a rotation', async () => {
+      await sql(fixture.primary, "CREATE ROLE aged LOGIN PASSWORD 'old'");
+      const extra = await startExtraProxy(fixture, {});
+      const old = await connectClient(extra, { user: 'aged', password: 'old' });
+      await sql(fixture.primary, "ALTER ROLE aged PASSWORD 'new'");
+      await extra.proxy.reload(testProxyOptions({ serverLifetimeMs: 0 }));
+      for (let i = 0; i < 5; i++) expect((await old.query(WRITE)).rowCount).toBe(1);
+    });
+
+    test('finishes its transaction on a replica after a rotation without a connection to the primary', async () => {
+      await sql(fixture.primary, "CREATE ROLE evicted LOGIN PASSWORD 'old'");
+      const extra = await startExtraProxy(fixture, { roleConnections: { evicted: 1 } });
+      const connectWith = (password: string) => connectClient(extra, { user: 'evicted', password });
+      const [reader, idle] = [await connectWith('old'), await connectWith('old')];
+      const isOnReplica = async () => (await reader.query('SELECT pg_is_in_recovery() AS r')).rows[0].r;
+      await eventually(isOnReplica, 'a read on the replica');
+      await reader.query('BEGIN READ ONLY');
+      expect(await isOnReplica()).toBe(true);
+      const ended = once(idle, 'error');
+      await sql(fixture.primary, "ALTER ROLE evicted PASSWORD 'new'");
+      await connectWith('new');
+      expect(await ended).toMatchObject([{ code: '28P01' }]);
+      expect(await isOnReplica()).toBe(true);
+      await reader.query('COMMIT');
+      await expect(reader.query(WRITE)).rejects.toMatchObject({ severity: 'FATAL', code: '28P01' });
     });
   });
 

@@ -17,7 +17,7 @@ import type { ServerRole, WaitForReplicaReplay } from './open-connection.ts';
 import { type PoolKey } from './open-connection.ts';
 import { BackendPool } from './pool.ts';
 import type { PoolUser } from './pool-users.ts';
-import { type EndClients, RevokedLogins } from './revoked-logins.ts';
+import { type PoolClient, RevokedLogins } from './revoked-logins.ts';
 import { ServerBudget } from './server-budget.ts';
 
 /** One row of `SHOW understudy.pools`. */
@@ -75,9 +75,9 @@ export class PoolManager {
     options: RouterOptions,
     waitForReplay: WaitForReplicaReplay,
     queryServer: QueryServer,
-    endClients: EndClients,
+    clients: ReadonlySet<PoolClient>,
   ) {
-    this.#revokedLogins = new RevokedLogins(this.#pools, this.getPool.bind(this), endClients);
+    this.#revokedLogins = new RevokedLogins(this.#pools, this.getPool.bind(this), clients);
     this.#queryServer = queryServer;
     this.#options = options;
     this.#waitForReplay = waitForReplay;
@@ -119,6 +119,7 @@ export class PoolManager {
         for (const other of this.#pools.values())
           if (other.key.server.id === key.server.id) other.invalidateConnections();
       },
+      onTerminated: () => this.#revokedLogins.onTerminated(key),
       onLoginRevoked: error => this.#revokedLogins.onRefused(key, error),
     });
   }
@@ -262,6 +263,7 @@ export class PoolManager {
 
   #sweepIdle(): void {
     const idleCutoffMs = performance.now() - this.#options.serverIdleMs;
+    this.#revokedLogins.keepConnectedToPrimary();
     for (const [key, pool] of this.#pools) {
       pool.closeStaleIdleConnections(idleCutoffMs);
       if (pool.isUnused) this.#remove(key, pool);

@@ -5,6 +5,7 @@
 import { once } from 'node:events';
 import { performance } from 'node:perf_hooks';
 import { hasRoomForRead, type SessionIdentity } from '@understudy/core/routing';
+import { classifyFatalError } from '../backend/close-reason.ts';
 import type { BackendConnection, BackendConnectionPool, ReclaimableSession } from '../backend/connection.ts';
 import { isLoginRevoked, LoginRefused } from '../backend/login.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
@@ -49,6 +50,8 @@ type PoolWaiter = Waiter<BackendConnection, CheckoutCriteria>;
 export interface PoolObserver {
   /** A connection has closed in a way that suggests that the server is dying. */
   onServerFailure(): void;
+  /** The server has terminated one of the pool's backends. */
+  onTerminated(): void;
   /** The server no longer admits the pool's login. */
   onLoginRevoked(error: LoginRefused): void;
 }
@@ -130,6 +133,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   #openBackoff: NodeJS.Timeout | null = null;
   /** Set while the server does not admit the pool's login. */
   #revocation: { readonly error: Error; readonly atMs: number } | null = null;
+  /** True while the successor of an expired connection is being opened. */
+  #isRenewing = false;
   #laneCount = 0;
   /** True once a client of this pool has run a request that may call currval() or lastval(). */
   #hasSequenceAffinity = false;
@@ -387,6 +392,12 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     }
   }
 
+  /** Makes one idle connection that sessions can use the last to be closed for idleness or to make room. */
+  markOneAsUsed(): void {
+    const newest = this.#idle.all.findLast(idle => this.#satisfies(idle, {}));
+    if (newest !== undefined) this.release(this.#take(newest, {})!);
+  }
+
   /** Returns a connection to the pool, or closes it if it cannot be reused. */
   release(connection: BackendConnection): void {
     connection.checkIn();
@@ -406,12 +417,38 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       (connection.role === 'replica' && connection.leftovers.mayHaveUntrackedSettings);
     if (this.#closed || isUnusable || isOverLimit(this))
       return connection.destroy(new Error('the connection cannot be used again'));
-    if (this.#isExpired(connection, connection.idleSinceMs) || !this.#mayKeepIdle(this.#idle.all.length + 1))
+    const isExpired = this.#isExpired(connection, connection.idleSinceMs);
+    if ((isExpired && !this.#needsSuccessor(connection)) || !this.#mayKeepIdle(this.#idle.all.length + 1))
       return connection.end();
     if (connection.socket.isPaused()) connection.socket.resume();
     this.#endFallbackRead(connection);
     this.#idle.add(connection);
     this.#budget.addIdle(this, connection);
+    if (isExpired) this.#renew(connection);
+  }
+
+  /** True for the last connection on which the clients can write. Their password may have changed since it opened. */
+  #needsSuccessor(connection: BackendConnection): boolean {
+    const { role, user } = this.key;
+    if (role !== 'primary' || user.clientCount === 0 || this.#onlyForLanes.has(connection)) return false;
+    return this.openCount - this.#onlyForLanes.size - this.#setAside.size === 1;
+  }
+
+  /** Closes an expired connection once the pool has another. */
+  #renew(expired: BackendConnection): void {
+    if (this.#isRenewing) return;
+    this.#isRenewing = true;
+    void this.acquire({ accepts: each => each !== expired || this.#hasIrreplaceableConnections })
+      .connection.then(
+        successor => {
+          this.#closeIdle(expired);
+          this.release(successor);
+        },
+        () => undefined,
+      )
+      .finally(() => {
+        this.#isRenewing = false;
+      });
   }
 
   /**
@@ -452,8 +489,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    * more than the remaining clients can use.
    */
   closeStaleIdleConnections(idleCutoffMs: number): void {
-    for (const idle of this.#hasIrreplaceableConnections ? [] : this.#idle.all.slice())
-      if (idle.idleSinceMs < idleCutoffMs || this.#isExpired(idle, performance.now())) this.#closeIdle(idle);
+    for (const idle of this.#hasIrreplaceableConnections ? [] : this.#idle.all.slice()) {
+      const isExpired = this.#isExpired(idle, performance.now());
+      if (idle.idleSinceMs < idleCutoffMs || (isExpired && !this.#needsSuccessor(idle))) this.#closeIdle(idle);
+      else if (isExpired) this.#renew(idle);
+    }
     this.closeSurplusIdle();
   }
 
@@ -552,6 +592,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     if (this.#setAside.delete(connection)) this.limits[0].updateMax();
     this.#endFallbackRead(connection);
     this.#countConnection(-1);
+    const { fatalError } = connection.closeReason;
+    if (fatalError !== null && classifyFatalError(fatalError) === 'session-or-server') this.#observer.onTerminated();
     if (isUnexpected && !wasIdle) this.#observer.onServerFailure();
     this.#budget.allocate();
   }

@@ -2,6 +2,7 @@
 //
 // On one server, such a client stays until its backend is terminated. Here it stays while its login has a connection to
 // the primary. Connections to replicas do not count, because pg_terminate_backend on the primary does not reach them.
+// No connection can be opened after the revocation, so each login that is in use keeps one.
 
 import { performance } from 'node:perf_hooks';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
@@ -14,26 +15,46 @@ import type { ClientIdentity, PoolUser } from './pool-users.ts';
 const SCAN_INTERVAL_MS = 1_000;
 /** A full server may take a connection away again at once, so a login is tried only this often. */
 const MIN_CHECK_INTERVAL_MS = 10_000;
+/**
+ * If a login had no connection to the primary that an operator could terminate, a new password may be a routine
+ * rotation or not. Its transactions on replicas then have this long to finish.
+ */
+const ROTATION_GRACE_MS = 60_000;
+const WRONG_PASSWORD = '28P01';
 
-export type EndClients = (identity: ClientIdentity, failure: RouterFailure) => void;
+export interface PoolClient {
+  readonly user: PoolUser;
+  /** A starting session reports a refusal itself. */
+  readonly isStarting: boolean;
+  readonly activity: 'active' | 'idle' | 'in-transaction';
+  fail(failure: RouterFailure): void;
+}
+
 type GetPool = (server: RoutableServer, role: 'primary', term: number, user: PoolUser) => BackendPool;
 
 export class RevokedLogins {
   readonly #pools: ReadonlyMap<string, BackendPool>;
   readonly #getPool: GetPool;
-  readonly #endClients: EndClients;
+  readonly #clients: ReadonlySet<PoolClient>;
   readonly #checkedAtMs = new WeakMap<ClientIdentity, number>();
-  readonly #timer = setInterval(() => this.#checkReaders(), SCAN_INTERVAL_MS).unref();
+  readonly #graceEndsAtMs = new WeakMap<ClientIdentity, number>();
+  readonly #timer = setInterval(() => this.keepConnectedToPrimary(), SCAN_INTERVAL_MS).unref();
   #topology: Topology | null = null;
 
-  constructor(pools: ReadonlyMap<string, BackendPool>, getPool: GetPool, endClients: EndClients) {
+  constructor(pools: ReadonlyMap<string, BackendPool>, getPool: GetPool, clients: ReadonlySet<PoolClient>) {
     this.#pools = pools;
     this.#getPool = getPool;
-    this.#endClients = endClients;
+    this.#clients = clients;
   }
 
   onTopology(topology: Topology): void {
     this.#topology = topology;
+  }
+
+  /** Called when the server has terminated a backend of this pool. */
+  onTerminated({ user: { identity } }: PoolKey): void {
+    this.#graceEndsAtMs.set(identity, 0);
+    this.#checkedAtMs.delete(identity);
   }
 
   /** Called when the server of this pool no longer admits the pool's login. */
@@ -42,27 +63,38 @@ export class RevokedLogins {
     if (role !== 'primary' || this.#topology?.primary.kind !== 'open') return;
     const pools = [...this.#pools.values()].filter(({ key }) => key.user.identity === identity);
     if (pools.some(isConnectedToPrimary)) return;
-    this.#endClients(identity, new RouterFailure({ ...fields, severity: 'FATAL' }));
-    for (const pool of pools) pool.invalidateConnections();
+    const nowMs = performance.now();
+    const graceEndsAtMs = this.#graceEndsAtMs.get(identity) ?? nowMs + ROTATION_GRACE_MS;
+    this.#graceEndsAtMs.set(identity, graceEndsAtMs);
+    const mayFinish = fields.code === WRONG_PASSWORD && nowMs < graceEndsAtMs;
+    const clients = [...this.#clients].filter(({ user, isStarting }) => user.identity === identity && !isStarting);
+    const ending = clients.filter(({ activity }) => activity === 'idle' || !mayFinish);
+    for (const client of ending) client.fail(new RouterFailure({ ...fields, severity: 'FATAL' }));
+    if (ending.length === clients.length) for (const pool of pools) pool.invalidateConnections();
   }
 
   stop(): void {
     clearInterval(this.#timer);
   }
 
-  /** Opens a connection to the primary for each login that is connected only to replicas. */
-  #checkReaders(): void {
+  /** Keeps or opens a connection to the primary for each login with an open transaction or a replica connection. */
+  keepConnectedToPrimary(): void {
     if (this.#topology?.primary.kind !== 'open') return;
     const { primary, term } = this.#topology;
     const nowMs = performance.now();
-    const pools = [...this.#pools.values()];
-    const connected = new Set(pools.filter(isConnectedToPrimary).map(({ key }) => key.user.identity));
-    for (const { key, openCount } of pools) {
-      const { identity, clientCount } = key.user;
-      if (openCount === 0 || clientCount === 0 || connected.has(identity)) continue;
+    const inUse = new Map<ClientIdentity, PoolUser>();
+    for (const { user, activity } of this.#clients) if (activity === 'in-transaction') inUse.set(user.identity, user);
+    for (const { key, openCount } of this.#pools.values())
+      if (key.role === 'replica' && openCount > 0 && key.user.clientCount > 0) inUse.set(key.user.identity, key.user);
+    for (const pool of [...this.#pools.values()].filter(isConnectedToPrimary)) {
+      const { identity } = pool.key.user;
+      this.#graceEndsAtMs.delete(identity);
+      if (inUse.delete(identity)) pool.markOneAsUsed();
+    }
+    for (const [identity, user] of inUse) {
       if (nowMs - (this.#checkedAtMs.get(identity) ?? -Infinity) < MIN_CHECK_INTERVAL_MS) continue;
       this.#checkedAtMs.set(identity, nowMs);
-      const pool = this.#getPool(primary.server, 'primary', term, key.user);
+      const pool = this.#getPool(primary.server, 'primary', term, user);
       if (pool.isUnused) pool.openInAdvance(1);
     }
   }

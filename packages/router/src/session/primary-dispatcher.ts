@@ -3,12 +3,13 @@
 
 import { getStandbyClusterSource, type RoutableServer, type RouteReason } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
+import { isLoginRevoked } from '../backend/login.ts';
 import { RouterFailure, standbyClusterWriteError, transactionReplayFailedError } from '../errors.ts';
 import { canAwaitCommits } from '../freshness/shown-commits.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
-import { isPermanentLoginError, RECONNECT_DELAY_MS } from '../frontend/session-startup.ts';
+import { isPermanentLoginError, RECONNECT_DELAY_MS, toStartupFailure } from '../frontend/session-startup.ts';
 import { DatabaseReplacedError } from '../pool/login-defaults.ts';
 import { CheckoutSuperseded } from '../pool/open-connection.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
@@ -156,6 +157,8 @@ export class PrimaryDispatcher {
       // The database name now refers to a different database. This session can never get a connection again, so end the
       // session and let the application reconnect.
       if (error instanceof DatabaseReplacedError) return this.#loop.fail(new RouterFailure(error.fields));
+      // The same holds for an old password, once the pool has no connection to wait for.
+      if (isLoginRevoked(error)) return this.#loop.fail(toStartupFailure(error as Error));
       if (isPermanentLoginError(error))
         this.#waiter.fail(request, new RouterFailure({ ...error.fields, severity: 'ERROR' }));
       else await this.#waiter.waitForTopology(request, RECONNECT_DELAY_MS);

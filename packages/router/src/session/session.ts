@@ -494,6 +494,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.end();
   }
 
+  get user(): PoolUser {
+    return this.#components.backends.user;
+  }
+
   get isStarting(): boolean {
     return this.#isStarting;
   }

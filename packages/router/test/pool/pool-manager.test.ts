@@ -14,7 +14,7 @@ function setUp() {
     options,
     async () => true,
     async () => [],
-    () => undefined,
+    new Set(),
   );
   onTestFinished(() => pools.stop());
   return { options, pools };
