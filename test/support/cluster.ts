@@ -34,6 +34,7 @@ export class TestCluster extends ClusterControls {
   readonly memberPort: number;
   /** Path of the command. A benchmark may point this at another checkout. */
   bin: string = UNDERSTUDY_BIN;
+  commandTimeoutMs = 120_000;
   readonly #temporary: TemporaryCluster;
   #url = '';
   #isMounted = false;
@@ -92,7 +93,11 @@ export class TestCluster extends ClusterControls {
   command(...args: string[]): Promise<ProcessResult> {
     const end = args.includes('--') ? args.indexOf('--') : args.length;
     const all = [this.bin, ...args.slice(0, end), '--data', this.data, ...args.slice(end)];
-    return run(process.execPath, all, { cwd: this.parent, env: this.#environment(args) });
+    return run(process.execPath, all, {
+      cwd: this.parent,
+      env: this.#environment(args),
+      timeoutMs: this.commandTimeoutMs,
+    });
   }
 
   async up(...options: string[]): Promise<ProcessResult> {

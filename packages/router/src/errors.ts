@@ -227,6 +227,14 @@ export const backendCrashedError = (): RouterFailure =>
 /** The server was lost after part of a result had reached the client, so the read cannot be retried. */
 export const readInterruptedError = (): RouterFailure =>
   error('57P01', 'the server was lost while it sent the rows of this statement');
+/** A replica's agent has ended a read for which replay waited. PostgreSQL uses the same SQLSTATE for such conflicts. */
+export const replayConflictError = (member: string, reason: string): RouterFailure =>
+  error(
+    '40001',
+    `the read held back replay on the replica ${member}, and was cancelled because ${reason}`,
+    undefined,
+    'Run it again. With /* understudy:primary */ it runs on the primary, where it is never cancelled.',
+  );
 export const inFailedTransactionError = (): RouterFailure =>
   error('25P02', 'current transaction is aborted, commands ignored until end of transaction block');
 /** A `SET` or `SHOW understudy.…` was sent in the same request as other statements. */

@@ -91,9 +91,7 @@ describe('delayed, cascading and zoned replicas', () => {
     const before = await cluster.waitForStatus('it streams from its upstream', from(upstream));
     expect(memberOf(before, id)).toMatchObject({ cascade: { upstream }, inCohort: false });
     // It was also cloned from its upstream.
-    expect((await cluster.command('events')).stdout).toContain(
-      `${id} has a complete and verified base backup of ${upstream} `,
-    );
+    expect((await cluster.command('events')).stdout).toContain(`${id} has a complete base backup of ${upstream} `);
     expect(before.durability.cohort).not.toContain(id);
     expect((await cluster.command('status')).stdout).toMatch(new RegExp(`─ ${upstream} [^]*─ ${id} `));
 

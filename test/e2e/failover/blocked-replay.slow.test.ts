@@ -1,4 +1,4 @@
-// Everything that needs a replica's replay cancels the readers in its way. Otherwise each test would wait for an hour.
+// Everything that needs a replica's replay cancels the readers in its way. Otherwise each test would wait for a day.
 
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
@@ -65,6 +65,12 @@ async function block(
   return { replica, reader, bystander };
 }
 
+async function exceedFailoverBacklog(cluster: TestCluster): Promise<void> {
+  const writer = await connect(cluster);
+  for (let megabytes = 0; megabytes <= 32; megabytes += 16)
+    await writer.query("select pg_logical_emit_message(true, '', repeat(repeat('x', 1024), 16 * 1024))");
+}
+
 async function waitForCancel(cluster: TestCluster, reason: string): Promise<void> {
   await until(
     reason,
@@ -110,17 +116,34 @@ describe('with one replica', () => {
 
   it('the unreplayed WAL has a limit', async () => {
     await block(cluster, 'lock');
-    const writer = await connect(cluster);
-    for (let megabytes = 0; megabytes <= 32; megabytes += 16)
-      await writer.query("select pg_logical_emit_message(true, '', repeat(repeat('x', 1024), 16 * 1024))");
+    await exceedFailoverBacklog(cluster);
     await waitForCancel(cluster, 'of WAL wait');
   });
 
   it("a router's client stays connected when its transaction is cancelled", async () => {
     const reader = await beginReport(cluster, 't');
     await runSql(cluster, 'set synchronous_commit = remote_apply', 'alter table t add a int');
+    await expect(reader.query('table t')).rejects.toMatchObject({
+      code: '40001',
+      message: expect.stringContaining('remote_apply'),
+    });
     await reader.query('rollback');
     await reader.query('select a from t');
+  });
+
+  it('G17: exports run on the primary, unless the client asks for a replica', async () => {
+    const client = await connect(cluster);
+    const lastRoute = async (): Promise<string> =>
+      JSON.stringify((await client.query('show understudy.last_route')).rows);
+    await client.query('copy t to stdout');
+    expect(await lastRoute()).toContain('an export');
+    await client.query('begin isolation level repeatable read read only');
+    await client.query('select max(n) from t');
+    expect(await lastRoute()).toContain('an export');
+    await client.query('commit');
+    await client.query("set understudy.route = 'replica'");
+    await client.query('copy t to stdout');
+    expect(await lastRoute()).not.toContain((await cluster.status()).primary);
   });
 
   it('an operator finds the reader and terminates it', async () => {
@@ -171,4 +194,39 @@ it('a blocked replica is passed over, and acknowledges the commits of the new pr
   expectSuccess(await cluster.command('switchover', '--yes'));
   const { members } = await cluster.waitForStatus('a settled cluster', isSettled);
   expect(members.find(({ id }) => id === replica.id)).toMatchObject({ role: 'replica', inCohort: true, detail: null });
+});
+
+it('G17: a reader may hold back any amount of WAL while another replica is current', async () => {
+  const cluster = await TestCluster.start({ replicas: 2 });
+  onTestFinished(() => cluster.destroy());
+  const spare = async (): Promise<{ id: string; reader: pg.Client; other: MemberStatus }> => {
+    const {
+      replica: { id },
+      reader,
+    } = await block(cluster, 'lock');
+    await exceedFailoverBacklog(cluster);
+    const { members } = await cluster.waitForStatus(
+      'a spared replica',
+      s => s.verdict === 'healthy' && s.members.some(m => m.id === id && !m.inCohort),
+    );
+    await reader.query('table t');
+    return { id, reader, other: members.find(m => m.role === 'replica' && m.id !== id)! };
+  };
+  const waitForCohort = (id: string): Promise<unknown> =>
+    cluster.waitForStatus('its return', ({ members }) => members.some(m => m.id === id && m.inCohort));
+
+  const finishing = await spare();
+  await finishing.reader.query('commit');
+  await waitForCohort(finishing.id);
+
+  const passedOver = await spare();
+  await runSql(cluster, 'create table acknowledged ()');
+  expect(await cluster.killPrimary()).toBe(passedOver.other.id);
+  await runSql(cluster, 'drop table acknowledged');
+  await waitForCohort(passedOver.id);
+
+  const needed = await spare();
+  expectSuccess(await cluster.command('replica', 'remove', needed.other.id, '--yes'));
+  await waitForCancel(cluster, 'a failover would need');
+  await waitForCohort(needed.id);
 });

@@ -5,13 +5,13 @@ import type { ArchivedPosition } from './position.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
 
 /**
- * Returns true if WAL can be replayed from the backup up to the archive's current position. The backup must end after
- * the last gap in the archived WAL, and must belong to the current timeline or its history.
+ * Returns true if WAL can be replayed from the backup up to the archive's current position. The backup must start
+ * after the last gap in the archived WAL, and must belong to the current timeline or its history.
  */
-export function isBackupUsable({ timeline, endLsn }: ArchivedBackup, position: ArchivedPosition): boolean {
+export function isBackupUsable({ timeline, startLsn, endLsn }: ArchivedBackup, position: ArchivedPosition): boolean {
   const isOnTimelineHistory =
     timeline === position.timeline || position.history.some(end => end.timeline === timeline && end.endLsn >= endLsn);
-  return isOnTimelineHistory && endLsn >= position.sinceLsn;
+  return isOnTimelineHistory && startLsn >= position.sinceLsn;
 }
 
 /** Returns true unless the last usable one of `backups`, in the order taken, ended within the last `intervalMs`. */
@@ -86,7 +86,7 @@ export function chooseBaseForIncrementalBackup(
 
 const MANUAL_SUFFIX = '-manual';
 /** An unfinished backup of `understudy backup create` counts as abandoned after this time. */
-const MAX_MANUAL_BACKUP_MS = 86_400_000;
+const MAX_MANUAL_BACKUP_MS = 7 * 86_400_000;
 
 /** Returns the ID of a backup that the archiver begins at `atMs`. IDs sort by time. */
 export function formatBackupId(atMs: number): string {

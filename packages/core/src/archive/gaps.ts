@@ -38,7 +38,7 @@ function findGapsInHistory(listing: ArchiveListing, timeline: number): readonly 
       // The archiver has yet to store the WAL of a backup that has just ended.
       if (backup.timeline === position?.timeline && backup.endLsn > position.lsn) return [];
       const result = planRecovery({ ...listing, wal, histories, backups: [backup] }, { kind: 'newest' });
-      if (!result.ok) return [`the WAL at the end of the base backup ${backup.id} is missing`];
+      if (!result.ok) return [`WAL from the time of the base backup ${backup.id} is missing`];
       const { endLsn } = result.plan.segments.at(-1)!.parts.at(-1)!;
       return result.plan.endsAtGap ? [`WAL is missing after ${formatLsn(endLsn)}`] : [];
     });

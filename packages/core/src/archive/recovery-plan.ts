@@ -5,8 +5,8 @@
 //    commit over to the new timeline. An in-place restore, however, abandons acknowledged commits. For a target time
 //    before such a restore, only the timelines that preceded the restore are considered.
 // 2. Choose the newest backup that ended at or before the target. Backups that are not in the history of the target
-//    timeline, or that have no WAL in the archive, are ignored.
-// 3. Collect segments along the timeline history, from the end of the backup until the WAL runs out. An incomplete
+//    timeline, or whose own WAL is not in the archive, are ignored.
+// 3. Collect segments along the timeline history, from the start of the backup until the WAL runs out. An incomplete
 //    segment is assembled from the archive objects that hold its parts.
 //
 // The plan includes the segments beyond the target, because only their records tell where to stop. `endsAtGap` lets
@@ -23,7 +23,7 @@ import { groupBySegment, type WalArchiveObject } from './wal-names.ts';
 export interface ArchivedBackup {
   readonly id: string;
   readonly timeline: number;
-  /** The LSN at which replay starts. The backup itself contains the WAL from here to `endLsn`. */
+  /** The LSN at which replay starts. All WAL comes from the archive. */
   readonly startLsn: Lsn;
   /** The LSN from which the restored data is consistent. */
   readonly endLsn: Lsn;
@@ -121,9 +121,7 @@ export function planRecovery(listing: ArchiveListing, target: RecoveryTarget, ba
   const sources = backups
     .filter(backup => isBackupOnTimelineHistory(listing, backup, timeline))
     .map(backup => ({ backup, ...collectSegments(listing, backup, timeline) }))
-    // The WAL inside a base backup stops in the middle of a segment. Replay needs the rest of that segment from the
-    // archive, so a backup for which the archive has no segment is unusable.
-    .filter(({ segments }) => segments.length > 0)
+    .filter(source => source.segments.length > 0 && findWalEnd(source) >= source.backup.endLsn)
     .toSorted((a, b) => (a.backup.endLsn < b.backup.endLsn ? -1 : 1));
   const suitable = sources.filter(({ backup }) => endsAtOrBeforeTarget(backup, target));
   const isBackupFixed = backupId !== undefined;
@@ -207,10 +205,11 @@ export function isBackupOnTimelineHistory(
 }
 
 /**
- * Collects the segments from the end of the backup onward. A segment can exist on several timelines, because PostgreSQL
- * starts a new timeline with a copy of the old timeline's last segment. In that case the copy on the newest timeline is
- * used, as in PostgreSQL (XLogFileReadAnyTLI in xlogrecovery.c). If that copy is missing although its timeline has been
- * archived, an older timeline's segment is no substitute, because it holds changes that were abandoned.
+ * Collects the segments from the start of the backup onward. A segment can exist on several timelines, because
+ * PostgreSQL starts a new timeline with a copy of the old timeline's last segment. In that case the copy on the newest
+ * timeline is used, as in PostgreSQL (XLogFileReadAnyTLI in xlogrecovery.c). If that copy is missing although its
+ * timeline has been archived, an older timeline's segment is no substitute, because it holds changes that were
+ * abandoned.
  */
 function collectSegments(
   listing: ArchiveListing,
@@ -222,7 +221,7 @@ function collectSegments(
   const bySegment = groupBySegment(wal, segmentBytes);
   const archivedTimelines = new Set([...wal.map(object => object.timeline), position?.timeline]);
   const segments: RecoverySegment[] = [];
-  for (let startLsn = walSegmentStart(backup.endLsn, segmentBytes); ; startLsn += BigInt(segmentBytes)) {
+  for (let startLsn = walSegmentStart(backup.startLsn, segmentBytes); ; startLsn += BigInt(segmentBytes)) {
     const source = timelinePath.findLast(
       (entry, i) =>
         i === 0 ||

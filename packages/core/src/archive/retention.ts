@@ -25,8 +25,9 @@ const SCHEDULING_DELAY_MS = 120_000;
  * however old it is. The full backup on which a retained incremental backup depends is retained too. Only backups that
  * are older than all of these expire.
  *
- * A WAL object expires if no retained backup needs it. An object that holds only part of a segment also expires once
- * the complete segment is archived.
+ * A WAL object expires if no retained backup needs it, but only once a backup is older than the window: a backup that
+ * is still running may have begun before the first complete one. An object that holds only part of a segment also
+ * expires once the complete segment is archived.
  */
 export function findExpiredObjects(
   listing: {
@@ -57,9 +58,13 @@ export function findExpiredObjects(
   const completeSegments = new Set(listing.wal.filter(isComplete).map(toSegmentName));
   const isNeeded = (object: WalArchiveObject): boolean =>
     (isComplete(object) || !completeSegments.has(toSegmentName(object))) &&
-    retainedBackups.some(
-      backup => object.timeline >= backup.timeline && object.endLsn > walSegmentStart(backup.startLsn, segmentBytes),
-    );
+    (agesMs[0]! < retentionMs ||
+      retainedBackups.some(
+        // A backup of a replica may have begun on an earlier timeline.
+        backup =>
+          (object.timeline >= backup.timeline || object.startLsn < backup.endLsn) &&
+          object.endLsn > walSegmentStart(backup.startLsn, segmentBytes),
+      ));
   // Newest first, so that an interrupted deletion never leaves an incremental backup without its full backup.
   return {
     backups: backups.slice(0, firstRetainedIndex).toReversed(),

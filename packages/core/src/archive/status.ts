@@ -1,5 +1,7 @@
 // The archive's section of the cluster status.
 
+import { type CopyProgress } from '../cluster/index.ts';
+
 /** The state of a cluster's archive. Times are wall-clock times. */
 export interface ArchiveStatus {
   /** Where the archive is stored: a directory or a bucket. */
@@ -8,7 +10,7 @@ export interface ArchiveStatus {
   /** Why archiving fails or the archive may not be restorable. Null if neither is the case. */
   readonly why: string | null;
   /** Present while the problem is an alarm, which makes the cluster degraded. A brief failure is not an alarm. */
-  readonly alarm?: 'archive-failing' | 'archive-refused' | 'archive-unrestorable' | undefined;
+  readonly alarm?: 'archive-failing' | 'archive-refused' | 'archive-unrestorable' | 'backups-failing' | undefined;
   /** The time from which every moment up to `newestAtMs` can be restored. Null if no base backup leads there. */
   readonly oldestAtMs: number | null;
   /** The latest time that can be restored. */
@@ -22,4 +24,8 @@ export interface ArchiveStatus {
   readonly lastBackupAtMs: number | null;
   /** When a test restore of the archive, up to its newest WAL, last succeeded. Null if none has succeeded. */
   readonly provenAtMs: number | null;
+  /** Why the test restore that is due could not be run. That says nothing about the archive. */
+  readonly testRestoreSkipped?: string | undefined;
+  /** The base backup that this machine is taking. */
+  readonly runningBackup?: CopyProgress | undefined;
 }

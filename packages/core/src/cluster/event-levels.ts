@@ -17,6 +17,7 @@ const EVENT_LOG_LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   'archive-refused': 'error',
   'backup-unproven': 'error',
   'backup-failed': 'warn',
+  'test-restore-skipped': 'warn',
   'server-exited': 'warn',
   'server-unresponsive': 'warn',
   'server-failing': 'warn',

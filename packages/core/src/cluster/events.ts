@@ -23,7 +23,7 @@ export const EVENT_KINDS = {
     'Somebody had changed roles, a database, pg_hba.conf rules or settings that Understudy needs. They were restored.',
   'server-fenced': 'Understudy killed PostgreSQL with all its processes. The message says why.',
   'clone-started': 'A replica is being built from a base backup of another server. The message says why.',
-  'clone-finished': 'The base backup for a replica is complete and verified.',
+  'clone-finished': 'The base backup for a replica is complete.',
   'clone-failed': 'The base backup for a replica failed. It is retried.',
   'rewind-finished':
     'A member had WAL that the primary does not have. It was rewound to the point where the timelines diverged.',
@@ -70,6 +70,7 @@ export const EVENT_KINDS = {
   'backup-failed': 'A base backup for the archive failed. It is retried every minute.',
   'backup-proven': 'A test restore of the newest state in the archive succeeded.',
   'backup-unproven': 'A test restore of the newest state in the archive failed.',
+  'test-restore-skipped': 'A test restore could not be run, as for lack of disk space. It is tried again in an hour.',
   'archive-failing': 'WAL cannot be archived. Clients are not affected, and the servers keep the WAL for a while.',
   'archive-refused':
     'The archive may belong to another cluster or to another copy of this one, so no WAL is written to it.',

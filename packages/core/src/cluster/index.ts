@@ -3,6 +3,7 @@
 export * from './access-rules.ts';
 export * from './bytes.ts';
 export * from './cluster-settings.ts';
+export * from './copy-progress.ts';
 export * from './did-you-mean.ts';
 export * from './duration.ts';
 export * from './errors.ts';
@@ -22,6 +23,7 @@ export * from './rule.ts';
 export * from './server-report.ts';
 export * from './settings.ts';
 export * from './software.ts';
+export * from './spare-replicas.ts';
 export * from './standby.ts';
 export * from './state.ts';
 export { deriveStateChangeEvents, type StateChangeCause } from './state-change-events.ts';

@@ -1,5 +1,7 @@
 // Validates the PostgreSQL settings that an operator supplies, and lists the settings that Understudy manages itself.
 
+import { parseBytes } from './bytes.ts';
+
 /**
  * PostgreSQL settings from the `postgres:` section of a configuration file. Names are lower case and values are
  * strings.
@@ -59,7 +61,6 @@ const MANAGED_SETTINGS: Readonly<Record<string, ManagedSettingReason>> = {
   max_wal_senders: 'replication',
   max_replication_slots: 'replication',
   wal_keep_size: 'replication',
-  max_slot_wal_keep_size: 'replication',
   idle_replication_slot_timeout: 'replication',
   wal_receiver_status_interval: 'replication',
   tcp_keepalives_idle: 'replication',
@@ -94,6 +95,18 @@ export const MAX_POSTGRES_SETTING_COUNT = 200;
 const MAX_VALUE_LENGTH = 1000;
 
 /**
+ * Limits the bytes per second at which each clone, import or base backup reads the server that has this setting. It is
+ * a setting of the server, so that it holds for every process that copies, and changes without a restart.
+ */
+export const MAX_COPY_RATE_SETTING = 'understudy.max_copy_rate';
+
+/** Returns the rate in KiB per second, 0 for no limit, or null if BASE_BACKUP's MAX_RATE would not accept it. */
+export function parseMaxCopyRateKb(text: string): number | null {
+  const rateKb = (parseBytes(text) ?? -1) / 1024;
+  return rateKb === 0 || (rateKb >= 32 && rateKb <= 1024 ** 2) ? Math.round(rateKb) : null;
+}
+
+/**
  * Checks one setting as far as is possible without a server. Returns null if it is valid. Otherwise returns a phrase to
  * append to the setting's name, such as "must be one line".
  */
@@ -101,6 +114,8 @@ export function validatePostgresSetting(name: string, value: string): string | n
   if (!SETTING_NAME_PATTERN.test(name)) return 'is not the name of a PostgreSQL setting';
   const managedReason = MANAGED_SETTINGS[name] ?? (name.startsWith('recovery_target') ? 'recovery' : null);
   if (managedReason !== null) return `is set by Understudy itself: ${MANAGED_SETTING_REASONS[managedReason]}`;
+  if (name === MAX_COPY_RATE_SETTING && value !== '' && parseMaxCopyRateKb(value) === null)
+    return 'must be a size per second from 32kB to 1GB, or 0 for no limit';
   if (value.length > MAX_VALUE_LENGTH) return `is longer than ${MAX_VALUE_LENGTH} characters`;
   return /[\n\r\0]/.test(value) ? 'must be one line' : null;
 }

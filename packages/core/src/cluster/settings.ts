@@ -87,6 +87,8 @@ export interface BackupSettings {
   readonly keep: string;
   /** How often a test restore verifies the archive. */
   readonly testRestoreEvery: string;
+  /** The directory below which test restores run, or null for the cluster's. */
+  readonly testRestoreIn: string | null;
 }
 
 /**

@@ -7,6 +7,7 @@
 // terms.
 
 import type { ClusterAccess } from './access-rules.ts';
+import { type CopyProgress } from './copy-progress.ts';
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
 import type { ClusterSettings } from './postgres-settings.ts';
@@ -352,7 +353,7 @@ export interface MemberReport {
   /** On a replica: the reader for which replay waits. */
   readonly replayBlocker?: ReplayBlocker;
   /** On a replica: the backends that the agent is about to terminate, or just has, so that replay can continue. */
-  readonly cancelledPids?: readonly number[];
+  readonly cancelledReaders?: CancelledReaders;
   /** On a primary: a position after the last commit that was seen to wait for blocked replay, as with remote_apply. */
   readonly awaitedReplayLsn?: Lsn;
   /**
@@ -367,6 +368,12 @@ export interface MemberReport {
    * this delay, or earlier if something happens.
    */
   readonly idleExtensionMs?: number;
+}
+
+export interface CancelledReaders {
+  readonly pids: readonly number[];
+  /** Why replay could not wait for the latest of them, as a clause. */
+  readonly reason: string;
 }
 
 /**
@@ -438,4 +445,5 @@ export interface HotStandbySettingValues {
  */
 export type MemberOperation =
   | { readonly kind: 'initdb' | 'starting' | 'promoting' | 'rewinding' | 'stopping' | 'reconfiguring' }
-  | { readonly kind: 'cloning'; readonly bytesDone: number; readonly bytesTotal: number | null };
+  /** The clone needs no other server's WAL before `receivedLsn`. */
+  | ({ readonly kind: 'cloning'; readonly receivedLsn?: Lsn } & CopyProgress);

@@ -8,8 +8,10 @@
 // - The `intent` is an operation that the operator has requested, such as a switchover.
 
 import {
+  areEnoughForFailover,
   type ClusterState,
   formatSourceHosts,
+  isElectable,
   listSettingsThatChangeAnswers,
   type MemberId,
   type MemberReport,
@@ -52,6 +54,7 @@ export function buildTopology(
   }
   const report = reports.get(rule.primary);
   const primaryServer = report?.server;
+  const replicas = Object.keys(state.members).flatMap(id => toReadableReplica(state, rule, id, reports) ?? []);
   return {
     term: rule.term,
     ...(isPrimaryDiskFull(report) ? { isFull: true } : {}),
@@ -66,16 +69,33 @@ export function buildTopology(
     ...(primaryServer?.kind === 'starting' && rule.established && !isElectionInProgress(state, rule)
       ? { restartsOn: rule.timeline }
       : {}),
-    ...collectCancelledPids(reports),
+    ...collectCancelledReaders(reports),
     primary: computePrimaryState(state, rule, reports, drainDeadline),
-    replicas: Object.keys(state.members).flatMap(id => toReadableReplica(state, rule, id, reports) ?? []),
+    replicas,
+    ...(isReportReplicaNeeded(state, rule, replicas) ? { lacksSpareReplica: true } : {}),
     history: primaryServer?.kind === 'primary' && primaryServer.timeline === rule.timeline ? primaryServer.history : [],
   };
 }
 
-function collectCancelledPids(reports: ReadonlyMap<MemberId, MemberReport>): Pick<Topology, 'cancelledPids'> {
-  const entries = [...reports].flatMap(([id, { cancelledPids }]) => (cancelledPids ? [[id, cancelledPids]] : []));
-  return entries.length === 0 ? {} : { cancelledPids: Object.fromEntries(entries) };
+/** Returns true if a failover needs the replica that gets the reports, which is the last by name (placement.ts). */
+function isReportReplicaNeeded(state: ClusterState, rule: QuorumRule, replicas: readonly RoutableServer[]): boolean {
+  const ids = replicas
+    .filter(({ applyDelayMs }) => !applyDelayMs)
+    .map(({ id }) => id)
+    .sort();
+  const id = ids.pop();
+  return (
+    id !== undefined &&
+    (rule.cohort.includes(id) || isElectable(state.members[id]!)) &&
+    !areEnoughForFailover(state, ids)
+  );
+}
+
+function collectCancelledReaders(reports: ReadonlyMap<MemberId, MemberReport>): Pick<Topology, 'cancelledReaders'> {
+  const entries = [...reports].flatMap(([id, { cancelledReaders }]) =>
+    cancelledReaders ? [[id, cancelledReaders]] : [],
+  );
+  return entries.length === 0 ? {} : { cancelledReaders: Object.fromEntries(entries) };
 }
 
 /**
@@ -91,7 +111,7 @@ function buildStandbyClusterTopology(
   const reason = `this is a standby cluster, and writes are taken by its source (${elsewhere})`;
   return {
     term: state.rule?.term ?? 0,
-    ...collectCancelledPids(reports),
+    ...collectCancelledReaders(reports),
     primary: { kind: 'absent', reason, elsewhere },
     replicas: Object.keys(state.members).flatMap(id => toStandbyClusterReplica(state, id, reports) ?? []),
     history: [],

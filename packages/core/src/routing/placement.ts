@@ -22,6 +22,16 @@ export function narrowView(
   return isRestricted ? restrictCandidates(view, placement, preference, nowMs) : view;
 }
 
+/** Returns true if a read may run on the primary now, instead of on a replica. */
+export function mayUsePrimary({ policy, topology }: RouterView, preference: ReadRoutingOptions['preference']): boolean {
+  return (
+    preference === 'auto' &&
+    policy.readsOnPrimary !== 'never' &&
+    policy.onStale !== 'error' &&
+    topology.primary.kind === 'open'
+  );
+}
+
 function restrictCandidates(
   view: RouterView,
   { role, isLong, avoidedReplicaId }: ReadPlacement,
@@ -30,11 +40,7 @@ function restrictCandidates(
 ): RouterView {
   const { policy } = view;
   const { roleReplicas } = policy;
-  const mayUsePrimary =
-    preference === 'auto' &&
-    policy.readsOnPrimary !== 'never' &&
-    policy.onStale !== 'error' &&
-    view.topology.primary.kind === 'open';
+  const hasFallback = mayUsePrimary(view, preference);
   // A replica whose replay is blocked still counts as working. Otherwise long reads would go on to block the next one.
   const isWorking = (replica: ReplicaState): boolean =>
     replica !== view.primary &&
@@ -45,13 +51,13 @@ function restrictCandidates(
   const own = view.candidates.filter(replica => replica.server.id === roleReplicas.get(role) && isWorking(replica));
   let candidates = own.length > 0 ? own : view.candidates.filter(({ server }) => !reservedIds.has(server.id));
   const others = candidates.filter(({ server }) => server.id !== avoidedReplicaId);
-  if (own.length === 0 && (others.length > 0 || mayUsePrimary)) candidates = others;
+  if (own.length === 0 && (others.length > 0 || hasFallback)) candidates = others;
   const isReport = isLong || roleReplicas.has(role);
   if (isReport) {
     // All routers choose the same ones: the last of two or three replicas, or the last half of more.
     const working = candidates.filter(isWorking).sort((a, b) => (a.server.id < b.server.id ? 1 : -1));
     const chosen = working.slice(0, Math.max(1, Math.floor(working.length / 2)));
-    if (chosen.some(replica => mayUsePrimary || nowMs >= replica.ejectedUntilMs))
+    if (chosen.some(replica => hasFallback || nowMs >= replica.ejectedUntilMs))
       candidates = candidates.filter(replica => chosen.includes(replica));
   }
   return {

@@ -63,6 +63,10 @@ const ROUTE_REASONS = {
     advice:
       'Raise proxy.poolSize, so that a connection to the primary is free. Qualify the names of partitioned tables that exist in many schemas. Run reports in sessions that are not pinned.',
   },
+  'no-spare-replica': {
+    description: 'an export, which a replica might have to cancel, because a failover needs that replica to be current',
+    advice: "Add a replica, or accept that risk with SET understudy.route = 'replica'.",
+  },
   'replica-unreachable': {
     description: 'a replica could not be connected to',
     advice: 'Check that the replicas accept this role from the router, and that they have free connections.',

@@ -3,7 +3,7 @@
 
 import type { Lsn } from '../cluster/lsn.ts';
 import type { MemberId } from '../cluster/member.ts';
-import type { CrashRestart, PrimaryRestart } from '../cluster/state.ts';
+import { type CancelledReaders, type CrashRestart, type PrimaryRestart } from '../cluster/state.ts';
 
 /** A PostgreSQL server that the router may connect to. */
 export interface RoutableServer {
@@ -112,7 +112,9 @@ export interface Topology {
    * By replica, the backends that its agent terminates so that replay can continue. Their clients recover as from the
    * loss of that replica. Absent if there are none.
    */
-  readonly cancelledPids?: Readonly<Record<string, readonly number[]>>;
+  readonly cancelledReaders?: Readonly<Record<string, CancelledReaders>>;
+  /** Set if a failover needs the replica that gets the reports, so that its replay cannot wait for an export. */
+  readonly lacksSpareReplica?: true;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: Lsn }[];
 }

@@ -382,6 +382,12 @@ const backups = z.strictObject({
   testRestoreEvery: duration('1h')
     .default('7d')
     .describe('How often a test restore checks the archive. It temporarily needs disk space for a copy.'),
+  testRestoreIn: z
+    .string('must be a directory')
+    .startsWith('/', 'must be an absolute path')
+    .nullable()
+    .default(null)
+    .describe("Directory below which test restores make their temporary copy. null: the cluster's directory."),
   keep: duration('1h').default('7d').describe('How far back you can go. Older data is removed from the archive.'),
 });
 

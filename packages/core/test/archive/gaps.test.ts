@@ -46,7 +46,7 @@ test.each<[string, Partial<ArchiveListing>, readonly string[]]>([
   ['a gap before the newest backup', without('12/3'), ['WAL is missing after 0/300000']],
   ['no last segment', without('12/5'), ['WAL is missing after 0/500000']],
   ['a gap on the abandoned timeline', without('2/6'), ['WAL is missing after 0/600000']],
-  ['no WAL for a backup', without('1/1'), ['the WAL at the end of the base backup a is missing']],
+  ['no WAL for a backup', without('1/1'), ['WAL from the time of the base backup a is missing']],
   ['no history file', { histories: new Map([[2, failover]]) }, ['the history file of timeline 12 is missing']],
   ['no full backup', { backups: INTACT.backups.slice(1) }, ['the base backup b depends on a, which is missing']],
   ['only an abandoned backup', { backups: [backup('b', 2, 5)] }, ['no base backup leads to the newest state yet']],
@@ -54,11 +54,11 @@ test.each<[string, Partial<ArchiveListing>, readonly string[]]>([
   expect(findArchiveGaps({ ...INTACT, ...change })).toEqual(expected);
 });
 
-test('an unfinished backup is spared for a day, and only if a command has begun it', () => {
+test('an unfinished backup is spared for a week, and only if a command has begun it', () => {
   const [nowMs, hourMs] = [1_800_000_000_000, 3_600_000];
   const ids = [
-    formatManualBackupId(nowMs - 23 * hourMs),
-    formatManualBackupId(nowMs - 25 * hourMs),
+    formatManualBackupId(nowMs - 167 * hourMs),
+    formatManualBackupId(nowMs - 169 * hourMs),
     formatBackupId(nowMs),
   ];
   expect(ids.map(id => mayBeRunningElsewhere(id, nowMs))).toEqual([true, false, false]);

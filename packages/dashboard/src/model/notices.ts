@@ -65,6 +65,7 @@ const WARNING_TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
   'etcd-node-down': 'An etcd node is down.',
   'etcd-fills': 'etcd is almost full.',
   'backup-old': 'No recent base backup.',
+  'test-restore-skipped': 'No test restore.',
   'replicas-unused': 'The replicas get almost no reads.',
   'settings-not-applied': 'The configuration file is not in effect.',
   'upgrade-unconfirmed': 'A major upgrade is not confirmed.',

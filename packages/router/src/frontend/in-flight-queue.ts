@@ -96,8 +96,8 @@ export interface InFlightObserver {
   onBackendDrained(): void;
   /** Returns true if closing this connection would lose any session state. */
   hasStateOn(connection: BackendConnection): boolean;
-  /** Returns true if a replica's agent has terminated this backend so that replay can continue. */
-  wasCancelledForReplay(connection: BackendConnection): boolean;
+  /** Returns why a replica's agent has terminated this backend so that replay can continue, or null if it has not. */
+  findReplayCancelReason(connection: BackendConnection): string | null;
   /** Returns true if the session has set this extension or application setting. */
   hasCustomSetting(name: string): boolean;
   /**
@@ -477,7 +477,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   onLost(from: BackendConnection, cause: Error): void {
     if (
       cause instanceof SessionEnded &&
-      !this.#observer.wasCancelledForReplay(from) &&
+      this.#observer.findReplayCancelReason(from) === null &&
       !this.#isTerminationMeantForOtherClient(from, cause)
     ) {
       // If the client has received only part of a row, it would read the error as the rest of that row.

@@ -10,7 +10,7 @@
 //   the invalidation of its cached plans before each new snapshot.
 
 import { performance } from 'node:perf_hooks';
-import { routeReason } from '@understudy/core/routing';
+import { mayUsePrimary, routeReason } from '@understudy/core/routing';
 import { behavesAsReadCommitted, type StatementCacheEntry, takesSnapshot } from '@understudy/core/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -29,6 +29,8 @@ import type { SessionContext } from './session-context.ts';
 const MAX_PARTITIONED_TABLES = 100;
 /** A read or a transaction counts as long from this duration on. */
 const LONG_READ_MS = 1_000;
+/** A long read with a response of this size has usually delivered rows before it ends, and cannot be retried then. */
+const EXPORT_BYTES = 1024 ** 2;
 /** Looking up any table by name reads the pending invalidations (relation_openrv_extended in relation.c). */
 const READ_INVALIDATIONS_SQL = 'SELECT FROM pg_catalog.pg_am WHERE false';
 /** Returns no rows, and is allowed on any server and in any transaction. */
@@ -40,6 +42,8 @@ const parsesItsOnlyQuery = ({ messages, statements, texts }: ClientRequest): boo
   statements.length === 1 &&
   texts.length === 1 &&
   texts[0]!.parsed.referencedNames.relations.length > 0;
+
+const isCopy = ({ kind }: ClientRequest['statements'][number]): boolean => kind === 'copy';
 
 interface Dependencies {
   readonly context: SessionContext;
@@ -55,8 +59,12 @@ export class SnapshotProtection {
   #holder: SnapshotHolder | null = null;
   /** The transaction, or the autocommit request, for which the holder was joined. */
   #reader: object | null = null;
-  /** The first request of the snapshot or cursor transaction that is on a replica. */
-  #first: { readonly texts: readonly StatementCacheEntry[]; readonly sentAtMs: number } | null = null;
+  /** The first request of the snapshot or cursor transaction that is on a replica, or was kept on the primary. */
+  #first: {
+    readonly texts: readonly StatementCacheEntry[];
+    readonly sentAtMs: number;
+    readonly onPrimary?: object;
+  } | null = null;
 
   constructor(dependencies: Dependencies) {
     this.#dependencies = dependencies;
@@ -150,12 +158,40 @@ export class SnapshotProtection {
 
   /** Returns true if the request, or the transaction that it begins on a replica, will probably hold replay back. */
   isLong(request: ClientRequest): boolean {
+    if (request.statements.some(isCopy)) return true;
     const outlivesStatement = this.#dependencies.state.transaction !== null && this.#outlivesStatement(request);
     return request.texts.some(
       ({ runStats }) =>
         runStats.meanDurationMs >= LONG_READ_MS ||
         (outlivesStatement && (runStats.transactionMs ?? LONG_READ_MS) >= LONG_READ_MS),
     );
+  }
+
+  /**
+   * Call this before `prepare` if the cluster has no replica to spare. Keeps a read on the primary if it could not be
+   * retried after a replica has cancelled it, unless the user has asked for a replica. Returns what `prepare` returns.
+   */
+  divertExport(request: ClientRequest): Promise<void> | 'blocked' | null {
+    const { context, state, inFlight, user } = this.#dependencies;
+    const transaction = this.#outlivesStatement(request) ? state.transaction : null;
+    const isExport =
+      request.statements.some(isCopy) ||
+      (this.isLong(request) &&
+        (transaction !== null || request.texts.some(({ runStats }) => runStats.meanResponseBytes >= EXPORT_BYTES)));
+    const { view } = context.positions;
+    if (
+      !isExport ||
+      !mayUsePrimary(view, state.routerSettings.route) ||
+      view.policy.roleReplicas.has(user.identity.user)
+    )
+      return null;
+    if (inFlight.size > 0) return 'blocked';
+    this.release();
+    // The transaction is timed there too, so that the next one may use a replica if this one is short.
+    if (transaction !== null)
+      this.#first = { texts: request.texts, sentAtMs: performance.now(), onPrimary: transaction };
+    request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('no-spare-replica') });
+    return Promise.resolve();
   }
 
   /** Makes transactions that begin like the open one start on the primary, because a retry may use a new session. */
@@ -167,6 +203,7 @@ export class SnapshotProtection {
   releaseIfUnused(): void {
     const { state, inFlight } = this.#dependencies;
     if (this.#reader === null && this.#first === null) return;
+    if (this.#first?.onPrimary === state.transaction) return;
     if (!state.isTransactionOnReplica && inFlight.head?.connection.role !== 'replica') this.release();
   }
 

@@ -11,6 +11,7 @@ import {
 } from '@understudy/core/recovery';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SessionEnded } from '../backend/errors.ts';
+import { type RouterFailure } from '../errors.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
@@ -30,6 +31,8 @@ export interface ConnectionLoss {
   /** Earlier requests whose responses had already been discarded for a retry. */
   readonly retrying: readonly ClientRequest[];
   readonly cause: Error;
+  /** If a replica's agent has terminated the backend: the error for work that cannot continue elsewhere. */
+  readonly cancellation: RouterFailure | null;
   /** True if a finished transaction changed settings that had not been read back from the backend. */
   readonly hasLostSettings: boolean;
   /** The open transaction's requests that may have changed session state. */
@@ -69,7 +72,7 @@ export function recoverFromConnectionLoss(components: Components, loop: SessionL
         if (hasLostCommit(loss)) state.pins.recordTransactionEnd('unknown');
         state.pins.revertUncommittedChannels();
       }
-      state.recordConnectionLost(from, lost.length > 0, decision.reason);
+      state.recordConnectionLost(from, lost.length > 0, decision.reason, loss.cancellation);
       if (lost.length > 0) retryOrFail(components, loss, decision.requests);
       return;
     }
@@ -110,6 +113,7 @@ function requeueWithDoubts(components: Components, loss: ConnectionLoss, doubts:
   if (state.transaction?.connection === from) {
     state.transaction.becomeLost({
       run: { term: from.term, startedAtMs: from.serverRunId?.startedAtMs ?? null },
+      cancellation: loss.cancellation,
       hasUntrackedCommit: hasLostCommit(loss) && !state.transactionMayHaveWritten,
       unauditedRequests: [...loss.unauditedRequests],
     });
@@ -121,7 +125,7 @@ function requeueWithDoubts(components: Components, loss: ConnectionLoss, doubts:
 
 function retryOrFail(
   { context, state, queue, responder }: SessionComponents<'context' | 'state' | 'queue' | 'responder'>,
-  { lost, retrying }: ConnectionLoss,
+  { lost, retrying, cancellation }: ConnectionLoss,
   decisions: readonly (Retry | RecoveryFailure)[],
 ): void {
   const toRetry = [...retrying];
@@ -131,7 +135,7 @@ function retryOrFail(
     if (decision.kind === 'fail')
       return responder.sendError(
         request,
-        replacementError ?? toRouterFailure(decision),
+        cancellation ?? replacementError ?? toRouterFailure(decision),
         entry.isStandalone ? state.markStatementFailed() : statusAfter === 'I' ? 'I' : 'E',
       );
     markForRecovery(entry, 'none', i === 0);

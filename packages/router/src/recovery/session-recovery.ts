@@ -103,7 +103,7 @@ export class SessionRecovery {
     }
     if (decision.kind === 'fail') {
       this.#countFailure(decision);
-      responder.fail(request, toRouterFailure(decision));
+      responder.fail(request, transaction.loss?.cancellation ?? toRouterFailure(decision));
       return 'dispatched';
     }
     if (decision.kind !== 'end') return null;
@@ -151,7 +151,7 @@ export class SessionRecovery {
         case 'fail':
           if (findings.replay !== undefined) await this.#discardReplay(connection);
           this.#countFailure(decision);
-          return this.#waiter.fail(request, toRouterFailure(decision));
+          return this.#waiter.fail(request, transaction.loss?.cancellation ?? toRouterFailure(decision));
         case 'end':
           throw new Error('only a COMMIT or ROLLBACK can end a transaction');
       }

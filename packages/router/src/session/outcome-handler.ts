@@ -8,6 +8,7 @@ import { type SessionEffect, type SideEffectLevel } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
+import { replayConflictError } from '../errors.ts';
 import { completeRequest } from '../frontend/completion.ts';
 import type { InFlightObserver } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -219,7 +220,16 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.lostConnectionCount += 1;
     if (this.#loop.ended) return;
     const unaudited = this.auditor.onConnectionLost(lost.length > 0 || state.transaction?.connection === from);
-    recoverFromConnectionLoss(this.#components, this.#loop, { from, lost, retrying, cause, ...unaudited });
+    const cancelReason = this.findReplayCancelReason(from);
+    const cancellation = cancelReason === null ? null : replayConflictError(from.member, cancelReason);
+    recoverFromConnectionLoss(this.#components, this.#loop, {
+      from,
+      lost,
+      retrying,
+      cause,
+      cancellation,
+      ...unaudited,
+    });
     this.#loop.resume();
   }
 
@@ -231,9 +241,9 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#loop.processQueue();
   }
 
-  wasCancelledForReplay({ member, cancelKey }: BackendConnection): boolean {
-    const pids = this.#components.context.topologyTracker.topology.cancelledPids?.[member] ?? [];
-    return pids.some(pid => pid === cancelKey?.processId);
+  findReplayCancelReason({ member, cancelKey }: BackendConnection): string | null {
+    const cancelled = this.#components.context.topologyTracker.topology.cancelledReaders?.[member];
+    return cancelled?.pids.some(pid => pid === cancelKey?.processId) ? cancelled.reason : null;
   }
 
   hasStateOn(connection: BackendConnection): boolean {

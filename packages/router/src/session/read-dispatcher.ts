@@ -72,7 +72,11 @@ export class ReadDispatcher {
     const last = inFlight.last;
 
     // No read stays on a lane for long enough to need protection.
-    const protection = lane !== null ? null : snapshots.prepare(request);
+    const protection =
+      lane !== null
+        ? null
+        : ((context.topologyTracker.topology.lacksSpareReplica && snapshots.divertExport(request)) ??
+          snapshots.prepare(request));
     if (protection !== null)
       return protection === 'blocked' ? protection : this.#waiter.blockOnCancellable(request, protection);
     const level = snapshots.isHolding ? STRONG_CONSISTENCY : requestedLevel;

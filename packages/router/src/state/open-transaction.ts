@@ -12,6 +12,7 @@ import {
 import type { BackendConnection } from '../backend/connection.ts';
 import { append, EMPTY_LIST } from '../backend/deque.ts';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
+import { type RouterFailure } from '../errors.ts';
 import type { ReplicaRead } from '../freshness/commit-visibility.ts';
 import type { ReplicaRun } from '../freshness/replica-poll.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
@@ -51,6 +52,8 @@ export interface RecordedRequest {
 /** What is known about the loss of a transaction's connection. */
 interface TransactionLoss {
   readonly run: LostServerRun;
+  /** If a replica's agent has terminated the backend: the error in case the transaction cannot continue. */
+  readonly cancellation: RouterFailure | null;
   /** True if the COMMIT was in flight, and the transaction seemed to have only read. */
   readonly hasUntrackedCommit: boolean;
   /** The requests that may have changed session state, and whose changes were not read back from the backend. */

@@ -456,13 +456,18 @@ class State {
   /**
    * Records the loss of a connection and of the transaction open on it. `hadInFlight` means that requests were in
    * flight. The errors of those requests then report the loss of the transaction. `reason` explains why the transaction
-   * is not replayed.
+   * is not replayed, and `failure` replaces the usual error.
    */
-  recordConnectionLost(lostConnection: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
+  recordConnectionLost(
+    lostConnection: BackendConnection,
+    hadInFlight: boolean,
+    reason: string = '',
+    failure: RouterFailure | null = null,
+  ): void {
     if (lostConnection.role === 'primary') this.recordBackendStateLost();
     else this.#isReplicaConnectionDirty = false;
     if (!hadInFlight && this.transaction?.connection === lostConnection)
-      this.abandonTransaction(serverLostRollbackError(reason));
+      this.abandonTransaction(failure ?? serverLostRollbackError(reason));
   }
 
   /** Gives up the open transaction of an idle client. The client's next request fails, unless it is a ROLLBACK. */

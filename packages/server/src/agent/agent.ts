@@ -218,7 +218,6 @@ export class Agent {
       isOnlyMemberOnHost: () => isOnlyMemberOnHost(this.#storeClient.state ?? { members: {} }, options.member),
       emit,
       log,
-      onProgress: () => this.#wakeup.notify(),
       onLeftCluster: deps.onLeftCluster,
       onReleased: () => {
         this.#stopping = true;

@@ -2,13 +2,13 @@
 
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
+import { tlsFilePaths } from '../postgres/client/tls-files.ts';
 import {
   type AdoptionRecord,
   chownToAccount,
-  computeWalLimits,
   DEFAULT_SETTINGS,
+  exists,
   getAdoptedServerPaths,
-  getDiskSizeBytes,
   getPreAdoptionSettings,
   installTlsFiles,
   memberPaths,
@@ -19,6 +19,7 @@ import {
 } from '../postgres/index.ts';
 import { getSharedMemoryBytes } from '../postgres/os/disk.ts';
 import { type MachineFiles, openMachineFiles } from './machine-files.ts';
+import { readWalLimits } from './maintenance/wal-retention-check.ts';
 import type { AgentOptions } from './messages.ts';
 
 /**
@@ -39,12 +40,16 @@ export async function prepareServerSpec(
   // The server's Unix socket is in this directory, which a Kubernetes volume or an operator may have opened.
   await restrictPermissions(directory, 0o700);
   const tlsDirectory = options.tls ? join(directory, 'tls') : null;
-  if (tlsDirectory) await installTlsFiles(account, files.readTls, tlsDirectory);
+  if (tlsDirectory)
+    await installTlsFiles(account, files.readTls, tlsDirectory).catch(async (error: unknown) => {
+      // The files that were installed earlier keep working, and the next check logs the error.
+      if (!(await exists(tlsFilePaths(tlsDirectory).key))) throw error;
+    });
   const paths = memberPaths(directory, adoption && getAdoptedServerPaths(adoption));
   await restrictPermissions(paths.dataDirectory, 0o750);
   const settings = {
     ...DEFAULT_SETTINGS,
-    ...computeWalLimits(await getDiskSizeBytes(adoption?.dataDirectory ?? directory)),
+    ...(await readWalLimits(paths)),
     ...options.server,
     sharedMemoryBytes: await getSharedMemoryBytes(),
     port,

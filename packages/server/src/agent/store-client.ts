@@ -249,7 +249,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     report.isDamaged,
     report.diskFailure,
     report.isPaused,
-    report.cancelledPids?.join(),
+    report.cancelledReaders?.pids.join(),
     report.diskFullForMs !== undefined,
     startedAtMs,
     report.restart?.before,

@@ -47,7 +47,7 @@ export interface ApiOperation {
  * The largest timeout that a request may set. After the timeout the API returns `timed-out`, and the operation
  * continues.
  */
-const MAX_TIMEOUT_MS = 3_600_000;
+const MAX_TIMEOUT_MS = 7 * 86_400_000;
 export const timeoutMsSchema: z.ZodOptional<z.ZodNumber> = z.number().int().min(1).max(MAX_TIMEOUT_MS).optional();
 const timeoutMs = timeoutMsSchema;
 const timeoutOnlyBody = z.strictObject({ timeoutMs });

@@ -132,6 +132,7 @@ export interface ResourceWarning {
     | 'etcd-node-down'
     | 'etcd-fills'
     | 'backup-old'
+    | 'test-restore-skipped'
     | 'replicas-unused'
     | 'settings-not-applied'
     | 'upgrade-unconfirmed';
@@ -260,6 +261,8 @@ export interface RouterStatus {
   readonly pid: Integer | null;
   /** One sentence for each router that is starting or does not respond. Absent if all routers serve clients. */
   readonly outages?: readonly string[] | undefined;
+  /** Names a router's certificate that expires soon. */
+  readonly expiringCertificate?: string | undefined;
   /** The router's other statistics. Absent until the router has sent its first report. */
   readonly traffic?: RouterTraffic | undefined;
 }

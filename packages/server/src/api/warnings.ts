@@ -95,6 +95,12 @@ export function findResourceWarnings(
       null,
       `The last base backup is ${formatDays(nowMs - backupAtMs)} old. \`understudy events\` says why.`,
     );
+  if (archive?.testRestoreSkipped !== undefined)
+    warn(
+      'test-restore-skipped',
+      null,
+      `The test restore could not be run: ${archive.testRestoreSkipped}. \`backups.testRestoreIn\` names another directory.`,
+    );
   if (reads?.warning !== undefined) warn('replicas-unused', null, reads.warning);
   if (settingsWarning !== undefined) warn('settings-not-applied', null, settingsWarning);
   if (upgrade !== undefined)

@@ -26,6 +26,7 @@ import {
 import { type ClusterState, formatLsn, type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/cluster';
 import { timelineHistoryFileName, walSegmentStart } from '@understudy/core/wal';
 import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
+import { freeBuffer } from '../postgres/os/buffer-release.ts';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
 import { parseRecord } from './records.ts';
 import { ArchiveError, type ArchiveStorage, nullIfDamaged } from './storage/storage.ts';
@@ -246,7 +247,9 @@ export class Archive {
     const segment = Buffer.alloc(this.owner.segmentBytes);
     for (const [i, content] of compressed.entries()) {
       if (content === null) return null;
-      (await unpackWal(parts[i]!, content)).copy(segment, Number(parts[i]!.startLsn - startLsn));
+      const part = await unpackWal(parts[i]!, content);
+      part.copy(segment, Number(parts[i]!.startLsn - startLsn));
+      freeBuffer(part.buffer);
     }
     return segment;
   }

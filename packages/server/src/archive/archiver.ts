@@ -95,7 +95,7 @@ export class Archiver {
       backupIntervalMs,
       retentionMs,
       verifyIntervalMs,
-      verify: archive => verifyRestore(archive, credentials, verifyOptions),
+      verify: archive => verifyRestore(archive, credentials, verifyOptions, this.#stopController.signal),
       endpointOf: server => this.#endpoint(server),
       emit: (kind, member, message) => {
         this.#emit(kind, member, message);
@@ -380,11 +380,12 @@ export class Archiver {
   #sendStatus(): void {
     const restoreProblem =
       this.#position && !this.#failure ? this.#backupScheduler.findRestoreProblem(this.#position) : null;
-    const alarm = restoreProblem === null ? this.#failure?.alarm : 'archive-unrestorable';
+    const backupProblem = this.#localPrimary && !this.#failure ? this.#backupScheduler.repeatedBackupError : null;
+    const alarm = restoreProblem ? 'archive-unrestorable' : backupProblem ? 'backups-failing' : this.#failure?.alarm;
     const status: ArchiveStatus = {
       to: this.#storage.displayName,
       state: this.#failure ? 'failing' : this.#position ? 'archiving' : 'starting',
-      why: this.#failure?.error.message ?? restoreProblem,
+      why: this.#failure?.error.message ?? restoreProblem ?? backupProblem,
       ...(alarm && { alarm }),
       newestAtMs: this.#position?.atMs ?? null,
       newestLsn: this.#position ? formatLsn(this.#position.lsn) : null,

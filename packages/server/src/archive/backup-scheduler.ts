@@ -7,20 +7,20 @@ import {
   findExpiredObjects,
   findRestoreProblem,
   isBackupDue,
-  isBackupUsable,
   isPeriodicWorkDue,
   mayBeRunningElsewhere,
 } from '@understudy/core/archive';
-import { type EventKind, formatBytes, type MemberId } from '@understudy/core/cluster';
+import { type CopyProgress, type EventKind, formatBytes, type MemberId, maxLsn } from '@understudy/core/cluster';
 import type { Endpoint } from '../postgres/client/connection.ts';
 import { formatTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import { formatErrorWithDetail } from '../postgres/os/errors.ts';
-import { type Archive, toArchivedBackup } from './archive.ts';
-import { takeBackupToArchive } from './base-backup.ts';
+import { type Archive, type BackupRecord } from './archive.ts';
+import { type BackupOptions, takeBackupToArchive } from './base-backup.ts';
 import { checkArchive } from './check-archive.ts';
 import { type ArchiveInventory, assessInventory, EMPTY_INVENTORY, readInventory } from './inventory.ts';
 import type { ArchiverTopology, ClusterServerAddress } from './messages.ts';
 import { ArchiveError, isDamageError } from './storage/storage.ts';
+import { TestRestoreSkipped } from './verify-restore.ts';
 
 /** How often the schedule is checked, and thus how soon a failed backup is retried. */
 const CHECK_INTERVAL_MS = 60_000;
@@ -62,10 +62,15 @@ export class BackupScheduler {
   #checkedAtWallMs = 0;
   #cleanedAtMs = Number.NEGATIVE_INFINITY;
   #nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
-  /** Whether all objects were read for the test restore that is due, so that its retries need not read them again. */
-  #isArchiveChecked = false;
+  /** Until then, the retries of a test restore need not read all objects again. On the monotonic clock. */
+  #archiveCheckValidUntilMs = 0;
   #isTesting = false;
-  #backupError: string | null = null;
+  /** The error of the last base backup, and how many have failed in a row. */
+  #backupFailure: { readonly message: string; readonly count: number } | null = null;
+  #runningBackup: CopyProgress | undefined;
+  /** The archive's position, which moves on while a task runs. */
+  #latestPosition: ArchivedPosition | null = null;
+  #testRestoreSkipped: string | undefined;
   #testRestoreError: string | null = null;
   #lastFailure = { message: '', atMs: 0 };
 
@@ -76,7 +81,10 @@ export class BackupScheduler {
   /** Returns the part of the status that concerns the backups. */
   summarize(
     position: ArchivedPosition | null,
-  ): Pick<ArchiveStatus, 'oldestAtMs' | 'backups' | 'lastBackupAtMs' | 'provenAtMs'> {
+  ): Pick<
+    ArchiveStatus,
+    'oldestAtMs' | 'backups' | 'lastBackupAtMs' | 'provenAtMs' | 'testRestoreSkipped' | 'runningBackup'
+  > {
     const { intact = [], usable = [] } = position ? assessInventory(this.#inventory, position) : {};
     const oldest = usable.find(({ endedAtMs }) => endedAtMs <= position!.atMs) ?? usable.at(-1);
     return {
@@ -84,14 +92,21 @@ export class BackupScheduler {
       backups: this.#inventory.backups.length,
       lastBackupAtMs: intact.at(-1)?.endedAtMs ?? null,
       provenAtMs: this.#verifiedAtMs,
+      testRestoreSkipped: this.#testRestoreSkipped,
+      runningBackup: this.#runningBackup,
     };
+  }
+
+  /** The error of the last base backup if the one before it failed too, or else null. */
+  get repeatedBackupError(): string | null {
+    return this.#backupFailure !== null && this.#backupFailure.count > 1 ? this.#backupFailure.message : null;
   }
 
   /** Returns a clause that says why `position` may not be restorable, or null if no reason is known. */
   findRestoreProblem(recorded: ArchivedPosition): string | null {
     const testRestore =
       this.#testRestoreError && `${this.#testRestoreError}${this.#isTesting ? ' (retrying now)' : ''}`;
-    const failures = { backup: this.#backupError, testRestore };
+    const failures = { backup: this.#backupFailure?.message ?? null, testRestore };
     const { intact, position, loss } = assessInventory(this.#inventory, recorded);
     if (loss === null) return findRestoreProblem(intact, position, failures);
     return failures.backup === null ? loss : `${loss}, and a new base backup failed: ${failures.backup}`;
@@ -104,6 +119,7 @@ export class BackupScheduler {
 
   /** Starts any due tasks. They run in the background, one at a time. Must be called periodically. */
   runIfDue(archive: Archive, position: ArchivedPosition, topology: ArchiverTopology): void {
+    this.#latestPosition = position;
     // A jump of the wall clock brings the check forward, because it may have made a backup due.
     const isCheckDue =
       performance.now() - this.#checkedAtMs >= CHECK_INTERVAL_MS ||
@@ -113,7 +129,7 @@ export class BackupScheduler {
     this.#checkedAtWallMs = Date.now();
     this.#running = this.#runDueTasks(archive, position, topology)
       .catch((error: Error) => {
-        this.#backupError = error.message;
+        this.#backupFailure = { message: error.message, count: (this.#backupFailure?.count ?? 0) + 1 };
         this.#reportFailure(`The base backup for the archive failed, and is retried every minute: ${error.message}.`);
       })
       .finally(() => {
@@ -134,6 +150,7 @@ export class BackupScheduler {
     const { atMs, failure } = await archive.readTestRestoreRecord();
     // A failure that could not be recorded in the archive holds until a later test restore has succeeded.
     this.#testRestoreError = failure ?? (atMs === this.#verifiedAtMs ? this.#testRestoreError : null);
+    if (atMs !== this.#verifiedAtMs) this.#testRestoreSkipped = undefined;
     this.#verifiedAtMs = atMs;
   }
 
@@ -167,6 +184,8 @@ export class BackupScheduler {
       await this.#takeBackup(archive, position, topology);
       await this.#removeExpiredAndUnfinishedObjects(archive);
     }
+    // A backup from `backup create` or from another machine also ends a series of failures.
+    this.#backupFailure = null;
     // Skip the test restore if a backup was just taken. Otherwise a new cluster would run its first backup and its
     // first test restore back to back, while the machine is already busy with the setup.
     const isTestRestoreDue =
@@ -181,18 +200,19 @@ export class BackupScheduler {
     this.#isTesting = true;
     try {
       // A test restore reads only the newest backup and its WAL, so everything is checked first.
-      if (!this.#isArchiveChecked) {
+      if (performance.now() >= this.#archiveCheckValidUntilMs) {
         await archive.recordDamage((await checkArchive(archive, this.#stopController.signal)).damage);
-        this.#isArchiveChecked = true;
+        this.#archiveCheckValidUntilMs = performance.now() + this.#options.verifyIntervalMs;
         await this.refresh(archive);
         if (assessInventory(this.#inventory, position).loss !== null) return this.markDue();
       }
       await verify(archive);
-      this.#isArchiveChecked = false;
+      this.#archiveCheckValidUntilMs = 0;
       const atMs = Date.now();
       await archive.recordTestRestore({ atMs });
       this.#verifiedAtMs = atMs;
       this.#testRestoreError = null;
+      this.#testRestoreSkipped = undefined;
       emit(
         'backup-proven',
         null,
@@ -200,6 +220,8 @@ export class BackupScheduler {
       );
     } catch (error) {
       if (this.#stopController.signal.aborted) return;
+      if (error instanceof TestRestoreSkipped) return this.#postponeTestRestore(error.message);
+      this.#testRestoreSkipped = undefined;
       const failure = formatErrorWithDetail(error as Error);
       // A test restore copies all data, so a failure that is likely to recur is not retried at every check. An outage
       // can also look like missing files, so the first failure of a series gets an early retry.
@@ -208,7 +230,7 @@ export class BackupScheduler {
       this.#nextTestRestoreAtMs = performance.now() + (mayBeTransient ? 0 : TEST_RESTORE_RETRY_MS);
       this.#testRestoreError = failure;
       this.#isTesting = false;
-      if (isDamageError(error)) this.#isArchiveChecked = false;
+      if (isDamageError(error)) this.#archiveCheckValidUntilMs = 0;
       await archive.recordTestRestore({ atMs: this.#verifiedAtMs, failure }).catch(() => undefined);
       emit(
         'backup-unproven',
@@ -220,11 +242,23 @@ export class BackupScheduler {
     }
   }
 
+  #postponeTestRestore(why: string): void {
+    const isFirst = this.#testRestoreSkipped === undefined;
+    this.#testRestoreSkipped = why;
+    this.#nextTestRestoreAtMs = performance.now() + TEST_RESTORE_RETRY_MS;
+    if (isFirst)
+      this.#options.emit(
+        'test-restore-skipped',
+        null,
+        `The test restore could not be run: ${why}. The archive's files were read and checked instead. \`backups.testRestoreIn\` names another directory.`,
+      );
+  }
+
   /**
    * Takes a backup from a replica, to keep the load off the primary. There are two fallbacks:
    *
-   * 1. The primary is used if there is no replica, if the replica's backup fails, or if that backup ends before the
-   *    start of the archived WAL.
+   * 1. The primary is used if there is no replica, if the replica's backup fails, or if that backup starts before
+   *    the archived WAL.
    * 2. A full backup is taken if the incremental backup fails. That happens on a server that was cloned or rewound
    *    since the last full backup.
    */
@@ -244,19 +278,9 @@ export class BackupScheduler {
     const attempts = [...new Set([baseBackupId, null])].flatMap(base => servers.map(server => ({ server, base })));
     for (const [i, { server, base }] of attempts.entries()) {
       try {
-        const record = await takeBackupToArchive(
-          archive,
-          { id: server.id, endpoint: this.#options.endpointOf(server) },
-          this.#stopController.signal,
-          base,
-          { replaces: lostIds, readClock: Date.now },
-        );
-        if (!isBackupUsable(toArchivedBackup(record), position)) {
-          await archive.removeBackup(record.id);
-          throw new Error(`${server.id} is behind the beginning of the archive`);
-        }
+        const record = await this.#copyServer(archive, server, base, lostIds);
         this.#inventory = await readInventory(archive, this.#inventory);
-        this.#backupError = null;
+        this.#backupFailure = null;
         if (loss !== null) this.#nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
         const size = `${formatBytes(record.bytes)}, ${formatBytes(record.storedBytes)} in the archive`;
         this.#options.emit(
@@ -268,6 +292,35 @@ export class BackupScheduler {
       } catch (error) {
         if (i === attempts.length - 1 || this.#stopController.signal.aborted) throw error;
       }
+    }
+  }
+
+  /** Takes one backup, and gives up as soon as the archive lacks WAL that it needs. */
+  async #copyServer(
+    archive: Archive,
+    server: ClusterServerAddress,
+    base: string | null,
+    replaces: readonly string[],
+  ): Promise<BackupRecord> {
+    const intactSinceLsn = this.#inventory.wal?.intactSinceLsn ?? 0n;
+    let startLsn = 0n;
+    const options: BackupOptions = {
+      replaces,
+      readClock: Date.now,
+      onStart: ({ lsn }) => {
+        startLsn = lsn;
+      },
+      onProgress: progress => {
+        this.#runningBackup = progress;
+        if (startLsn < maxLsn(intactSinceLsn, this.#latestPosition!.sinceLsn))
+          throw new Error(`the archive lacks the WAL from the start of the backup of ${server.id}`);
+      },
+    };
+    const source = { id: server.id, endpoint: this.#options.endpointOf(server) };
+    try {
+      return await takeBackupToArchive(archive, source, this.#stopController.signal, base, options);
+    } finally {
+      this.#runningBackup = undefined;
     }
   }
 

@@ -4,7 +4,7 @@ import { formatBackupId } from '@understudy/core/archive';
 import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { TarArchiveHasher } from '../postgres/datadir/archive-digests.ts';
-import { type BackupSink, streamBaseBackup } from '../postgres/datadir/base-backup.ts';
+import { type BackupSink, type BaseBackupOptions, streamBaseBackup } from '../postgres/datadir/base-backup.ts';
 import { BLOCK_BYTES, BLOCKS_PER_SEGMENT } from '../postgres/datadir/incremental-files.ts';
 import {
   assertManifestMatches,
@@ -14,16 +14,18 @@ import {
   parseManifest,
 } from '../postgres/formats/backup-manifest.ts';
 import type { Tablespace } from '../postgres/instance/tablespaces.ts';
-import { markBufferFreeable } from '../postgres/os/buffer-release.ts';
+import { freeBuffer, markBufferFreeable } from '../postgres/os/buffer-release.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import type { Archive, BackupRecord } from './archive.ts';
 
 /** A backup is stored in chunks of this size. Each chunk is compressed, uploaded, verified and fetched separately. */
 const CHUNK_BYTES = 16 * 1024 * 1024;
-/** Limits the concurrent uploads, and thus the memory use. */
-const MAX_PENDING_CHUNKS = 4;
+/** Limits the concurrent uploads, and thus the memory use. One of Node.js's four threads stays free for the WAL. */
+const MAX_PENDING_CHUNKS = 3;
 
-export interface BackupOptions extends Pick<BackupRecord, 'replaces'> {
+export interface BackupOptions
+  extends Pick<BackupRecord, 'replaces'>,
+    Pick<BaseBackupOptions, 'onStart' | 'onProgress'> {
   /** The ID of the new backup. */
   readonly id?: string;
   /** Returns the primary's time in Unix milliseconds. The default is the clock of the server that is copied. */
@@ -32,7 +34,7 @@ export interface BackupOptions extends Pick<BackupRecord, 'replaces'> {
 
 /**
  * Takes a base backup of a running primary or replica, and verifies it against PostgreSQL's backup manifest. The backup
- * includes the WAL needed to make it consistent. After an error the partial backup is removed at once, in case the
+ * needs the archive's WAL from its start on. After an error the partial backup is removed at once, in case the
  * archive has run out of space.
  *
  * @param fullBackupId ID of an earlier full backup. If the server has `summarize_wal` on, it sends only the changes
@@ -44,7 +46,7 @@ export async function takeBackupToArchive(
   server: { readonly id: string; readonly endpoint: Endpoint },
   signal: AbortSignal,
   fullBackupId: string | null = null,
-  { id = formatBackupId(Date.now()), replaces = [], readClock }: BackupOptions = {},
+  { id = formatBackupId(Date.now()), replaces = [], readClock, ...callbacks }: BackupOptions = {},
 ): Promise<BackupRecord> {
   return await withConnection(
     server.endpoint,
@@ -54,10 +56,13 @@ export async function takeBackupToArchive(
         "SELECT pg_catalog.current_setting('server_version_num') AS number, pg_catalog.current_setting('server_version') AS text",
       );
       const basedOn = fullBackupId !== null && (await supportsIncrementalBackup(connection)) ? fullBackupId : null;
-      const baseManifest = basedOn === null ? undefined : await archive.readManifest(basedOn);
+      const priorManifest = basedOn === null ? undefined : await archive.readManifest(basedOn);
       const sink = new ChunkUploadSink(archive, id);
       try {
-        await streamBaseBackup(connection, Math.floor(Number(version?.[0]?.['number']) / 10_000), sink, baseManifest);
+        await streamBaseBackup(connection, Math.floor(Number(version?.[0]?.['number']) / 10_000), sink, {
+          priorManifest,
+          ...callbacks,
+        });
         const metadata = {
           id,
           from: server.id,
@@ -139,6 +144,7 @@ export function parseManifestWalRange(manifest: Buffer): { timeline: number; sta
  * the files' checksums.
  */
 class ChunkUploadSink implements BackupSink {
+  readonly needsManifest = true;
   /** The uncompressed size of the tar stream received so far. */
   bytes = 0;
   /**
@@ -165,8 +171,6 @@ class ChunkUploadSink implements BackupSink {
     this.#archive = archive;
     this.#backupId = id;
   }
-
-  begin(): void {}
 
   beginArchive(tablespace: Tablespace | null): void {
     if (this.#tablespace !== null) this.tablespaces.push({ oid: this.#tablespace.oid, endBytes: this.bytes });
@@ -203,6 +207,7 @@ class ChunkUploadSink implements BackupSink {
   async end(): Promise<{ digests: ReadonlyMap<string, FileDigest>; pieces: readonly string[]; storedBytes: number }> {
     if (this.#currentChunk !== null) this.#uploadChunk(this.#currentChunk);
     const [digests, pieces] = await Promise.all([this.#hasher.end(), Promise.all(this.#chunkUploads)]);
+    for (const { buffer } of this.#freeBuffers.splice(0)) freeBuffer(buffer);
     return {
       digests,
       pieces: pieces.map(({ name }) => name),

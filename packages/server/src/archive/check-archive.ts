@@ -117,7 +117,7 @@ async function findRecordDamage(
   signal?: AbortSignal,
 ): Promise<DamagedSegmentError | null> {
   try {
-    await checkArchivedRecords(archive, plan.backup.endLsn, plan.segments, signal);
+    await checkArchivedRecords(archive, plan.backup.startLsn, plan.segments, signal);
     return null;
   } catch (error) {
     if (error instanceof DamagedSegmentError) return error;

@@ -3,13 +3,15 @@
 
 import { randomUUID } from 'node:crypto';
 import { type ArchivedPosition, formatManualBackupId, isBackupUsable, wasClockSetBack } from '@understudy/core/archive';
-import { parseLsn } from '@understudy/core/cluster';
+import { type CopyProgress, parseLsn } from '@understudy/core/cluster';
 import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
+import { type BackupStart } from '../postgres/datadir/base-backup.ts';
+import { retainWal } from '../postgres/datadir/wal-retention.ts';
 import { pollUntil } from '../waiting.ts';
 import { Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
 import { takeBackupToArchive } from './base-backup.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
-import { archiveWal, queryIdentityAndWalPosition } from './wal-session.ts';
+import { archiveWal, queryIdentityAndWalPosition, type ServerIdentityAndWalPosition } from './wal-session.ts';
 
 const QUERY_TIMEOUT_MS = 10_000;
 /** How long a backup waits for its WAL while the archive does not advance. */
@@ -21,14 +23,20 @@ interface SourceServer {
   readonly endpoint: Endpoint;
 }
 
+type ProgressListener = (progress: CopyProgress) => void;
+
 /**
  * Adds a full backup to an archive that the cluster's archiver is writing, and waits until the archiver has stored the
  * WAL that the backup needs. Throws `archive-gap` if that WAL does not arrive, and the errors of `takeBackupToArchive`.
  */
-export async function addBackupToArchive(archive: Archive, server: SourceServer): Promise<BackupRecord> {
+export async function addBackupToArchive(
+  archive: Archive,
+  server: SourceServer,
+  onProgress: ProgressListener,
+): Promise<BackupRecord> {
   const id = formatManualBackupId(Date.now());
-  const record = await takeBackupToArchive(archive, server, new AbortController().signal, null, { id });
-  const position = await waitForWalOfBackup(archive, record);
+  const record = await takeBackupToArchive(archive, server, new AbortController().signal, null, { id, onProgress });
+  const position = await waitForWalOfBackup(() => archive.readPosition(), record);
   if (position !== null && isBackupUsable(toArchivedBackup(record), position)) return record;
   await archive.removeBackup(id);
   throw new ArchiveError('archive-gap', 'the archive has not received the WAL that the backup needs');
@@ -36,18 +44,18 @@ export async function addBackupToArchive(archive: Archive, server: SourceServer)
 
 /** Returns the first position after the end of the backup, or null if the archive stops advancing before that. */
 async function waitForWalOfBackup(
-  archive: Archive,
+  readPosition: () => Promise<ArchivedPosition | null>,
   { endLsn, endedAtMs }: BackupRecord,
 ): Promise<ArchivedPosition | null> {
   for (let previous: ArchivedPosition | null = null; ; ) {
     const readChanged = async (): Promise<ArchivedPosition | null> => {
-      const current = await archive.readPosition();
+      const current = await readPosition();
       return current?.atMs === previous?.atMs && current?.lsn === previous?.lsn ? null : current;
     };
     const position = await pollUntil(readChanged, { timeoutMs: WAL_TIMEOUT_MS, intervalMs: POLL_MS });
     if (position === null) return null;
     // After the clock was set back, only the LSN tells.
-    if (wasClockSetBack(endedAtMs, Date.now()) ? position.lsn >= parseLsn(endLsn) : position.atMs >= endedAtMs)
+    if (position.lsn >= parseLsn(endLsn) && (position.atMs >= endedAtMs || wasClockSetBack(endedAtMs, Date.now())))
       return position;
     previous = position;
   }
@@ -64,6 +72,7 @@ export async function createSingleBackup(
   storage: ArchiveStorage,
   cluster: string,
   server: SourceServer,
+  onProgress: ProgressListener,
 ): Promise<BackupRecord> {
   const { endpoint } = server;
   const serverWal = await withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, queryIdentityAndWalPosition);
@@ -73,34 +82,57 @@ export async function createSingleBackup(
   const archive = await Archive.openOrCreate(storage, owner, true);
   try {
     if (historyText !== null) await archive.putHistory(timeline, historyText);
-    const record = await takeBackupToArchive(archive, server, new AbortController().signal);
-    const timelineChangedError = new ArchiveError('archive-gap', 'the primary changed during the backup');
-    if (record.timeline !== timeline) throw timelineChangedError;
-    const lsn = parseLsn(record.endLsn);
-    const stop = new AbortController();
-    const reached: ArchivedPosition[] = [];
-    await archiveWal({
-      archive,
-      endpoint,
-      serverWal: { ...serverWal, lsn },
-      archivedPosition: null,
-      restoredTimelines: [],
-      signal: AbortSignal.any([stop.signal, AbortSignal.timeout(WAL_TIMEOUT_MS)]),
-      beforeFlush: async () => undefined,
-      onPosition: async position => {
-        reached.push(position);
-        stop.abort();
-      },
-    }).catch((error: unknown) => {
-      if (reached.length === 0) throw error;
-    });
-    const position = reached.at(-1);
-    if (position?.timeline !== timeline) throw timelineChangedError;
-    await archive.writePosition(position);
-    return record;
+    return await takeBackupWithWal(archive, server, serverWal, onProgress);
   } catch (error) {
     await removeAllObjects(storage).catch(() => undefined);
     throw error;
+  }
+}
+
+/** Takes a backup, and archives the WAL meanwhile as a cluster's archiver would. */
+async function takeBackupWithWal(
+  archive: Archive,
+  server: SourceServer,
+  serverWal: ServerIdentityAndWalPosition,
+  onProgress: ProgressListener,
+): Promise<BackupRecord> {
+  const { endpoint } = server;
+  const retention = await retainWal(endpoint, null);
+  const stop = new AbortController();
+  let reached: ArchivedPosition | null = null;
+  let archiving = Promise.resolve();
+  const onStart = (start: BackupStart): void => {
+    const history = serverWal.history.filter(({ timeline }) => timeline < start.timeline);
+    archiving = archiveWal({
+      archive,
+      endpoint,
+      serverWal,
+      archivedPosition: { ...start, history, atMs: 0, sinceLsn: start.lsn },
+      restoredTimelines: [],
+      signal: stop.signal,
+      beforeFlush: async () => undefined,
+      onPosition: async position => {
+        reached = position;
+        await retention.advance(position.lsn);
+      },
+    }).then(
+      () => stop.abort(new ArchiveError('archive-gap', 'the primary changed during the backup')),
+      (error: unknown) => stop.abort(error),
+    );
+  };
+  try {
+    const record = await takeBackupToArchive(archive, server, stop.signal, null, { onStart, onProgress });
+    const position = await waitForWalOfBackup(async () => {
+      stop.signal.throwIfAborted();
+      return reached;
+    }, record);
+    if (position === null) throw new ArchiveError('archive-gap', 'the WAL that the backup needs has not arrived');
+    await archive.writePosition(position);
+    return record;
+  } finally {
+    stop.abort();
+    await archiving;
+    retention.close();
   }
 }
 

@@ -2,9 +2,10 @@
 //
 // The base backup is unpacked into a temporary directory. PostgreSQL then replays the WAL in single-user mode, so that
 // no client can connect, while a `RecoveryWalFeeder` fetches segments from the archive. At the target the server is
-// promoted onto a new timeline. The directory is renamed into place once every database has been opened.
+// promoted onto a new timeline. The directory is renamed into place once every database has been opened. A long
+// replay begins in bounded-replay.ts.
 
-import { rm, writeFile } from 'node:fs/promises';
+import { readFile, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import {
   type ClockStep,
@@ -13,7 +14,7 @@ import {
   type RecoverySource,
   type RecoveryTarget,
 } from '@understudy/core/archive';
-import { formatLsn, type Lsn } from '@understudy/core/cluster';
+import { type CopyProgress, formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import { type TransactionRecord, timelineHistoryFileName } from '@understudy/core/wal';
 import { computeRecoverySettings } from '../postgres/config/recovery-settings.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
@@ -32,6 +33,7 @@ import { chownToAccount } from '../postgres/os/account.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
+import { REPLAY_WINDOW_BYTES, replayWithRestartpoints, TARGET_NOT_REACHED } from './bounded-replay.ts';
 import { formatWalGapError } from './recovery-plan.ts';
 import { configureRestoredData, openEveryDatabase, type RestorePurpose } from './restored-data.ts';
 import { ArchiveError } from './storage/storage.ts';
@@ -44,7 +46,7 @@ export interface PointInTimeRestoreOptions {
   readonly recoveryTarget: RecoveryTarget;
   /** The lowest timeline ID that the restored server may be promoted onto, or null if there is no minimum. */
   readonly minTimeline: number | null;
-  readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
+  readonly onProgress: (progress: CopyProgress) => void;
   /** Called before the restore turns to another backup than the planned one. If it throws, the restore fails. */
   readonly beforeFallback?: (source: RecoverySource) => Promise<void>;
   /** The default is a new cluster. */
@@ -161,7 +163,16 @@ async function restoreFromSource(
     await configureRestoredData(spec, tempPath, purpose);
     await writeFileAtomically(account, join(tempPath, 'recovery.signal'), '');
     const feeder = new RecoveryWalFeeder(archive, segments, paths.memberDirectory, account);
-    const requiredSettings = await computeRecoverySettings(spec, tempPath);
+    const settings = [
+      `restore_command=${feeder.restoreCommand}`,
+      `recovery_target_timeline=${plan.timeline}`,
+      // With hot standby on, PostgreSQL would require limits such as max_connections to be as high as in the old
+      // cluster.
+      'hot_standby=off',
+      'archive_mode=off',
+      'log_timezone=UTC',
+      ...(await computeRecoverySettings(spec, tempPath)),
+    ];
     const recover = async (targetSettings: readonly string[]): Promise<string> => {
       const { log: output } = await runSingleUser({
         account,
@@ -169,18 +180,7 @@ async function restoreFromSource(
         directory: tempPath,
         statements,
         ...(signal && { signal }),
-        settings: [
-          `restore_command=${feeder.restoreCommand}`,
-          `recovery_target_timeline=${plan.timeline}`,
-          'recovery_target_action=promote',
-          // With hot standby on, PostgreSQL would require limits such as max_connections to be as high as in the old
-          // cluster.
-          'hot_standby=off',
-          'archive_mode=off',
-          'log_timezone=UTC',
-          ...requiredSettings,
-          ...targetSettings,
-        ],
+        settings: [...settings, 'recovery_target_action=promote', ...targetSettings],
       });
       return output;
     };
@@ -191,7 +191,7 @@ async function restoreFromSource(
       await feeder.assertAllReplayed();
       return output;
     };
-    const log = await feeder.feedDuring(async () => {
+    const recoverAndPromote = async (): Promise<string> => {
       if (stopLsn === null) return await recoverToEndOfWal();
       try {
         return await recover([`recovery_target_lsn=${formatLsn(stopLsn)}`, 'recovery_target_inclusive=off']);
@@ -201,6 +201,18 @@ async function restoreFromSource(
         if (source.endsAtGap) throw new ArchiveError('archive-gap', formatWalGapError(source), { cause: error });
         return await recoverToEndOfWal();
       }
+    };
+    const log = await feeder.feedDuring(await readBackupCheckpointLsn(tempPath), async () => {
+      const { segmentBytes } = archive.owner;
+      if (segments.length * segmentBytes <= REPLAY_WINDOW_BYTES) return await recoverAndPromote();
+      const replayLog = await replayWithRestartpoints(spec, {
+        directory: tempPath,
+        settings,
+        segmentBytes,
+        stopLsn,
+        signal,
+      });
+      return replayLog + (await recoverAndPromote());
     });
     await correctPromotedHistory(account, tempPath);
     const invalidDatabases = await openEveryDatabase(spec, tempPath, purpose, signal);
@@ -213,14 +225,16 @@ async function restoreFromSource(
   return await createDataDirectoryAtomically(spec, populateDirectory, signal);
 }
 
+async function readBackupCheckpointLsn(directory: string): Promise<Lsn> {
+  const label = await readFile(join(directory, 'backup_label'), 'utf8');
+  return parseLsn(/^CHECKPOINT LOCATION: (\S+)$/m.exec(label)?.[1] ?? '');
+}
+
 function endedBeforeTarget(error: unknown): boolean {
-  return (
-    error instanceof PostgresError &&
-    (error.detail ?? '').includes('recovery ended before configured recovery target was reached')
-  );
+  return error instanceof PostgresError && (error.detail ?? '').includes(TARGET_NOT_REACHED);
 }
 
 /** Extracts the time of the last replayed commit from PostgreSQL's English log (a message of xlogrecovery.c). */
 function parseLastCommitTime(log: string): string | null {
-  return /last completed transaction was at log time ([^\n]+)/.exec(log)?.[1]?.trim() ?? null;
+  return [...log.matchAll(/last completed transaction was at log time (.+?)\.?$/gim)].at(-1)?.[1] ?? null;
 }

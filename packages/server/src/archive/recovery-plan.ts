@@ -4,6 +4,7 @@
 import type { RecoverySource } from '@understudy/core/archive';
 import { formatLsn } from '@understudy/core/cluster';
 import type { Archive } from './archive.ts';
+import { REPLAY_WINDOW_BYTES } from './bounded-replay.ts';
 
 /** Returns the error message for a plan that ends at a gap in the WAL. The message has no final period. */
 export function formatWalGapError({ segments }: RecoverySource): string {
@@ -12,11 +13,11 @@ export function formatWalGapError({ segments }: RecoverySource): string {
 }
 
 /**
- * Returns the peak disk usage of a restore in bytes: the base backup plus all WAL after it. The WAL stays on disk until
- * the recovery has finished.
+ * Returns the disk space that a restore needs at least, in bytes: the base backup and a window of WAL. How much data
+ * the WAL adds is not known.
  */
 export async function estimateRestoreBytes(archive: Archive, { backup, segments }: RecoverySource): Promise<number> {
   const neededBackups = (await archive.listBackups()).filter(({ id }) => id === backup.id || id === backup.basedOn);
   const bytes = neededBackups.reduce((sum, record) => sum + record.bytes, 0);
-  return bytes + segments.length * archive.owner.segmentBytes;
+  return bytes + Math.min(segments.length * archive.owner.segmentBytes, REPLAY_WINDOW_BYTES);
 }

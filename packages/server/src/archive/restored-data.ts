@@ -67,7 +67,10 @@ export async function configureRestoredData(
     // The fork's agents rewrite the defaults file from the fork's own configuration, so the original's `postgres:`
     // settings go into user.conf.
     const builtIn = new Set(renderDefaultsConf({ ...spec.settings, operatorSettings: {} }).split('\n'));
-    const inherited = originalDefaults.split('\n').filter(line => !builtIn.has(line));
+    // A fork has none of the original's slots, and its limit for them follows its own disk.
+    const inherited = originalDefaults
+      .split('\n')
+      .filter(line => !builtIn.has(line) && !line.startsWith('max_slot_wal_keep_size'));
     const userConf = await readIfExists(join(directory, 'user.conf'));
     await write(
       'user.conf',

@@ -5,10 +5,10 @@ import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import type { ArchivedBackup } from '@understudy/core/archive';
+import { type CopyProgress } from '@understudy/core/cluster';
 import { extract } from 'tar-stream';
 import { hashTarEntries, tablespacePath } from '../postgres/datadir/archive-digests.ts';
 import { combineBackups } from '../postgres/datadir/incremental-files.ts';
-import { rewriteWalForInPlaceTablespaces } from '../postgres/datadir/restore.ts';
 import { unpackArchiveStream, unpackInPlaceTablespace } from '../postgres/datadir/unpack.ts';
 import {
   assertManifestMatches,
@@ -24,7 +24,7 @@ import type { Archive, BackupRecord } from './archive.ts';
 import { ArchiveError } from './storage/storage.ts';
 
 /** Number of chunks that are fetched ahead of the one being unpacked. */
-const PREFETCH_CHUNKS = 4;
+const PREFETCH_CHUNKS = 3;
 
 /** A base backup cannot be read, or is not what was stored. Another backup may still work. */
 export class UnusableBackupError extends ArchiveError {
@@ -41,7 +41,7 @@ interface UnpackOptions {
   /** An empty directory to unpack into. */
   readonly tempPath: string;
   readonly account: OsAccount | null;
-  readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
+  readonly onProgress: (progress: CopyProgress) => void;
   readonly signal: AbortSignal | undefined;
 }
 
@@ -58,11 +58,13 @@ export async function unpackBackup(
   const records = await archive.listBackups();
   const record = requireRecord(records, backup.id);
   const fullBackup = backup.basedOn === undefined ? null : requireRecord(records, backup.basedOn);
+  const bytesTotal = record.bytes + (fullBackup?.bytes ?? 0);
+  const startedAtMs = performance.now();
   let bytesDone = 0;
   const onBytes = (bytes: number): void => {
     signal?.throwIfAborted();
     bytesDone += bytes;
-    onProgress(bytesDone, record.bytes + (fullBackup?.bytes ?? 0));
+    onProgress({ bytesDone, bytesTotal, elapsedMs: performance.now() - startedAtMs });
   };
   const paths = await unpackSingleBackup(archive, record, tempPath, account, onBytes);
   // PostgreSQL would link the tablespaces to the paths in this file. Understudy's backups have none.
@@ -76,7 +78,6 @@ export async function unpackBackup(
     await combineBackups(tempPath, paths, fullBackupDirectory, signal);
     await rm(fullBackupDirectory, { recursive: true });
   }
-  await rewriteWalForInPlaceTablespaces(tempPath);
 }
 
 function requireRecord(records: readonly BackupRecord[], id: string): BackupRecord {

@@ -1,7 +1,7 @@
 // Verifies an archive by a test restore.
 
-import { rm, statfs } from 'node:fs/promises';
-import { join } from 'node:path';
+import { rm } from 'node:fs/promises';
+import { dirname, join } from 'node:path';
 import { formatBytes, type PostgresSettings } from '@understudy/core/cluster';
 import type { Credentials } from '../postgres/client/credentials.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
@@ -12,8 +12,10 @@ import {
   prepareEmbeddedInstallation,
 } from '../postgres/install/provider.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
-import { choosePostgresOsAccount, chownToAccount } from '../postgres/os/account.ts';
-import { makePrivateDirectory } from '../postgres/os/files.ts';
+import { choosePostgresOsAccount, type OsAccount } from '../postgres/os/account.ts';
+import { runCommand } from '../postgres/os/command.ts';
+import { freeBytesAt } from '../postgres/os/disk.ts';
+import { isAccessible, makePrivateDirectory } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
 import { restoreToPointInTime } from './point-in-time-recovery.ts';
 import { estimateRestoreBytes, formatWalGapError } from './recovery-plan.ts';
@@ -39,16 +41,23 @@ export interface VerifyRestoreOptions {
  * restores run unattended, so they must never fill the disk.
  */
 const DISK_SPACE_FACTOR = 1.5;
+/** Replay may add more data than was estimated. A test restore ends if only this share of the free space is left. */
+const MIN_FREE_SHARE = 1 / 5;
+const DISK_CHECK_INTERVAL_MS = 500;
+
+/** This machine cannot run the test restore, which says nothing about the archive. */
+export class TestRestoreSkipped extends Error {}
 
 /**
  * Restores the latest state of the archive into a temporary directory, then deletes the directory. Every file is
- * checked against the manifest, and PostgreSQL replays all WAL, opens the database and writes to it. Throws if any step
- * fails.
+ * checked against the manifest, and PostgreSQL replays all WAL, opens the database and writes to it. Throws
+ * `TestRestoreSkipped`, or the error of the step that failed.
  */
 export async function verifyRestore(
   archive: Archive,
   credentials: Credentials,
   options: VerifyRestoreOptions,
+  signal: AbortSignal = new AbortController().signal,
 ): Promise<void> {
   const result = await archive.planRecovery({ kind: 'newest' });
   if (!result.ok) throw new Error('the archive does not have a complete base backup yet');
@@ -60,19 +69,18 @@ export async function verifyRestore(
   const requiredBytes = (await estimateRestoreBytes(archive, plan)) * DISK_SPACE_FACTOR;
   const account = await choosePostgresOsAccount();
   const memberDirectory = join(options.directory, 'member');
-  // Remove what a killed archiver may have left behind.
-  await removeMemberDirectory(memberDirectory);
-  await rm(options.directory, { recursive: true, force: true });
-  await makePrivateDirectory(account, options.directory);
+  const lowSpace = new AbortController();
+  let diskCheck: NodeJS.Timeout | undefined;
   try {
-    const { bavail, bsize } = await statfs(options.directory);
-    if (bavail * bsize < requiredBytes)
-      throw new Error(
-        `${options.directory} does not have enough space for a copy: ${formatBytes(requiredBytes)} needed`,
-      );
     const provider = await resolveProvider(options, account);
-    await makePrivateDirectory(account, memberDirectory);
-    await chownToAccount(account, memberDirectory);
+    const freeBytes = await prepareDirectory(memberDirectory, requiredBytes, account).catch((error: Error) => {
+      throw new TestRestoreSkipped(error.message, { cause: error });
+    });
+    const checkDisk = async (): Promise<void> => {
+      if ((await freeBytesAt(options.directory).catch(() => freeBytes)) < freeBytes * MIN_FREE_SHARE)
+        lowSpace.abort(new TestRestoreSkipped(`it was stopped before it filled the disk of ${options.directory}`));
+    };
+    diskCheck = setInterval(() => void checkDisk(), DISK_CHECK_INTERVAL_MS);
     const settings = { ...DEFAULT_SETTINGS, port: 1, operatorSettings: options.postgresSettings ?? {} };
     const spec = { provider, account, paths: memberPaths(memberDirectory), settings, credentials };
     await restoreToPointInTime(spec, archive, {
@@ -80,10 +88,29 @@ export async function verifyRestore(
       recoveryTarget: { kind: 'newest' },
       minTimeline: null,
       onProgress: () => undefined,
+      signal: AbortSignal.any([signal, lowSpace.signal]),
     });
   } finally {
-    await rm(options.directory, { recursive: true, force: true });
+    clearInterval(diskCheck);
+    if (await isAccessible(options.directory)) await rm(options.directory, { recursive: true, force: true });
   }
+}
+
+/** Creates an empty directory, and returns its free bytes. Throws if PostgreSQL cannot restore a copy there. */
+async function prepareDirectory(
+  memberDirectory: string,
+  requiredBytes: number,
+  account: OsAccount | null,
+): Promise<number> {
+  const directory = dirname(memberDirectory);
+  // Remove what a killed archiver may have left behind.
+  await removeMemberDirectory(memberDirectory);
+  for (const path of [directory, memberDirectory]) await makePrivateDirectory(account, path);
+  const { exitCode } = await runCommand(account, '/bin/sh', ['-c', 'cd "$0"', memberDirectory], { timeoutMs: 60_000 });
+  if (exitCode !== 0) throw new Error(`the account that runs PostgreSQL cannot enter ${directory}`);
+  const freeBytes = await freeBytesAt(directory);
+  if (freeBytes >= requiredBytes) return freeBytes;
+  throw new Error(`${directory} has ${formatBytes(freeBytes)} free, and a copy needs ${formatBytes(requiredBytes)}`);
 }
 
 async function resolveProvider(

@@ -6,6 +6,7 @@ import { randomBytes } from 'node:crypto';
 import { mkdir, readdir, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { RecoverySegment } from '@understudy/core/archive';
+import { type Lsn } from '@understudy/core/cluster';
 import { clearTablespaceLocations } from '@understudy/core/wal';
 import { chownToAccount, type OsAccount } from '../postgres/os/account.ts';
 import { exists, makePrivateDirectory } from '../postgres/os/files.ts';
@@ -26,11 +27,10 @@ const DIRECTORY_PREFIX = 'wal-to-replay-';
  *
  * - 1, which PostgreSQL treats as "not in the archive". Used if the segment is not in the recovery plan, or was already
  *   delivered (PostgreSQL then finds the segment in pg_wal).
- *   Also used if a later fetch has failed, because PostgreSQL reads ahead of its target. If it needed that segment,
+ *   Also used if a fetch has failed, because PostgreSQL reads ahead of its target. If it needed that segment,
  *   it misses the target or `assertAllReplayed` fails.
  * - 255, which makes PostgreSQL abort the recovery, like any code above 128. Used if a file cannot be moved (as on a
- *   full disk), if the feeder is gone for five minutes, or if the first fetch has failed: the backup's own copy of that
- *   segment may belong to an abandoned timeline.
+ *   full disk), or if the feeder is gone for five minutes.
  */
 const RESTORE_SCRIPT = `#!/bin/sh
 dir=\${0%/*}
@@ -38,8 +38,7 @@ grep -qxF "$1" "$dir/names" || exit 1
 [ -e "$dir/taken/$1" ] && exit 1
 tries=0
 until [ -e "$dir/ready/$1" ]; do
-  [ -e "$dir/$1.failed" ] && [ -n "$(ls "$dir/taken")" ] && exit 1
-  [ -e "$dir/$1.failed" ] && exit 255
+  [ -e "$dir/$1.failed" ] && exit 1
   [ -e "$dir/alive" ] && rm -f "$dir/alive" && tries=0
   tries=$((tries + 1))
   [ "$tries" -gt 6000 ] && exit 255
@@ -85,14 +84,14 @@ export class RecoveryWalFeeder {
 
   /**
    * Feeds segments while `recover` runs. If the recovery fails because a fetch failed, throws the fetch's error instead
-   * of the recovery's.
+   * of the recovery's. `checkpointLsn` is the location of the backup's checkpoint record.
    */
-  async feedDuring<T>(recover: () => Promise<T>): Promise<T> {
+  async feedDuring<T>(checkpointLsn: Lsn, recover: () => Promise<T>): Promise<T> {
     const stopFeeding = new AbortController();
     await this.#prepare();
     let failure: unknown = null;
     // A failed fetch does not end the recovery, which may reach its target before that segment.
-    const feeding = this.#feed(stopFeeding.signal, async ({ name }, error) => {
+    const feeding = this.#feed(checkpointLsn, stopFeeding.signal, async ({ name }, error) => {
       if (stopFeeding.signal.aborted) return;
       failure ??= error;
       await writeFile(join(this.#spoolDirectory, `${name}.failed`), '').catch(() => clearInterval(timer));
@@ -143,14 +142,21 @@ export class RecoveryWalFeeder {
   }
 
   async #feed(
+    checkpointLsn: Lsn,
     signal: AbortSignal,
     onFailure: (segment: RecoverySegment, error: unknown) => Promise<void>,
   ): Promise<void> {
-    let nextIndex = 0;
+    // PostgreSQL reads the checkpoint record before it goes back to the start of that checkpoint, which may be many
+    // segments earlier. The record may continue in the next segment.
+    const checkpointIndex = this.#segments.findLastIndex(({ startLsn }) => startLsn <= checkpointLsn);
+    const readFirst = [checkpointIndex, checkpointIndex + 1].filter(i => i in this.#segments);
+    const order = new Set([...readFirst, ...this.#segments.keys()]).values();
     const worker = async (): Promise<void> => {
-      for (let i = nextIndex++; i < this.#segments.length; i = nextIndex++) {
+      for (const i of order) {
         try {
-          await this.#fetchSegmentAt(i, signal);
+          if (!readFirst.includes(i)) await this.#waitForRoom(i, signal);
+          signal.throwIfAborted();
+          await this.#fetchSegmentAt(i);
         } catch (error) {
           return await onFailure(this.#segments[i]!, error);
         }
@@ -159,14 +165,16 @@ export class RecoveryWalFeeder {
     await Promise.all(Array.from({ length: CONCURRENT_FETCHES }, worker));
   }
 
-  async #fetchSegmentAt(i: number, signal: AbortSignal): Promise<void> {
+  async #waitForRoom(i: number, signal: AbortSignal): Promise<void> {
     // Wait until PostgreSQL has taken the segment that is `PREFETCH_SEGMENTS` places before this one. A limit on the
     // number of spooled files could deadlock instead: later segments could fill the spool while PostgreSQL waits for an
     // earlier one.
     const earlier = this.#segments[i - PREFETCH_SEGMENTS];
     if (earlier)
       while (!(await exists(join(this.#spoolDirectory, 'taken', earlier.name)))) await abortableSleep(POLL_MS, signal);
-    signal.throwIfAborted();
+  }
+
+  async #fetchSegmentAt(i: number): Promise<void> {
     const segment = this.#segments[i]!;
     const rewritten = await clearTablespaceLocations(
       await this.#archive.readSegment(segment),

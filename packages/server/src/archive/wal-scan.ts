@@ -39,8 +39,9 @@ export class DamagedSegmentError extends ArchiveError {
 async function* readArchivedRecords(
   archive: Archive,
   fromLsn: Lsn,
-  segments: readonly RecoverySegment[],
+  allSegments: readonly RecoverySegment[],
 ): AsyncGenerator<Iterable<WalRecord>> {
+  const segments = allSegments.filter(({ parts }) => parts.at(-1)!.endLsn > fromLsn);
   const reader = new WalRecordReader(fromLsn, archive.owner.segmentBytes, archive.owner.systemId);
   for (let batchStart = 0; batchStart < segments.length; batchStart += FETCH_BATCH_SIZE) {
     const batch = segments.slice(batchStart, batchStart + FETCH_BATCH_SIZE);
@@ -64,8 +65,7 @@ export async function checkArchivedRecords(
   segments: readonly RecoverySegment[],
   signal?: AbortSignal,
 ): Promise<void> {
-  const remaining = segments.filter(({ parts }) => parts.at(-1)!.endLsn > fromLsn);
-  for await (const records of readArchivedRecords(archive, fromLsn, remaining)) {
+  for await (const records of readArchivedRecords(archive, fromLsn, segments)) {
     signal?.throwIfAborted();
     // The reader checks each record as it yields it.
     Array.from(records);

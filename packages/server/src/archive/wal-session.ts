@@ -19,10 +19,10 @@ import { walSegmentStart } from '@understudy/core/wal';
 import pg from 'pg';
 import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { ConnectionCache } from '../postgres/client/connection-cache.ts';
+import { streamWal } from '../postgres/client/wal-stream.ts';
 import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import type { Archive } from './archive.ts';
 import { ArchiveError } from './storage/storage.ts';
-import { streamWal } from './wal-stream.ts';
 import { WalArchiveWriter } from './wal-writer.ts';
 
 const QUERY_TIMEOUT_MS = 5000;

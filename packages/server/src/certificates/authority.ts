@@ -89,6 +89,26 @@ export async function issueMachineCertificate(
   return issue(authority, { subject: `O=Understudy, OU=${address}`, names, days: MACHINE_VALIDITY_DAYS }, nowMs);
 }
 
+/** Returns the same certificate with a new validity period. The key stays, so that only one file has to change. */
+export async function renewMachineCertificate(
+  authority: CertificateWithKey,
+  cert: string,
+  nowMs: number,
+): Promise<string> {
+  const { subject, issuer, publicKey, extensions } = new X509Certificate(cert);
+  const renewed = await X509CertificateGenerator.create({
+    serialNumber: serialNumber(),
+    subject,
+    issuer,
+    ...validityPeriod(nowMs, MACHINE_VALIDITY_DAYS),
+    signingAlgorithm: ALGORITHM,
+    publicKey,
+    signingKey: await importSigningKey(authority),
+    extensions,
+  });
+  return `${renewed.toString('pem')}\n`;
+}
+
 /** Returns the host names and addresses for which a certificate is valid. */
 export function getSubjectAltNames(cert: string): ReadonlySet<string> {
   const extension = new X509Certificate(cert).getExtension(SubjectAlternativeNameExtension);
@@ -115,9 +135,7 @@ async function issue(
     ...validityPeriod(nowMs, days),
     signingAlgorithm: ALGORITHM,
     publicKey: keys.publicKey,
-    signingKey: await webcrypto.subtle.importKey('pkcs8', PemConverter.decodeFirst(authority.key), ALGORITHM, false, [
-      'sign',
-    ]),
+    signingKey: await importSigningKey(authority),
     extensions: [
       new BasicConstraintsExtension(false, undefined, true),
       new KeyUsagesExtension(KeyUsageFlags.digitalSignature, true),
@@ -127,6 +145,10 @@ async function issue(
     ],
   });
   return toPem(certificate, keys.privateKey);
+}
+
+async function importSigningKey({ key }: CertificateWithKey): Promise<webcrypto.CryptoKey> {
+  return await webcrypto.subtle.importKey('pkcs8', PemConverter.decodeFirst(key), ALGORITHM, false, ['sign']);
 }
 
 async function generateKeyPair(): Promise<webcrypto.CryptoKeyPair> {

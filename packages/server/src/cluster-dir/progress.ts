@@ -29,6 +29,8 @@ export interface ProgressEvent {
   readonly bytesDone?: number;
   /** Absent until PostgreSQL has reported the total size. */
   readonly bytesTotal?: number;
+  /** The time that `bytesDone` took. */
+  readonly elapsedMs?: number;
   /** A short description, such as `n2: copying the primary`. */
   readonly message: string;
 }

@@ -1,6 +1,5 @@
 // Loads or generates the TLS certificate that the router presents to clients.
 
-import { X509Certificate } from 'node:crypto';
 import { chmod, mkdir, readFile } from 'node:fs/promises';
 import { hostname, networkInterfaces } from 'node:os';
 import { join } from 'node:path';
@@ -9,6 +8,7 @@ import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
 import type { ClientTlsOptions } from '@understudy/proxy';
 import type { CertificateWithKey } from '../certificates/authority.ts';
+import { assertUsableCertificate, parseCertificates } from '../certificates/checks.ts';
 import { isAccessible } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 
@@ -42,6 +42,9 @@ export async function loadRouterTls(
     required: mode === 'require',
   };
   try {
+    assertUsableCertificate(keyPair);
+    if (tlsOptions.clientCa !== null && parseCertificates(tlsOptions.clientCa).length === 0)
+      throw new Error(`${clientCa} holds no certificate`);
     createSecureContext({
       cert: tlsOptions.cert,
       key: tlsOptions.key,
@@ -68,11 +71,6 @@ export function hasOverlappingAuthority(pem: string, otherPem: string): boolean 
   return parseCertificates(pem).some(own =>
     others.some(({ publicKey }) => own.publicKey.equals(publicKey) || own.verify(publicKey)),
   );
-}
-
-function parseCertificates(pem: string): readonly X509Certificate[] {
-  const blocks = pem.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
-  return blocks.map(block => new X509Certificate(block));
 }
 
 async function readPem(path: string): Promise<string> {

@@ -1,7 +1,3 @@
-// Loads the TLS certificate of a member's HTTP API, and reloads the certificate after a renewal.
-
-import { createSecureContext } from 'node:tls';
-import { UnderstudyError } from '@understudy/core/cluster';
 import type { ApiServer, ApiTlsCredentials } from '../api/index.ts';
 import { watchFiles } from '../cluster-dir/watch-files.ts';
 import { readTlsFiles, type TlsFiles } from '../settings/service.ts';
@@ -9,11 +5,6 @@ import { readTlsFiles, type TlsFiles } from '../settings/service.ts';
 /** Reads and validates the API's certificate and key. Throws `bad-config`. */
 export async function loadApiTls(files: TlsFiles): Promise<ApiTlsCredentials> {
   const { cert, key } = await readTlsFiles(files);
-  try {
-    createSecureContext({ cert, key });
-  } catch (error) {
-    throw new UnderstudyError('bad-config', { path: files.cert, why: (error as Error).message }, { cause: error });
-  }
   return { cert, key };
 }
 

@@ -57,13 +57,14 @@ export class ProgressReporter {
       this.#listener({ kind: 'step', member: id, step: activeStep, state: 'progress', message });
     }
     if (operation?.kind === 'cloning' && server.kind === 'absent') {
-      const { bytesDone, bytesTotal } = operation;
+      const { bytesDone, bytesTotal, elapsedMs = 0 } = operation;
       this.#listener({
         kind: 'step',
         member: id,
         step: 'clone',
         state: 'progress',
         bytesDone,
+        elapsedMs,
         ...(bytesTotal === null ? {} : { bytesTotal }),
         message: `${id}: ${RUNNING_TEXT.clone}`,
       });
@@ -111,7 +112,7 @@ const DONE_TEXT: Record<ClusterStartupStep, string> = {
   restore: 'data restored',
   follow: 'the other server was taken over',
   initdb: 'database created',
-  clone: 'copy complete and verified',
+  clone: 'copy complete',
   start: 'PostgreSQL is running',
   ready: 'ready',
   router: 'router ready',

@@ -16,6 +16,7 @@ import { type ReloadCause, reloadOnSignalOrFileChange } from '../settings/reload
 import { readTlsFiles, type ServiceSettings } from '../settings/service.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
 import { sleep } from '../waiting.ts';
+import { keepCertificateRenewed } from './certificate-renewal.ts';
 import { findReachableHost, resolveListenAddress } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';
 import type { ServiceContext } from './member-service.ts';
@@ -47,6 +48,7 @@ export async function runProxy(
   // Fail on unreadable secrets before creating directories or waiting for the store.
   await readProxySecretGenerations(config.secretsPath);
   for (const folder of [paths.root, paths.run, paths.log]) await ensureTraversableDirectory(folder);
+  await keepCertificateRenewed(config.machineTls, context);
   const lock = await lockDirectory(paths.lock);
   try {
     // The router uses a saved view only after etcd or a commit on the primary has confirmed it.

@@ -79,6 +79,16 @@ export class RouterRegistry {
     const outages = [...this.#reports].flatMap(([name, { status }]) =>
       (status.outages ?? []).map(text => `On ${name}: ${text}`),
     );
-    return { ...sum, reads, pid: null, ...(outages.length > 0 ? { outages } : {}), ...(traffic ? { traffic } : {}) };
+    const expiringCertificate = [...this.#reports.values()]
+      .map(({ status }) => status.expiringCertificate)
+      .find(Boolean);
+    return {
+      ...sum,
+      reads,
+      pid: null,
+      ...(expiringCertificate && { expiringCertificate }),
+      ...(outages.length > 0 ? { outages } : {}),
+      ...(traffic ? { traffic } : {}),
+    };
   }
 }

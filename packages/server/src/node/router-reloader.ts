@@ -1,6 +1,5 @@
 // Applies reloaded settings and certificates to a running proxy.
 
-import { createSecureContext } from 'node:tls';
 import type { Settings, UnsavedEvent } from '@understudy/core/cluster';
 import type { ProxyOptions } from '@understudy/proxy/options';
 import type { BackendTlsCredentials } from '@understudy/router';
@@ -59,7 +58,6 @@ export class RouterSettingsReloader {
   async readCertificates(settings: Settings = this.#settings): Promise<Pick<ProxyOptions, 'tls' | 'serverTls'>> {
     const tls = await loadRouterTls(settings, this.#options.tlsDirectory, Date.now());
     const serverTls = await this.#options.serverTls();
-    if (serverTls !== null) createSecureContext(serverTls);
     return { tls, serverTls };
   }
 

@@ -29,6 +29,7 @@ import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { loadApiTls } from './api-certificate.ts';
+import { keepCertificateRenewed } from './certificate-renewal.ts';
 import { resolveListenAddress } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';
 import { type ServiceContext, superviseMember } from './member-service.ts';
@@ -57,6 +58,7 @@ export async function runMemberService(
     context.info(
       `${changedDirectory} was closed to the account ${account?.name}, which runs PostgreSQL: that account can now traverse it.`,
     );
+  await keepCertificateRenewed(config.machineTls, context);
   const lock = await lockDirectory(paths.lock);
   try {
     await writeDirectoryMarker(paths, {

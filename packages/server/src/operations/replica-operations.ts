@@ -53,9 +53,18 @@ export async function rebuildReplica(
   return { message: `${id} has a new copy of the data, and runs as a replica.`, member: id, term: context.status.term };
 }
 
+/** How long a new replica may fail, or neither copy nor replay. */
+const STALL_TIMEOUT_MS = 3_600_000;
+
 function waitUntilReplicaRuns(context: OperationContext, id: MemberId, timeoutMs: number): Promise<void> {
-  const isReady = (): boolean =>
-    context.status.members.some(m => m.id === id && m.role === 'replica' && m.state === 'running' && m.detail === null);
+  let workedAtMs = performance.now();
+  const isReady = (): boolean => {
+    const member = context.status.members.find(each => each.id === id);
+    if ((member?.copied || member?.replaying) && member.failure === undefined) workedAtMs = performance.now();
+    if (performance.now() - workedAtMs > STALL_TIMEOUT_MS)
+      throw new UnderstudyError('timed-out', { what: `A running ${id}`, limitMs: STALL_TIMEOUT_MS });
+    return member?.role === 'replica' && member.state === 'running' && member.detail === null;
+  };
   return context.waitUntil(isReady, `A running ${id}`, timeoutMs);
 }
 

@@ -2,7 +2,7 @@
 // servers that the archiver reads from.
 
 import { randomUUID } from 'node:crypto';
-import { resolve } from 'node:path';
+import { join, resolve } from 'node:path';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import {
   type ArchiveSpec,
@@ -89,7 +89,11 @@ export function buildArchiverOptions(
     retentionMs: parseDuration(backups.keep)!,
     verifyIntervalMs: parseDuration(backups.testRestoreEvery)!,
     verifyOptions: {
-      directory: paths.restoreVerification,
+      // A test restore deletes its directory, so it gets one of its own.
+      directory:
+        backups.testRestoreIn === null
+          ? paths.restoreVerification
+          : join(backups.testRestoreIn, `test-restore-${archive.id.slice(0, 8)}`),
       provider:
         provider.kind === 'embedded'
           ? { kind: 'embedded', major: provider.version.major }

@@ -103,8 +103,12 @@ export async function importExternalServer(
     },
     signal,
   };
-  const onProgress = ({ bytesDone, bytesTotal }: CloneProgress): void =>
-    reportStep('progress', { bytesDone, ...(bytesTotal !== null && { bytesTotal: Math.max(bytesTotal, bytesDone) }) });
+  const onProgress = ({ bytesDone, bytesTotal, elapsedMs = 0 }: CloneProgress): void =>
+    reportStep('progress', {
+      bytesDone,
+      elapsedMs,
+      ...(bytesTotal !== null && { bytesTotal: Math.max(bytesTotal, bytesDone) }),
+    });
   const copy = (): Promise<ImportResult> => {
     const inheritedSettings = selectSettingsOfCopy(inspection.source.settings);
     const common = { followOptions: followsSource ? followOptions : null, inheritedSettings, signal };

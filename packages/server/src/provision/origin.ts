@@ -11,7 +11,7 @@ import {
   type RecoveryTarget,
   roundUpToSecond,
 } from '@understudy/core/archive';
-import { formatLsn, UnderstudyError } from '@understudy/core/cluster';
+import { type CopyProgress, formatLsn, UnderstudyError } from '@understudy/core/cluster';
 import type { TransactionRecord } from '@understudy/core/wal';
 import { Archive } from '../archive/archive.ts';
 import { type RecoveryStopPoint, restoreToPointInTime } from '../archive/point-in-time-recovery.ts';
@@ -176,8 +176,8 @@ export async function restoreFromOrigin(
   progress({ kind: 'step', step: 'restore', state: 'begin', message });
   let bytes = {};
   const report = (): void => progress({ kind: 'step', step: 'restore', state: 'progress', ...bytes, message });
-  const onProgress = (bytesDone: number, bytesTotal: number): void => {
-    bytes = { bytesDone, bytesTotal };
+  const onProgress = (progress: CopyProgress): void => {
+    bytes = progress;
     report();
   };
   const beforeFallback = async (source: RecoverySource): Promise<void> =>

@@ -13,6 +13,7 @@ import {
 } from '@understudy/core/cluster';
 import { describeSettings, parseSettings } from '@understudy/core/schemas';
 import * as z from 'zod';
+import { assertUsableCertificate } from '../certificates/checks.ts';
 import { defaultReadWeight } from '../cluster-dir/members.ts';
 import { type ApplicationLogin, UNQUOTED_ROLE_NAME_PATTERN } from '../cluster-dir/secrets.ts';
 import { parseAccessRules } from '../postgres/config/parse-access-rules.ts';
@@ -240,7 +241,17 @@ export async function loadServiceSettings(
 
 /** Returns the current content of this machine's certificate files. Throws `bad-config`. */
 export async function readTlsFiles({ ca, cert, key }: TlsFiles): Promise<TlsFiles> {
-  return { ca: await readReferencedFile(ca), cert: await readReferencedFile(cert), key: await readReferencedFile(key) };
+  const contents = {
+    ca: await readReferencedFile(ca),
+    cert: await readReferencedFile(cert),
+    key: await readReferencedFile(key),
+  };
+  try {
+    assertUsableCertificate(contents);
+  } catch (error) {
+    throw new UnderstudyError('bad-config', { path: cert, why: (error as Error).message }, { cause: error });
+  }
+  return contents;
 }
 
 /** Returns the current content of the certificate files for etcd. Throws `bad-config`. */

@@ -6,6 +6,7 @@
 
 import {
   findLastPrimaryChange,
+  formatCopyProgress,
   formatLsn,
   formatReplicaApplicationName,
   type Lsn,
@@ -27,6 +28,7 @@ import {
   formatAlarmProblem,
   getSimulatedLagMs,
   isDelayingReplay,
+  isFarBehindInReplay,
   listPendingRestart,
   shouldBeSyncStandby,
   toMajorVersion,
@@ -184,7 +186,13 @@ function routerAlarms({ router, state }: StatusInputs): readonly Alarm[] {
     member: id,
     code: 'reads-stall' satisfies AlarmCode,
   }));
-  return router.traffic?.unreadableCatalogs && member ? [{ member, code }, ...stalls] : stalls;
+  if (!member) return stalls;
+  const why = router.expiringCertificate;
+  return [
+    ...(router.traffic?.unreadableCatalogs ? [{ member, code }] : []),
+    ...(why ? [{ member, code: 'certificate-expires' satisfies AlarmCode, details: { why } }] : []),
+    ...stalls,
+  ];
 }
 
 function describeArchiveAlarm({ archive }: StatusInputs): readonly string[] {
@@ -242,7 +250,10 @@ function isMemberHealthy({ state, reports }: StatusInputs, member: MemberStatus)
   if (member.role === 'primary') return member.state === 'running';
   if (member.role !== 'replica' || member.state !== 'running') return false;
   const spec = state.members[member.id];
-  if (spec && shouldBeSyncStandby(state, state.rule, spec)) return member.inCohort;
+  // A replica that a long read holds back leaves the synchronous standbys only while enough others remain.
+  const isSpared =
+    isFarBehindInReplay(reports.get(member.id)?.report) && (state.rule?.acks ?? 0) >= state.durability.acks;
+  if (spec && shouldBeSyncStandby(state, state.rule, spec) && !isSpared) return member.inCohort;
   const server = reports.get(member.id)?.report.server;
   return (
     server?.kind === 'replica' &&
@@ -436,10 +447,7 @@ function memberState(report: MemberReport): MemberStatus['state'] {
 
 function describeMemberActivity(report: MemberReport, spec: MemberSpec, elected: MemberId | undefined): string | null {
   const { operation, server } = report;
-  if (operation?.kind === 'cloning') {
-    const done = formatMegabytes(operation.bytesDone);
-    return operation.bytesTotal ? `cloning, ${done} of ${formatMegabytes(operation.bytesTotal)}` : `cloning, ${done}`;
-  }
+  if (operation?.kind === 'cloning') return `cloning, ${formatCopyProgress(operation)}`;
   if (report.diskFailure !== undefined) return `unable to write to its disk (${report.diskFailure})`;
   if (report.diskFullForMs !== undefined) return 'out of disk space';
   if (operation?.kind === 'initdb') return 'running initdb';
@@ -468,10 +476,6 @@ function describeMemberActivity(report: MemberReport, spec: MemberSpec, elected:
     default:
       return server.kind;
   }
-}
-
-function formatMegabytes(bytes: number): string {
-  return `${(bytes / 1_048_576).toFixed(1)} MB`;
 }
 
 /** Returns how long a member may go without reporting before it is shown as unreachable. */

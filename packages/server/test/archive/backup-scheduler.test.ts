@@ -5,6 +5,7 @@ import { expect, onTestFinished, test, vi } from 'vitest';
 import { Archive, type BackupRecord } from '../../src/archive/archive.ts';
 import { BackupScheduler, type BackupSchedulerOptions } from '../../src/archive/backup-scheduler.ts';
 import { openArchiveStorage } from '../../src/archive/storage/open.ts';
+import { TestRestoreSkipped } from '../../src/archive/verify-restore.ts';
 
 const POSITION = { timeline: 1, lsn: 0x3000000n, history: [], atMs: 0, sinceLsn: 0n };
 const DAY_MS = 86_400_000;
@@ -77,4 +78,39 @@ test('a failed test restore is retried at the next check, and after a second fai
   await scheduler.stop();
   expect(messages).toEqual([expect.stringContaining('within a minute'), expect.stringContaining('in an hour')]);
   expect(problemsDuringRestores).toEqual([null, 'the last test restore failed: a file is missing (retrying now)']);
+});
+
+test('a test restore that cannot run is reported as that, and casts no doubt on the archive', async () => {
+  const archive = await createArchiveWithBackup();
+  const kinds: string[] = [];
+  const scheduler = createScheduler(
+    () => Promise.reject(new TestRestoreSkipped('no room')),
+    kind => kinds.push(kind),
+  );
+  scheduler.runIfDue(archive, POSITION, NO_SERVERS);
+  await expect.poll(() => kinds, { timeout: 20_000 }).toEqual(['test-restore-skipped']);
+  await scheduler.stop();
+  expect(scheduler.findRestoreProblem(POSITION)).toBeNull();
+  expect(scheduler.summarize(POSITION)).toMatchObject({ provenAtMs: null, testRestoreSkipped: 'no room' });
+});
+
+test('the second failed backup in a row is an alarm, although an earlier backup is usable', async () => {
+  const archive = await createArchiveWithBackup();
+  let attempts = 0;
+  const errors: (string | null)[] = [];
+  const scheduler: BackupScheduler = new BackupScheduler({
+    backupIntervalMs: 0,
+    retentionMs: 0,
+    verifyIntervalMs: DAY_MS,
+    verify: () => expect.unreachable(),
+    endpointOf: () => expect.fail(`failure ${++attempts}`),
+    emit: () => errors.push(scheduler.repeatedBackupError),
+  });
+  const check = (): unknown => {
+    scheduler.markDue();
+    scheduler.runIfDue(archive, POSITION, { primary: { id: 'n1', host: '', port: 1, isLocal: true }, replicas: [] });
+    return errors.slice(0, 2);
+  };
+  await expect.poll(check, { timeout: 20_000 }).toEqual([null, 'failure 2']);
+  await scheduler.stop();
 });

@@ -50,7 +50,7 @@ test('a clone reports its progress and is followed by the start', () => {
     'begin clone: n2: copying the primary',
     'progress clone 0/?: n2: copying the primary',
     'progress clone 10/20: n2: copying the primary',
-    'done clone: n2: copy complete and verified',
+    'done clone: n2: copy complete',
     'begin start: n2: starting PostgreSQL',
   ]);
 });

@@ -338,12 +338,7 @@ describe('a member', () => {
     [{ kind: 'absent' }, {}, 'stopped', 'without a data directory'],
     [{ kind: 'unresponsive', forMs: 1234, was: 'replica' }, {}, 'failed', 'not answering for 1.2 s'],
     [{ kind: 'failing', forMs: 1, was: 'replica', fault: 'fsync' }, {}, 'failed', 'unable to write to its disk'],
-    [
-      { kind: 'absent' },
-      { operation: { kind: 'cloning', bytesDone: 0, bytesTotal: null } },
-      'cloning',
-      'cloning, 0.0 MB',
-    ],
+    [{ kind: 'absent' }, { operation: { kind: 'cloning', bytesDone: 0, bytesTotal: null } }, 'cloning', 'cloning, 0 B'],
     [{ kind: 'absent' }, { operation: { kind: 'rewinding' } }, 'rewinding', 'rewinding'],
     [{ kind: 'absent' }, { operation: { kind: 'initdb' } }, 'starting', 'running initdb'],
     [replica('n2', { receiver: null, followsAs: null }), {}, 'running', 'not streaming from any server'],

@@ -58,6 +58,7 @@ import {
   msSinceLastReport,
   toCommitQuorum,
 } from '../model/view-queries.ts';
+import { isFarBehindInReplay } from '../replication/replay-conflict.ts';
 import { filterSyncStandbysByZone } from '../replication/zones.ts';
 import { collectVotes, type ElectionVote, estimateLostWalBytes, findFurthestWalEnd, getVoterIds } from './votes.ts';
 
@@ -158,6 +159,7 @@ function shouldWaitForMoreVotes(
   return listPotentialVoters(view, rule, nowMs).some(
     id =>
       !voters.has(id) &&
+      !isSpared(view, id) &&
       canBePrimaryOrSyncStandby(view.state.members[id]) &&
       getMemberReport(view, id)?.server.kind === 'replica',
   );
@@ -169,6 +171,14 @@ function shouldWaitForMoreVotes(
  */
 function canBePrimaryOrSyncStandby(spec: MemberSpec | undefined): boolean {
   return canBecomePrimary(spec) || canBeSyncStandby(spec);
+}
+
+/** Returns true for a replica outside the cohort whose replay a failover should not wait for (replay-conflict.ts). */
+function isSpared(view: AgentView, id: MemberId): boolean {
+  const { rule, intent } = view.state;
+  return (
+    isFarBehindInReplay(getMemberReport(view, id)) && !rule?.cohort.includes(id) && id !== getRequestedPrimary(intent)
+  );
 }
 
 /** Returns true if the member is live and reports a server that is not absent, unresponsive or failing. */
@@ -198,9 +208,10 @@ type ElectionOutcome =
  * Chooses the voter with the most advanced WAL. A voter is electable if its spec allows it to become the primary
  * (`canBecomePrimary`). The winner comes from the first of these sets that forms a quorum and whose most advanced WAL
  * is on an electable member that is live and running:
- * 1. The electable voters except the old primary.
- * 2. All electable voters.
- * 3. All voters.
+ * 1. The electable voters except the old primary and the spared replicas.
+ * 2. The electable voters except the old primary.
+ * 3. All electable voters.
+ * 4. All voters.
  *
  * If no set yields a winner, `chooseWinnerWithDataLoss` is tried. If that also fails, and there is a quorum whose most
  * advanced WAL is on a member that is not electable, the outcome is `unelectable`.
@@ -213,7 +224,8 @@ function chooseWinner(
 ): ElectionOutcome {
   const electable = votes.filter(vote => canBecomePrimary(view.state.members[vote.id]));
   const electableWithoutPrimary = electable.filter(vote => vote.id !== rule.primary);
-  for (const voteSet of [electableWithoutPrimary, electable, votes]) {
+  const current = electableWithoutPrimary.filter(vote => !isSpared(view, vote.id));
+  for (const voteSet of [current, electableWithoutPrimary, electable, votes]) {
     if (!hasElectionQuorum(rule, getVoterIds(voteSet))) continue;
     const furthestWalEnd = findFurthestWalEnd(voteSet)!;
     const mostAdvancedVotes = voteSet.filter(vote => compareWalPositions(vote.walEnd, furthestWalEnd) === 0);
@@ -377,9 +389,9 @@ function buildNextRule(
 
 /**
  * Returns the new term's cohort and `acks`. The cohort consists of the running voters that may be synchronous standbys
- * and can stream from the winner without a rewind, which would delay establishing the term. If no voter qualifies and
- * the `whenAlone` setting is `block`, all eligible members form the cohort, so that commits wait until a replica
- * returns. With `async` durability the cohort is empty.
+ * and can stream from the winner without a rewind or a long replay, which would delay establishing the term. If no
+ * voter qualifies and the `whenAlone` setting is `block`, all eligible members form the cohort, so that commits wait
+ * until a replica returns. With `async` durability the cohort is empty.
  */
 function chooseInitialCohort(
   view: AgentView,
@@ -393,6 +405,7 @@ function chooseInitialCohort(
     .filter(
       vote =>
         vote.id !== winner.id &&
+        !isSpared(view, vote.id) &&
         vote.isPromotableNow &&
         canBeSyncStandby(members[vote.id]) &&
         canFollowWinner(vote.walEnd),

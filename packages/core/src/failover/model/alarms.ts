@@ -49,6 +49,7 @@ export type AlarmCode =
   | 'archive-failing'
   | 'archive-refused'
   | 'archive-unrestorable'
+  | 'backups-failing'
   | 'catalog-unreadable'
   | 'reads-stall'
   | ServerProblemAlarmCode;
@@ -65,6 +66,8 @@ export type ServerProblemAlarmCode =
   | 'setting-rejected'
   | 'access-differs'
   | 'vacuum-held-back'
+  | 'certificate-expires'
+  | 'slot-near-limit'
   | 'slot-invalidated'
   | 'slot-handover-impossible'
   | 'subscription-unprotected';
@@ -163,6 +166,22 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     remedy:
       'End the session (pg_terminate_backend), commit or roll back the prepared transaction, or let the consumer of the slot catch up. Drop a slot that nobody needs (pg_drop_replication_slot).',
     cleared: 'Nothing on {member} holds back VACUUM any more.',
+  },
+  'certificate-expires': {
+    problem: 'A certificate expires soon, or has expired.',
+    effect:
+      'Writes and reads work until then. Afterwards, the connections that depend on it are refused: logins, replication or etcd.',
+    remedy:
+      'Replace the certificate. For those of the machines, run `understudy init --renew`, and copy machine.crt and machine.key to each machine.',
+    cleared: 'The certificate of {member} was renewed.',
+  },
+  'slot-near-limit': {
+    problem: 'A replication slot on {member} will soon retain more WAL than max_slot_wal_keep_size allows.',
+    effect: `${NOT_AFFECTED} At the limit the slot is lost: its replica or consumer must copy the data again, or the archive gets a gap.`,
+    remedy:
+      'Let the user of the slot catch up, or end the long transaction that holds a logical slot back. If the disk has room, raise the limit: `understudy config set max_slot_wal_keep_size SIZE`.',
+    cleared:
+      'No replication slot on {member} is near its limit any more: it has caught up, was dropped or was lost, or the limit was raised.',
   },
   'slot-invalidated': {
     problem:
@@ -400,6 +419,12 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     remedy:
       'If the alarm stays, remove the cause. A missing or failed base backup is retried every minute. A failed test restore is retried within a minute, and then every hour; every minute if it could not reach the archive.',
     cleared: 'The archive can be restored again.',
+  },
+  'backups-failing': {
+    problem: 'The base backup has failed at least twice in a row.',
+    effect: `${NOT_AFFECTED} A restore still works from an earlier backup, but takes longer and longer, and the archive grows.`,
+    remedy: 'Remove the cause. The backup is retried every minute.',
+    cleared: 'A base backup has succeeded.',
   },
   'archive-refused': {
     problem:

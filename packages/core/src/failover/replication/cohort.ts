@@ -17,6 +17,7 @@ import {
   isMemberLive,
 } from '../model/view-queries.ts';
 import { isSameSyncQuorum, nextSyncQuorumChangeStep } from './cohort-plan.ts';
+import { canSpareReplica, isFarBehindInReplay } from './replay-conflict.ts';
 import { formatSynchronousStandbyNames, parseSyncQuorum, type SyncQuorum } from './synchronous-names.ts';
 import { filterSyncStandbysByZone } from './zones.ts';
 
@@ -93,7 +94,19 @@ export function computeDesiredSyncQuorum(
         (rule.cohort.includes(id) ? shouldStayInCohort(id) : shouldJoinCohort(id)),
     )
     .sort();
-  const cohort = filterSyncStandbysByZone(view.state, rule.primary, eligible);
+  const candidates = filterSyncStandbysByZone(view.state, rule.primary, eligible);
+  const isSpared = (id: MemberId): boolean => {
+    const report = getMemberReport(view, id);
+    // A reader takes a replica out of the cohort, and the replica returns when it has replayed its backlog.
+    if (!isFarBehindInReplay(report) || (rule.cohort.includes(id) && !report?.replayBlocker)) return false;
+    return canSpareReplica(
+      view,
+      rule,
+      id,
+      candidates.filter(other => streaming.has(other)),
+    );
+  };
+  const cohort = candidates.filter(id => !isSpared(id));
   // If no replica is usable and the `whenAlone` setting is `block`, the current cohort is left in place, so that writes
   // wait until a replica returns. Absent members stay in the cohort, but members excluded by their configuration or
   // zone are dropped.
@@ -192,6 +205,7 @@ function describeSyncStandbyChange(
     if (state.members[id]?.lifecycle !== 'member') return 'it is being removed';
     if (state.durability.mode === 'async') return 'replication is now configured as asynchronous';
     if (members[id]?.report.server.kind === 'failing') return 'it cannot write to its disk';
+    if (members[id]?.report.replayBlocker) return 'a long read holds its replay back';
     return getStreamingMembers(server, rule).has(id) ? 'the configuration excludes it' : 'it has stopped streaming WAL';
   };
   return (

@@ -1,10 +1,21 @@
 // Decides when a replica's replay may no longer wait for the readers that conflict with it.
+//
+// A failover needs replicas that have replayed almost everything, but not all of them. While enough others are current,
+// a replica that a reader holds back is spared: it leaves the cohort (the synchronous standbys), elections pass it
+// over, and only its disk limits the wait.
 // https://www.postgresql.org/docs/current/hot-standby.html#HOT-STANDBY-CONFLICT
 
 import { formatBytes } from '../../cluster/bytes.ts';
-import { lagBytes, type ReplicaServerReport } from '../../cluster/index.ts';
+import {
+  areEnoughForFailover,
+  lagBytes,
+  type MemberId,
+  type MemberReport,
+  type QuorumRule,
+  type ReplicaServerReport,
+} from '../../cluster/index.ts';
 import type { AgentView } from '../model/view.ts';
-import { canBecomePrimary, getMemberReport, isElectionInProgress } from '../model/view-queries.ts';
+import { canBecomePrimary, getMemberReport, isElectionInProgress, msSinceLastReport } from '../model/view-queries.ts';
 
 /**
  * A failover waits for the backlog of the replica that it promotes, and of the one that acknowledges the new primary's
@@ -12,8 +23,6 @@ import { canBecomePrimary, getMemberReport, isElectionInProgress } from '../mode
  * This much takes a fraction of a second to replay.
  */
 const MAX_FAILOVER_BACKLOG_BYTES = 32 * 1024 ** 2;
-/** The limit for a replica that no failover needs. */
-const MAX_BACKLOG_BYTES = 1024 ** 3;
 /** The backlog may take this share of the disk space that would be free without it. */
 const MAX_BACKLOG_DISK_SHARE = 1 / 4;
 
@@ -25,6 +34,30 @@ export interface ReplayConflict {
    */
   readonly isCertain: boolean;
   readonly pids: readonly number[];
+}
+
+/** Returns true for a replica with more unreplayed WAL than a failover should wait for. */
+export function isFarBehindInReplay(report: MemberReport | null | undefined): boolean {
+  if (report?.server.kind !== 'replica') return false;
+  return lagBytes(report.server.receiveLsn ?? 0n, report.server.replayLsn ?? 0n) > MAX_FAILOVER_BACKLOG_BYTES;
+}
+
+/**
+ * Returns true if the replica `id` may fall behind, because enough of `others` are current. If too many replicas are
+ * held back, those still in the cohort cancel their readers, the first by name first, and so count as current.
+ */
+export function canSpareReplica(view: AgentView, rule: QuorumRule, id: MemberId, others: readonly MemberId[]): boolean {
+  const hasLeftCohort = rule.acks > 0 && !rule.cohort.includes(id);
+  const isCurrent = (other: MemberId): boolean => {
+    const report = getMemberReport(view, other);
+    if (report?.server.kind !== 'replica' || msSinceLastReport(view, other) > view.config.replicaTimeoutMs)
+      return false;
+    return hasLeftCohort || other < id || !report.replayBlocker || !isFarBehindInReplay(report);
+  };
+  return areEnoughForFailover(
+    view.state,
+    others.filter(other => other !== id && isCurrent(other)),
+  );
 }
 
 /**
@@ -47,10 +80,15 @@ export function findReasonToCancelReaders(
   if (replayLsn < (primary?.awaitedReplayLsn ?? 0n) && rule.cohort.includes(view.self))
     return 'a commit with synchronous_commit = remote_apply waits for replay';
   const backlogBytes = lagBytes(server.receiveLsn ?? 0n, replayLsn);
-  const mayDelayFailover = rule.cohort.includes(view.self) || canBecomePrimary(view.state.members[view.self]);
-  const maxBytes = mayDelayFailover ? MAX_FAILOVER_BACKLOG_BYTES : MAX_BACKLOG_BYTES;
-  const limitBytes = Math.min(maxBytes, (freeBytes + backlogBytes) * MAX_BACKLOG_DISK_SHARE);
-  return backlogBytes > limitBytes ? `more than ${formatBytes(limitBytes)} of WAL wait to be replayed` : null;
+  const diskLimitBytes = (freeBytes + backlogBytes) * MAX_BACKLOG_DISK_SHARE;
+  if (backlogBytes > diskLimitBytes)
+    return `more than ${formatBytes(diskLimitBytes)} of WAL wait to be replayed, which is a quarter of the free disk space`;
+  const { members } = view.state;
+  const mayDelayFailover = rule.cohort.includes(view.self) || canBecomePrimary(members[view.self]);
+  const isNeeded = mayDelayFailover && !canSpareReplica(view, rule, view.self, Object.keys(members));
+  return isNeeded && backlogBytes > MAX_FAILOVER_BACKLOG_BYTES
+    ? `more than ${formatBytes(MAX_FAILOVER_BACKLOG_BYTES)} of WAL wait to be replayed, and a failover would need this replica`
+    : null;
 }
 
 /**

@@ -1,6 +1,8 @@
 import { expect, it } from 'vitest';
+import { type PrimaryServerReport } from '../../../src/cluster/index.ts';
 import { findReasonToCancelReaders, selectReadersToCancel } from '../../../src/failover/index.ts';
 import { checkSwitchover } from '../../../src/failover/operations/primary-change.ts';
+import { computeDesiredSyncQuorum } from '../../../src/failover/replication/cohort.ts';
 import {
   buildState,
   buildView,
@@ -32,7 +34,7 @@ it.each([
 it.each([
   ['may only acknowledge commits', true, ['n2', 'n3'], 32],
   ['may only be promoted', false, ['n3'], 32],
-  ['no failover needs', true, ['n3'], 1024],
+  ['no failover needs', true, ['n3'], 33_333],
 ])('G5: limits the backlog of a replica that %s', (_, nofailover, cohort, limitMb) => {
   const members = { ...buildState().members, n2: { ...memberSpec('n2'), nofailover } };
   const view = buildView({
@@ -43,6 +45,33 @@ it.each([
   expect(findReasonToCancelReaders(view, behind(limitMb), 100_000 * MB)).toBeNull();
   expect(findReasonToCancelReaders(view, behind(limitMb + 1), 100_000 * MB)).toMatch('of WAL');
 });
+
+const replayBlocker = { pid: 1, isCertain: true, role: 'app', ageMs: 1, statement: '' };
+
+it.each([
+  ['another is current', ['n3'], ['n2', 'n3'], {}, [], ['n2']],
+  ['both are held', ['n2', 'n3'], ['n2', 'n3'], {}, ['n2'], ['n2']],
+  ['one of two held replicas has left the cohort', ['n2', 'n3'], ['n3'], {}, ['n3'], ['n3']],
+  ['commits need two replicas', ['n3'], ['n2', 'n3'], { acks: 2 }, ['n3'], ['n2', 'n3']],
+  ['a new primary must not be alone', ['n3'], ['n2', 'n3'], { whenAlone: 'block' }, ['n3'], ['n2', 'n3']],
+  ['the other is no synchronous standby', ['n3'], ['n3'], {}, ['n3'], ['n2', 'n3']],
+] as [string, string[], string[], object, string[], string[]][])(
+  'decides which held replica is spared if %s',
+  (_, held, cohort, change, cancelling, nextCohort) => {
+    const rule = { ...DEFAULT_RULE, cohort };
+    const state = buildState({ rule, durability: { ...buildState().durability, ...change } });
+    const reports = healthyReports().map(each =>
+      held.includes(each.id) ? report(each.id, behind(500), { replayBlocker }) : each,
+    );
+    expect(
+      held.filter(self => findReasonToCancelReaders(buildView({ self, reports, state }), behind(500), 100_000 * MB)),
+    ).toEqual(cancelling);
+    const server = reports[0]!.server as PrimaryServerReport;
+    expect(computeDesiredSyncQuorum(buildView({ self: 'n1', reports, state }), rule, server, 0).cohort).toEqual(
+      nextCohort,
+    );
+  },
+);
 
 it('G8: cancels no reader in a paused cluster', () => {
   const view = buildView({ self: 'n2', reports: [], state: buildState({ paused: { atMs: 1 } }) });

@@ -40,8 +40,6 @@ export interface ActionContext {
   readonly emit: (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
   /** Writes a line to the agent's log. */
   readonly log: (line: string) => void;
-  /** Called when a long-running operation makes progress or ends. */
-  readonly onProgress: () => void;
   /** Called when the member has stopped its server in order to leave the cluster. */
   readonly onLeftCluster: () => void;
   /**

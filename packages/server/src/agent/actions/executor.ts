@@ -338,8 +338,8 @@ export class ActionExecutor {
   }
 
   #reportProgress(operation: MemberOperation): void {
+    // The next heartbeat publishes it. Waking the agent for each block would take a large part of a clone's CPU time.
     this.#operation = operation;
-    this.#context.onProgress();
   }
 
   /**

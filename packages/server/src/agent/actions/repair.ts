@@ -28,11 +28,12 @@ import {
   saveDivergedWalFiles,
   saveWalLocation,
 } from '../../postgres/index.ts';
+import { freeBytesAt } from '../../postgres/os/disk.ts';
 import { errnoOf, formatErrorWithDetail } from '../../postgres/os/errors.ts';
 import type { ActionContext } from './context.ts';
 
-/** Maximum amount of diverged WAL that the agent handles automatically. Above this limit an operator must intervene. */
-const MAX_DIVERGED_WAL_BYTES = 4 * 1024 ** 3;
+/** Saved diverged WAL may take this share of the free disk space. Above that, an operator must intervene. */
+const MAX_DIVERGED_WAL_DISK_SHARE = 3 / 4;
 const STOP_TIMEOUT_MS = 10_000;
 /** The errors that show that a rewind cannot work with this data. After any other error the rewind is tried again. */
 const NOT_REWINDABLE_ERRORS: ReadonlySet<string | null> = new Set([
@@ -170,7 +171,7 @@ async function runClone(
   await removeReplacedData(context);
   emit(
     'clone-finished',
-    `${member} has a complete and verified base backup of ${upstream.from} (${formatBytes(bytes)}), and starts from it.`,
+    `${member} has a complete base backup of ${upstream.from} (${formatBytes(bytes)}), and starts from it.`,
     { bytes, files },
   );
 }
@@ -238,7 +239,7 @@ async function saveDivergedWal(
   const savedWal = await saveDivergedWalFiles(server.spec, {
     forkLsn: action.fromLsn,
     name: `fork-${formatLsn(action.fromLsn).replace('/', '-')}`,
-    maxBytes: MAX_DIVERGED_WAL_BYTES,
+    maxBytes: Math.floor((await freeBytesAt(server.spec.paths.memberDirectory)) * MAX_DIVERGED_WAL_DISK_SHARE),
   });
   const from = formatLsn(savedWal.fromLsn);
   const to = formatLsn(endLsn ?? savedWal.toLsn);

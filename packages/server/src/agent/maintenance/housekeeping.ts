@@ -1,7 +1,7 @@
 // Periodic tasks that involve no decisions: limiting the size of the server log and advancing the replication slots of
 // other members.
 
-import { type Lsn, type MemberId, maxLsn, type ServerReport } from '@understudy/core/cluster';
+import { type Lsn, type MemberId, type MemberReport, maxLsn } from '@understudy/core/cluster';
 import { memberSlotName, type ObservedMember } from '@understudy/core/failover';
 import type { PostgresServer } from '../../postgres/index.ts';
 import { PeriodicTask } from './periodic-task.ts';
@@ -43,7 +43,7 @@ export class LogAndSlotHousekeeping {
     members: ReadonlyMap<MemberId, ObservedMember>,
   ): Promise<void> {
     for (const [id, { report }] of members) {
-      const lsn = id === self ? null : releasableLsn(report.server);
+      const lsn = id === self ? null : releasableLsn(report);
       if (lsn !== null && slots.includes(memberSlotName(id)))
         await this.#server.advanceSlot(memberSlotName(id), lsn, QUERY_TIMEOUT_MS);
     }
@@ -55,7 +55,8 @@ export class LogAndSlotHousekeeping {
  * has the earlier WAL on its own disk. The primary's slot also retains the WAL of the primary's logical slots, so that
  * those slots can be moved to this server.
  */
-function releasableLsn(server: ServerReport): Lsn | null {
+function releasableLsn({ server, operation }: MemberReport): Lsn | null {
+  if (operation?.kind === 'cloning') return operation.receivedLsn ?? null;
   if (server.kind === 'primary')
     return (server.logicalSlots ?? []).reduce(
       (oldest, { restartLsn, isLost }) => (isLost || restartLsn === null || restartLsn > oldest ? oldest : restartLsn),

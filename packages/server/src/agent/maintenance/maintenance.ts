@@ -8,6 +8,7 @@
 // In the cluster state, `rule.primary` is the elected primary, and `released` is set once Understudy has stopped
 // managing the cluster.
 
+import { readFile } from 'node:fs/promises';
 import {
   type ClusterState,
   type EventKind,
@@ -18,15 +19,20 @@ import {
   type UnsavedEvent,
 } from '@understudy/core/cluster';
 import type { AgentView, ServerProblemAlarmCode } from '@understudy/core/failover';
+import { describeExpiry } from '../../certificates/checks.ts';
+import { memberTlsFiles } from '../../postgres/config/settings.ts';
 import type { PostgresServer } from '../../postgres/index.ts';
 import { CollationCheck } from './collation-check.ts';
 import { CorruptionCheck } from './corruption-check.ts';
+import { PeriodicTask } from './periodic-task.ts';
 import { ServerProblemTracker } from './problem-tracker.ts';
 import { ManagedObjectRepairTask } from './reconciler.ts';
 import { describeInvalidatedSlots, SlotMaintenance } from './slot-maintenance.ts';
+import { StatisticsRefresh } from './statistics-refresh.ts';
 import { SubscriptionGuard } from './subscription-guard.ts';
 import { TablespaceWatcher } from './tablespace-watcher.ts';
 import { VacuumHorizonCheck } from './vacuum-horizon-check.ts';
+import { WalRetentionCheck } from './wal-retention-check.ts';
 
 /**
  * A replica that has refused the agent's login for this long is cloned again, because further WAL replay is not
@@ -35,6 +41,7 @@ import { VacuumHorizonCheck } from './vacuum-horizon-check.ts';
 const LOCKED_OUT_TIMEOUT_MS = 10_000;
 /** A new primary usually starts to accept writes within this time. */
 const NEW_PRIMARY_GRACE_MS = 1000;
+const CERTIFICATE_INTERVAL_MS = 10_000;
 
 interface MaintenanceDependencies {
   readonly member: MemberId;
@@ -63,6 +70,9 @@ export class ServerMaintenance {
   readonly #slotMaintenance: SlotMaintenance;
   readonly #subscriptionGuard: SubscriptionGuard;
   readonly #vacuumHorizonCheck: VacuumHorizonCheck;
+  readonly #walRetentionCheck: WalRetentionCheck;
+  readonly #statisticsRefresh: StatisticsRefresh;
+  readonly #certificateCheck: PeriodicTask;
   #damage: string | null = null;
   /** The directory of another member's tablespace to which this server may have written, or null. */
   #sharedTablespaceLocation: string | null = null;
@@ -91,6 +101,9 @@ export class ServerMaintenance {
       ),
     );
     this.#vacuumHorizonCheck = new VacuumHorizonCheck(server, now, maintenanceClock);
+    this.#walRetentionCheck = new WalRetentionCheck(server, maintenanceClock);
+    this.#statisticsRefresh = new StatisticsRefresh(server, deps.log);
+    this.#certificateCheck = new PeriodicTask(CERTIFICATE_INTERVAL_MS, now);
     this.#tablespaceWatcher = new TablespaceWatcher(server, ({ location }, outcome) => {
       if (outcome === 'shared-files') this.#sharedTablespaceLocation = location;
       emit(
@@ -173,6 +186,17 @@ export class ServerMaintenance {
     this.#checkData(view, report);
     this.#compareSettings(view, report);
     this.#maintainReplication(view, report, acceptsWrites);
+    this.#statisticsRefresh.update(view.state, acceptsWrites);
+    this.#certificateCheck
+      .runIfDue(() => this.#checkCertificate())
+      .catch((error: Error) => this.#deps.log(`checking the certificate: ${error.message}`));
+  }
+
+  async #checkCertificate(): Promise<void> {
+    const files = memberTlsFiles(this.#deps.server.spec.settings);
+    if (files === null) return;
+    const contents = { cert: await readFile(files.cert, 'utf8'), ca: await readFile(files.ca, 'utf8') };
+    this.#problems.update('certificate-expires', describeExpiry(contents, Date.now()));
   }
 
   #compareSettings({ state, members }: AgentView, report: MemberReport): void {
@@ -212,6 +236,10 @@ export class ServerMaintenance {
     const isServing = acceptsWrites || (server.kind === 'replica' && server.receiver?.streaming === true);
     if (isServing) track('vacuum-held-back', this.#vacuumHorizonCheck.runIfDue());
     else this.#problems.markUnchecked('vacuum-held-back', `${self} neither accepts writes nor streams WAL`);
+    if (isServing && state.paused === null && state.released === undefined)
+      this.#walRetentionCheck.adjustLimitIfDue().catch((error: Error) => log(`limiting WAL: ${error.message}`));
+    if (acceptsWrites) track('slot-near-limit', this.#walRetentionCheck.checkSlotsIfDue());
+    else this.#problems.markUnchecked('slot-near-limit', `${self} accepts no writes`);
   }
 
   #repairManagedObjects(mayWrite: boolean): void {

@@ -43,6 +43,7 @@ export class ReplayGuard {
   readonly #inspection: PeriodicTask;
   /** When each session was chosen to be cancelled, by process ID. */
   readonly #cancelledAtMs = new Map<number, number>();
+  #cancelReason = '';
   /** The position at which replay waits for a reader, or null if it does not. */
   #stall: { readonly lsn: Lsn | null; blocker?: ReplayBlocker } | null = null;
   #lastObservation: ServerObservation | null = null;
@@ -53,10 +54,12 @@ export class ReplayGuard {
     this.#inspection = new PeriodicTask(INSPECT_INTERVAL_MS, deps.now);
   }
 
-  get reportFields(): Pick<MemberReport, 'replayBlocker' | 'cancelledPids'> {
+  get reportFields(): Pick<MemberReport, 'replayBlocker' | 'cancelledReaders'> {
     return {
       ...(this.#stall?.blocker && { replayBlocker: this.#stall.blocker }),
-      ...(this.#cancelledAtMs.size > 0 && { cancelledPids: [...this.#cancelledAtMs.keys()] }),
+      ...(this.#cancelledAtMs.size > 0 && {
+        cancelledReaders: { pids: [...this.#cancelledAtMs.keys()], reason: this.#cancelReason },
+      }),
     };
   }
 
@@ -116,7 +119,7 @@ export class ReplayGuard {
       const reason = view && findReasonToCancelReaders(view, observed, freeBytes);
       if (!reason) return;
       const chosen = startup.conflict ? selectReadersToCancel(startup.conflict, failedAttempts) : [];
-      await Promise.all([this.#notifyRouters(chosen), sleep(POLL_MS)]);
+      await Promise.all([this.#notifyRouters(chosen, reason), sleep(POLL_MS)]);
       observed = await server.observe(QUERY_TIMEOUT_MS, 'cached');
       if (observed.kind !== 'replica' || observed.replayLsn !== replayLsn) {
         failedAttempts = 0;
@@ -134,8 +137,9 @@ export class ReplayGuard {
   }
 
   /** Without this notice, a router takes the termination for an operator's, and disconnects its client. */
-  async #notifyRouters(pids: readonly number[]): Promise<void> {
+  async #notifyRouters(pids: readonly number[], reason: string): Promise<void> {
     if (pids.length === 0) return;
+    this.#cancelReason = reason;
     for (const pid of pids) this.#cancelledAtMs.set(pid, this.#deps.now());
     await Promise.race([this.#deps.publishReport(), sleep(PUBLISH_TIMEOUT_MS)]);
   }

@@ -94,7 +94,9 @@ export class SettingsRollback {
   /** Writes the configuration file's settings, except those that are rolled back. Throws file system errors. */
   async applyFileSettings(settings: PostgresSettings): Promise<void> {
     this.#fileSettings = settings;
-    await this.#server.applyOperatorSettings(withoutResets({ ...settings, ...this.#findChanges('file') }));
+    await this.#server.changeDefaults({
+      operatorSettings: withoutResets({ ...settings, ...this.#findChanges('file') }),
+    });
   }
 
   /** Call this before each start. Throws file system errors. */

@@ -6,6 +6,8 @@ import type { CliOperation } from './run-operation.ts';
 
 /** Timeout for operations that clone servers or restart them one at a time. */
 const LONG_TIMEOUT_MS = 3_600_000;
+/** The cluster ends the wait for a new replica earlier if the copy does not get on. */
+const COPY_TIMEOUT_MS = 7 * 86_400_000;
 
 export function buildSwitchoverOperation({ to }: { readonly to?: string }): CliOperation {
   return {
@@ -149,7 +151,7 @@ export function buildAddReplicaOperation({
     path: '/replicas',
     body: { applyDelayMs, follows },
     progressText: `Adding a replica: copying ${follows ?? 'the primary'}`,
-    timeoutMs: LONG_TIMEOUT_MS,
+    timeoutMs: COPY_TIMEOUT_MS,
     confirmationPrompt: null,
     planQuery: { kind: 'add-replica', applyDelayMs: applyDelayMs?.toString(), follows },
   };
@@ -179,7 +181,7 @@ export function buildRebuildReplicaOperation({ id }: { readonly id: string }): C
     path: '/rebuild',
     body: { member: id },
     progressText: `Rebuilding ${id}: copying the primary`,
-    timeoutMs: LONG_TIMEOUT_MS,
+    timeoutMs: COPY_TIMEOUT_MS,
     confirmationPrompt: `The data of ${id} will be replaced with a copy of the primary's. Continue?`,
     planQuery: { kind: 'rebuild-replica', member: id },
   };

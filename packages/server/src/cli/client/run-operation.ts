@@ -4,6 +4,7 @@
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { OperationPlanResponse } from '../../api/types.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { type ApiClient } from './api-client.ts';
 import { connectToApi } from './target.ts';
 
 export interface CliOperation {
@@ -28,6 +29,7 @@ export interface CliOperation {
 }
 
 const DEFAULT_TIMEOUT_MS = 60_000;
+const PROGRESS_INTERVAL_MS = 10_000;
 
 export interface OperationCliOptions extends CommonCliOptions {
   readonly yes?: boolean;
@@ -70,13 +72,20 @@ export async function runOperation(
   if (!options.json) for (const warning of losses) terminal.err(`${warning}\n`);
   await requireConfirmation(context, options, operation);
   if (!options.json) terminal.err(`${operation.progressText}…\n`);
-  const result = await client.performOperation(method, path, body, timeoutMs);
+  const timer = options.json ? undefined : setInterval(() => void printCopies(context, client), PROGRESS_INTERVAL_MS);
+  const result = await client.performOperation(method, path, body, timeoutMs).finally(() => clearInterval(timer));
   terminal.out(
     options.json
       ? `${JSON.stringify({ ...result, ...(losses.length > 0 ? { losses } : {}) })}\n`
       : `${result.message}\n`,
   );
   return EXIT_CODES.ok;
+}
+
+async function printCopies({ terminal }: CommandContext, client: ApiClient): Promise<void> {
+  const status = await client.status().catch(() => null);
+  for (const { id, copied, replaying, detail } of status?.members ?? [])
+    if (copied || replaying) terminal.err(`${id}: ${detail}\n`);
 }
 
 /** Asks an interactive user to confirm. Scripts are not asked. Throws `not-confirmed`. */

@@ -8,6 +8,7 @@ import { rewriteCommandHints } from '../context/command-hints.ts';
 import type { Terminal } from '../context/terminal.ts';
 import { checkArchiveIsWritable } from '../doctor/archive.ts';
 import type { DoctorCheck, DoctorResult } from '../doctor/check.ts';
+import { checkKeptData } from '../doctor/kept-data.ts';
 import {
   checkClockNotSetBack,
   checkDiskSpace,
@@ -38,6 +39,7 @@ const CHECKS: readonly DoctorCheck[] = [
   checkRouterPort,
   checkHttpPort,
   checkDiskSpace,
+  checkKeptData,
   checkMemory,
   checkSharedMemory,
   checkOpenFileLimit,

@@ -1,6 +1,6 @@
 // Renders progress events on stderr, for `up` and `restore`.
 
-import { formatBytes } from '@understudy/core/cluster';
+import { formatCopyProgress } from '@understudy/core/cluster';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
 import type { Terminal } from '../context/terminal.ts';
 
@@ -41,7 +41,7 @@ class PlainProgress implements ProgressView {
     this.#printedAtMs = nowMs;
     const label = { begin: '..', progress: '..', done: 'ok', warning: 'warning:', failed: 'FAILED' }[event.state];
     const text = event.bytesTotal
-      ? `${event.message}, ${formatBytes(event.bytesDone ?? 0)} of ${formatBytes(event.bytesTotal)}`
+      ? `${event.message}, ${formatCopyProgress({ bytesDone: 0, bytesTotal: null, ...event })}`
       : event.message;
     this.#terminal.err(`${label} ${text}\n`);
   }
@@ -110,11 +110,12 @@ function finishedLine(event: ProgressEvent, { errColors }: Terminal): string {
 }
 
 /** Formats a running step, with a progress bar if its total size is known. */
-export function formatProgressStep({ message, bytesDone, bytesTotal }: ProgressEvent): string {
+export function formatProgressStep({ message, bytesDone, bytesTotal = 0, elapsedMs = 0 }: ProgressEvent): string {
   if (bytesDone === undefined) return message;
-  if (!bytesTotal) return `${message}  ${formatBytes(bytesDone)}`;
+  const progress = formatCopyProgress({ bytesDone, bytesTotal, elapsedMs });
+  if (!bytesTotal) return `${message}  ${progress}`;
   const fraction = Math.min(1, bytesDone / bytesTotal);
   const filled = Math.round(fraction * BAR_WIDTH);
   const bar = '█'.repeat(filled) + '░'.repeat(BAR_WIDTH - filled);
-  return `${message}  ${bar} ${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)}`;
+  return `${message}  ${bar} ${progress}`;
 }

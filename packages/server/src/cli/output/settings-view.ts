@@ -22,6 +22,9 @@ export function listDifferingSettings(response: SettingsResponse): readonly stri
   return listSettingNames(response).filter(name => {
     const settings = members.map(member => member.get(name));
     if (validateClusterSetting(name, null) !== null || settings.some(s => s?.isReadOnly)) return false;
+    // This default follows the free space of each member's disk.
+    if (name === 'max_slot_wal_keep_size' && settings.every(s => s?.source === 'understudy-defaults.conf'))
+      return false;
     const values = new Set(settings.map(setting => setting && normalizeSettingValue(name, setting.value)));
     return values.size > 1 || settings.some(setting => setting?.isPendingRestart);
   });

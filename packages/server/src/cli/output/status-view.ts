@@ -7,6 +7,7 @@ import {
   type ExitCode,
   formatBytes,
   formatCommitQuorum,
+  formatCopyProgress,
   formatDuration,
   formatMeasuredDuration,
   pluralize,
@@ -348,9 +349,10 @@ function endpointAndStorageRows({
 }
 
 function archiveText(archive: ArchiveStatus): string {
-  const { to, state, why, alarm } = archive;
+  const { to, state, why, alarm, runningBackup } = archive;
+  const progress = runningBackup ? `; base backup at ${formatCopyProgress(runningBackup)}` : '';
   const failure = alarm ? '; FAILING (see the alarm)' : `; FAILING: ${why}`;
-  return `${to}: ${describeRestorableRange(archive)}${state === 'failing' ? failure : ''}`;
+  return `${to}: ${describeRestorableRange(archive)}${progress}${state === 'failing' ? failure : ''}`;
 }
 
 function describeRestorableRange({ state, oldestAtMs, newestAtMs, backups }: ArchiveStatus): string {

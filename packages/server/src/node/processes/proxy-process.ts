@@ -5,10 +5,12 @@ import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import { join } from 'node:path';
 import { type FailoverConfig, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
+import { formatAlarm } from '@understudy/core/failover';
 import type { StatementSample } from '@understudy/core/routing';
 import type { ProxyStats } from '@understudy/proxy';
 import type { ProxyOptions } from '@understudy/proxy/options';
 import type { RouterStatus } from '../../api/types.ts';
+import { describeExpiry } from '../../certificates/checks.ts';
 import {
   type ClientsRequest,
   type MessageFromProxy,
@@ -25,6 +27,7 @@ import { FIRST_INHERITED_FD, SupervisedProcess } from './supervised-process.ts';
 
 const STOP_TIMEOUT_MS = 5000;
 const LIST_CLIENTS_TIMEOUT_MS = 2500;
+const CERTIFICATE_INTERVAL_MS = 10_000;
 
 /** The status of a router that does not accept clients yet. */
 export const STARTING_ROUTER_STATUS: RouterStatus = {
@@ -77,6 +80,8 @@ export class ProxyProcess {
   #isListening = false;
   #watchdog: Watchdog | null = null;
   #hasUnresponsiveWorker = false;
+  #expiringCertificate: string | null = null;
+  readonly #certificateTimer = setInterval(() => this.#checkCertificates(), CERTIFICATE_INTERVAL_MS).unref();
   /** Emits each response to `ask-clients` under the ID of its request. */
   readonly #clientLists = new EventEmitter();
   readonly #statementListeners = new Set<(sample: StatementSample) => void>();
@@ -119,7 +124,24 @@ export class ProxyProcess {
       : this.#hasUnresponsiveWorker && { outages: ['A worker of the router does not respond.'] };
     if (this.#stats === null) return { clients: 0, reads: {}, writes: 0, held: 0, pid, ...outages };
     const { clients, reads, writes, held, listening: _, ...traffic } = this.#stats;
-    return { clients, reads, writes, held, pid, traffic, ...outages };
+    return {
+      clients,
+      reads,
+      writes,
+      held,
+      pid,
+      traffic,
+      ...outages,
+      ...(this.#expiringCertificate !== null && { expiringCertificate: this.#expiringCertificate }),
+    };
+  }
+
+  #checkCertificates(): void {
+    const { tls, serverTls } = this.#proxyOptions;
+    const why = (tls && describeExpiry(tls, Date.now())) ?? (serverTls && describeExpiry(serverTls, Date.now()));
+    if (why !== null && why !== this.#expiringCertificate)
+      this.#options.onEvent(createUnsavedEvent('router-warning', null, formatAlarm('certificate-expires', { why })));
+    this.#expiringCertificate = why;
   }
 
   /** Notifies the router that its copy of the cluster state was known to be current `ageMs` milliseconds ago. */
@@ -191,6 +213,7 @@ export class ProxyProcess {
 
   /** Stops the proxy, giving clients `drainMs` to finish their work. */
   async stop(drainMs = 0): Promise<void> {
+    clearInterval(this.#certificateTimer);
     this.#rejectListening('the router was stopped');
     this.#watchdog?.stop();
     this.#controlChannel?.send({ kind: 'stop', drainMs } satisfies MessageToProxy);

@@ -2,6 +2,7 @@
 
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
+import { assertUsableCertificate } from '../../certificates/checks.ts';
 import type { OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
 import { makePrivateDirectory, restrictPermissions, writeFileAtomically } from '../os/files.ts';
@@ -27,7 +28,8 @@ export async function readTlsContents({ ca, cert, key }: TlsFilePaths): Promise<
 
 /**
  * Copies the TLS files into a directory that only PostgreSQL's operating-system account can read. The copy is needed
- * because PostgreSQL rejects a key file that another account owns. Returns true if a file changed.
+ * because PostgreSQL rejects a key file that another account owns. Returns true if a file changed. Throws, and
+ * changes nothing, if the files are damaged or do not belong together.
  */
 export async function installTlsFiles(
   account: OsAccount | null,
@@ -35,6 +37,7 @@ export async function installTlsFiles(
   directory: string,
 ): Promise<boolean> {
   const texts = await (typeof sources === 'function' ? sources() : readTlsContents(sources));
+  assertUsableCertificate(texts);
   await makePrivateDirectory(account, directory);
   const targets = tlsFilePaths(directory);
   let changed = false;

@@ -4,8 +4,9 @@ import { readFile } from 'node:fs/promises';
 import type { ConnectionOptions as TlsConnectionOptions } from 'node:tls';
 import { type SourceTlsSettings } from '@understudy/core/cluster';
 import { LRUCache } from 'lru-cache';
+import { assertUsableCertificate } from '../../certificates/checks.ts';
 import { raceTimeout } from '../../waiting.ts';
-import type { TlsFilePaths } from './tls-files.ts';
+import { readTlsContents, type TlsFilePaths } from './tls-files.ts';
 
 /** After this long, a connection uses the certificates that were read for an earlier one. */
 const READ_PATIENCE_MS = 100;
@@ -16,8 +17,8 @@ const reads = new LRUCache<string, { last: TlsOptions | null; pending: Promise<T
 
 /**
  * Returns the `ssl` option of `pg` with the files' current content. While their disk is stalled, only one read is in
- * flight and the previous content is returned, so that healthy servers do not look unreachable. Rejects if a file
- * cannot be read.
+ * flight and the previous content is returned, so that healthy servers do not look unreachable. The same holds for
+ * files that have become unreadable or damaged. Rejects if there is no previous content.
  */
 export function loadTlsOptions(files: TlsFilePaths | SourceTlsSettings): Promise<TlsOptions> {
   const key = JSON.stringify(files);
@@ -25,7 +26,10 @@ export function loadTlsOptions(files: TlsFilePaths | SourceTlsSettings): Promise
   reads.set(key, entry);
   if (entry.pending !== null) return entry.pending;
   const read = ('mode' in files ? sourceClusterTlsOptions(files) : memberTlsOptions(files))
-    .then(options => (entry.last = options))
+    .then(
+      options => (entry.last = options),
+      (error: unknown) => entry.last ?? Promise.reject(error),
+    )
     .finally(() => (entry.pending = null));
   entry.pending = raceTimeout(read, READ_PATIENCE_MS).then(options => options ?? entry.last ?? read);
   return entry.pending;
@@ -35,11 +39,11 @@ export function loadTlsOptions(files: TlsFilePaths | SourceTlsSettings): Promise
  * Mirrors the TLS settings of replication (see memberTlsConnectionOptions): any certificate signed by the cluster's CA
  * identifies a machine of the cluster, so the host name is not checked.
  */
-async function memberTlsOptions({ ca, cert, key }: TlsFilePaths): Promise<TlsConnectionOptions> {
+async function memberTlsOptions(files: TlsFilePaths): Promise<TlsConnectionOptions> {
+  const contents = await readTlsContents(files);
+  assertUsableCertificate(contents);
   return {
-    ca: await readFile(ca, 'utf8'),
-    cert: await readFile(cert, 'utf8'),
-    key: await readFile(key, 'utf8'),
+    ...contents,
     minVersion: 'TLSv1.2',
     checkServerIdentity: () => undefined,
   };

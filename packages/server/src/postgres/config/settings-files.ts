@@ -26,6 +26,8 @@ import {
 
 /** Changes of understudy.conf run one at a time, so that `replaceApplyDelay` cannot undo another change. */
 const managedConfigChanges = new SerialQueue();
+/** Likewise for understudy-defaults.conf. A failover must not wait for the fsync of that file. */
+const defaultsChanges = new SerialQueue();
 
 export const CONFIG_INCLUDE_LINES = `
 # Added by Understudy: the last one that sets a value wins.
@@ -201,7 +203,9 @@ export async function writeDefaultsFile(
 ): Promise<void> {
   const path = join(dataDirectory, 'understudy-defaults.conf');
   const text = renderDefaultsConf(settings);
-  if ((await readIfExists(path)) !== text) await writeFileAtomically(account, path, text);
+  await defaultsChanges.run(async () => {
+    if ((await readIfExists(path)) !== text) await writeFileAtomically(account, path, text);
+  });
 }
 
 /**

@@ -74,7 +74,7 @@ export interface ServerSettings {
   readonly walLevel: 'replica' | 'logical';
   /** max_wal_size in MiB: how much WAL may accumulate before a checkpoint. */
   readonly maxWalMb: number;
-  /** max_slot_wal_keep_size in MiB: how much WAL the slots of disconnected members may retain. */
+  /** The default of max_slot_wal_keep_size in MiB: how much WAL a slot may retain. */
   readonly slotWalKeepMb: number;
   /** wal_keep_size in MiB: the WAL retained for members without a slot. */
   readonly walKeepMb: number;
@@ -133,16 +133,21 @@ export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
 
 /**
  * Returns the WAL size limits for a disk of this size. On a small disk the defaults are reduced to a fraction of the
- * disk, so that WAL alone cannot fill it.
+ * disk, so that WAL alone cannot fill it. On a large disk, slots may retain up to half of `walRoomBytes`, the space
+ * that WAL takes or could take, but at most a quarter of the disk.
  */
 export function computeWalLimits(
   diskSizeBytes: number,
+  walRoomBytes: number,
 ): Pick<ServerSettings, 'maxWalMb' | 'slotWalKeepMb' | 'walKeepMb'> {
   const diskShareMb = (fraction: number, minMb: number, maxMb: number): number =>
     Math.min(maxMb, Math.max(minMb, Math.floor((diskSizeBytes * fraction) / 1024 ** 2)));
+  // Coarse steps give members with similar disks the same value, and make changes rare.
+  const halfRoomMb = Math.max(1, Math.floor(walRoomBytes / 2 / 1024 ** 2));
+  const stepMb = 2 ** (Math.floor(Math.log2(halfRoomMb)) - 1);
   return {
     maxWalMb: diskShareMb(0.1, 96, DEFAULT_SETTINGS.maxWalMb),
-    slotWalKeepMb: diskShareMb(0.25, 96, DEFAULT_SETTINGS.slotWalKeepMb),
+    slotWalKeepMb: diskShareMb(0.25, 96, Math.max(DEFAULT_SETTINGS.slotWalKeepMb, halfRoomMb - (halfRoomMb % stepMb))),
     walKeepMb: diskShareMb(0.05, 32, DEFAULT_SETTINGS.walKeepMb),
   };
 }
@@ -226,14 +231,18 @@ export const INHERITED_SETTINGS_FILE = 'understudy-inherited.conf';
 
 /**
  * Renders understudy-defaults.conf, which user.conf may override: Understudy's defaults, followed by the operator's
- * cluster-wide settings. For an adopted server, the file contains only the settings of that server's former
- * command line and the operator's settings.
+ * cluster-wide settings. For an adopted server, the file contains only the limit of WAL retention, the settings of that
+ * server's former command line and the operator's settings.
  */
 export function renderDefaultsConf(settings: ServerSettings): string {
   if (settings.adopted !== null)
     return renderConfFile(
       '`postgres:` of the configuration of Understudy; written anew by it.',
-      Object.entries({ ...settings.adopted.commandLineSettings, ...settings.operatorSettings }),
+      Object.entries({
+        max_slot_wal_keep_size: `${settings.slotWalKeepMb}MB`,
+        ...settings.adopted.commandLineSettings,
+        ...settings.operatorSettings,
+      }),
     );
   return renderConfFile(
     'Defaults of Understudy, then `postgres:` of its configuration; written anew by it. To change one here alone, set it in user.conf.',
@@ -244,8 +253,8 @@ export function renderDefaultsConf(settings: ServerSettings): string {
       // Replay waits for a conflicting reader, as DDL would on one server; routers send other reads elsewhere. The
       // archive delay applies whenever the replica reads WAL from its own directory instead of the stream. The agent
       // ends the wait earlier when the cluster needs replay; see `findReasonToCancelReaders`.
-      ['max_standby_streaming_delay', '1h'],
-      ['max_standby_archive_delay', '1h'],
+      ['max_standby_streaming_delay', '1d'],
+      ['max_standby_archive_delay', '1d'],
       // Feedback is off on a delayed replica, because it would hold back vacuum on the primary by the replica's whole
       // delay.
       ['hot_standby_feedback', settings.applyDelayMs > 0 ? 'off' : 'on'],
@@ -256,6 +265,7 @@ export function renderDefaultsConf(settings: ServerSettings): string {
       ['cron.use_background_workers', 'on'],
       ['checkpoint_timeout', '5min'],
       ['max_wal_size', `${settings.maxWalMb}MB`],
+      ['max_slot_wal_keep_size', `${settings.slotWalKeepMb}MB`],
       ['log_line_prefix', '%m [%p] %q%u@%d '],
       ['log_checkpoints', 'off'],
       ['log_min_messages', 'warning'],
@@ -294,7 +304,6 @@ export function renderUnderstudyConf(
     ],
     ['max_replication_slots', String(Math.max(MIN_REPLICATION_SLOTS, settings.adopted?.maxReplicationSlots ?? 0))],
     ['wal_keep_size', `${settings.walKeepMb}MB`],
-    ['max_slot_wal_keep_size', `${settings.slotWalKeepMb}MB`],
     ['wal_receiver_status_interval', '1s'],
     ['tcp_keepalives_idle', '5'],
     ['tcp_keepalives_interval', '1'],

@@ -86,14 +86,28 @@ function requireValidTablespace(tablespace: Tablespace): Tablespace {
   throw new RangeError(`invalid tablespace in a base backup: ${JSON.stringify(tablespace)}`);
 }
 
-export type BackupKind = 'full' | 'incremental';
+interface BaseBackupCommandOptions {
+  readonly hasManifest?: boolean;
+  readonly isIncremental?: boolean;
+  /** In KiB per second. The default, 0, is no limit. */
+  readonly maxRateKb?: number;
+}
 
 /**
  * Returns the BASE_BACKUP command in the syntax of this major version. The label appears in backup_label and in the
- * server log. The backup includes its own WAL, so the command need not wait for WAL archiving, which may be failing.
+ * server log. The command neither sends the WAL nor waits for PostgreSQL's own archiving, which may be failing.
  */
-export function baseBackupCommand(major: number, kind: BackupKind = 'full'): string {
-  return major >= 15
-    ? `BASE_BACKUP (LABEL 'understudy', PROGRESS, CHECKPOINT 'fast', WAL, WAIT false, MANIFEST 'yes', MANIFEST_CHECKSUMS 'SHA256'${kind === 'incremental' ? ', INCREMENTAL' : ''})`
-    : "BASE_BACKUP LABEL 'understudy' PROGRESS FAST WAL NOWAIT MANIFEST 'yes' MANIFEST_CHECKSUMS 'SHA256'";
+export function baseBackupCommand(
+  major: number,
+  { hasManifest, isIncremental, maxRateKb }: BaseBackupCommandOptions = {},
+): string {
+  const options = [
+    "LABEL 'understudy'",
+    'PROGRESS',
+    ...(major >= 15 ? ["CHECKPOINT 'fast'", 'WAIT false'] : ['FAST', 'NOWAIT']),
+    ...(hasManifest ? ["MANIFEST 'yes'", "MANIFEST_CHECKSUMS 'SHA256'"] : []),
+    ...(isIncremental ? ['INCREMENTAL'] : []),
+    ...(maxRateKb ? [`MAX_RATE ${maxRateKb}`] : []),
+  ];
+  return `BASE_BACKUP ${major >= 15 ? `(${options.join(', ')})` : options.join(' ')}`;
 }

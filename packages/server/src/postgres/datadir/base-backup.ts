@@ -1,8 +1,16 @@
 // Runs BASE_BACKUP on a replication connection and streams the result into a sink, with backpressure. Clones, backups
-// and the archiver all use it.
+// and the archiver all use it. The server would send the backup's WAL only at the end, when it may have removed it, so
+// each caller obtains the WAL while the backup runs.
 
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
+import {
+  type CopyProgress,
+  type Lsn,
+  MAX_COPY_RATE_SETTING,
+  parseLsn,
+  parseMaxCopyRateKb,
+} from '@understudy/core/cluster';
 import { BackendMessageType, FRAME_HEADER_BYTES, FrameScanner } from '@understudy/wire';
 import pg from 'pg';
 import type { Connection } from '../client/connection.ts';
@@ -15,10 +23,8 @@ import { type BackupStreamEvent, BackupStreamReader, baseBackupCommand } from '.
  * Receives a base backup. When `writeArchive` returns false, the stream pauses until the `onDrain` callback is called.
  */
 export interface BackupSink {
-  /**
-   * Reports the estimated size of the backup, before the first byte. Called once per archive, with the total so far.
-   */
-  begin(bytesTotal: number): void;
+  /** If true, the server computes the SHA-256 of each file, and sends a manifest. */
+  readonly needsManifest: boolean;
   /**
    * Starts the tar archive of a tablespace. `tablespace` is null for the data directory, whose archive comes last.
    * Throws if the sink cannot store tablespaces.
@@ -29,6 +35,22 @@ export interface BackupSink {
   writeManifest(data: Buffer): void;
   /** Registers the function that the sink must call when it can accept more data. */
   onDrain(resume: () => void): void;
+}
+
+/** The position from which a backup needs the WAL. */
+export interface BackupStart {
+  readonly timeline: number;
+  readonly lsn: Lsn;
+}
+
+/** An error of a callback ends the backup. */
+export interface BaseBackupOptions {
+  /** The manifest of an earlier backup, which makes this one incremental (PostgreSQL 17 and later). */
+  readonly priorManifest?: Buffer | undefined;
+  /** Called before the first byte, with the estimated size of the data directory without its tablespaces. */
+  readonly onStart?: (start: BackupStart, dataDirectoryBytes: number) => void;
+  /** Called after `onStart`, and then for each MiB. */
+  readonly onProgress?: (progress: CopyProgress) => void;
 }
 
 /**
@@ -56,20 +78,26 @@ const KEEPALIVE_DELAY_MS = 30_000;
 
 /**
  * Runs BASE_BACKUP on a walsender connection and streams the backup into the sink. The socket is paused while the sink
- * is full, so only a few socket reads are buffered, however slow the disk is. If `priorManifest` (the manifest of an
- * earlier backup) is given, the backup is incremental (PostgreSQL 17 and later). Throws `clone-failed` and any error of
- * the sink.
+ * is full, so only a few socket reads are buffered, however slow the disk is. Returns the position up to which the
+ * backup needs the WAL. Throws `clone-failed` and any error of the sink.
  */
 export async function streamBaseBackup(
   connection: Connection,
   major: number,
   sink: BackupSink,
-  priorManifest?: Buffer,
-): Promise<void> {
+  { priorManifest, onStart, onProgress }: BaseBackupOptions,
+): Promise<Lsn> {
+  const maxRateKb = await readMaxRateKb(connection);
   if (priorManifest) await uploadManifest(connection, priorManifest);
   const { client, stream } = connection;
   const reader = new BackupStreamReader(major);
-  const batcher = new BlockBatcher(sink);
+  const positions: BackupStart[] = [];
+  let [bytesDone, bytesTotal, startedAtMs] = [0, 0, 0];
+  const countBytes = (bytes: number): void => {
+    bytesDone += bytes;
+    onProgress?.({ bytesDone, bytesTotal, elapsedMs: Math.round(performance.now() - startedAtMs) });
+  };
+  const batcher = new BlockBatcher(sink, countBytes);
   let stopIntercepting = (): void => undefined;
   await new Promise<void>((resolve, reject) => {
     const fail = (error: unknown): void => {
@@ -98,16 +126,27 @@ export async function streamBaseBackup(
     };
     stopIntercepting = interceptCopyData(stream, onCopyData, fail);
     const query = new pg.Query<Record<string, string | null>>(
-      baseBackupCommand(major, priorManifest ? 'incremental' : 'full'),
+      baseBackupCommand(major, {
+        hasManifest: sink.needsManifest,
+        isIncremental: priorManifest !== undefined,
+        maxRateKb,
+      }),
     );
-    let bytesTotal = 0;
     query.on('row', row => {
+      // The first result set has the start of the backup, and the last has its end.
+      if (row['recptr']) positions.push({ timeline: Number(row['tli']), lsn: parseLsn(row['recptr']) });
       // The second result set has one row per archive. The data directory has a null OID, and sizes are in KiB.
       if (!('spcoid' in row)) return;
       const { spcoid: oid = null, spclocation: location = null } = row;
       reader.expectArchive(oid === null ? null : { oid, location: location ?? '' });
-      bytesTotal += Number(row['size'] ?? 0) * 1024;
-      failOnThrow(() => sink.begin(bytesTotal));
+      const bytes = Number(row['size'] ?? 0) * 1024;
+      bytesTotal += bytes;
+      if (oid !== null) return;
+      startedAtMs = performance.now();
+      failOnThrow(() => {
+        onStart?.(positions[0]!, bytes);
+        countBytes(0);
+      });
     });
     query.on('error', fail);
     query.on('end', () => resolve());
@@ -117,6 +156,15 @@ export async function streamBaseBackup(
     sink.onDrain(() => undefined);
     stream.resume().setTimeout(0);
   });
+  batcher.endArchive();
+  return positions[1]!.lsn;
+}
+
+async function readMaxRateKb(connection: Connection): Promise<number> {
+  const [rows] = await connection.query(`SELECT pg_catalog.current_setting('${MAX_COPY_RATE_SETTING}', true) AS rate`);
+  const rateKb = parseMaxCopyRateKb(rows?.[0]?.['rate'] || '0');
+  if (rateKb !== null) return rateKb;
+  throw new PostgresError('clone-failed', `${MAX_COPY_RATE_SETTING} of the source is not a size from 32kB to 1GB`);
 }
 
 /**
@@ -184,16 +232,15 @@ function interceptCopyData(
   };
 }
 
-/**
- * Forwards backup events to a sink, batching archive data into blocks. An archive's last block is flushed when the next
- * archive or the manifest begins, and one of the two always follows.
- */
+/** Forwards backup events to a sink, batching archive data into blocks. */
 class BlockBatcher {
   readonly #sink: BackupSink;
+  readonly #onBlock: (bytes: number) => void;
   #block = Buffer.allocUnsafeSlow(BATCH_BYTES);
   #bytes = 0;
 
-  constructor(sink: BackupSink) {
+  constructor(sink: BackupSink, onBlock: (bytes: number) => void) {
+    this.#onBlock = onBlock;
     this.#sink = sink;
   }
 
@@ -201,10 +248,14 @@ class BlockBatcher {
   push(event: BackupStreamEvent): boolean {
     if (event.kind === 'archive') return this.#append(event.data);
     if (event.kind === 'none') return true;
-    if (this.#bytes > 0) this.#flush();
+    this.endArchive();
     if (event.kind === 'manifest') this.#sink.writeManifest(Buffer.from(event.data));
     else this.#sink.beginArchive(event.tablespace);
     return true;
+  }
+
+  endArchive(): void {
+    if (this.#bytes > 0) this.#flush();
   }
 
   #append(data: Buffer): boolean {
@@ -222,6 +273,7 @@ class BlockBatcher {
     const block = this.#block.subarray(0, this.#bytes);
     this.#block = Buffer.allocUnsafeSlow(BATCH_BYTES);
     this.#bytes = 0;
+    this.#onBlock(block.length);
     return this.#sink.writeArchive(block);
   }
 }

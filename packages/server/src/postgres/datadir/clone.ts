@@ -1,11 +1,17 @@
 // Creates a replica's data directory from a base backup of a running server (the source), as pg_basebackup does. The
-// archives are unpacked as they arrive, and verified against the manifest.
+// archives are unpacked as they arrive. The source verifies the checksums of the pages that it reads.
 
 import { isAbsolute, join } from 'node:path';
 import { COMPRESSION_SETTINGS } from '@understudy/core/adoption';
-import type { SourceConnectionSpec, SourceServerAddress } from '@understudy/core/cluster';
+import {
+  type CopyProgress,
+  type Lsn,
+  type SourceConnectionSpec,
+  type SourceServerAddress,
+} from '@understudy/core/cluster';
+import { isLoopback } from '@understudy/core/routing';
 import { type Extract, extract } from 'tar-stream';
-import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
+import { type Connection, type ConnectionOptions, type Endpoint, withConnection } from '../client/connection.ts';
 import { memberTlsFiles, REPLICATION_ROLE } from '../config/settings.ts';
 import { adaptCopiedSettingsFiles, createMissingSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
@@ -16,23 +22,21 @@ import {
   MANIFEST_LIMIT_BYTES,
   parseManifest,
 } from '../formats/backup-manifest.ts';
-import { ensureSlot } from '../instance/slots.ts';
 import { sourceServerEndpoint } from '../instance/standby-source.ts';
 import { allocateTablespaceDirectory, type Tablespace } from '../instance/tablespaces.ts';
 import { markBufferFreeable } from '../os/buffer-release.ts';
+import { assertRoomFor } from '../os/disk.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
 import { type BackupSink, streamBaseBackup } from './base-backup.ts';
 import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './create.ts';
 import { type TarEntryIterator, unpackArchive } from './unpack.ts';
+import { BackupWalReceiver } from './wal-receiver.ts';
+import { retainWal, type WalRetention } from './wal-retention.ts';
 
-export interface CloneProgress {
-  readonly bytesDone: number;
-  /**
-   * The source's estimate of the total size, or null until it is known. The estimate excludes WAL, so `bytesDone` may
-   * end up higher.
-   */
-  readonly bytesTotal: number | null;
+export interface CloneProgress extends CopyProgress {
+  /** The end of the WAL that the copy has received. */
+  readonly receivedLsn?: Lsn;
 }
 
 interface CloneOptions {
@@ -55,9 +59,8 @@ export interface CloneResult {
 
 /**
  * Copies a running primary or replica into this member, whose data directory must not exist. The data is written to a
- * staging directory, verified against the manifest's SHA-256 sums, synced, and only then renamed into place, so a
- * partial copy is never mistaken for a member. The result can only start as a replica. Nothing is left behind on abort
- * or error.
+ * staging directory, synced, and only then renamed into place, so a partial copy is never mistaken for a member. The
+ * result can only start as a replica. Nothing is left behind on abort or error.
  *
  * @throws `data-directory-foreign` (the directory exists), `system-identifier-mismatch`, `data-directory-version`,
  *   `clone-unverified`, `clone-aborted`, `clone-failed`, `disk-full`, and the errors of withConnection.
@@ -66,7 +69,10 @@ export async function cloneServer(spec: ServerSpec, options: CloneOptions): Prom
   const { account, paths, settings } = spec;
   const populate = async (staging: string): Promise<CloneResult> => {
     await makePrivateDirectory(account, staging);
-    const result = await receiveBaseBackup(spec, cloneSourceEndpoint(spec, options), options, staging);
+    const source = cloneSourceEndpoint(spec, options);
+    await assertCanCopy(spec, source, options);
+    const retention = await retainWal(source, options.slotName, options.signal);
+    const result = await receiveBaseBackup(spec, source, { ...options, retention }, staging).finally(retention.close);
     const replicationAuth = settings.tlsDirectory === null ? 'password' : 'certificate';
     if (options.standbyOf) await adaptCopiedSettingsFiles(account, staging, replicationAuth);
     else if (paths.configFile === null) await createMissingSettingsFiles(account, staging, replicationAuth);
@@ -102,64 +108,76 @@ function cloneSourceEndpoint(spec: ServerSpec, { source, standbyOf }: CloneOptio
   };
 }
 
-/** The part of {@link CloneOptions} that is needed to receive the data. */
-type ReceiveOptions = Pick<CloneOptions, 'slotName' | 'onProgress' | 'signal'> & {
-  /** The system identifier that the source must have, or null to accept any cluster. */
-  readonly systemId: string | null;
-};
+const connectionOptions = (signal: AbortSignal | undefined): ConnectionOptions => ({
+  timeoutMs: null,
+  applicationName: 'understudy_clone',
+  ...(signal && { signal }),
+});
 
 /**
- * Unpacks a base backup of a running server into an empty directory, and verifies it against its manifest. Throws the
- * same errors as cloneServer.
+ * Unpacks a base backup of a running server into an empty directory, with the WAL that is written meanwhile. Throws
+ * the same errors as cloneServer.
  */
 export async function receiveBaseBackup(
   spec: ServerSpec,
-  endpoint: Endpoint,
-  options: ReceiveOptions,
+  source: Endpoint,
+  { retention, onProgress, signal }: Pick<CloneOptions, 'onProgress' | 'signal'> & { readonly retention: WalRetention },
   directory: string,
 ): Promise<CloneResult> {
-  const connectionOptions = {
-    timeoutMs: null,
-    applicationName: 'understudy_clone',
-    ...(options.signal ? { signal: options.signal } : {}),
-  };
-  return await withConnection(endpoint, connectionOptions, async connection => {
-    await assertSourceIsCompatible(connection, spec, options.systemId);
-    if (options.slotName !== null) await ensureSlot(connection, options.slotName);
-    const [row] =
-      (await connection.query('SELECT catalog_version_no AS catalog FROM pg_catalog.pg_control_system()'))[0] ?? [];
-    const { major } = spec.provider.version;
-    const sink = new UnpackingSink(
-      directory,
-      spec,
-      `PG_${major}_${row?.['catalog']}`,
-      options.onProgress ?? (() => undefined),
+  return await withConnection(source, connectionOptions(signal), async connection => {
+    const [[row] = []] = await connection.query(
+      `SELECT catalog_version_no, bytes_per_wal_segment, pg_catalog.inet_client_port() AS client_port
+        FROM pg_catalog.pg_control_system(), pg_catalog.pg_control_init()`,
     );
-    return await streamAndUnpack(connection, sink, major);
+    const { major } = spec.provider.version;
+    // Digests show damage in transit. TLS shows that too, and a connection within the machine has none. A loopback
+    // address may lead to a tunnel, but then the source sees another port.
+    const isLocal = isLoopback(source.host) && Number(row?.['client_port']) === connection.socket.localPort;
+    const needsManifest = connection.stream === connection.socket && !isLocal;
+    const sink = new UnpackingSink(directory, spec, `PG_${major}_${row?.['catalog_version_no']}`, needsManifest);
+    const wal = new BackupWalReceiver({
+      source,
+      retention,
+      account: spec.account,
+      walDirectory: join(directory, 'pg_wal'),
+      segmentBytes: Number(row?.['bytes_per_wal_segment']),
+    });
+    // The first task that fails stops the others.
+    const failure = new AbortController();
+    const fail = (error: unknown): void => {
+      failure.abort(error);
+      sink.destroy();
+      connection.socket.destroy();
+    };
+    const tasks: Promise<unknown>[] = [sink.unpacked.catch(fail)];
+    await streamBaseBackup(connection, major, sink, {
+      onStart: (start, bytes) => {
+        tasks.push(assertRoomFor(directory, bytes).catch(fail));
+        tasks.push(wal.run(start, AbortSignal.any([failure.signal, ...(signal ? [signal] : [])])).catch(fail));
+      },
+      onProgress: progress => onProgress?.({ ...progress, receivedLsn: wal.receivedLsn }),
+    }).then(endLsn => {
+      sink.end();
+      wal.stopAt(endLsn);
+    }, fail);
+    await Promise.all(tasks);
+    failure.signal.throwIfAborted();
+    return await sink.unpacked;
   });
 }
 
 /**
- * Streams and unpacks concurrently. If either task fails, the other is stopped. Both tasks have finished by the time
- * this function returns or throws.
+ * Checks that this member's programs can run a copy of the source, and that the source has `systemId` unless that is
+ * null. Throws `system-identifier-mismatch`, `data-directory-version`, `clone-failed` and connection errors.
  */
-async function streamAndUnpack(connection: Connection, sink: UnpackingSink, major: number): Promise<CloneResult> {
-  const failures: unknown[] = [];
-  const streamed = streamBaseBackup(connection, major, sink).then(
-    () => sink.end(),
-    (error: unknown) => {
-      failures.push(error);
-      sink.destroy();
-    },
+export async function assertCanCopy(
+  spec: ServerSpec,
+  source: Endpoint,
+  { systemId, signal }: { readonly systemId: string | null; readonly signal?: AbortSignal },
+): Promise<void> {
+  await withConnection(source, connectionOptions(signal), connection =>
+    assertSourceIsCompatible(connection, spec, systemId),
   );
-  const unpacked = sink.unpacked.catch((error: unknown) => {
-    failures.push(error);
-    connection.socket.destroy();
-    return null;
-  });
-  const [, result] = await Promise.all([streamed, unpacked]);
-  if (failures.length > 0 || result === null) throw failures[0];
-  return result;
 }
 
 async function assertSourceIsCompatible(
@@ -197,11 +215,10 @@ async function assertSourceIsCompatible(
 
 /** The amount of data that may wait for the disk before the stream is paused. */
 const ARCHIVE_BUFFER_BYTES = 4 * 1024 * 1024;
-/** Progress is reported at most once per this many bytes. */
-const PROGRESS_STEP_BYTES = 1024 * 1024;
 
 /** Unpacks the archives of a base backup into files, and keeps the manifest in memory. */
 class UnpackingSink implements BackupSink {
+  readonly needsManifest: boolean;
   /** Resolves when everything has been written and matches the manifest. */
   readonly unpacked: Promise<CloneResult>;
   readonly #directory: string;
@@ -209,37 +226,25 @@ class UnpackingSink implements BackupSink {
   /** The name of the version-specific subdirectory of a tablespace, `PG_<major>_<catalog version>`. */
   readonly #versionDirectory: string;
   #archive: Extract | null = null;
-  /** The file digests of each archive, in order of arrival. */
-  readonly #archiveDigests: Promise<ReadonlyMap<string, FileDigest>>[] = [];
+  /** The number of files in each archive, in order of arrival. */
+  readonly #fileCounts: Promise<number>[] = [];
+  readonly #digests = new Map<string, FileDigest>();
   readonly #tablespacePaths = new Map<string, string>();
   #resolvers: { readonly resolve: (result: CloneResult) => void; readonly reject: (error: unknown) => void } | null =
     null;
   #resumeStream: () => void = () => undefined;
   readonly #manifest: Buffer[] = [];
-  readonly #onProgress: (progress: CloneProgress) => void;
   #manifestBytes = 0;
   #bytesDone = 0;
-  #bytesReported = 0;
-  #bytesTotal: number | null = null;
 
-  constructor(
-    directory: string,
-    spec: ServerSpec,
-    versionDirectory: string,
-    onProgress: (progress: CloneProgress) => void,
-  ) {
+  constructor(directory: string, spec: ServerSpec, versionDirectory: string, needsManifest: boolean) {
+    this.needsManifest = needsManifest;
     this.#directory = directory;
     this.#spec = spec;
     this.#versionDirectory = versionDirectory;
-    this.#onProgress = onProgress;
     this.unpacked = new Promise((resolve, reject) => {
       this.#resolvers = { resolve, reject };
     });
-  }
-
-  begin(bytesTotal: number): void {
-    this.#bytesTotal = bytesTotal;
-    this.#onProgress({ bytesDone: 0, bytesTotal });
   }
 
   beginArchive(tablespace: Tablespace | null): void {
@@ -252,19 +257,15 @@ class UnpackingSink implements BackupSink {
     const entries = archive[Symbol.asyncIterator]();
     const unpacked =
       tablespace === null
-        ? this.#unpackDataDirectory(entries, [...this.#archiveDigests])
+        ? this.#unpackDataDirectory(entries, [...this.#fileCounts])
         : this.#unpackTablespace(entries, tablespace);
-    this.#archiveDigests.push(unpacked);
+    this.#fileCounts.push(unpacked);
     unpacked.catch((error: unknown) => this.#resolvers?.reject(error));
   }
 
   writeArchive(data: Buffer): boolean {
     if (this.#archive === null) throw new PostgresError('clone-failed', 'the source sent data without a name');
     this.#bytesDone += data.length;
-    if (this.#bytesDone - this.#bytesReported >= PROGRESS_STEP_BYTES) {
-      this.#bytesReported = this.#bytesDone;
-      this.#onProgress({ bytesDone: this.#bytesDone, bytesTotal: this.#bytesTotal });
-    }
     return this.#archive.write(markBufferFreeable(data));
   }
 
@@ -300,36 +301,44 @@ class UnpackingSink implements BackupSink {
   async #unpackDataDirectory(
     entries: TarEntryIterator,
     tablespacesUnpacked: readonly Promise<unknown>[],
-  ): Promise<ReadonlyMap<string, FileDigest>> {
+  ): Promise<number> {
     await Promise.all(tablespacesUnpacked);
-    return await unpackArchive(entries, this.#directory, this.#spec.account, this.#tablespacePaths);
+    return await unpackArchive(
+      entries,
+      this.#directory,
+      this.#spec.account,
+      this.#recordDigests(''),
+      this.#tablespacePaths,
+    );
   }
 
-  async #unpackTablespace(entries: TarEntryIterator, tablespace: Tablespace): Promise<ReadonlyMap<string, FileDigest>> {
+  async #unpackTablespace(entries: TarEntryIterator, tablespace: Tablespace): Promise<number> {
     const { account, paths } = this.#spec;
     const { oid, location } = tablespace;
     const tablespaceDirectory = isAbsolute(location)
       ? await allocateTablespaceDirectory(account, paths, tablespace, this.#versionDirectory)
       : join(this.#directory, location);
     this.#tablespacePaths.set(oid, tablespaceDirectory);
-    const digests = await unpackArchive(entries, tablespaceDirectory, account);
-    return new Map([...digests].map(([path, digest]) => [`pg_tblspc/${oid}/${path}`, digest]));
+    return await unpackArchive(entries, tablespaceDirectory, account, this.#recordDigests(`pg_tblspc/${oid}/`));
+  }
+
+  #recordDigests(prefix: string): ((path: string, digest: FileDigest) => void) | null {
+    return this.needsManifest ? (path, digest) => this.#digests.set(prefix + path, digest) : null;
   }
 
   async #finish(): Promise<CloneResult> {
-    const received = new Map((await Promise.all(this.#archiveDigests)).flatMap(digests => [...digests]));
-    const mismatches = this.#compareWithManifest(received);
+    const files = (await Promise.all(this.#fileCounts)).reduce((sum, count) => sum + count, 0);
+    const mismatches = this.needsManifest ? this.#compareWithManifest() : [];
     if (mismatches.length > 0)
       throw new PostgresError('clone-unverified', 'the copy does not match its manifest', {
         detail: mismatches.join('\n'),
       });
-    this.#onProgress({ bytesDone: this.#bytesDone, bytesTotal: this.#bytesTotal });
-    return { bytes: this.#bytesDone, files: received.size };
+    return { bytes: this.#bytesDone, files };
   }
 
-  #compareWithManifest(received: Parameters<typeof findManifestMismatches>[1]): readonly string[] {
+  #compareWithManifest(): readonly string[] {
     try {
-      return findManifestMismatches(parseManifest(Buffer.concat(this.#manifest)), received);
+      return findManifestMismatches(parseManifest(Buffer.concat(this.#manifest)), this.#digests);
     } catch (error) {
       return [error instanceof Error ? error.message : String(error)];
     }

@@ -1,10 +1,6 @@
-// Prepares restored data: the statements that adjust roles and subscriptions, and the rewriting of a backup's WAL for
-// in-place tablespaces.
+// The statements that adjust the roles and subscriptions of restored data.
 
-import { readdir, readFile, writeFile } from 'node:fs/promises';
-import { join } from 'node:path';
 import { ROUTER_ROLE } from '@understudy/core/cluster';
-import { clearTablespaceLocations, isWalSegmentName } from '@understudy/core/wal';
 import { type Credentials, deriveAgentLogin } from '../client/credentials.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 import { quotePasswordLiteral } from '../instance/single-user.ts';
@@ -39,27 +35,4 @@ export function postRestoreStatements(credentials: Credentials): readonly string
 
 function passwordStatement({ user, password }: { readonly user: string; readonly password: string }): string {
   return `DO $$ BEGIN IF EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = '${user}') THEN ALTER ROLE "${user}" PASSWORD ${quotePasswordLiteral(password)}; END IF; END $$`;
-}
-
-/**
- * Rewrites the WAL included in a backup so that a tablespace created during the backup is replayed as an in-place
- * tablespace (a directory inside pg_tblspc) instead of at its original path.
- */
-export async function rewriteWalForInPlaceTablespaces(directory: string): Promise<void> {
-  const walDirectory = join(directory, 'pg_wal');
-  const names = (await readdir(walDirectory)).filter(isWalSegmentName).sort();
-  let previous: Buffer | null = null;
-  for (const [i, name] of names.entries()) {
-    const next = names[i + 1];
-    const segment = await readFile(join(walDirectory, name));
-    const original = Buffer.from(segment);
-    const previousSegment = previous;
-    const patchedSegment = await clearTablespaceLocations(
-      segment,
-      async () => previousSegment,
-      async () => (next === undefined ? null : await readFile(join(walDirectory, next))),
-    );
-    if (!original.equals(patchedSegment)) await writeFile(join(walDirectory, name), patchedSegment);
-    previous = original;
-  }
 }

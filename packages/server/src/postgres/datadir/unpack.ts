@@ -1,7 +1,7 @@
 // Unpacks the tar archives of a base backup as they stream in, and hashes each file for verification against the
 // manifest.
 
-import { createHash } from 'node:crypto';
+import { createHash, type Hash } from 'node:crypto';
 import { mkdir, open, symlink } from 'node:fs/promises';
 import { dirname, join, normalize } from 'node:path';
 import type { Readable } from 'node:stream';
@@ -27,17 +27,18 @@ const SMALL_FILE_BYTES = 256 * 1024;
 const SMALL_FILES_AT_ONCE = 4;
 
 /**
- * Unpacks a tar stream into `directory` without fsync, and returns the digest of every file by path. `tablespacePaths`
- * maps each tablespace OID to the target of its symlink in pg_tblspc, or to null for an in-place tablespace. Throws
- * `clone-failed` on any other link, or on a path that leads outside the directory.
+ * Unpacks a tar stream into `directory` without fsync, and gives each file's digest to `onDigest` unless that is null.
+ * Returns the number of files. `tablespacePaths` maps each tablespace OID to the target of its symlink in pg_tblspc, or
+ * to null for an in-place tablespace. Throws `clone-failed` on any other link, or on a path outside the directory.
  */
 export async function unpackArchive(
   archive: Extract | TarEntryIterator,
   directory: string,
   account: OsAccount | null,
+  onDigest: ((path: string, digest: FileDigest) => void) | null,
   tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
-): Promise<Map<string, FileDigest>> {
-  const digests = new Map<string, FileDigest>();
+): Promise<number> {
+  let files = 0;
   const blockWriter = new BlockWriter();
   const smallFiles = new Map<string, Buffer>();
   const writeSmallFiles = async (): Promise<void> => {
@@ -64,21 +65,24 @@ export async function unpackArchive(
       continue;
     }
     const content = entry as AsyncIterable<Buffer>;
-    if (entry.header.size > SMALL_FILE_BYTES) {
-      digests.set(path, await writeLargeFile(account, target, content, blockWriter));
-      continue;
+    const { size } = entry.header;
+    const hash = onDigest && createHash('sha256');
+    if (size > SMALL_FILE_BYTES) await writeLargeFile(account, target, content, blockWriter, hash);
+    else {
+      const bytes = await readAll(content);
+      hash?.update(bytes);
+      if (smallFiles.set(target, bytes).size === SMALL_FILES_AT_ONCE) await writeSmallFiles();
     }
-    const bytes = await readAll(content);
-    digests.set(path, { size: bytes.length, sha256: createHash('sha256').update(bytes).digest('hex') });
-    if (smallFiles.set(target, bytes).size === SMALL_FILES_AT_ONCE) await writeSmallFiles();
+    onDigest?.(path, { size, sha256: hash!.digest('hex') });
+    files += 1;
   }
   await writeSmallFiles();
-  return digests;
+  return files;
 }
 
 /**
- * Like unpackArchive, but reads from a byte stream. No write is in progress when this returns or throws, so the caller
- * can delete the directory after an error.
+ * Like unpackArchive, but reads from a byte stream, and returns the digests by path. No write is in progress when this
+ * returns or throws, so the caller can delete the directory after an error.
  */
 export async function unpackArchiveStream(
   input: Readable,
@@ -88,13 +92,20 @@ export async function unpackArchiveStream(
 ): Promise<Map<string, FileDigest>> {
   const archive = extract();
   const piping = pipeline(input, archive);
-  const unpacked = unpackArchive(archive, directory, account, tablespacePaths);
-  const [piped, digests] = await Promise.allSettled([piping, unpacked]);
+  const digests = new Map<string, FileDigest>();
+  const unpacking = unpackArchive(
+    archive,
+    directory,
+    account,
+    (path, digest) => digests.set(path, digest),
+    tablespacePaths,
+  );
+  const [piped, unpacked] = await Promise.allSettled([piping, unpacking]);
   // Prefer the unpacking error, which also covers a failure of the input stream. If unpacking fails, the pipeline
   // reports only that its consumer went away.
-  if (digests.status === 'rejected') throw digests.reason;
+  if (unpacked.status === 'rejected') throw unpacked.reason;
   if (piped.status === 'rejected') throw piped.reason;
-  return digests.value;
+  return digests;
 }
 
 /**
@@ -152,16 +163,14 @@ async function writeLargeFile(
   path: string,
   content: AsyncIterable<Buffer>,
   blockWriter: BlockWriter,
-): Promise<FileDigest> {
-  const hash = createHash('sha256');
-  let size = 0;
+  hash: Hash | null,
+): Promise<void> {
   const file = await open(path, 'w', 0o600);
   blockWriter.begin(file);
   try {
     if (account) await file.chown(account.uid, account.gid);
     for await (const chunk of content) {
-      hash.update(chunk);
-      size += chunk.length;
+      hash?.update(chunk);
       await blockWriter.write(chunk);
     }
     await blockWriter.end();
@@ -169,5 +178,4 @@ async function writeLargeFile(
     await blockWriter.waitForPendingIo();
     await file.close();
   }
-  return { size, sha256: hash.digest('hex') };
 }

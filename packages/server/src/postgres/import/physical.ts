@@ -1,20 +1,20 @@
 // Physical import: fills a new cluster from a base backup of an external server (the "source"), and can keep streaming
 // WAL from the source until the cutover. The source keeps running independently.
 
-import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { PostgresSettings } from '@understudy/core/cluster';
 import { ensureManagedRoles } from '../adoption/roles.ts';
-import { type Endpoint, openConnection, withConnection } from '../client/connection.ts';
+import { type Endpoint, withConnection } from '../client/connection.ts';
 import { DEFAULT_SUPERUSER } from '../client/credentials.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
 import { installSettingsFiles, writeInheritedSettingsFile } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
-import { type CloneProgress, receiveBaseBackup, toCloneError } from '../datadir/clone.ts';
+import { assertCanCopy, type CloneProgress, receiveBaseBackup, toCloneError } from '../datadir/clone.ts';
 import { createDataDirectoryAtomically, writeIsolatedServerSettings } from '../datadir/create.ts';
 import { type ImportStreamingOptions, streamImportUntilCutover } from '../datadir/import-streaming.ts';
 import { restoreAsNewClusterStatements } from '../datadir/restore.ts';
+import { retainWal } from '../datadir/wal-retention.ts';
 import { stagingDirectoryPath } from '../formats/layout.ts';
 import { createScramVerifier } from '../instance/managed-roles.ts';
 import { attachToPostmaster, findPostmaster } from '../instance/postmaster.ts';
@@ -102,10 +102,12 @@ export async function runPhysicalImport(
   const { account, credentials, paths, provider, settings } = spec;
   const { followOptions, inheritedSettings, checkCopy, signal } = options;
   await stopLeftoverPostmaster(stagingDirectoryPath(paths));
-  const walRetention = followOptions === null ? null : await retainWal(source);
+  await assertCanCopy(spec, source, { systemId: null, signal });
+  const retention = await retainWal(source, null, signal);
   const populate = async (staging: string): Promise<ImportResult> => {
     await makePrivateDirectory(account, staging);
-    await receiveBaseBackup(spec, source, { ...options, systemId: null, slotName: null }, staging);
+    await receiveBaseBackup(spec, source, { ...options, retention }, staging);
+    if (followOptions === null) retention.close();
     // standby.signal is present if the source is a replica.
     await rm(join(staging, 'standby.signal'), { force: true });
     for (const name of ['postgresql.conf', 'postgresql.auto.conf', 'pg_ident.conf'])
@@ -115,7 +117,7 @@ export async function runPhysicalImport(
     const remainingSessions =
       followOptions === null
         ? null
-        : await streamImportUntilCutover(spec, source, staging, followOptions, () => walRetention?.close());
+        : await streamImportUntilCutover(spec, source, staging, followOptions, retention.close);
     await writeIsolatedServerSettings(spec, staging);
     // Archive recovery makes the copy start a new timeline, while the source continues on the old one.
     await writeFileAtomically(account, join(staging, 'recovery.signal'), '');
@@ -153,24 +155,7 @@ export async function runPhysicalImport(
   } catch (error) {
     throw toCloneError(error, signal);
   } finally {
-    walRetention?.close();
-  }
-}
-
-/**
- * Makes the source retain WAL, through a replication slot, until the returned connection is closed or lost. The slot is
- * temporary, so it cannot be left behind.
- */
-async function retainWal(source: Endpoint): Promise<{ close(): void }> {
-  const connection = await openConnection(source, { timeoutMs: QUERY_TIMEOUT_MS });
-  try {
-    await connection.query(
-      `CREATE_REPLICATION_SLOT "understudy_copy_${randomBytes(4).toString('hex')}" TEMPORARY PHYSICAL RESERVE_WAL`,
-    );
-    return connection;
-  } catch (error) {
-    connection.close();
-    throw error;
+    retention.close();
   }
 }
 

@@ -1,13 +1,7 @@
 // The agent's handle to its PostgreSQL server. It manages the postmaster process and the administrative connections,
 // and delegates most operations to the other files of this folder.
 
-import type {
-  Lsn,
-  PostgresSettings,
-  ReplicaServerReport,
-  ReplicationSlot,
-  ServerReport,
-} from '@understudy/core/cluster';
+import type { Lsn, ReplicaServerReport, ReplicationSlot, ServerReport } from '@understudy/core/cluster';
 import { monotonicMs, pollUntil } from '../../waiting.ts';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { ConnectionCache, type ConnectionCacheMode, type TimeLimit } from '../client/connection-cache.ts';
@@ -16,7 +10,7 @@ import { pingServer } from '../client/ping.ts';
 import { socketDirectory } from '../client/unix-socket.ts';
 import { reconcileHbaRules } from '../config/managed-hba.ts';
 import { findSettingsLowerThanOnPrimary } from '../config/recovery-settings.ts';
-import { REPLICATION_ROLE, type ReplicationSettings, type Upstream } from '../config/settings.ts';
+import { REPLICATION_ROLE, type ReplicationSettings, type ServerSettings, type Upstream } from '../config/settings.ts';
 import { loadReplicationSettings, removeAutoConfOverrides, writeDefaultsFile } from '../config/settings-files.ts';
 import { readSettingsReport, type SettingsReport } from '../config/settings-report.ts';
 import { type ServerSpec } from '../config/spec.ts';
@@ -150,9 +144,9 @@ export class PostgresServer {
   }
 
   /** Writes the operator's PostgreSQL settings. They take effect at the next reload or start. */
-  async applyOperatorSettings(operatorSettings: PostgresSettings): Promise<void> {
+  async changeDefaults(change: Partial<Pick<ServerSettings, 'operatorSettings' | 'slotWalKeepMb'>>): Promise<void> {
     const { account, paths, provider, settings } = this.#spec;
-    this.#spec = { ...this.#spec, settings: { ...settings, operatorSettings } };
+    this.#spec = { ...this.#spec, settings: { ...settings, ...change } };
     if (!(await hasDataDirectory(paths, provider))) return;
     await writeDefaultsFile(account, paths.dataDirectory, this.#spec.settings);
   }

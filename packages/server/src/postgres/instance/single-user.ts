@@ -14,7 +14,7 @@ const DEFAULT_DATABASES = [AGENT_DATABASE, 'postgres', 'template1'];
  * How long a single-user run may log nothing. Recovery from an archive logs each segment, but the checkpoint at its end
  * is silent.
  */
-const TIMEOUT_MS = 3_600_000;
+export const RECOVERY_SILENCE_TIMEOUT_MS = 3_600_000;
 
 export interface SingleUserOptions {
   readonly provider: PostgresProvider;
@@ -62,7 +62,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
       account,
       provider.postgres,
       ['--single', '-j', ...settings.flatMap(setting => ['-c', setting]), '-D', directory, '--', database],
-      { input, timeoutMs: TIMEOUT_MS, logsProgress: true, ...(signal ? { signal } : {}) },
+      { input, timeoutMs: RECOVERY_SILENCE_TIMEOUT_MS, logsProgress: true, ...(signal ? { signal } : {}) },
     );
     // Keep the log of every attempt. Recovery runs before the database is opened, so the recovery messages may come
     // from an attempt that then failed because the database does not exist.

@@ -3,9 +3,10 @@
 import { constants, readFileSync } from 'node:fs';
 import { open, readdir, readFile, readlink, rm, stat, statfs } from 'node:fs/promises';
 import { dirname, join, resolve } from 'node:path';
+import { formatBytes } from '@understudy/core/cluster';
 import type { OsAccount } from './account.ts';
 import { chownToAccount } from './account.ts';
-import { errnoOf } from './errors.ts';
+import { errnoOf, PostgresError } from './errors.ts';
 
 /** The result of a test write and fsync on each file system. */
 export type DiskProbeResult =
@@ -175,6 +176,19 @@ export function isDiskFullError(error: unknown): boolean {
 export async function freeBytesAt(path: string): Promise<number> {
   const { bavail, bsize } = await statfs(path);
   return bavail * bsize;
+}
+
+/** The statfs types of ZFS and Btrfs, on which files may take much less space than their size. */
+const COMPRESSING_FILE_SYSTEMS: ReadonlySet<number> = new Set([0x2fc12fc1, 0x9123683e]);
+
+/** Throws `disk-full` if files of this size certainly do not fit into the directory. */
+export async function assertRoomFor(directory: string, bytes: number): Promise<void> {
+  const { bavail, bsize, type } = await statfs(directory);
+  if (bavail * bsize >= bytes || COMPRESSING_FILE_SYSTEMS.has(type >>> 0)) return;
+  throw new PostgresError(
+    'disk-full',
+    `the copy needs ${formatBytes(bytes)}, but only ${formatBytes(bavail * bsize)} are free in ${directory}`,
+  );
 }
 
 /** Returns the size of /dev/shm in bytes, or undefined if the system has none or does not limit it. */

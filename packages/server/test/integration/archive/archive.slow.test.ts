@@ -375,7 +375,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     await sql(n1, 'ALTER SYSTEM SET default_transaction_read_only = on');
     await sql(n1, 'ALTER SYSTEM SET log_min_messages = panic');
     const singleStorage = await openArchiveStorage(join(sandbox.directory, 'backup'));
-    await createSingleBackup(singleStorage, 'shop', { id: 'n1', endpoint });
+    await createSingleBackup(singleStorage, 'shop', { id: 'n1', endpoint }, () => undefined);
     const single = (await Archive.openIfExists(singleStorage))!;
     expect(await checkArchive(single)).toMatchObject({ backups: 1, problems: [] });
     const copy = await sandbox.member('from-backup');

@@ -1,4 +1,4 @@
-import { readdir, rm } from 'node:fs/promises';
+import { copyFile, readdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import {
@@ -14,6 +14,7 @@ import { BackupScheduler } from '../../../src/archive/backup-scheduler.ts';
 import { DirectoryStorage } from '../../../src/archive/storage/directory.ts';
 import { unpackBackup } from '../../../src/archive/unpack-backup.ts';
 import { cloneServer } from '../../../src/postgres/index.ts';
+import { chownToAccount } from '../../../src/postgres/os/account.ts';
 import { makePrivateDirectory } from '../../../src/postgres/os/files.ts';
 
 let sandbox: Sandbox;
@@ -61,6 +62,12 @@ async function expectRestored(backup: BackupRecord, id: string): Promise<TestMem
     onProgress: () => undefined,
     signal: undefined,
   });
+  // No archiver runs in this test, so the WAL comes from the source.
+  const walDirectory = join(source.spec.paths.dataDirectory, 'pg_wal');
+  for (const name of (await readdir(walDirectory)).filter(each => /^[0-9A-F]{8}/.test(each))) {
+    await copyFile(join(walDirectory, name), join(tempPath, 'pg_wal', name));
+    await chownToAccount(sandbox.account, join(tempPath, 'pg_wal', name));
+  }
   await copy.server.start({ role: 'replica', upstream: null });
   await copy.server.waitUntilReady(60_000);
   for (const name of TABLES) {

@@ -59,7 +59,11 @@ test('an adopted server keeps its listen addresses, its higher limits and its ow
     "restore_command = ''",
   ])
     expect(text.split('\n')).toContain(line);
-  expect(renderDefaultsConf(settings).split('\n').slice(1)).toEqual(["work_mem = '5MB'", '']);
+  expect(renderDefaultsConf(settings).split('\n').slice(1)).toEqual([
+    "max_slot_wal_keep_size = '4096MB'",
+    "work_mem = '5MB'",
+    '',
+  ]);
 });
 
 test('releasing a server that Understudy created inlines the defaults into postgresql.conf', () => {

@@ -119,10 +119,14 @@ describe('WAL size limits', () => {
   const GIB = 1024 ** 3;
 
   test.each([
-    ['a large disk: the defaults', 500 * GIB, { maxWalMb: 2048, slotWalKeepMb: 4096, walKeepMb: 128 }],
+    ['a large disk: a quarter for the slots', 500 * GIB, { maxWalMb: 2048, slotWalKeepMb: 128_000, walKeepMb: 128 }],
     ['a small disk: a fraction of its size', 4 * GIB, { maxWalMb: 409, slotWalKeepMb: 1024, walKeepMb: 128 }],
     ["a tiny disk: PostgreSQL's minimum", GIB / 4, { maxWalMb: 96, slotWalKeepMb: 96, walKeepMb: 32 }],
   ])('%s', (_name, bytes, limits) => {
-    expect(computeWalLimits(bytes)).toEqual(limits);
+    expect(computeWalLimits(bytes, bytes)).toEqual(limits);
+  });
+
+  test('slots get up to half of the room that the data leaves, and at least 4 GB', () => {
+    expect([100, 2].map(roomGib => computeWalLimits(500 * GIB, roomGib * GIB).slotWalKeepMb)).toEqual([49_152, 4096]);
   });
 });

@@ -1,6 +1,13 @@
 // `understudy backup create`: takes a verified backup of a running cluster, into its archive or as a single backup.
 
-import { EXIT_CODES, type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
+import {
+  type CopyProgress,
+  EXIT_CODES,
+  type ExitCode,
+  formatBytes,
+  formatCopyProgress,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import { Archive } from '../../../archive/archive.ts';
 import { addBackupToArchive, createSingleBackup } from '../../../archive/manual-backup.ts';
 import { openArchiveStorage } from '../../../archive/storage/open.ts';
@@ -17,6 +24,7 @@ import { displayAddress, findOwnerConflict, joinAddress, requireArchive, resolve
 /** How long a cluster that has just started may take to begin archiving. */
 const ARCHIVER_START_TIMEOUT_MS = 15_000;
 const POLL_MS = 200;
+const PROGRESS_INTERVAL_MS = 10_000;
 
 export interface BackupCreateOptions extends CommonCliOptions {
   readonly into?: string;
@@ -59,9 +67,15 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
     password: url.password,
     tls: await resolvePostgresTlsOptions(context, options, 'backup'),
   };
+  let printedAtMs = performance.now();
+  const onProgress = (progress: CopyProgress): void => {
+    if (options.json || performance.now() - printedAtMs < PROGRESS_INTERVAL_MS) return;
+    printedAtMs = performance.now();
+    context.terminal.err(`${formatCopyProgress(progress)}\n`);
+  };
   const record = await (archive
-    ? addBackupToArchive(archive, { id, endpoint })
-    : createSingleBackup(await openArchiveStorage(destination), cluster, { id, endpoint })
+    ? addBackupToArchive(archive, { id, endpoint }, onProgress)
+    : createSingleBackup(await openArchiveStorage(destination), cluster, { id, endpoint }, onProgress)
   ).catch((error: Error) => {
     throw new UnderstudyError('backup-failed', { why: formatErrorWithDetail(error) }, { cause: error });
   });

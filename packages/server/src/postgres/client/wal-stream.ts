@@ -2,7 +2,7 @@
 
 import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import pg from 'pg';
-import type { Connection } from '../postgres/client/connection.ts';
+import type { Connection } from './connection.ts';
 
 /** Receives streamed WAL. The `data` buffer is only valid during the call, so the sink must copy it. */
 export interface WalSink {
@@ -28,10 +28,9 @@ const POSTGRES_EPOCH_MS = 946_684_800_000;
  * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's
  * documentation). The connection cannot be reused afterwards.
  *
- * WAL is reported to the server as flushed on receipt, before it is archived. The reason is that a server does not
- * finish shutting down until its replication clients have confirmed all WAL, and a slow archive must not delay a
- * shutdown. Because of this early confirmation, the stream must not use a replication slot: the slot would advance past
- * WAL that is not archived yet.
+ * WAL is reported as written on receipt, because a server does not finish shutting down until its replication clients
+ * have confirmed all WAL, and slow storage must not delay a shutdown. It is never reported as flushed, so the stream
+ * cannot count as a synchronous standby. The caller retains the WAL in a slot, and advances that as it stores the WAL.
  *
  * @param onShutdown Called if the server has shut down cleanly and sent all its WAL, with the end of that WAL and the
  *   server's clock (Unix milliseconds) when it sent that end.
@@ -117,12 +116,11 @@ export async function streamWal(
 const KEEPALIVE = 'k'.charCodeAt(0);
 const WAL_DATA = 'w'.charCodeAt(0);
 
-/** Builds a standby status update that reports WAL as written and flushed up to `receivedLsn`. */
+/** Builds a standby status update that reports WAL as written up to `receivedLsn`. */
 function encodeStandbyStatusUpdate(receivedLsn: Lsn, requestsReply: boolean): Buffer {
   const message = Buffer.alloc(34);
   message.write('r', 0, 'latin1');
   message.writeBigUInt64BE(receivedLsn, 1);
-  message.writeBigUInt64BE(receivedLsn, 9);
   message.writeBigInt64BE(BigInt(Date.now() - POSTGRES_EPOCH_MS) * 1000n, 25);
   message.writeUInt8(Number(requestsReply), 33);
   return message;

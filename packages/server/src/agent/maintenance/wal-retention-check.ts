@@ -1,0 +1,69 @@
+// Keeps the default limit of WAL retention in step with the disk, and finds the slots that are about to exceed the
+// limit.
+
+import { readdir } from 'node:fs/promises';
+import { join } from 'node:path';
+import { formatBytes } from '@understudy/core/cluster';
+import { queryPrepared } from '../../postgres/client/prepared.ts';
+import { type MemberPaths } from '../../postgres/formats/layout.ts';
+import { readWalSegmentBytes } from '../../postgres/formats/wal-segments.ts';
+import { computeWalLimits, getDiskSizeBytes, type PostgresServer } from '../../postgres/index.ts';
+import { freeBytesAt } from '../../postgres/os/disk.ts';
+import { PeriodicTask } from './periodic-task.ts';
+
+const SLOTS_INTERVAL_MS = 5000;
+const DISK_INTERVAL_MS = 60_000;
+const QUERY_TIMEOUT_MS = 5000;
+
+/** Lists the slots that have used more than two thirds of the limit. safe_wal_size is null if there is no limit. */
+const SLOTS_SQL = `SELECT slot_name, safe_wal_size FROM pg_catalog.pg_replication_slots
+  WHERE 2 * safe_wal_size < pg_catalog.pg_current_wal_lsn() - restart_lsn ORDER BY slot_name`;
+
+/** Returns the WAL limits for the disk of the member's pg_wal, or for that of its directory if it has no data yet. */
+export async function readWalLimits(paths: MemberPaths): Promise<ReturnType<typeof computeWalLimits>> {
+  const walDirectory = join(paths.dataDirectory, 'pg_wal');
+  const names = await readdir(walDirectory).catch(() => []);
+  // A checkpoint removes the oldest segments meanwhile.
+  const walBytes = names.length * (await readWalSegmentBytes(walDirectory, names.sort().reverse()));
+  const directory = names.length > 0 ? walDirectory : paths.memberDirectory;
+  return computeWalLimits(await getDiskSizeBytes(directory), walBytes + (await freeBytesAt(directory)));
+}
+
+export class WalRetentionCheck {
+  readonly #server: PostgresServer;
+  readonly #slotsTask: PeriodicTask;
+  readonly #diskTask: PeriodicTask;
+
+  constructor(server: PostgresServer, maintenanceClock: () => number) {
+    this.#server = server;
+    this.#slotsTask = new PeriodicTask(SLOTS_INTERVAL_MS, maintenanceClock);
+    this.#diskTask = new PeriodicTask(DISK_INTERVAL_MS, maintenanceClock);
+  }
+
+  /** Follows growing data and a resized disk. The server must be running. */
+  async adjustLimitIfDue(): Promise<void> {
+    await this.#diskTask.runIfDue(async () => {
+      const { paths, settings } = this.#server.spec;
+      const { slotWalKeepMb } = await readWalLimits(paths);
+      if (slotWalKeepMb === settings.slotWalKeepMb) return;
+      await this.#server.changeDefaults({ slotWalKeepMb });
+      this.#server.reload();
+    });
+  }
+
+  /**
+   * On a primary, returns a sentence that names the slots at risk, null if there are none, or undefined if the check
+   * was not due. Throws connection errors.
+   */
+  async checkSlotsIfDue(): Promise<string | null | undefined> {
+    return await this.#slotsTask.runIfDue(async () => {
+      const [rows = []] = await this.#server.withMaintenanceConnection(QUERY_TIMEOUT_MS, connection =>
+        queryPrepared(connection, SLOTS_SQL),
+      );
+      const slots = rows.map(
+        row => `${formatBytes(Math.max(0, Number(row['safe_wal_size'])))} for ${row['slot_name']}`,
+      );
+      return slots.length === 0 ? null : `WAL left until the limit: ${slots.join(', ')}`;
+    });
+  }
+}

@@ -1,0 +1,45 @@
+// The `doctor` check for data that a restore, an upgrade or a repair has kept as a precaution.
+
+import { lstat, readdir } from 'node:fs/promises';
+import { dirname, join } from 'node:path';
+import { formatBytes } from '@understudy/core/cluster';
+import type { ClusterPaths } from '../../cluster-dir/paths.ts';
+import { resolveDataDirectory } from '../../postgres/config/adoption-record.ts';
+import { memberPaths } from '../../postgres/formats/layout.ts';
+import { filterAccessible } from '../../postgres/os/files.ts';
+import { type DoctorResult, passedResult, warningResult } from './check.ts';
+
+const listPaths = async (directory: string): Promise<string[]> =>
+  (await readdir(directory).catch(() => [])).map(name => join(directory, name));
+
+export async function checkKeptData({
+  cluster: { paths },
+}: {
+  readonly cluster: { readonly paths: ClusterPaths };
+}): Promise<DoctorResult> {
+  const candidates = [...(await listPaths(paths.preRestore)), paths.upgrade];
+  for (const member of await listPaths(paths.members)) {
+    const { dataDirectory, divergedDirectory } = memberPaths(member);
+    const data = await resolveDataDirectory(member).catch(() => dataDirectory);
+    const isSetAside = (path: string): boolean =>
+      path === `${data}.replaced` || path.startsWith(`${data}.before-restore-`);
+    candidates.push(...(await listPaths(dirname(data))).filter(isSetAside), divergedDirectory);
+  }
+  const found: string[] = [];
+  for (const path of await filterAccessible(candidates)) found.push(`${path} (${formatBytes(await measure(path))})`);
+  if (found.length === 0) return passedResult('kept data', 'none');
+  return warningResult(
+    'kept data',
+    found.join(', '),
+    'Delete what you no longer need, while no restore or repair is running. For the data from before an upgrade, use `understudy cluster upgrade --confirm`.',
+  );
+}
+
+/** Returns the bytes of all files below the path, without following links. */
+async function measure(path: string): Promise<number> {
+  const stats = await lstat(path).catch(() => null);
+  if (!stats?.isDirectory()) return stats?.size ?? 0;
+  let bytes = 0;
+  for (const entry of await listPaths(path)) bytes += await measure(entry);
+  return bytes;
+}

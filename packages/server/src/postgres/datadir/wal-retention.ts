@@ -1,0 +1,44 @@
+// Makes a server retain the WAL that a running copy has not received yet.
+
+import { randomBytes } from 'node:crypto';
+import { formatLsn, type Lsn } from '@understudy/core/cluster';
+import { type Endpoint, openConnection } from '../client/connection.ts';
+import { advanceSlot, ensureSlot } from '../instance/slots.ts';
+
+const QUERY_TIMEOUT_MS = 60_000;
+
+export interface WalRetention {
+  /** Lets the server remove the WAL before `lsn`. Calls must not overlap. Throws connection errors. */
+  advance(lsn: Lsn): Promise<void>;
+  close(): void;
+}
+
+/**
+ * Retains the WAL from the server's last checkpoint on, in a temporary slot, which cannot be left behind. If
+ * `lastingSlot` names a slot for the time after the copy, that is created and advanced too. Throws connection errors.
+ */
+export async function retainWal(
+  source: Endpoint,
+  lastingSlot: string | null,
+  signal?: AbortSignal,
+): Promise<WalRetention> {
+  const options = { timeoutMs: QUERY_TIMEOUT_MS, ...(signal && { signal }) };
+  const connection = await openConnection(source, options);
+  const slot = `understudy_copy_${randomBytes(4).toString('hex')}`;
+  try {
+    await connection.runWithTimeout(options, async () => {
+      await connection.query(`CREATE_REPLICATION_SLOT "${slot}" TEMPORARY PHYSICAL RESERVE_WAL`);
+      if (lastingSlot !== null) await ensureSlot(connection, lastingSlot);
+    });
+  } catch (error) {
+    connection.close();
+    throw error;
+  }
+  const advance = async (lsn: Lsn): Promise<void> => {
+    await connection.query(`SELECT pg_catalog.pg_replication_slot_advance(slot_name, '${formatLsn(lsn)}')
+      FROM pg_catalog.pg_replication_slots WHERE slot_name = '${slot}' AND restart_lsn < '${formatLsn(lsn)}'`);
+    // The source's agent may be using the slot at this moment. The next call makes up for that.
+    if (lastingSlot !== null) await advanceSlot(connection, lastingSlot, lsn).catch(() => undefined);
+  };
+  return { advance: lsn => connection.runWithTimeout(options, () => advance(lsn)), close: () => connection.close() };
+}

@@ -1,0 +1,57 @@
+import { writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { expect, test } from 'vitest';
+import {
+  createCertificateAuthority,
+  getSubjectAltNames,
+  issueMachineCertificate,
+} from '../../src/certificates/authority.ts';
+import { describeExpiry } from '../../src/certificates/checks.ts';
+import { renewCertificateIfDue } from '../../src/node/certificate-renewal.ts';
+import { installTlsFiles, tlsFilePaths } from '../../src/postgres/client/tls-files.ts';
+import { loadTlsOptions } from '../../src/postgres/client/tls-options.ts';
+import { readTlsFiles } from '../../src/settings/service.ts';
+import { testDirectory } from '../store/fixture.ts';
+
+const onDay = (day: number): number => Date.now() + day * 86_400_000;
+
+async function createFiles() {
+  const directory = testDirectory();
+  const files = tlsFilePaths(directory);
+  const authority = await createCertificateAuthority('main', onDay(0));
+  const contents = { ca: authority.cert, ...(await issueMachineCertificate(authority, '10.0.0.1', onDay(0))) };
+  for (const kind of ['ca', 'cert', 'key'] as const) await writeFile(files[kind], contents[kind]);
+  return { directory, files, authority, contents };
+}
+
+test("a certificate is renewed ahead of its alarm, but only with the authority's key", async () => {
+  const { directory, files, authority, contents } = await createFiles();
+  expect(describeExpiry(contents, onDay(360))).toBeNull();
+  expect(describeExpiry(contents, onDay(370))).toContain('10.0.0.1');
+  expect(await renewCertificateIfDue(files, onDay(320))).toBe(false);
+  await writeFile(join(directory, 'ca.key'), contents.key);
+  await expect(renewCertificateIfDue(files, onDay(320))).rejects.toThrow('trusted authority');
+  await writeFile(join(directory, 'ca.key'), authority.key);
+  expect(await renewCertificateIfDue(files, onDay(300))).toBe(false);
+  expect(await readTlsFiles(files)).toEqual(contents);
+  expect(await renewCertificateIfDue(files, onDay(320))).toBe(true);
+  const renewed = await readTlsFiles(files);
+  expect(describeExpiry(renewed, onDay(680))).toBeNull();
+  expect(getSubjectAltNames(renewed.cert)).toEqual(getSubjectAltNames(contents.cert));
+  await renewCertificateIfDue(files, onDay(3640));
+  expect(describeExpiry(await readTlsFiles(files), onDay(3640))).toContain('cluster main');
+});
+
+test.each(['ca', 'cert', 'key'] as const)('an empty, cut or foreign %s never replaces a working one', async kind => {
+  const [{ directory, files, contents }, foreign] = [await createFiles(), await createFiles()];
+  const installed = join(directory, 'installed');
+  await installTlsFiles(null, files, installed);
+  await loadTlsOptions(files);
+  for (const text of ['', contents[kind].slice(0, 100), foreign.contents[kind]]) {
+    await writeFile(files[kind], text);
+    await expect(readTlsFiles(files)).rejects.toThrow();
+    await expect(installTlsFiles(null, files, installed)).rejects.toThrow();
+    expect(await readTlsFiles(tlsFilePaths(installed))).toEqual(contents);
+    expect(await loadTlsOptions(files)).toMatchObject(contents);
+  }
+});
