@@ -32,9 +32,19 @@ export function mayUsePrimary({ policy, topology }: RouterView, preference: Read
   );
 }
 
+/** All routers choose the same ones: the last of two or three suitable replicas, or the last half of more. */
+function keepReportReplicas(
+  candidates: readonly ReplicaState[],
+  isSuitable: (replica: ReplicaState) => boolean,
+): ReplicaState[] {
+  const suitable = candidates.filter(isSuitable).sort((a, b) => (a.server.id < b.server.id ? 1 : -1));
+  const chosen = new Set(suitable.slice(0, Math.max(1, Math.floor(suitable.length / 2))));
+  return candidates.filter(replica => chosen.has(replica));
+}
+
 function restrictCandidates(
   view: RouterView,
-  { role, isLong, avoidedReplicaId }: ReadPlacement,
+  { role, isLong, isExport, avoidedReplicaId }: ReadPlacement,
   preference: ReadRoutingOptions['preference'],
   nowMs: number,
 ): RouterView {
@@ -50,15 +60,19 @@ function restrictCandidates(
   const reservedIds = new Set(roleReplicas.values());
   const own = view.candidates.filter(replica => replica.server.id === roleReplicas.get(role) && isWorking(replica));
   let candidates = own.length > 0 ? own : view.candidates.filter(({ server }) => !reservedIds.has(server.id));
+  // An export does not turn to a further replica while its own is slow, because a failover may need that one.
+  const isConfined = isExport && hasFallback;
+  if (isConfined)
+    candidates = keepReportReplicas(
+      candidates,
+      replica => replica !== view.primary && !replica.server.applyDelayMs && replica.server.weight > 0,
+    );
   const others = candidates.filter(({ server }) => server.id !== avoidedReplicaId);
   if (own.length === 0 && (others.length > 0 || hasFallback)) candidates = others;
   const isReport = isLong || roleReplicas.has(role);
-  if (isReport) {
-    // All routers choose the same ones: the last of two or three replicas, or the last half of more.
-    const working = candidates.filter(isWorking).sort((a, b) => (a.server.id < b.server.id ? 1 : -1));
-    const chosen = working.slice(0, Math.max(1, Math.floor(working.length / 2)));
-    if (chosen.some(replica => hasFallback || nowMs >= replica.ejectedUntilMs))
-      candidates = candidates.filter(replica => chosen.includes(replica));
+  if (isReport && !isConfined) {
+    const chosen = keepReportReplicas(candidates, isWorking);
+    if (chosen.some(replica => hasFallback || nowMs >= replica.ejectedUntilMs)) candidates = chosen;
   }
   return {
     ...view,

@@ -26,6 +26,8 @@ export interface ReadPlacement {
   readonly role: string;
   /** True if the read or its transaction is expected to last for a second or more. */
   readonly isLong: boolean;
+  /** True for a long read that could not be retried if its replica cancelled it. */
+  readonly isExport?: boolean;
   /** The replica on which an earlier attempt got no response. */
   readonly avoidedReplicaId: MemberId | null;
 }

@@ -35,6 +35,11 @@ describe('the replicas of a read', () => {
   });
 
   it('are the last working one for a long read, also while its replay is blocked', () => {
+    const exporting = { isLong: true, isExport: true };
+    expect([candidates(exporting, {}, silence), candidates({ ...exporting, avoidedReplicaId: 'n4' })]).toEqual([
+      'n4',
+      '',
+    ]);
     expect([undefined, block, silence].map(change => candidates({ isLong: true }, {}, change))).toEqual([
       'n4',
       'n4',

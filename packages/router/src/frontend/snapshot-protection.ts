@@ -167,20 +167,26 @@ export class SnapshotProtection {
     );
   }
 
+  /** Returns true for a long read that could not be retried if its replica cancelled it. */
+  isExport(request: ClientRequest): boolean {
+    return (
+      this.isLong(request) &&
+      (request.statements.some(isCopy) ||
+        (this.#dependencies.state.transaction !== null && this.#outlivesStatement(request)) ||
+        request.texts.some(({ runStats }) => runStats.meanResponseBytes >= EXPORT_BYTES))
+    );
+  }
+
   /**
-   * Call this before `prepare` if the cluster has no replica to spare. Keeps a read on the primary if it could not be
-   * retried after a replica has cancelled it, unless the user has asked for a replica. Returns what `prepare` returns.
+   * Call this before `prepare` if the cluster has no replica to spare. Keeps an export on the primary, unless the user
+   * has asked for a replica. Returns what `prepare` returns.
    */
   divertExport(request: ClientRequest): Promise<void> | 'blocked' | null {
     const { context, state, inFlight, user } = this.#dependencies;
     const transaction = this.#outlivesStatement(request) ? state.transaction : null;
-    const isExport =
-      request.statements.some(isCopy) ||
-      (this.isLong(request) &&
-        (transaction !== null || request.texts.some(({ runStats }) => runStats.meanResponseBytes >= EXPORT_BYTES)));
     const { view } = context.positions;
     if (
-      !isExport ||
+      !this.isExport(request) ||
       !mayUsePrimary(view, state.routerSettings.route) ||
       view.policy.roleReplicas.has(user.identity.user)
     )

@@ -115,6 +115,7 @@ export class ReadDispatcher {
       this.#sharedReader.followersReplicaId ??
       (lane && context.lanes.getBatchServer(backends.user, lane));
     const nowMs = performance.now();
+    const isLong = lane === null && snapshots.isLong(request);
     const routeQuery = {
       nowMs,
       preference: routerSettings.route,
@@ -122,7 +123,8 @@ export class ReadDispatcher {
       waitedMs: freshness.countWaitMs(wait, nowMs),
       batchReplicaId,
       role: backends.user.identity.user,
-      isLong: lane === null && snapshots.isLong(request),
+      isLong,
+      isExport: isLong && snapshots.isExport(request),
       avoidedReplicaId: lastMove?.member ?? null,
     };
     const speculativeRead = speculation.plan(request, routeQuery);

@@ -37,7 +37,12 @@ it('moves a transaction between its places', () => {
     () => transaction.becomeDetached(),
     openOn('primary'),
     () =>
-      transaction.becomeLost({ run: { term: 1, startedAtMs: null }, cancellation: null, hasUntrackedCommit: false, unauditedRequests: [] }),
+      transaction.becomeLost({
+        run: { term: 1, startedAtMs: null },
+        cancellation: null,
+        hasUntrackedCommit: false,
+        unauditedRequests: [],
+      }),
   ];
   const places = steps.map(step => {
     step();
