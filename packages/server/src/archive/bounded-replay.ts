@@ -49,6 +49,8 @@ export async function replayWithRestartpoints(
     'checkpoint_completion_target=0',
     'wal_keep_size=0',
     ...(provider.version.major >= 17 ? ['summarize_wal=off'] : []),
+    // Prefetching reads ahead by the size of the records, which is hundreds of segments if those are nearly empty.
+    ...(provider.version.major >= 15 ? ['recovery_prefetch=off'] : []),
     'fsync=off',
     // The restored configuration must reach nothing outside the directory. A postmaster needs at least one socket.
     'listen_addresses=',
