@@ -62,8 +62,8 @@ function watchLog({ spec: { paths } }: ProxyFixture['primary']): () => string[] 
 it.each(readScripts(fileURLToPath(new URL('driver-messages.txt', import.meta.url))))(
   '$name: the reads run on a replica, and the primary runs nothing',
   async ({ scenario: { steps } }) => {
-    // The first client of its kind teaches the router its settings and statements.
-    await replay(steps);
+    // The first clients of their kind teach the router their settings and statements.
+    for (let i = 0; i < 4; i++) await replay(steps);
     const [onPrimary, onReplica] = [watchLog(fixture.primary), watchLog(fixture.replicas[0]!)];
     expect(await replay(steps)).toEqual([]);
 

@@ -20,7 +20,7 @@ if (!Object.values(options).every(value => Number.isInteger(value) && value > 0)
 const targets = (['primary', 'router'] as const).filter(target => (values.only ?? target) === target);
 if (targets.length === 0) throw new Error('--only must be primary or router');
 
-const cluster = await TestCluster.start();
+const cluster = await TestCluster.start({ routing: { readsInTransactions: 'all' } });
 try {
   for (const target of targets) {
     const { problems, reads } = await runMigrations(cluster, { ...options, target });

@@ -7,7 +7,7 @@ let cluster: TestCluster;
 
 beforeAll(async () => {
   // A slow machine must not send the reads to the primary.
-  cluster = await TestCluster.start({ routing: { freshWaitMs: 200 } });
+  cluster = await TestCluster.start({ routing: { freshWaitMs: 200, readsInTransactions: 'all' } });
 });
 afterAll(() => cluster?.destroy());
 

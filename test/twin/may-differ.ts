@@ -126,7 +126,7 @@ const isSubsequence = (plain: readonly string[], router: readonly string[]): boo
 export const MAY_DIFFER: readonly AllowedDifference[] = [
   {
     what: '`pg_backend_pid()`, `inet_server_addr()`, `inet_client_addr()`, `inet_client_port()`, `pg_is_in_recovery()`, `pg_stat_activity`',
-    how: 'They describe the server connection that runs the statement. The next statement may use a different one.',
+    how: 'They describe the server connection that runs the statement. The next statement may use a different one. In a statement that reads no table, `pg_is_in_recovery()` is false, and `pg_backend_pid()` keeps the client on its backend.',
     why: 'Clients share server connections, so a few connections can serve thousands of clients.',
     allows: null,
   },
@@ -285,7 +285,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Process ID and cancel key',
-    how: "The router assigns its own. `pg_cancel_backend` and `pg_terminate_backend` need the server's process ID.",
+    how: "The router assigns its own. `pg_cancel_backend` and `pg_terminate_backend` accept it as the only call of a SELECT on the same proxy. Another query with that ID gets 0A000, and another proxy's ID gets 42704. In a function, a DO block or an EXECUTE, the call only warns and returns false.",
     why: 'A cancel request must reach its statement on any server, and must never affect another client.',
     allows: null,
   },
@@ -325,7 +325,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'When a transaction begins',
-    how: 'BEGIN is sent to a server with the first statement that needs a transaction there. [Plain reads at `READ COMMITTED`](consistency.md#reads-before-the-first-write) do not. `now()` returns the time of that statement. A client that receives log messages gets none for BEGIN.',
+    how: 'BEGIN is sent to a server with the first statement that needs a transaction there. [Plain reads at `READ COMMITTED`](consistency.md#reads-before-the-first-write) do not. `now()` may return the time of that statement, within [a bound](consistency.md#the-time-of-a-transaction). A client that receives log messages gets none for BEGIN.',
     why: 'Only then does the router know which server the transaction needs. This also saves a round trip.',
     isSilent: true,
     allows: ({ plain, router }) =>
@@ -401,7 +401,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Settings changed by dynamic SQL in a function',
-    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection. If a function, or `set_config` with a parameter for the name, sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
+    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection. If `set_config` with a computed name sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
     why: 'PostgreSQL does not list custom settings anywhere.',
     isSilent: true,
     allows: ({ plain, router, step, setup, altered = [] }) =>

@@ -227,7 +227,8 @@ export class TwinServers {
 
   async #startCluster(): Promise<void> {
     // Reads often find no fresh replica in this test, so fall back to the primary quickly.
-    const routing = { freshWaitMs: 2 };
+    // `all` adds whole transactions on replicas to the paths that the default takes.
+    const routing = { freshWaitMs: 2, readsInTransactions: process.env['TEST_READS_IN_TRANSACTIONS'] ?? 'all' };
     // Long timeouts prevent a spurious failover on a busy machine during a run of several hours.
     const failover = { leaseMs: 10_000, hangTimeoutMs: 30_000, streamVetoMs: 10_000 };
     const settings = { postgres: POSTGRES, routing, failover };

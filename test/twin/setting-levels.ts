@@ -6,6 +6,7 @@ import { parseScenario, type Scenario } from './scenario.ts';
 /** For each setting, the values that change a route. The type requires an entry for a new setting. */
 const VALUES: Readonly<Record<RoutingSettingName, readonly string[]>> = {
   default_transaction_isolation: ['repeatable read', 'serializable'],
+  synchronous_commit: ['off'],
   default_transaction_read_only: ['on'],
   statement_timeout: ['1min'],
   transaction_timeout: ['1min'],

@@ -37,7 +37,7 @@ export interface ResolvedClientConfig {
   readonly freshWaitMs: number;
   readonly onStale: ReadPolicy['onStale'];
   readonly readsOnPrimary: 'never' | 'fallback';
-  readonly readsInTransactions: 'replicas' | 'primary';
+  readonly readsInTransactions: 'replicas' | 'primary' | 'all';
   readonly holdTimeoutMs: number;
   readonly maxHeld: number;
   readonly idleTimeoutMs: number;

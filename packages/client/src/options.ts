@@ -37,7 +37,7 @@ export interface RoutingConfig {
   /** Whether the primary serves reads that no replica can serve. Default `fallback`. */
   readonly readsOnPrimary?: 'never' | 'fallback';
   /** Where a READ COMMITTED transaction reads before its first write. Default `replicas`. */
-  readonly readsInTransactions?: 'replicas' | 'primary';
+  readonly readsInTransactions?: 'replicas' | 'primary' | 'all';
   /** How long a statement waits for a server during a failover before it fails with 57P03. Default 30000. */
   readonly holdTimeoutMs?: number;
   /**

@@ -6,17 +6,17 @@ import { performance } from 'node:perf_hooks';
 import { TLSSocket } from 'node:tls';
 import type { ClientFilter } from '@understudy/core/cluster';
 import type { RouterTraffic } from '@understudy/core/routing';
-import { type RouterFailure, type Session, terminatedDuringRequestError, terminatedError } from '@understudy/router';
+import {
+  type ClientSignal,
+  MIN_CLIENT_PROCESS_ID,
+  type RouterFailure,
+  type Session,
+  terminatedDuringRequestError,
+  terminatedError,
+} from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
 import type { BackendClient, ClientTableRow } from './admin/tables.ts';
 import type { WorkerContext } from './workers/worker-context.ts';
-
-/**
- * The largest PID on Linux (PID_MAX_LIMIT). The proxy gives its clients made-up process IDs from this number upward. A
- * NOTIFY message carries the real PID of the sending backend, and a client may compare that PID with its own. Because
- * the two ranges do not overlap, a client never mistakes another session's notification for its own.
- */
-const MAX_REAL_PROCESS_ID = 4_194_304;
 
 /** A client that has logged in. */
 export interface ConnectedClient {
@@ -78,8 +78,7 @@ export class ClientRegistry {
     const matching = [...this.#clients.values()].filter(
       client => client.user === (role ?? client.user) && client.database === (database ?? client.database),
     );
-    for (const { session, end } of matching)
-      end(session?.activity === 'active' ? terminatedDuringRequestError() : terminatedError());
+    matching.forEach(terminateClient);
     return matching.length;
   }
 
@@ -114,7 +113,7 @@ export class ClientRegistry {
   createCancelKey(protocolMinorVersion: number): BackendCancelKey {
     const { workerIndex, workerCount } = this.#worker;
     const randomProcessId = (): number =>
-      randomInt(Math.ceil(MAX_REAL_PROCESS_ID / workerCount), Math.floor(0x7fffffff / workerCount)) * workerCount +
+      randomInt(Math.ceil(MIN_CLIENT_PROCESS_ID / workerCount), Math.floor(0x7fffffff / workerCount)) * workerCount +
       workerIndex;
     let processId = randomProcessId();
     while (this.#clients.has(processId)) processId = randomProcessId();
@@ -126,6 +125,19 @@ export class ClientRegistry {
     const ownerIndex = key.processId % this.#worker.workerCount;
     if (ownerIndex === this.#worker.workerIndex) return this.cancelLocal(key);
     await this.#worker.request({ kind: 'cancel', key }, ownerIndex);
+  }
+
+  /** Implements `SignalClient`, on whichever worker serves the client. */
+  async signal(processId: number, signal: ClientSignal | null): Promise<string | null> {
+    const ownerIndex = processId % this.#worker.workerCount;
+    if (ownerIndex !== this.#worker.workerIndex) {
+      const [response] = await this.#worker.request({ kind: 'signal', processId, signal }, ownerIndex);
+      return response?.kind === 'signal' ? response.user : null;
+    }
+    const client = this.#clients.get(processId);
+    if (signal === 'cancel') void client?.session?.cancel();
+    if (signal === 'terminate' && client) terminateClient(client);
+    return client?.user ?? null;
   }
 
   async cancelLocal({ processId, secret }: BackendCancelKey): Promise<void> {
@@ -182,4 +194,8 @@ export class ClientRegistry {
       };
     }
   }
+}
+
+function terminateClient({ session, end }: ConnectedClient): void {
+  end(session?.activity === 'active' ? terminatedDuringRequestError() : terminatedError());
 }

@@ -100,6 +100,7 @@ export class ProxyServer {
       statements: this.statements,
       commitCounter: new SharedCommitCounter(this.#worker.commitCounterMemory),
       peers: this.#worker,
+      signalClient: (processId, signal) => this.#clients.signal(processId, signal),
       tables: {
         show: (table, role) => adminConsole.show(table, role),
         explain: request =>
@@ -374,6 +375,7 @@ export class ProxyServer {
     await pipeReplicationClientToPrimary({
       client: socket,
       buffered: unreadBytes,
+      isPrimaryStopping: () => this.#topologySource.current().primary.kind !== 'open',
       server: primary.server,
       parameters,
       credential: identity.credential,

@@ -137,7 +137,7 @@ export const connectionReclaimedError = (): RouterFailure =>
   fatal(
     '53300',
     'terminating idle connection because other clients need its server connection',
-    'The session has called a function of an extension that may keep state. Reconnect, or raise proxy.maxServerConnections.',
+    'The session has called pg_backend_pid(), or a function of an extension that may keep state. Reconnect, or raise proxy.maxServerConnections.',
   );
 export const tooManyPreparedStatementsError = (limit: number): RouterFailure =>
   error(

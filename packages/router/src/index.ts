@@ -31,6 +31,7 @@ export { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
 export { type ClientSocket } from './frontend/client-stream.ts';
 export { type ClientActivity } from './frontend/client-timeouts.ts';
 export { type RouteListener } from './frontend/session-components.ts';
+export type { ClientSignal } from './frontend/session-context.ts';
 export { type ExplainRequest, type RouterPeerMessage, type SessionContext } from './frontend/session-context.ts';
 export { toStartupFailure } from './frontend/session-startup.ts';
 export { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from './options.ts';
@@ -46,6 +47,7 @@ export { type ClientIdentity, type PoolUser, PoolUserRegistry } from './pool/poo
 export { addSqlTextToRequest, type ClientRequest, createRequest } from './requests/client-request.ts';
 export { type LocalStatementResult } from './requests/local-response.ts';
 export { Router } from './router.ts';
+export { MIN_CLIENT_PROCESS_ID } from './session/client-signals.ts';
 export { explainRoute } from './session/explain.ts';
 export { Session } from './session/session.ts';
 export {

@@ -51,7 +51,7 @@ export interface RouterOptions {
    */
   readonly readsOnPrimary: ReadPolicy['readsOnPrimary'];
   /** Where a READ COMMITTED transaction that is not declared read-only reads before its first write. */
-  readonly readsInTransactions: 'replicas' | 'primary';
+  readonly readsInTransactions: 'replicas' | 'primary' | 'all';
   /** The member that serves the reads of each of these roles, and of no other role. */
   readonly roleReplicas: Readonly<Record<string, string>>;
   /** A replica that lags by more than this serves no reads at any consistency level. Null means no limit. */

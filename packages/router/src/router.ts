@@ -55,6 +55,8 @@ export interface RouterDependencies {
   readonly peers: SessionContext['peers'];
   /** Produces the results of `SHOW understudy.<table>`. */
   readonly tables: SessionContext['adminTables'];
+  /** Absent if the clients have no process IDs of their own. */
+  readonly signalClient?: SessionContext['signalClient'];
 }
 
 /** Serves the sessions of authenticated clients, and routes each statement to the appropriate server. */
@@ -70,6 +72,7 @@ export class Router {
   readonly #onTopology: () => void;
 
   constructor({
+    signalClient = () => Promise.resolve(null),
     options,
     topologySource,
     parser,
@@ -138,6 +141,7 @@ export class Router {
       parameterStatusCache: new ParameterStatusCache(),
       snapshotHolders: new SnapshotHolders(),
       adminTables: tables,
+      signalClient,
     };
     this.#onTopology = onTopology;
     this.#primaryStops = new PrimaryStopDetector(topologyTracker.topology, this.#sessions);

@@ -128,6 +128,20 @@ export function skipName(chunk: Buffer, from: number, end: number): number {
   throw new ProtocolError('a string of the message has no end');
 }
 
+/** Returns the parameters of a Bind, as views of the chunk. Null is SQL NULL. Throws ProtocolError. */
+export function readBindParameters(
+  chunk: Buffer,
+  start: number,
+  end: number,
+): { value: Buffer | null; isBinary: boolean }[] {
+  const reader = new MessageReader(chunk, skipName(chunk, skipName(chunk, start + FRAME_HEADER_BYTES, end), end), end);
+  const formats = Array.from({ length: reader.int16() & 0xffff }, () => reader.int16());
+  return Array.from({ length: reader.int16() & 0xffff }, (_, i) => {
+    const length = reader.int32();
+    return { value: length < 0 ? null : reader.bytes(length), isBinary: (formats[i] ?? formats[0]) === 1 };
+  });
+}
+
 /** Encodes a Bind with text parameters and text results. Null is SQL NULL. */
 export function encodeBind(portal: string, statement: string, values: readonly (string | null)[] = []): Buffer {
   return new MessageWriter()

@@ -73,7 +73,7 @@ describe('one command starts a cluster', () => {
     while (ports.size < 2 || !areAllOnReplicas) {
       const results = await Promise.all(
         Array.from({ length: 80 }, () =>
-          pool.query('select pg_is_in_recovery() as recovering, inet_server_port() as port'),
+          pool.query('select pg_is_in_recovery() as recovering, inet_server_port() as port from pg_am limit 1'),
         ),
       );
       areAllOnReplicas = results.every(({ rows }) => rows[0].recovering === true);
@@ -85,7 +85,9 @@ describe('one command starts a cluster', () => {
     await client.connect();
     await client.query('begin');
     await client.query('select pg_current_xact_id()');
-    expect((await client.query('select pg_is_in_recovery() as recovering')).rows).toEqual([{ recovering: false }]);
+    expect((await client.query('select pg_is_in_recovery() as recovering from pg_am limit 1')).rows).toEqual([
+      { recovering: false },
+    ]);
     await client.query('commit');
     await client.end();
   });

@@ -21,7 +21,7 @@ export async function connect(cluster: TestCluster, member?: MemberStatus): Prom
 export async function beginReport(cluster: TestCluster, table: string): Promise<pg.Client> {
   const client = await connect(cluster);
   return await until('a transaction on a replica', async () => {
-    await client.query('begin isolation level repeatable read read only');
+    await client.query('/* understudy:replica */ begin isolation level repeatable read read only');
     await client.query(`select count(*), 'secret' from ${table}`);
     const { rows } = await client.query('show understudy.last_route');
     if (!JSON.stringify(rows).includes((await cluster.status()).primary!)) return client;

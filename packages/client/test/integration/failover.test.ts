@@ -106,7 +106,7 @@ describe('a failover that the pool is not notified of', () => {
     const writing = pool.query(`insert into t select 1 from ${sleepOnlyOn(cluster.primary)}`);
     await waitForSleepingQueries([cluster.primary]);
     await cluster.primary.server.fence();
-    const reading = pool.query('select pg_is_in_recovery() as r, pg_sleep(0.2)');
+    const reading = pool.query('select pg_is_in_recovery() as r, pg_sleep(0.2) from pg_am limit 1');
     await promoteExternally(n2);
     expect([(await writing).rowCount, (await reading).rows.length]).toEqual([1, 1]);
     expect((await pool.query('select i from t')).rows).toEqual([{ i: 1 }]);

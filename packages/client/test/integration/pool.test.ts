@@ -69,11 +69,17 @@ describe('a pool over an unmanaged primary and two replicas', () => {
 
   it('routes each statement of a client individually, and keeps a transaction on the primary after a write', async () => {
     const client = await pool.connect();
-    expect((await client.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: true }]);
+    expect((await client.query('select pg_is_in_recovery() as replica from pg_am limit 1')).rows).toEqual([
+      { replica: true },
+    ]);
     await client.query('begin');
-    expect((await client.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: true }]);
+    expect((await client.query('select pg_is_in_recovery() as replica from pg_am limit 1')).rows).toEqual([
+      { replica: true },
+    ]);
     await client.query('update posts set title = $1 where id = 1', ['changed']);
-    expect((await client.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: false }]);
+    expect((await client.query('select pg_is_in_recovery() as replica from pg_am limit 1')).rows).toEqual([
+      { replica: false },
+    ]);
     expect(client.getTransactionStatus()).toBe('T');
     await client.query('commit');
     expect(client.getTransactionStatus()).toBe('I');
@@ -86,7 +92,7 @@ describe('a pool over an unmanaged primary and two replicas', () => {
   it('runs a read-only transaction on one replica that has all earlier commits', async () => {
     await pool.query("insert into posts values (500, 'for the report')");
     const client = await pool.connect();
-    await client.query('begin isolation level repeatable read read only');
+    await client.query('/* understudy:replica */ begin isolation level repeatable read read only');
     const { rows } = await client.query('select title, pg_is_in_recovery() as replica from posts where id = 500');
     expect(rows).toEqual([{ title: 'for the report', replica: true }]);
     // A lock on a replica would protect nothing, and the transaction cannot move because an earlier result was specific
@@ -104,7 +110,7 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     await client.query('commit');
     for (let i = 0; i < 4; i++) {
       const { rows } = await client.query(
-        "select current_setting('application_name') as name, current_setting('statement_timeout') as timeout, pg_is_in_recovery() as replica",
+        "select current_setting('application_name') as name, current_setting('statement_timeout') as timeout, pg_is_in_recovery() as replica from pg_am limit 1",
       );
       expect(rows).toEqual([{ name: 'set by hand', timeout: '0', replica: true }]);
     }
@@ -138,7 +144,9 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     const alone = addressOf(cluster.primary);
     defineCluster({ servers: [alone, ...cluster.replicas.map(addressOf)], freshWaitMs: 5_000 });
     const small = cluster.pool({ connectionString: cluster.url.replace(/@[^/]+/, `@${alone}`) });
-    expect((await small.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: true }]);
+    expect((await small.query('select pg_is_in_recovery() as replica from pg_am limit 1')).rows).toEqual([
+      { replica: true },
+    ]);
     expect(small.last?.role).toBe('replica');
   });
 
@@ -196,7 +204,9 @@ describe('a pool over an unmanaged primary and two replicas', () => {
   it('handles SHOW and SET understudy.* locally', async () => {
     const client = await pool.connect();
     await client.query("set understudy.route = 'primary'");
-    expect((await client.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: false }]);
+    expect((await client.query('select pg_is_in_recovery() as replica from pg_am limit 1')).rows).toEqual([
+      { replica: false },
+    ]);
     expect((await client.query('show understudy.last_route')).rows[0]['understudy.last_route']).toContain(
       'understudy.route = primary',
     );

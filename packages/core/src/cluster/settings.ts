@@ -35,7 +35,7 @@ export interface RoutingSettings {
   readonly maxLagMs: number;
   readonly readsOnPrimary: 'never' | 'fallback' | 'share';
   /** Where a READ COMMITTED transaction reads before its first write. */
-  readonly readsInTransactions: 'replicas' | 'primary';
+  readonly readsInTransactions: 'replicas' | 'primary' | 'all';
   /** A replica that lags by more than this gets no reads until its lag has fallen to half of this limit. */
   readonly replicaMaxLagMs: number | null;
   /** Like `replicaMaxLagMs`, but measured in bytes of WAL. */

@@ -18,12 +18,15 @@ export type BackendPinReason =
   | 'a random seed'
   | 'loaded libraries'
   | 'state of an extension'
+  | 'its process ID'
   | 'what ends with its connection';
 
 /** Something that a session has lost, as shown to the client. */
 export type LostSessionState =
   | BackendPinReason
   | 'notifications'
+  | 'locks of its transaction'
+  | 'commits that no standby may have'
   | 'rows of unlogged tables'
   | 'settings of the last transaction'
   | 'state that functions may have left';
@@ -33,8 +36,8 @@ export type CatalogFinding = 'no' | 'yes' | 'unverified';
 
 /** The facts about a session after the loss of its backend, or after its primary has stopped. */
 export interface LostSessionFacts {
-  /** The state that the lost backend is known to have held. */
-  readonly pins: readonly BackendPinReason[];
+  /** The state that the lost backend or server is known to have held. */
+  readonly pins: readonly LostSessionState[];
   /** True if a committed LISTEN was in effect on the lost backend. */
   readonly wasListening: boolean;
   /** Whether the session has read or written unlogged relations on a primary that has stopped since. */

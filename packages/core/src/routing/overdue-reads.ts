@@ -1,7 +1,7 @@
 // Decides which unanswered reads leave their replica and run again on another server.
 //
-// A read that hangs on a sick replica looks like one that is slow everywhere. Only a second attempt tells them apart,
-// so a read gets one, and the replica is blamed only if that attempt is quick.
+// A read stays while its backend is seen working. One that only waits for the disk, or whose replica does not answer,
+// gets a second attempt, and the replica is blamed only if that attempt is quick.
 
 import type { MemberId } from '../cluster/member.ts';
 
@@ -15,6 +15,8 @@ export interface UnansweredRead {
   readonly wasMoved: boolean;
   /** True if the read waits for a table that a schema change has locked. */
   readonly waitsForLock: boolean;
+  /** True if the read's backend has been seen working within `MIN_OVERDUE_MS`. */
+  readonly isWorking: boolean;
 }
 
 export interface ReplicaCondition {
@@ -38,7 +40,8 @@ export function chooseReadsToMove<Read extends UnansweredRead>(
 ): readonly { readonly read: Read; readonly cause: 'blocked' | 'overdue' }[] {
   const blocked = reads.filter(read => read.waitsForLock && conditionOf(read.member).isReplayBlocked);
   const overdue = reads.filter(
-    ({ member, ageMs, usualMs, waitsForLock }) =>
+    ({ member, ageMs, usualMs, waitsForLock, isWorking }) =>
+      (!isWorking || conditionOf(member).isStalling) &&
       !waitsForLock &&
       ageMs >= Math.max(MIN_OVERDUE_MS, (usualMs ?? 0) * OVERDUE_FACTOR) &&
       (usualMs !== null || conditionOf(member).isStalling),

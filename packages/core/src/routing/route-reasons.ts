@@ -101,16 +101,20 @@ const ROUTE_REASONS = {
   },
   'in-transaction': {
     description: 'in a transaction',
-    advice:
-      'An earlier statement opened the transaction on the primary. Read before that statement, or use BEGIN READ ONLY.',
+    advice: 'An earlier statement opened the transaction on the primary. Read before that statement.',
   },
   'transaction-has-written': {
     description: 'the transaction has written',
     advice: 'Only the primary has the uncommitted rows. Read before the first write, or after the commit.',
   },
   'transaction-isolation': {
-    description: 'the transaction is REPEATABLE READ or SERIALIZABLE and may write',
-    advice: 'Use READ COMMITTED, or REPEATABLE READ with READ ONLY.',
+    description: 'the transaction is REPEATABLE READ or SERIALIZABLE, and no replica can run it',
+    advice: 'Use READ COMMITTED.',
+  },
+  'transaction-snapshot': {
+    description: 'read-only REPEATABLE READ transactions run on the primary by default',
+    advice:
+      'If the application retries after 40001, set routing.readsInTransactions to all, or understudy.route to replica.',
   },
   'transaction-needed-primary': {
     description: 'a REPEATABLE READ transaction with the same first statement has needed the primary in the last hour',
@@ -126,11 +130,11 @@ const ROUTE_REASONS = {
   },
   'transaction-portal': {
     description: 'the driver may fetch more rows later in the transaction',
-    advice: 'Raise the fetch size above the number of rows, or use a read-only REPEATABLE READ transaction.',
+    advice: 'Raise the fetch size above the number of rows.',
   },
   'transaction-time': {
-    description: 'the statement uses now() in a transaction',
-    advice: 'Pass the time as a parameter, or begin the transaction with BEGIN READ ONLY.',
+    description: 'the transaction uses now()',
+    advice: 'Pass the time as a parameter, or run the read outside the transaction.',
   },
 
   'primary-unconfirmed': { description: 'waits until a synchronous standby has caught up with the new primary' },

@@ -204,10 +204,10 @@ const routing = z.strictObject({
   readsOnPrimary: oneOf(['never', 'fallback', 'share'])
     .default('fallback')
     .describe('Whether the primary answers reads: never, only if no replica can, or a share of them.'),
-  readsInTransactions: oneOf(['replicas', 'primary'])
+  readsInTransactions: oneOf(['replicas', 'primary', 'all'])
     .default('replicas')
     .describe(
-      'Where a READ COMMITTED transaction reads before its first write. Read-only transactions use replicas either way.',
+      'Where a READ COMMITTED transaction reads before its first write. Read-only ones use replicas either way. With `all`, replicas also run whole read-only transactions, including REPEATABLE READ, which then fail with 40001 if they must change servers.',
     ),
   replicaMaxLagMs: milliseconds
     .nullable()

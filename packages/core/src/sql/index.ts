@@ -6,6 +6,7 @@
 
 export { getBuiltinCategory } from './builtins/functions.ts';
 export { isParserSetting, isRoleSetting } from './builtins/parser-settings.ts';
+export { isTimeDependentFunction } from './builtins/time-functions.ts';
 export { CatalogGraph } from './catalog/catalog-graph.ts';
 export { CatalogIndex } from './catalog/catalog-index.ts';
 export { CatalogSnapshot } from './catalog/catalog-snapshot.ts';

@@ -74,6 +74,7 @@ describe('the reads that leave their replica', () => {
     usualMs: 1,
     wasMoved: false,
     waitsForLock: false,
+    isWorking: false,
     ...change,
   });
   const many = (count: number) => Array.from({ length: count }, () => read());

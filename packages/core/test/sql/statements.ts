@@ -106,10 +106,11 @@ replica read read | select clock_timestamp(), timeofday()
 replica read read | select gen_random_uuid(), uuidv4(), uuidv7()
 primary function-unknown:uuid_generate_v4 read | select uuid_generate_v4()
 replica read read | select pg_sleep(0.1)
-replica read read | select pg_is_in_recovery()
+replica read read | select pg_is_in_recovery() from t
+primary function-of-server:pg_is_in_recovery read | select not pg_is_in_recovery()
 primary function-of-server:pg_catalog.pg_is_in_recovery read | select pg_catalog.pg_is_in_recovery()
 replica read read | select inet_server_addr(), inet_server_port()
-replica read read | select pg_last_wal_replay_lsn(), pg_last_xact_replay_timestamp()
+replica read read | select pg_last_wal_replay_lsn(), pg_last_xact_replay_timestamp() from t
 replica read read | select version()
 primary function-of-primary read | select pg_size_pretty(pg_total_relation_size('t'))
 primary function-of-primary read | select pg_database_size(current_database())

@@ -26,7 +26,11 @@ const [AUTHENTICATION, DATA_ROW, READY_FOR_QUERY] = [0x52, 0x44, 0x5a];
  * It closes together with the connection to the primary.
  */
 export async function pipeReplicationClientToPrimary(
-  request: PrimaryLogin & { readonly client: Socket; readonly buffered: Buffer },
+  request: PrimaryLogin & {
+    readonly client: Socket;
+    readonly buffered: Buffer;
+    readonly isPrimaryStopping: () => boolean;
+  },
 ): Promise<void> {
   const { client, buffered } = request;
   const { server, messagesForClient } = await logIn(request);
@@ -42,7 +46,13 @@ export async function pipeReplicationClientToPrimary(
   });
   client.write(Buffer.concat(messagesForClient));
   if (buffered.length > 0) toServer.write(buffered);
-  client.pipe(toServer).pipe(server).pipe(client);
+  client.pipe(toServer).pipe(server);
+  // A switchover terminates the logical streams, which a restart just closes. Zero 1.11.3 takes the error 57P01 for a
+  // takeover by another instance, and exits.
+  server.on('data', (chunk: Buffer) => {
+    if (request.isPrimaryStopping() && chunk.includes('\0C57P01\0')) client.destroy();
+  });
+  server.pipe(client);
   for (const [socket, peerSocket] of [
     [client, server],
     [server, client],

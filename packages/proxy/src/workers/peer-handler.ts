@@ -40,6 +40,8 @@ export class WorkerPeerHandler implements PeerMessageHandler {
         return { kind: 'terminate', clients: this.#clients.terminate(request.filter) };
       case 'role':
         return { kind: 'role', clients: this.#clients.countLocalByRole(request.user) };
+      case 'signal':
+        return { kind: 'signal', user: await this.#clients.signal(request.processId, request.signal) };
       case 'cancel':
         await this.#clients.cancelLocal(request.key);
         return { kind: 'cancel' };

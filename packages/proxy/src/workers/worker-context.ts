@@ -2,7 +2,7 @@
 
 import type { ClientFilter } from '@understudy/core/cluster';
 import type { RouterTableName } from '@understudy/core/sql';
-import type { RouterPeerMessage } from '@understudy/router';
+import type { ClientSignal, RouterPeerMessage } from '@understudy/router';
 import { SharedCommitCounter } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
 import type { AdminRowByTable, BackendClient } from '../admin/tables.ts';
@@ -18,9 +18,11 @@ export type WorkerPeerRequest =
   /**
    * Cancels the statement of the client with this key. The response is sent once the server has processed the cancel.
    */
-  | { readonly kind: 'cancel'; readonly key: BackendCancelKey };
+  | { readonly kind: 'cancel'; readonly key: BackendCancelKey }
+  | { readonly kind: 'signal'; readonly processId: number; readonly signal: ClientSignal | null };
 
 export type WorkerPeerResponse =
+  | { readonly kind: 'signal'; readonly user: string | null }
   | { readonly kind: 'table'; readonly rows: readonly AdminRowByTable[RouterTableName][] }
   | { readonly kind: 'backend-clients'; readonly clients: readonly BackendClient[] }
   | { readonly kind: 'role'; readonly clients: number }

@@ -157,7 +157,7 @@ describe('a proxy that discovers the roles of external servers', () => {
     await c.query('create table named(i int)');
     members.push(addressOf(fixture.replica));
     await eventually(
-      async () => (await c.query('select pg_is_in_recovery() as r')).rows[0].r === true,
+      async () => (await c.query('select pg_is_in_recovery() as r from pg_am limit 1')).rows[0].r === true,
       'the new member takes reads',
     );
   });
@@ -168,7 +168,7 @@ describe('a proxy that discovers the roles of external servers', () => {
     // Read with eventual consistency. The proxy cannot know what was committed before it started, so a strong read
     // would also wait for the primary.
     const c = await fixture.client(port, { options: '-c understudy.consistency=eventual' });
-    expect((await c.query('select pg_is_in_recovery() as r')).rows).toEqual([{ r: true }]);
+    expect((await c.query('select pg_is_in_recovery() as r from pg_am limit 1')).rows).toEqual([{ r: true }]);
     const writing = c.query('create table later(i int)');
     await fixture.primary.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await writing;
@@ -194,7 +194,7 @@ describe('a proxy that discovers the roles of external servers', () => {
     it('is pg_authid if the router role may read it', async () => {
       const port = await fixture.proxy(superuser);
       const c = await fixture.client(port, { user: 'app', password: 'app-secret' });
-      expect((await c.query('select current_user as u, pg_is_in_recovery() as r')).rows).toEqual([
+      expect((await c.query('select current_user as u, pg_is_in_recovery() as r from pg_am limit 1')).rows).toEqual([
         { u: 'app', r: true },
       ]);
       await expect(fixture.client(port, { user: 'app', password: 'wrong' })).rejects.toMatchObject({ code: '28P01' });
@@ -207,7 +207,7 @@ describe('a proxy that discovers the roles of external servers', () => {
       const port = await fixture.proxy(withUserList({ app: 'app-secret', stale: 'no-such-role' }));
       for (let i = 0; i < 2; i++) {
         const c = await fixture.client(port, { user: 'app', password: 'app-secret' });
-        expect((await c.query('select current_user as u, pg_is_in_recovery() as r')).rows).toEqual([
+        expect((await c.query('select current_user as u, pg_is_in_recovery() as r from pg_am limit 1')).rows).toEqual([
           { u: 'app', r: true },
         ]);
       }

@@ -82,7 +82,7 @@ describe('logging in through the proxy', () => {
     async () => {
       const before = await login('postgres', CREDENTIALS.superuser);
       await before.query('BEGIN');
-      const { rows } = await before.query('SELECT pg_backend_pid() AS pid, txid_current()');
+      const { rows } = await before.query('SELECT pg_backend_pid() AS pid FROM pg_am LIMIT 1');
       await before.query('ROLLBACK');
       const pid = rows[0].pid as number;
       await before.end();
@@ -225,7 +225,7 @@ describe('logging in through the proxy', () => {
     fixture.topology.set({ ...topology, primary: { kind: 'absent', reason: 'an election is under way' } });
     try {
       const c = await connectClient(fixture);
-      expect((await c.query('SELECT pg_is_in_recovery() AS r')).rows).toEqual([{ r: true }]);
+      expect((await c.query('SELECT pg_is_in_recovery() AS r FROM pg_am LIMIT 1')).rows).toEqual([{ r: true }]);
     } finally {
       fixture.topology.set(topology);
     }
@@ -301,7 +301,7 @@ describe('logging in through the proxy', () => {
       await sql(fixture.primary, `CREATE ROLE ${role} LOGIN PASSWORD 'pw'`);
       const old = await login(role, 'pw');
       await eventually(
-        async () => (await old.query('SELECT pg_is_in_recovery() AS r')).rows[0].r,
+        async () => (await old.query('SELECT pg_is_in_recovery() AS r FROM pg_am LIMIT 1')).rows[0].r,
         'a read on the replica',
       );
       await old.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');

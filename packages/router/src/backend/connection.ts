@@ -141,8 +141,6 @@ export interface BackendConnectionPool {
    * then on, the pool tries harder to give each session the same connection as last time.
    */
   recordCurrvalUse(): void;
-  /** Called when a client uses pg_backend_pid(). A few writers then keep their backends even on a crowded server. */
-  recordBackendPidUse(): void;
   /** See `CheckoutConnection.pool`. */
   readonly keepsSequenceCaches: boolean;
 }
@@ -233,6 +231,8 @@ class Connection implements FrameHandler {
   nameResolutionKey = '';
   /** True until the connection is first returned to its pool. */
   isNew = true;
+  /** True from {@link beginEarly} until the transaction's first statement or its rollback. */
+  hasEarlyBegin = false;
   isLost = false;
 
   private constructor(options: BackendConnectOptions, { socket, parameters, key, salt = null }: AuthenticatedSocket) {
@@ -407,7 +407,7 @@ class Connection implements FrameHandler {
   }
 
   /**
-   * Ends a transaction on a replica, and makes the connection idle at once. No response may be pending. The
+   * Ends a transaction that has not written, and makes the connection idle at once. No response may be pending. The
    * command is written with the next request, or at the end of this turn of the event loop.
    */
   endTransactionInBackground(command: 'COMMIT' | 'ROLLBACK'): void {
@@ -445,6 +445,20 @@ class Connection implements FrameHandler {
   /** Runs an internal query, as {@link run} does. */
   query(sql: string): Promise<Rows> {
     return this.run(frontend.encodeQuery(avoidSnapshotWait(sql, this)));
+  }
+
+  /** Runs a transaction's BEGIN, but keeps `status` idle, as if that were still to be sent. See `EarlyBegin`. */
+  async beginEarly(sql: string): Promise<void> {
+    await this.run(frontend.encodeQuery(sql));
+    this.status = 'I';
+    this.hasEarlyBegin = true;
+  }
+
+  /** Returns true, once, if {@link beginEarly} has begun a transaction. */
+  takeEarlyBegin(): boolean {
+    const { hasEarlyBegin } = this;
+    this.hasEarlyBegin = false;
+    return hasEarlyBegin;
   }
 
   /** Waits for an answer or the loss of the connection. Returns null if that was already done in this checkout. */
@@ -603,7 +617,9 @@ class Connection implements FrameHandler {
   }
 
   #onReady(chunk: Buffer, start: number): void {
-    this.status = readReadyForQuery(chunk, start);
+    const status = readReadyForQuery(chunk, start);
+    this.hasEarlyBegin &&= status === 'T';
+    this.status = this.hasEarlyBegin ? 'I' : status;
     if (this.status === 'I') this.#parametersWhenIdle = this.parameters;
     if (this.#pendingResponses.audience === 'router') return;
     this.bindCompleteCount = 0;

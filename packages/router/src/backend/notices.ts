@@ -32,6 +32,7 @@ export function shouldForwardNotice(
   nextResponse: ResponseHandler | undefined,
   lastResponse: ResponseHandler | undefined,
 ): boolean {
+  if (nextResponse?.dropsNoticesOf && isSentByRoutine(notice, nextResponse.dropsNoticesOf)) return false;
   if (notice.includes('\0Mduration: ') && isStatementLogMessage(notice)) return lastResponse?.isInternal !== true;
   return nextResponse?.isInternal !== true || nextResponse.followsClientMessage === true;
 }

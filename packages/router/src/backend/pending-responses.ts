@@ -57,6 +57,8 @@ export interface ResponseHandler {
    * connection was lost.
    */
   readonly onSkipped?: () => void;
+  /** The C function whose notices the client does not get. */
+  readonly dropsNoticesOf?: string;
   /** Collects the rows of an internal query. */
   readonly rows?: Rows | undefined;
   /** Called with each message of the response to an internal message, and each notice. A large row comes in parts. */

@@ -5,6 +5,7 @@
 //    address shows whether a proxy sits between the router and the server. The timestamps form the `ServerRunId`, which
 //    shows later whether the server has restarted.
 
+import { type ServerRunId } from '@understudy/core/routing';
 import { BackendMessageType, backend, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendNetworkPath } from './close-reason.ts';
 import type { BackendConnection } from './connection.ts';
@@ -58,8 +59,7 @@ export function recordAddressAndServerRunId(
   connection: BackendConnection,
   row: readonly (string | null)[] | undefined,
 ): void {
-  const runId = { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };
-  connection.identifyServer(runId, classifyNetworkPath(row, connection));
+  connection.identifyServer(parseServerRunId(row), classifyNetworkPath(row, connection));
 }
 
 /**
@@ -87,3 +87,8 @@ function classifyNetworkPath(
 
 /** Converts an IPv4-mapped IPv6 address to the form that a server listening on IPv4 reports. */
 const stripIpv4MappedPrefix = (address: string | undefined): string | undefined => address?.replace(/^::ffff:/, '');
+
+/** Parses a row of {@link ADDRESS_AND_SERVER_RUN_ID_COLUMNS}. */
+export function parseServerRunId(row: readonly (string | null)[] | undefined): ServerRunId {
+  return { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };
+}

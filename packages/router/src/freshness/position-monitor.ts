@@ -53,7 +53,7 @@ const PRIMARY_POSITION_QUERY = positionQuery(
  * `reset_val` is unaffected by the SET commands of an internal connection, and follows a reload. A value for the
  * router's own role or database hides the cluster's, so such a setting is left out.
  */
-const CONFIGURED_SETTINGS_SQL = `SELECT name, reset_val FROM pg_settings WHERE name = ANY ('{${ROUTING_SETTING_NAMES}}')
+const CONFIGURED_SETTINGS_SQL = `SELECT name, reset_val FROM pg_settings WHERE name = ANY ('{${ROUTING_SETTING_NAMES},synchronous_standby_names}')
   AND name NOT IN (SELECT split_part(unnest(setconfig), '=', 1) FROM (${ROLE_SETTINGS_SQL}) AS own)`;
 // These OIDs are from pg_proc.dat. PostgreSQL never changes the OID of a released function.
 const CURRENT_SNAPSHOT = frontend.encodeFunctionCall(5061);

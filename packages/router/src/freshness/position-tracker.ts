@@ -80,6 +80,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   readonly #pollers = new Map<MemberId, ReplicaPoller>();
   /** The servers that take part in load balancing. */
   serverStates: ReadonlyMap<MemberId, ReplicaState> = new Map();
+  readonly #replayedProbes = new Map<MemberId, { readonly term: number; readonly probeId: number }>();
   #primaryAsReadCandidate: ReplicaState | null = null;
   #probeTimer: NodeJS.Timeout | null = null;
   #slowTimer: NodeJS.Timeout | null = null;
@@ -133,6 +134,18 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     return isProbeAnswered(this.probes, probeId) ? this.#probeResults[probeId % KEPT_PROBE_RESULTS]! : null;
   }
 
+  /** Returns true if the member, as a replica in that term, was seen to have all commits before the probe. */
+  hasReplayed(id: MemberId, term: number, probeId: number): boolean {
+    const replayed = this.#replayedProbes.get(id);
+    return replayed?.term === term && replayed.probeId >= probeId;
+  }
+
+  #recordReplayedProbe({ server, position }: ReplicaState): void {
+    const { topology } = this.view;
+    if (topology.primary.kind === 'open' && hasReachedLsnFloor(position, this.consistencyState.floor, topology))
+      this.#replayedProbes.set(server.id, { term: topology.term, probeId: this.probes.lastAnsweredId });
+  }
+
   recordSchemaChange(): void {
     this.#schemaProbeId = nextProbeId(this.probes);
     this.schemaFloor = null;
@@ -171,6 +184,9 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
 
   onTopology(topology: Topology): void {
     this.#neededLsn = 0n;
+    for (const { state } of this.#pollers.values()) this.#recordReplayedProbe(state);
+    for (const [id, { term }] of this.#replayedProbes)
+      if (term < this.view.topology.term - 1) this.#replayedProbes.delete(id);
     this.view = this.#buildView(topology, 'slow');
     this.#syncProberAndPollers(topology);
     this.probePrimary(this.#nextProbePurpose());
@@ -335,6 +351,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
       probeId,
     };
     recordProbeResult(state, observation, now, this.#policy.balance);
+    this.#recordReplayedProbe(state);
     const intervalMs = replayRateIntervalMs(this.#policy.freshWaitMs);
     state.replayProgress = advanceReplayProgress(state.replayProgress, lsn, this.#neededLsn, now, intervalMs);
     // The answer also lets this replica's sessions read on one that is further ahead.

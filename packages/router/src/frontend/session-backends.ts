@@ -10,6 +10,7 @@ import { StatementRefused } from '../backend/errors.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { CheckoutCriteria, PendingCheckout } from '../pool/pool.ts';
+import { BackendPool } from '../pool/pool.ts';
 import { derivePoolUserWithSettings, type PoolUser } from '../pool/pool-users.ts';
 import { buildSessionAuditQuery, parseSessionAuditRow } from '../state/audit.ts';
 import type { SessionAuditResult } from '../state/pins.ts';
@@ -96,7 +97,7 @@ export class SessionBackends {
     const pool = this.#context.pools.getPool(server, role, term, this.#loginUser);
     this.#context.lanes.releaseLittleUsedLane(pool);
     const connection = pool.tryAcquire(settings, criteria);
-    return connection === null ? null : this.#attach(connection);
+    return connection === null ? null : this.attach(connection);
   }
 
   /**
@@ -116,7 +117,7 @@ export class SessionBackends {
     if (this.#roleNeedingNewConnection === 'primary') return null;
     const pool = this.#context.pools.getPool(server, 'primary', term, this.#loginUser);
     const connection = pool.tryAcquireWithAffinity(this, settings, criteria);
-    return connection === null ? null : this.#attach(connection);
+    return connection === null ? null : this.attach(connection);
   }
 
   /**
@@ -135,12 +136,20 @@ export class SessionBackends {
     this.#pendingCheckout = checkout;
     try {
       const connection = await checkout.connection;
-      if (!this.hasEnded && !connection.isLost) return this.#attach(connection);
+      if (!this.hasEnded && !connection.isLost) return this.attach(connection);
       this.#context.pools.release(connection);
       throw new Error('the session has ended, or the connection was lost');
     } finally {
       if (this.#pendingCheckout === checkout) this.#pendingCheckout = null;
     }
+  }
+
+  /** Returns null unless a primary accepts new transactions. */
+  getPrimaryPool(): BackendPool | null {
+    const { primary, term } = this.#context.topologyTracker.topology;
+    return primary.kind === 'open'
+      ? this.#context.pools.getPool(primary.server, 'primary', term, this.#loginUser)
+      : null;
   }
 
   get isQueued(): boolean {
@@ -158,10 +167,11 @@ export class SessionBackends {
    */
   disownLeftovers(field: OwnerField): void {
     (this.#disowned ??= new Map()).set(field, new WeakSet());
-    this.forEach(connection => this.#disownOnce(connection));
+    this.forEach(connection => this.disownOnce(connection));
   }
 
-  #disownOnce(connection: BackendConnection): void {
+  /** Applies {@link disownLeftovers} to a connection that has been checked out for the session. */
+  disownOnce(connection: BackendConnection): void {
     if (this.#disowned === null) return;
     for (const [field, connections] of this.#disowned) {
       if (!connections.has(connection)) connection.record({ kind: 'disowned', field, session: this });
@@ -169,8 +179,9 @@ export class SessionBackends {
     }
   }
 
-  #attach(connection: BackendConnection): BackendConnection {
-    this.#disownOnce(connection);
+  /** Makes a checked-out connection the session's. */
+  attach(connection: BackendConnection): BackendConnection {
+    this.disownOnce(connection);
     connection.checkOut(this.#owner);
     this.#requestsSinceCheckout = 0;
     if (this.#roleNeedingNewConnection === connection.role) this.#roleNeedingNewConnection = null;
@@ -276,17 +287,17 @@ async function resetAndRelease(connection: BackendConnection, { pools }: Session
  */
 export async function readBackSessionSettings(
   connection: BackendConnection,
-  { settings }: SessionState,
+  { settings, customSettingNames }: SessionState,
 ): Promise<void> {
   const query = settings.takeReadBackQuery();
   if (query === null) return;
   const [row] = (await settings.takePrefetchedReadBack(query.sql)) ?? (await connection.query(query.sql));
+  const reported = parseSettingsRow(query.names, row);
+  for (const { name, value } of reported.filter(each => each.name.includes('.')))
+    if (value === null) connection.record({ kind: 'setting-found-undefined', name });
+    else customSettingNames.add(name);
   connection.confirmSettings(
-    settings.applyReadBack(
-      parseSettingsRow(query.names, row),
-      connection.appliedSettings,
-      connection.loginSettingNames,
-    ),
+    settings.applyReadBack(reported, connection.appliedSettings, connection.loginSettingNames),
   );
 }
 
@@ -311,7 +322,8 @@ export async function auditSessionSettings(
   user: PoolUser,
   settingNamesSetByFunctions: ReadonlySet<string>,
 ): Promise<SessionAuditResult> {
-  const customNames = [...new Set([...settings.customSettingNames, ...settingNamesSetByFunctions])];
+  const ownNames = settings.customSettingNames;
+  const customNames = [...new Set([...ownNames, ...settingNamesSetByFunctions])];
   settings.clearChangedNames();
   const [row] = await connection.query(buildSessionAuditQuery(user.identity.user, customNames));
   const result = parseSessionAuditRow(row);
@@ -323,7 +335,10 @@ export async function auditSessionSettings(
     });
   // A custom setting that is new on this connection must have been defined by this session.
   for (const name of result.customSettings.keys())
-    if (!connection.leftovers.customSettingNames.has(name)) customSettingNames.add(name);
+    if (!connection.leftovers.customSettingNames.has(name) || ownNames.includes(name)) customSettingNames.add(name);
+  for (const name of ownNames)
+    if (!result.customSettings.has(name) && !customSettingNames.has(name))
+      connection.record({ kind: 'setting-found-undefined', name });
   connection.record({ kind: 'settings-defined', names: result.customSettings.keys() });
   connection.confirmSettings(settings.applyAudit(result.settings, result.customSettings, connection.loginSettingNames));
   if (result.pins.includes('temporary objects')) connection.statementCache.recordChange('temporary-objects');

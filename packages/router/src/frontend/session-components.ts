@@ -14,6 +14,7 @@ import type { LastRoute } from '../state/router-settings.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
 import { type ClientActivity } from './client-timeouts.ts';
+import { EarlyBegin } from './early-begin.ts';
 import type { InFlightQueue } from './in-flight-queue.ts';
 import type { LocalResponder } from './local-responder.ts';
 import type { SessionReadCounter } from './read-counter.ts';
@@ -41,6 +42,7 @@ export interface AllComponents {
   readonly responder: LocalResponder;
   readonly readCounter: SessionReadCounter;
   readonly snapshots: SnapshotProtection;
+  readonly earlyBegin: EarlyBegin;
   /** A connection is given if the request is about to be written to it. */
   readonly recordRoute: (request: ClientRequest, member: string, reason: RouteReason, on?: BackendConnection) => void;
 }

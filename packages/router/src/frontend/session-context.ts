@@ -68,6 +68,7 @@ export interface SessionContext {
   readonly stats: RouterCounters;
   readonly statementSampler: Readonly<StatementSampler>;
   readonly adminTables: AdminTableProvider;
+  readonly signalClient: SignalClient;
   readonly onEvent: (event: RouterEvent) => void;
   /**
    * The SQL classifier and the caches of each database. Classification depends on the database's functions and views.
@@ -82,3 +83,8 @@ export interface SessionContext {
   /** The routers of the other workers. */
   readonly peers: { broadcast(message: RouterPeerMessage): void };
 }
+
+export type ClientSignal = 'cancel' | 'terminate';
+
+/** Sends the signal, if any, to a client of this proxy. Resolves to the client's role, or null if there is none. */
+export type SignalClient = (processId: number, signal: ClientSignal | null) => Promise<string | null>;

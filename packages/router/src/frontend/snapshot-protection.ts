@@ -210,7 +210,11 @@ export class SnapshotProtection {
     const { state, inFlight } = this.#dependencies;
     if (this.#reader === null && this.#first === null) return;
     if (this.#first?.onPrimary === state.transaction) return;
-    if (!state.isTransactionOnReplica && inFlight.head?.connection.role !== 'replica') this.release();
+    // At READ COMMITTED, only a cursor or a suspended portal keeps its snapshot between statements.
+    const keepsSnapshot =
+      this.#first !== null || state.usesOneSnapshot || state.transaction?.unnamedPortal === 'suspended';
+    if (!(state.isTransactionOnReplica && keepsSnapshot) && inFlight.head?.connection.role !== 'replica')
+      this.release();
   }
 
   release(): void {

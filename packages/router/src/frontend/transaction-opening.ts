@@ -62,6 +62,7 @@ export function prependBeginToNextRequest(
   connection: BackendConnection,
   handler?: ResponseHandler,
 ): void {
+  if (connection.takeEarlyBegin()) return;
   for (const statement of transaction.getBeginStatements(connection.role))
     prependStatement(connection, statement, handler);
 }

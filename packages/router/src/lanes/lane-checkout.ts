@@ -22,7 +22,7 @@ import type { SettingValueMap } from '../backend/settings-set.ts';
 import type { CheckoutCriteria } from '../pool/pool.ts';
 
 /** Stands for any read on a lane. Such a read calls no sequence function, so no sequence state is discarded for it. */
-const ANY_LANE_READ: CheckoutRequest = {
+export const ANY_LANE_READ: CheckoutRequest = {
   runsQueries: true,
   mayWrite: false,
   isComplete: true,

@@ -2,6 +2,7 @@
 // is connected.
 
 import type { BackendConnection } from '../backend/connection.ts';
+import { queryInBackground } from '../backend/internal-query.ts';
 import { LoginRefused } from '../backend/login.ts';
 import { decodeHexText, hexEncodeSqlExpression, SettingValueMap } from '../backend/settings-set.ts';
 import { ADDRESS_AND_SERVER_RUN_ID_COLUMNS, recordAddressAndServerRunId } from '../backend/transaction-id.ts';
@@ -12,6 +13,13 @@ const DATABASE_OID_SQL =
 export const ROLE_SETTINGS_SQL: string = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
   WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, ${DATABASE_OID_SQL}])
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
+/**
+ * Loads pgvector's library, if the database has it, by parsing a vector. Its settings exist only from then on, and
+ * applications ask for them after a search, which may have run on another connection.
+ */
+const LOAD_PGVECTOR_SQL = `SELECT pg_catalog.count(pg_catalog.array_in('{[0]}', t.oid, -1)) FROM pg_catalog.pg_type AS t
+  JOIN pg_catalog.pg_proc AS p ON p.oid OPERATOR(pg_catalog.=) t.typinput::pg_catalog.oid
+  WHERE t.typname OPERATOR(pg_catalog.=) 'vector' AND p.probin OPERATOR(pg_catalog.~) '(^|/)vector$'`;
 /**
  * Selects a hash of the `ROLE_SETTINGS_SQL` rows, which serves as the version of the defaults. Also selects the
  * database's OID, whether a sequence has a cache, and the columns that {@link recordAddressAndServerRunId} parses.
@@ -138,6 +146,7 @@ export class LoginDefaults {
    * @throws DatabaseReplacedError, the server's error, or the error that closed the connection.
    */
   async readFromConnection(connection: BackendConnection, expectedDatabaseOid: string): Promise<void> {
+    void queryInBackground(connection, LOAD_PGVECTOR_SQL);
     const [[version = null, databaseOid, hasCache, ...connectionInfo] = []] =
       await connection.query(DEFAULTS_VERSION_SQL);
     if (expectedDatabaseOid !== '' && databaseOid !== expectedDatabaseOid) throw new DatabaseReplacedError();

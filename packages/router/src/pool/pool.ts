@@ -138,8 +138,6 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   #laneCount = 0;
   /** True once a client of this pool has run a request that may call currval() or lastval(). */
   #hasSequenceAffinity = false;
-  /** True once a client of this pool has called pg_backend_pid(). */
-  #hasPidAffinity = false;
   readonly #reservedSlots = new ReservedConnectionSlots(() => this.#budget.allocate());
 
   constructor(
@@ -231,6 +229,13 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     return this.#idle.all.length > 0 || (this.size < this.#getMaxSize() / 2 && !this.isExhausted);
   }
 
+  /** An early BEGIN holds a connection that may never be needed, so it leaves half of the pool to others. */
+  get canSpareForEarlyBegin(): boolean {
+    const hasRoom = this.#idle.all.length > 0 || this.limits.every(({ used, max }) => used < max);
+    const isShared = this.key.user.connectionSharing !== 'dedicated';
+    return isShared && hasRoom && !this.isExhausted && (this.busyCount + 1) * 2 <= this.#getMaxSize();
+  }
+
   #getMaxSize(): number {
     const [pool, role, database, server] = this.limits;
     return Math.min(pool.max, role.max, database.max, server.max);
@@ -275,15 +280,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   #growsForAffinity(): boolean {
     if (this.size >= Math.floor(this.#getMaxSize() / 2)) return false;
     if (this.#hasSequenceAffinity) return true;
-    return this.size < DEFAULT_AFFINITY_MAX_POOL_SIZE && (this.#hasPidAffinity || !this.#budget.isCrowded);
+    return this.size < DEFAULT_AFFINITY_MAX_POOL_SIZE && !this.#budget.isCrowded;
   }
 
   recordCurrvalUse(): void {
     this.#hasSequenceAffinity = true;
-  }
-
-  recordBackendPidUse(): void {
-    this.#hasPidAffinity = true;
   }
 
   get keepsSequenceCaches(): boolean {
@@ -402,6 +403,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   release(connection: BackendConnection): void {
     connection.checkIn();
     if (connection.isLost) return;
+    if (connection.hasEarlyBegin && connection.isIdle && connection.takeEarlyBegin())
+      connection.endTransactionInBackground('ROLLBACK');
     if (connection.pendingCancels.size > 0) {
       // A cancel request in flight must not hit the next client's statement.
       void Promise.all(connection.pendingCancels).then(this.release.bind(this, connection));

@@ -89,7 +89,7 @@ function describeLoss(
   { from, lost, cause, hasLostSettings }: ConnectionLoss,
 ): ConnectionLossFacts {
   const { transaction, pins } = state;
-  const lostPins = from.role === 'primary' ? pins.reasons : [];
+  const lostPins = from.role === 'primary' ? pins.losses : [];
   const lostTransaction = state.transactionMayHaveChanges ? 'lost' : 'lost-unchanged';
   return {
     stage: 'connection',

@@ -2,10 +2,14 @@
 // rollback does not undo. The requests are classified again with the catalog of the next primary.
 
 import { performance } from 'node:perf_hooks';
+import { isReplayVerifiable, type ReferencedNames } from '@understudy/core/sql';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest, reclassifyRequest, recordCatalogState } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { isReplayable } from '../requests/description/outcomes.ts';
+import { namesTransactionTime } from '../requests/description/transaction-time.ts';
+import { type OpenTransaction } from '../state/open-transaction.ts';
+import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
 
 type Components = SessionComponents<'context' | 'classifier' | 'catalog' | 'state' | 'queue'>;
 
@@ -36,6 +40,23 @@ export async function findExternalEffect(
   );
   if (obstacles === null) return 'the catalog could not be read in time';
   return obstacles.length === 0 ? null : describeObstacle(obstacles);
+}
+
+/**
+ * Returns why a replay could store other values than the lost transaction did although all responses are equal, or
+ * null. Call this after {@link findExternalEffect}, which brings the classifications up to date.
+ */
+export function findUnverifiableWrite({ catalog }: Components, transaction: OpenTransaction): string | null {
+  const requests = transaction.recordedRequests.map(({ request }) => request);
+  const first = requests.map(describeRequest).find(each => each.takesSnapshot || each.mayWrite);
+  if (transaction.hasTimeAfterReads || (first?.isPlainRead && requests.some(namesTransactionTime)))
+    return 'its now() would be later than its reads';
+  const usesTablesInCode = (names: ReferencedNames): boolean =>
+    catalog.lookup.snapshot?.getReach(names).plansWhileRunning === true;
+  const text = requests
+    .flatMap(request => request.executedTexts)
+    .find(({ parsed }) => !isReplayVerifiable(parsed, usesTablesInCode));
+  return text ? `a second run might store other values: ${formatStatementFingerprint(text.fingerprint)}` : null;
 }
 
 /** Resolves to true if any of these completed requests may have changed session state. */

@@ -9,7 +9,9 @@ import type { SessionComponents, SessionLoop } from '../frontend/session-compone
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { mayCommit } from '../requests/description/outcomes.ts';
+import { type AsynchronousCommit } from '../requests/pending-commit.ts';
 import type { SessionLoss } from '../state/session-loss.ts';
+import { findSurvivingCommit } from './asynchronous-commits.ts';
 import { CATALOG_POLL_MS, mayHaveChangedSessionState } from './external-effects.ts';
 
 type Components = SessionComponents<
@@ -22,6 +24,7 @@ export class SessionLossHandler {
   readonly #waiter: Readonly<RequestWaiter>;
   readonly #loop: SessionLoop;
   #isVerifying = false;
+  #commitCheckCount = 0;
 
   constructor(components: Components, waiter: Readonly<RequestWaiter>, loop: SessionLoop) {
     this.#components = components;
@@ -34,15 +37,19 @@ export class SessionLossHandler {
    * Call this before each dispatch, and after each event that may have caused a loss.
    */
   handleLoss(): boolean {
-    const { context, state, backends, inFlight } = this.#components;
+    const { context, state, backends, inFlight, queue } = this.#components;
     if (backends.primary === null && state.pins.isListening) state.recordBackendStateLost();
+    // A client with a request under way gets an error instead.
+    if (state.transaction?.explicitLocks && queue.size === 0 && state.hasLostExplicitLocks)
+      state.recordLoss('locks of its transaction');
     const { loss } = state;
-    if (loss === null) return true;
+    // Without a primary, reads go on and writes are held.
+    if (loss === null) return this.#commitCheckCount === 0 || context.topologyTracker.topology.primary.kind !== 'open';
     const decision = decideOnLostSessionState(this.#gatherFacts(loss));
     switch (decision.kind) {
       case 'continue':
         state.clearLoss();
-        return true;
+        return this.handleLoss();
       case 'verify':
         if (this.#isVerifying) return false;
         this.#isVerifying = true;
@@ -95,6 +102,20 @@ export class SessionLossHandler {
     const wereAllLogged =
       kind === 'planned' && !catalog.isStale && catalog.lookup.snapshot?.hasUnloggedTables === false;
     if (!wereAllLogged || state.unloggedData.finding !== 'yes') state.recordUnloggedDataLost();
+    const commit = state.asynchronousCommit;
+    // A primary may crash while it is drained, so a commit with an ID is checked even after a planned stop.
+    if (kind === 'planned' && !commit?.transaction) state.recordAsynchronousCommit(null);
+    else if (commit !== null) void this.#checkCommit(commit);
+  }
+
+  async #checkCommit(commit: AsynchronousCommit): Promise<void> {
+    const { context, state } = this.#components;
+    this.#commitCheckCount += 1;
+    const survivor = await findSurvivingCommit(commit, context, () => this.#loop.resume());
+    this.#commitCheckCount -= 1;
+    if (survivor === null) state.recordLoss('commits that no standby may have');
+    else if (state.asynchronousCommit === commit) state.recordAsynchronousCommit(survivor);
+    this.#loop.resume();
   }
 
   #gatherFacts(loss: SessionLoss): LostSessionFacts {

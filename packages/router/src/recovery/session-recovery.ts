@@ -17,11 +17,11 @@ import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { type ClientRequest, getCommitOrRollback, referencedStatements } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
-import { customSettingNamesDefinedBy } from '../requests/description/statements.ts';
+import { bindSettingNames, customSettingNamesDefinedBy } from '../requests/description/statements.ts';
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
-import { awaitCatalog, findExternalEffect, getRecoveryDeadlineMs } from './external-effects.ts';
+import { awaitCatalog, findExternalEffect, findUnverifiableWrite, getRecoveryDeadlineMs } from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
 import { recoverLostRequest } from './lost-request.ts';
 import { fetchSnapshot, forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
@@ -138,7 +138,12 @@ export class SessionRecovery {
           findings =
             decision.subject === 'locks'
               ? { ...findings, locks: await readLocksAfterReplay(components.context, transaction, connection) }
-              : { ...findings, externalEffect: await findExternalEffect(components, request, deadlineAtMs) };
+              : {
+                  ...findings,
+                  externalEffect:
+                    (await findExternalEffect(components, request, deadlineAtMs)) ??
+                    findUnverifiableWrite(components, transaction),
+                };
           break;
         case 'replay': {
           const replay = await this.#replay(request, transaction, connection);
@@ -252,12 +257,16 @@ export class SessionRecovery {
     transaction.becomeOpen(connection);
     // Otherwise the client's next fetch would read from the portal of a replayed request, and might seem complete.
     if (transaction.unnamedPortal !== 'recorded') connection.statementCache.invalidateUnnamedPortal();
-    const effects = transaction.recordedRequests.flatMap(recorded => recorded.request.effects);
+    const effects = transaction.recordedRequests.flatMap(({ request }) => bindSettingNames(request.effects, request));
     for (const effect of effects)
       if (effect.kind === 'listen' || effect.kind === 'unlisten') state.pins.applyEffect(effect);
     // The recorded requests include rejected ones, which have defined no setting.
     const definedNames = customSettingNamesDefinedBy(effects).filter(name => state.customSettingNames.has(name));
-    connection.record({ kind: 'settings-defined', names: definedNames });
+    const ranCode = transaction.recordedRequests.some(({ request }) => describeRequest(request).callsStatefulCode);
+    connection.record({
+      kind: 'settings-defined',
+      names: ranCode ? [...state.customSettingNames, ...state.settings.customSettingNames] : definedNames,
+    });
     if (state.transactionMayHaveWritten)
       connection.record({
         kind: 'sequences-used',

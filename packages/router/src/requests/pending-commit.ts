@@ -2,6 +2,7 @@
 // out whether the transaction committed.
 
 import type { ServerRunId } from '@understudy/core/routing';
+import { type InDoubtCommit } from '@understudy/core/routing';
 
 /** A commit that was sent and is not confirmed yet. */
 export interface PendingCommit {
@@ -31,4 +32,15 @@ export interface LostCommit extends PendingCommit {
    * Identifies the run of the server that received the commit, so that the router can detect a later restart or crash.
    */
   readonly serverRun: ServerRunId | null;
+}
+
+/** An acknowledged commit that no standby is known to have. */
+export interface AsynchronousCommit {
+  /** Null if the router did not learn the transaction's ID, as for DDL outside a transaction block. */
+  readonly transaction: InDoubtCommit | null;
+  readonly term: number;
+  /** The first probe of the primary after the commit. */
+  readonly probeId: number;
+  /** False if even the primary's disk may lack the commit, as with `synchronous_commit = off`. */
+  readonly isFlushed: boolean;
 }

@@ -36,6 +36,8 @@ export type MessageClass =
   /** A Query that consists of parts; see `splitTransactionQuery`. One kind starts with BEGIN. */
   | 'query-parts'
   | 'begin-and-query-parts'
+  /** `COMMIT; BEGIN`, with which ADBC commits. It is split wherever the transaction runs. */
+  | 'end-and-begin'
   /** An Execute or a Query that may start COPY FROM STDIN. */
   | 'execute-copy'
   | 'query-copy'
@@ -111,6 +113,7 @@ export function decideProtocolStep(state: ProtocolState, message: MessageClass, 
     if (outcome === 'queued' || (isQuery && outcome !== 'done')) return ['wait', state];
     if (facts.leavesReplica()) return END_PART;
   }
+  if (state === 'idle' && message === 'end-and-begin') return ['add-parts', state];
   if (state === 'idle' && (message === 'query-parts' || message === 'begin-and-query-parts')) {
     const standing = facts.standing();
     if (standing === 'pending') return ['wait', state];

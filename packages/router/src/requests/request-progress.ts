@@ -3,6 +3,7 @@
 
 import { type ReadBarrier, ReadWait, type RouteReason } from '@understudy/core/routing';
 import type { Statement } from '@understudy/core/sql';
+import { type ResponseHandler } from '../backend/pending-responses.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { RequestInDoubt, RequestState } from './request-state.ts';
 
@@ -58,6 +59,8 @@ type BarrierSource = { createBarrier(scope?: BarrierScope): ReadBarrier };
 const READY: RequestState = { kind: 'ready' };
 
 class Progress {
+  /** The result of `prepareClientSignal`, once that has run. */
+  signalHandler: ResponseHandler | null = null;
   state: RequestState;
   /** Number of messages that were sent to a backend or answered by the router. */
   sentMessageCount = 0;
@@ -67,7 +70,7 @@ class Progress {
   #queuedBytes = 0;
   #heldSinceMs: number | null = null;
   #hasWaitedForCatalog = false;
-  #isCanceled = false;
+  isCanceled = false;
   #mayHaveMissedCancel = false;
 
   // ---- The latest attempt
@@ -181,7 +184,7 @@ class Progress {
   }
 
   recordCancel(): void {
-    this.#isCanceled = true;
+    this.isCanceled = true;
   }
 
   /** Records that a cancel request may have stopped one of the router's statements instead of this request. */
@@ -191,7 +194,7 @@ class Progress {
 
   /** True if the request has left its server without an answer to its cancel request. It must not run again. */
   get hasUnansweredCancel(): boolean {
-    return this.#isCanceled && this.#mayHaveMissedCancel && this.sentMessageCount === 0 && !this.isSkipped;
+    return this.isCanceled && this.#mayHaveMissedCancel && this.sentMessageCount === 0 && !this.isSkipped;
   }
 
   /** Records a cancel request while an earlier part is running. */
@@ -237,6 +240,10 @@ class Progress {
   }
 
   /** Records that the first `count` messages need not be sent. With 0, the whole request will be sent again. */
+  recordSignalHandler(handler: ResponseHandler): void {
+    this.signalHandler = handler;
+  }
+
   markSent(count: number): void {
     this.sentMessageCount = count;
     this.invalidStatement = null;

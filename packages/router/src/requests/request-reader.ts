@@ -374,6 +374,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     const begins = first?.kind === 'transaction' && first.control.kind === 'begin';
     const text = message.chunk.toString('latin1', message.start + FRAME_HEADER_BYTES, message.end - 1);
     const parts = splitTransactionQuery(text, query, !begins, each => this.#classifier.classifyText(each).parsed);
+    if (parts?.length === 2 && isEndOfTransaction(first!)) return this.#advance(message, 'end-and-begin', null, parts);
     const messageClass = parts === null ? 'query' : begins ? 'begin-and-query-parts' : 'query-parts';
     return this.#advance(message, messageClass, null, parts);
   }

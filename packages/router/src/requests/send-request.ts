@@ -170,7 +170,10 @@ function sendExecute(message: ClientMessage, target: RequestOnConnection): void 
   const { request, connection } = target;
   if (statement !== null && statement.deallocates !== null)
     prepareForDeallocate(message.nameChange !== null, connection);
-  connection.forward(message, message.nameChange ? createNameChangeHandler(message.nameChange) : FOR_CLIENT);
+  connection.forward(
+    message,
+    message.nameChange ? createNameChangeHandler(message.nameChange) : (request.progress.signalHandler ?? FOR_CLIENT),
+  );
   // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare their statements
   // again.
   if (statement !== null && request.effects.length > 0 && containsDeallocateAll(statement.classification))
@@ -254,7 +257,9 @@ export function requestCommitId(commit: PendingCommit, connection: BackendConnec
 function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
   const { request, connection } = target;
   const deallocatedStatement = message.statement;
-  const handler = message.nameChange ? createNameChangeHandler(message.nameChange) : FOR_CLIENT;
+  const handler = message.nameChange
+    ? createNameChangeHandler(message.nameChange)
+    : (request.progress.signalHandler ?? FOR_CLIENT);
   // A Query is always the last message of its request, so the Query's text is the last of `executedTexts`.
   const { statements = [], effects = [] } = request.executedTexts.at(-1)?.parsed ?? {};
   if (request.progress.internalCommands !== null) {

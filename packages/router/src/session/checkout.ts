@@ -20,8 +20,8 @@ import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import type { CheckoutCriteria } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
+import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
 import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
-import { describeRequestForCheckout, describeSessionForCheckout } from './plan/checkout-facts.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import { getSetTransactionBeforeFirstQuery } from './plan/transaction-modes.ts';
 
@@ -98,6 +98,9 @@ export class SessionCheckout {
       return this.#components.responder.abortBackendTransaction(request).then(() => {
         throw new StatementRefused(leftoverOfOtherClientError(decision.leftover).fields);
       });
+    // A rollback would undo a change of settings unnoticed, and a preamble would commit the transaction.
+    if (connection.hasEarlyBegin && ['apply-settings', 'reset-settings'].includes(decision.step.kind))
+      return this.#giveBack(connection);
     if (decision.step.kind === 'discard-sequences') {
       if (decision.step.isRead) connection.pool?.recordCurrvalUse();
       if (!state.hasBackendTransaction) {
@@ -106,7 +109,7 @@ export class SessionCheckout {
         return null;
       }
     }
-    if (this.#preamble.isAllowed(request, connection)) {
+    if (!connection.hasEarlyBegin && this.#preamble.isAllowed(request, connection)) {
       queueResetStep(connection, decision.step, backends, state.settings.current, this.#preamble.extend(connection));
       return this.prepare(plan, connection);
     }

@@ -64,7 +64,7 @@ export class ConnectionReleaser implements ReclaimableSession {
       (this.#idleTimer ??= setTimeout(this.#leaveReplica.bind(this), REPLICA_IDLE_TIMEOUT_MS).unref()).refresh();
     if (primary === null || !primary.isIdle || (state.hasBackendTransaction && !state.isTransactionOnReplica)) return;
     if (!this.#keepOrDiscardPrimary(primary)) backends.release(primary);
-    else if (!primary.isLost) primary.pool?.keep(primary, state.pins.hasOnlyExtensionState ? this : null);
+    else if (!primary.isLost) primary.pool?.keep(primary, state.pins.arePrecautionary ? this : null);
   }
 
   /** Sessions that kept one connection while they wait for another could deadlock. */
@@ -80,9 +80,10 @@ export class ConnectionReleaser implements ReclaimableSession {
       ? connection
       : null;
   }
+
   reclaim(): boolean {
     const mayEnd =
-      this.#loop.activity === 'idle' && !this.#waiter.isWaiting && this.#components.state.pins.hasOnlyExtensionState;
+      this.#loop.activity === 'idle' && !this.#waiter.isWaiting && this.#components.state.pins.arePrecautionary;
     if (mayEnd) this.#loop.fail(connectionReclaimedError());
     return mayEnd;
   }

@@ -18,6 +18,7 @@ import { type ClientRequest, reclassifyRequest, recordCatalogState } from '../re
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { type RequestDescription } from '../requests/description/request-description.ts';
 import { encodeResult } from '../requests/local-response.ts';
+import { describeSessionForCheckout } from '../state/checkout-facts.ts';
 import { type LastRoute } from '../state/router-settings.ts';
 import { SearchPathTracker } from '../state/search-path.ts';
 import type { SessionAuditor } from './auditor.ts';
@@ -26,9 +27,8 @@ import { BackendKeepalive } from './keepalive.ts';
 import { runLocalCommands } from './local-commands.ts';
 import { MultiplexedReader } from './multiplexed-read.ts';
 import { PipelineGate } from './pipelining.ts';
-import { describeSessionForCheckout } from './plan/checkout-facts.ts';
 import { type PlanContext, planRequest, type RequestPlan } from './plan/plan-request.ts';
-import { IDLE_ROUTE_CONTEXT } from './plan/route.ts';
+import { IDLE_ROUTE_CONTEXT, staysOnReplica } from './plan/route.ts';
 import { WritePredictor } from './plan/write-prediction.ts';
 import { PrimaryDispatcher } from './primary-dispatcher.ts';
 import { ReadDispatcher } from './read-dispatcher.ts';
@@ -197,6 +197,11 @@ export class RequestDispatcher {
     const { route } = plan;
     if (route.kind === 'primary') return this.#primary.dispatch(plan, route.reason);
     this.#keepalive.onRequestElsewhere();
+    const { state, earlyBegin } = this.#components;
+    if (plan.leadingRead !== null && plan.description.takesSnapshot && !staysOnReplica(state, this.#planContext)) {
+      const begin = earlyBegin.beforeRead(plan.request, state.transaction!);
+      if (begin !== null) return this.#waiter.blockOnCancellable(plan.request, begin);
+    }
     if (route.kind === 'read') return this.#reads.dispatch(plan, route.level);
     const connection = this.#getTransactionConnection()!;
     const preparation = this.#components.inFlight.size === 0 ? this.#checkout.prepare(plan, connection) : null;
@@ -229,6 +234,7 @@ export class RequestDispatcher {
     facts.clockWaitMs = dependsOnTime ? request.arrivedAtMs + positions.maxReplicaClockLagMs - performance.now() : 0;
     facts.maxWaitMs = options.freshWaitMs;
     facts.readsInTransactions = options.readsInTransactions;
+    facts.hasReportReplica = positions.view.policy.roleReplicas.has(backends.user.identity.user);
     facts.allowsLanes = inFlight.size === 0 && options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining;
     facts.session = describeSessionForCheckout(state, backends, facts.session);
     facts.maxRetryBytes = options.maxRetryBytes;

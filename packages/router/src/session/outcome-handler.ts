@@ -7,6 +7,7 @@ import { routeReason } from '@understudy/core/routing';
 import { type SessionEffect, type SideEffectLevel } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
+import { EMPTY_LIST } from '../backend/deque.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
 import { replayConflictError } from '../errors.ts';
 import { completeRequest } from '../frontend/completion.ts';
@@ -18,7 +19,12 @@ import { recoverFromConnectionLoss } from '../recovery/connection-loss.ts';
 import { recordLeadingPrimaryRead } from '../recovery/unnoticed-writes.ts';
 import { type ClientRequest, invalidateClassification } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
-import { customSettingNamesDefinedBy, readsSequenceState } from '../requests/description/statements.ts';
+import { type RequestDescription } from '../requests/description/request-description.ts';
+import {
+  bindSettingNames,
+  customSettingNamesDefinedBy,
+  readsSequenceState,
+} from '../requests/description/statements.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
 import { getAttemptedSessionEffects, getCommittedDiscardEffects } from '../state/applied-effects.ts';
 import { type InFlightRequest, mayHaveCommitted } from '../state/in-flight-request.ts';
@@ -56,6 +62,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
   readonly auditor: SessionAuditor;
   /** True if the requests being retried need a connection that no client has used. */
   #needsNewConnection = false;
+  /** True while `synchronous_commit` may have a value that the session's settings do not show. */
+  #mayHaveChangedCommitLevel = false;
   /**
    * Number of connections lost so far. The session loop compares the count before and after a dispatch to detect a
    * loss.
@@ -90,12 +98,14 @@ export class RequestOutcomeHandler implements InFlightObserver {
     completeRequest(this.#components, entry, entry.reason, entry.isStandalone, { sentAtMs, bytes, serviceMs });
     const description = describeRequest(request);
     const names = entry.failed
-      ? customSettingNamesDefinedBy(getAttemptedSessionEffects(entry))
+      ? customSettingNamesDefinedBy(bindSettingNames(getAttemptedSessionEffects(entry), request))
       : description.checkout.definedSettingNames;
     for (const name of names) {
       connection.record({ kind: 'settings-defined', names: [name] });
       state.customSettingNames.add(name);
     }
+    this.#mayHaveChangedCommitLevel &&= state.status !== 'I' || state.mayHaveUnauditedState;
+    if (description.callsStatefulCode || description.mayChangeCommitLevel) this.#trackSettingNames(entry, description);
     const sideEffects = entry.hasRunNothing ? 'nothing' : description.sideEffects;
     if (sideEffects !== 'nothing') connection.record({ kind: 'untracked-code-ran' });
     if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, sideEffects);
@@ -136,11 +146,46 @@ export class RequestOutcomeHandler implements InFlightObserver {
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
     this.#schemaChanges.onCompleted(entry, status);
     this.#trackSequenceValues(entry);
-    if (describeRequest(request).readsBackendPid) entry.connection.pool?.recordBackendPidUse();
+    // A signal to that process must reach this client's statements, and no other's.
+    if (describeRequest(request).readsBackendPid && !entry.failed) state.pins.add('its process ID');
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary');
-    if (state.applyPrimaryCompletion(entry, status, sideEffects))
+    if (state.applyPrimaryCompletion(entry, status, sideEffects)) {
       context.freshness.recordCommit(state.consistencyState);
+      this.#trackAsynchronousCommit(entry);
+    }
     recordLeadingPrimaryRead(state, request);
+  }
+
+  #trackAsynchronousCommit({ request, connection, commit, failed, statusBefore }: InFlightRequest): void {
+    const { context, state } = this.#components;
+    const level = this.#mayHaveChangedCommitLevel ? 'off' : state.settings.commitLevel;
+    if (level === 'standby' && context.positions.configuredSettings.values['synchronous_standby_names']) return;
+    const { hasRollback, mayWrite, mayCommitInternally } = describeRequest(request);
+    const hasCommittedNothing =
+      commit?.xid === null ||
+      (request.statements.length <= 1 &&
+        !mayCommitInternally &&
+        (failed || hasRollback || statusBefore === 'E' || (statusBefore === 'I' && !mayWrite)));
+    if (hasCommittedNothing) return;
+    const transaction = commit?.xid
+      ? { xid: commit.xid, term: commit.term, timeline: commit.timeline, serverRun: connection.serverRunId }
+      : null;
+    const { primaryProbeId: probeId } = state.consistencyState;
+    const isFlushed = level !== 'off' && state.asynchronousCommit?.isFlushed !== false;
+    state.recordAsynchronousCommit({ transaction, term: connection.term, probeId, isFlushed });
+  }
+
+  /** Follows the settings that the request, or the functions that it can reach, may have set. */
+  #trackSettingNames({ request, connection }: InFlightRequest, description: RequestDescription): void {
+    const { catalog, state } = this.#components;
+    const inCode = (description.callsStatefulCode ? description.queries : EMPTY_LIST)
+      .flatMap(each => [each.referencedNames, each.namesOfWrites])
+      .flatMap(names => catalog.lookup.snapshot?.getReach(names).settingNames ?? []);
+    this.#mayHaveChangedCommitLevel ||= description.mayChangeCommitLevel || inCode.includes('synchronous_commit');
+    const names = inCode.filter(name => name.includes('.'));
+    if (names.length === 0 || request.statements.length === 0) return;
+    connection.record({ kind: 'settings-defined', names });
+    for (const name of names) if (!state.customSettingNames.has(name)) state.checkSettingName(name);
   }
 
   #trackSequenceValues({ request, connection }: InFlightRequest): void {

@@ -2,8 +2,10 @@
 // request is held.
 
 import { getStandbyClusterSource, type RoutableServer, type RouteReason } from '@understudy/core/routing';
+import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { isLoginRevoked } from '../backend/login.ts';
+import { StatementRefused } from '../backend/errors.ts';
 import { RouterFailure, standbyClusterWriteError, transactionReplayFailedError } from '../errors.ts';
 import { canAwaitCommits } from '../freshness/shown-commits.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -17,11 +19,12 @@ import { describeRequest } from '../requests/description/describe-request.ts';
 import { mayCommit } from '../requests/description/outcomes.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionCheckout } from './checkout.ts';
+import { prepareClientSignal } from './client-signals.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 
 type Components = SessionComponents<
-  'context' | 'client' | 'state' | 'inFlight' | 'backends' | 'responder' | 'snapshots'
+  'context' | 'client' | 'state' | 'inFlight' | 'backends' | 'responder' | 'snapshots' | 'earlyBegin'
 >;
 
 /** Gets the session a connection to the primary, and sends requests on it. */
@@ -74,6 +77,8 @@ export class PrimaryDispatcher {
             this.#waiter.abortStatement(request, transactionReplayFailedError(transaction.reasonToRefuseWrites)),
           )
         : 'blocked';
+    if (description.signalsBackend && last !== undefined) return 'blocked';
+    if (transaction !== null) this.#components.earlyBegin.beforePrimary(request);
     let connection = backends.primary;
     if (connection === null && last === undefined && primary.kind === 'open')
       connection = backends.tryAcquirePrimary(
@@ -98,6 +103,16 @@ export class PrimaryDispatcher {
     return 'dispatched';
   }
 
+  async #prepareSignal(request: ClientRequest, connection: BackendConnection): Promise<void> {
+    try {
+      if (this.#preamble.finish(connection)) await connection.run(frontend.SYNC);
+      request.progress.recordSignalHandler(await prepareClientSignal(this.#components, request, connection));
+    } catch (error) {
+      if (!(error instanceof StatementRefused)) throw error;
+      await this.#waiter.abortStatement(request, new RouterFailure(error.fields));
+    }
+  }
+
   /** Waits until the primary shows everything that the transaction has read on replicas, or records that it may not. */
   async #confirmReplicaReads(request: ClientRequest, transaction: OpenTransaction): Promise<void> {
     const { commitVisibility, options } = this.#components.context;
@@ -117,7 +132,7 @@ export class PrimaryDispatcher {
       state.transaction?.replicaReads.length &&
       !(canAwaitCommits(connection) && this.#preamble.isAllowed(request, connection))
     ) {
-      if (connection.isIdle && !this.#preamble.keepsPrimary) backends.release(connection);
+      if (connection.isIdle && !this.#preamble.keepsPrimary && !connection.hasEarlyBegin) backends.release(connection);
       const isOpen = context.topologyTracker.topology.primary.kind === 'open';
       return isOpen
         ? this.#waiter.blockOnCancellable(request, this.#confirmReplicaReads(request, state.transaction))
@@ -125,6 +140,8 @@ export class PrimaryDispatcher {
     }
     const preparation = this.#checkout.prepare(plan, connection) ?? this.#checkLiveness(request, connection);
     if (preparation !== null) return this.#waiter.blockOn(preparation);
+    if (plan.description.signalsBackend && request.progress.signalHandler === null)
+      return this.#waiter.blockOn(this.#prepareSignal(request, connection));
     if (!state.needsReplay && !this.#preamble.isQueuedOn(connection)) client.syncParameters(connection.parameters);
     const result = this.#sender.send(plan, connection, reason);
     // The checkout may have queued a command, and the connection is not idle until that has been answered.

@@ -3,11 +3,12 @@
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { MemberId } from '@understudy/core/cluster';
-import { chooseReadsToMove, type ReplicaCondition } from '@understudy/core/routing';
+import { chooseReadsToMove, MIN_OVERDUE_MS, type ReplicaCondition } from '@understudy/core/routing';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
+import { type InFlightRequest } from '../state/in-flight-request.ts';
 
-type Components = SessionComponents<'state' | 'inFlight' | 'backends'>;
+type Components = SessionComponents<'state' | 'inFlight' | 'backends' | 'earlyBegin'>;
 
 const SWEEP_INTERVAL_MS = 200;
 
@@ -15,7 +16,12 @@ const SWEEP_INTERVAL_MS = 200;
 const LOCK_WAITS_SQL = `SELECT CASE WHEN pg_last_wal_replay_lsn() < pg_last_wal_receive_lsn() THEN pg_last_wal_replay_lsn() END, pid
   FROM pg_locks WHERE locktype = 'relation' AND NOT granted`;
 
+/** Returns the processes that run a statement, and wait neither for the disk nor for a process that may. */
+const WORKING_SQL = `SELECT pid FROM pg_stat_activity
+  WHERE state = 'active' AND coalesce(wait_event_type, '') NOT IN ('IO', 'LWLock', 'Client') AND coalesce(wait_event, '') NOT ILIKE 'BufferIO'`;
+
 interface LockWaits {
+  readonly workingPids: ReadonlySet<number>;
   readonly replayLsn: string | null;
   readonly pids: ReadonlySet<number>;
   /** True if the previous sweep found waits at the same replay position. */
@@ -27,6 +33,7 @@ export class ReplicaReadMonitor {
   readonly #context: SessionContext;
   readonly #sessions: Iterable<{ readonly components: Components }>;
   #lockWaits: ReadonlyMap<MemberId, LockWaits> = new Map();
+  readonly #lastWorkingAtMs = new WeakMap<InFlightRequest, number>();
   #timer: NodeJS.Timeout | null;
 
   constructor(context: SessionContext, sessions: Iterable<{ readonly components: Components }>) {
@@ -43,6 +50,7 @@ export class ReplicaReadMonitor {
   async #sweep(): Promise<void> {
     const { freshness, stats } = this.#context;
     const cutoffMs = performance.now() - SWEEP_INTERVAL_MS;
+    for (const { components } of this.#sessions) components.earlyBegin.sweep();
     const holders: Components[] = [];
     for (const { components } of this.#sessions)
       if (components.backends.replica !== null && (components.inFlight.head?.sentAtMs ?? 0) <= cutoffMs)
@@ -71,14 +79,14 @@ export class ReplicaReadMonitor {
 
   /** A replica that does not answer in time counts as having no waits. */
   async #readLockWaits(id: MemberId): Promise<LockWaits> {
-    const query = this.#context.positions
-      .getMonitor(id)
-      ?.query(LOCK_WAITS_SQL)
-      .catch(() => undefined);
-    const rows = (await Promise.race([query, sleep(SWEEP_INTERVAL_MS, undefined, { ref: false })])) ?? [];
+    const monitor = this.#context.positions.getMonitor(id);
+    const queries = Promise.all([monitor?.query(LOCK_WAITS_SQL), monitor?.query(WORKING_SQL)]).catch(() => undefined);
+    const [rows = [], working = []] =
+      (await Promise.race([queries, sleep(SWEEP_INTERVAL_MS, undefined, { ref: false })])) ?? [];
     const replayLsn = rows[0]?.[0] ?? null;
     const isReplayBlocked = replayLsn !== null && replayLsn === this.#lockWaits.get(id)?.replayLsn;
-    return { replayLsn, isReplayBlocked, pids: new Set(rows.map(([, pid]) => Number(pid))) };
+    const workingPids = new Set(working.map(([pid]) => Number(pid)));
+    return { replayLsn, isReplayBlocked, workingPids, pids: new Set(rows.map(([, pid]) => Number(pid))) };
   }
 
   /** Returns null unless the session's read can run again on another server without the client noticing. */
@@ -98,18 +106,27 @@ export class ReplicaReadMonitor {
       !hasOwnReplica && texts.every(({ runStats }) => runStats.runCount > 0) && request.statements.length === 1;
     const { head } = connection.pendingResponses;
     const awaitsOwnStatement = head?.isBackground || head?.onRefused !== undefined;
+    const [nowMs, waits, pid] = [
+      performance.now(),
+      this.#lockWaits.get(connection.member),
+      connection.cancelKey?.processId ?? 0,
+    ];
+    if (waits?.workingPids.has(pid)) this.#lastWorkingAtMs.set(entry, nowMs);
+    // A frozen backend still looks active, but ignores a cancel.
+    const isWorking = !progress.isCanceled && nowMs - (this.#lastWorkingAtMs.get(entry) ?? -Infinity) < MIN_OVERDUE_MS;
     return {
       components,
       connection,
       member: connection.member,
-      ageMs: performance.now() - entry.sentAtMs,
+      ageMs: nowMs - entry.sentAtMs,
       usualMs: awaitsOwnStatement
         ? 0
         : isKnown
           ? Math.max(...texts.map(({ runStats }) => runStats.meanDurationMs))
           : null,
       wasMoved: progress.lastMove !== null,
-      waitsForLock: this.#lockWaits.get(connection.member)?.pids.has(connection.cancelKey?.processId ?? 0) === true,
+      waitsForLock: waits?.pids.has(pid) === true,
+      isWorking,
     };
   }
 }

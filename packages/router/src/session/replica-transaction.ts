@@ -80,7 +80,10 @@ export class ReplicaTransactionDispatcher {
       return this.#waitForWalReplay(request, connection, freshWaitMs) ?? this.#primary.dispatch(plan, reason);
     if (state.status === 'T' && state.isTransactionReadCommitted) state.transaction?.forgetFinishedReads();
     const moveAfterMs = state.transaction?.hasOpenReads ? Math.max(freshWaitMs, OPEN_CURSOR_WAIT_MS) : freshWaitMs;
-    const timeoutMs = state.transaction?.replayDisabledReason === null ? moveAfterMs : holdTimeoutMs;
+    const usedTime = state.transaction?.recordedRequests.some(
+      each => describeRequest(each.request).mayUseTransactionTime,
+    );
+    const timeoutMs = state.transaction?.replayDisabledReason === null && !usedTime ? moveAfterMs : holdTimeoutMs;
     return this.#waitForWalReplay(request, connection, timeoutMs) ?? this.moveToPrimary(request, connection, reason);
   }
 

@@ -11,6 +11,7 @@ import { consumeSocket } from '../backend/socket.ts';
 import { internalError, protocolViolationError, RouterFailure } from '../errors.ts';
 import { type ClientSocket, ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
+import { EarlyBegin } from '../frontend/early-begin.ts';
 import { InFlightQueue } from '../frontend/in-flight-queue.ts';
 import { LocalResponder } from '../frontend/local-responder.ts';
 import { SessionReadCounter } from '../frontend/read-counter.ts';
@@ -108,6 +109,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       ),
     );
     const inFlight = new InFlightQueue(client);
+    const backends = new SessionBackends(context, inFlight, user);
     this.#socket = socket;
     this.#token = token;
     caches.sessionCount += 1;
@@ -129,7 +131,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       state,
       queue: new RequestQueue(),
       inFlight,
-      backends: new SessionBackends(context, inFlight, user),
+      backends,
+      earlyBegin: new EarlyBegin({ context, catalog, state, backends }),
       responder: new LocalResponder(context, state, client, user),
       readCounter: new SessionReadCounter(context.stats, state, user),
       snapshots: new SnapshotProtection({ context, state, inFlight, catalog, user }),
@@ -286,9 +289,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   getStanding(): SessionStanding {
     const { context, state } = this.#components;
-    if (state.isTransactionOnOrEligibleForReplica) return 'T';
+    if (state.status === 'T' && state.isTransactionOnReplica) return 'T';
     const isOnPrimary =
-      context.options.readsInTransactions === 'primary' ||
+      (context.options.readsInTransactions === 'primary' && (state.status === 'I' || state.isTransactionWritable)) ||
       state.routerSettings.route === 'primary' ||
       state.transaction?.hasBeenOnPrimary === true;
     return isOnPrimary || state.status === 'E' ? 'other' : state.status;
@@ -315,7 +318,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#failOnUnexpectedError(error);
     }
     this.#isProcessingQueue = false;
-    const { context, state, inFlight, snapshots, backends } = this.#components;
+    const { context, state, inFlight, snapshots, backends, earlyBegin } = this.#components;
+    if (state.status === 'I') earlyBegin.end();
     if (context.replayGate.sessions.has(state) && !mustRetakeLocks(state)) context.replayGate.leave(state);
     if (!this.#waiter.isWaiting) snapshots.releaseIfUnused();
     if (inFlight.size === 0 && (backends.primary !== null || backends.replica !== null)) this.#releaser.release();
@@ -512,6 +516,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#waiter.cancel();
     this.#dispatcher.end();
     this.#components.snapshots.release();
+    this.#components.earlyBegin.end();
     // A server lets a commit finish after its client has gone. Any other work is of no use now.
     const mayBeCommitting = [...this.#components.inFlight].some(
       ({ request, connection, statusBefore }) =>

@@ -17,7 +17,9 @@ import type { ReplicaRead } from '../freshness/commit-visibility.ts';
 import type { ReplicaRun } from '../freshness/replica-poll.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
+import { type RequestDescription } from '../requests/description/request-description.ts';
 import { updateOpenReads } from '../requests/open-reads.ts';
+import { analyzesQuery } from '../requests/prepare.ts';
 import { isRepeatableUnseen } from '../requests/repeat-setup.ts';
 
 /** Limits on the record of a transaction. A larger transaction cannot be replayed. */
@@ -135,6 +137,10 @@ class Transaction {
   leadingPrimaryReads: { readonly generation: number; readonly lastAtMs: number } | null = null;
   /** True if the transaction may have changed a setting, so that its reads could give other results outside it. */
   mayHaveChangedSettings = false;
+  /** See `RequestDescription.explicitLocks`. */
+  explicitLocks: RequestDescription['explicitLocks'] = null;
+  /** True if a statement has named the time after reads that a replay would not repeat. */
+  hasTimeAfterReads = false;
   #isolationOverride: TransactionModes['isolation'] = null;
   recordedRequests: readonly RecordedRequest[] = EMPTY_LIST;
   #recordedBytes = 0;
@@ -200,6 +206,10 @@ class Transaction {
     const place = { kind: 'on-primary' as const, connection: this.connection!, id: null as string | null };
     this.place = place;
     return id => void (place.id = id);
+  }
+
+  recordTimeAfterReads(): void {
+    this.hasTimeAfterReads = true;
   }
 
   recordRouteToPrimary(reason: RouteReason): void {
@@ -268,6 +278,8 @@ class Transaction {
   ): void {
     const description = describeRequest(request);
     this.mayHaveChangedSettings ||= description.mayChangeSettings;
+    if (this.hasBeenOnPrimary && this.explicitLocks !== 'unverifiable')
+      this.explicitLocks = description.explicitLocks ?? this.explicitLocks;
     if (this.replayDisabledReason !== null) return;
     if (digest === null) return this.disableReplay('one of its answers was too long');
     this.#recordedBytes += returnedRows.reduce((sum, { length }) => sum + length, request.bytes);
@@ -327,7 +339,7 @@ class Transaction {
     // If the statements include the end of a transaction, a read among them may have belonged to the transaction that
     // ended.
     const { takesSnapshot, endsTransaction } = describeRequest(request);
-    this.hasRunQuery ||= outcome === 'done' && takesSnapshot && !endsTransaction;
+    this.hasRunQuery ||= outcome === 'done' && (takesSnapshot || analyzesQuery(request)) && !endsTransaction;
     for (const statement of request.statements) {
       const command =
         statement.kind === 'transaction' ? statement.control : statement.kind === 'session' ? statement.effect : null;

@@ -26,6 +26,7 @@ const PERMANENT_PINS: readonly BackendPinReason[] = [
   'a random seed',
   'loaded libraries',
   'state of an extension',
+  'its process ID',
   'what ends with its connection',
 ];
 /** State that reads can observe. While the session has any of it, its reads must stay on the primary. */
@@ -35,6 +36,7 @@ const PINS_VISIBLE_TO_READS: ReadonlySet<BackendPinReason> = new Set<BackendPinR
   'a random seed',
   'loaded libraries',
   'state of an extension',
+  'its process ID',
 ]);
 /** State that an audit cannot detect. It is assumed to exist once a statement that creates it has run. */
 const UNAUDITABLE_PINS: ReadonlySet<BackendPinReason> = new Set<BackendPinReason>([
@@ -144,9 +146,11 @@ export class BackendPins {
     return hadChanges;
   }
 
-  /** True if the session is pinned only because an extension may have state, which no audit can confirm. */
-  get hasOnlyExtensionState(): boolean {
-    return this.#pins.has('state of an extension') && this.#pins.size === 1 && this.#channels.size === 0;
+  /** True if the session is pinned only for reasons that may never matter, and that no audit can confirm. */
+  get arePrecautionary(): boolean {
+    const isPrecaution = (pin: BackendPinReason): boolean =>
+      pin === 'state of an extension' || pin === 'its process ID';
+    return this.#pins.size > 0 && this.reasons.every(isPrecaution) && this.#channels.size === 0;
   }
 
   /**
@@ -156,6 +160,11 @@ export class BackendPins {
   get requiresTransactionsOnPrimary(): boolean {
     for (const pin of this.#pins) if (pin !== 'advisory locks' && pin !== 'statements prepared with SQL') return true;
     return false;
+  }
+
+  /** The pins that are lost with the backend, other than LISTEN. A process ID that has ended harms nobody. */
+  get losses(): readonly BackendPinReason[] {
+    return this.reasons.filter(pin => pin !== 'its process ID');
   }
 
   /** The pins other than LISTEN. */
@@ -187,7 +196,7 @@ export class BackendPins {
 
   /** Clears the pins after the backend was lost, and returns them. The channels are kept. */
   takeLostPins(): readonly BackendPinReason[] {
-    const lost = [...this.#pins];
+    const lost = this.losses;
     this.#pins.clear();
     this.needsAudit = false;
     this.summarize();

@@ -1,6 +1,7 @@
 // The record of what a session may have lost with a server. `recovery/session-loss-handler.ts` acts on it.
 
-import type { BackendPinReason, CatalogFinding } from '@understudy/core/recovery';
+import type { CatalogFinding } from '@understudy/core/recovery';
+import { type LostSessionState } from '@understudy/core/recovery';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { UnloggedDataTracker } from './unlogged-data.ts';
 
@@ -12,7 +13,7 @@ export const MAX_UNAUDITED_REQUESTS = 100;
 
 /** Collects the facts for `decideOnLostSessionState`, which documents them. Several losses may add to one record. */
 export class SessionLoss {
-  readonly pins: Set<BackendPinReason> = new Set();
+  readonly pins: Set<LostSessionState> = new Set();
   wasListening = false;
   /** The session's use of unlogged data on each primary that has stopped. */
   readonly unloggedData: UnloggedDataTracker[] = [];

@@ -44,6 +44,7 @@ import {
 } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { opensTransaction } from '../requests/description/outcomes.ts';
+import { type AsynchronousCommit } from '../requests/pending-commit.ts';
 import { analyzesQuery } from '../requests/prepare.ts';
 import { getAppliedSessionEffects } from './applied-effects.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
@@ -93,6 +94,8 @@ class State {
   readonly customSettingNames: Set<string> = new Set();
   /** The session's use of unlogged data since that data was last lost. */
   unloggedData: UnloggedDataTracker = new UnloggedDataTracker();
+  /** The session's last commit that the loss of its primary could undo. */
+  asynchronousCommit: AsynchronousCommit | null = null;
   /** Null unless the session may have lost state with a server. */
   loss: SessionLoss | null = null;
   /** The state that the session is known to have lost, while it stays open for the outcome of a commit. */
@@ -332,13 +335,6 @@ class State {
     return toConsistencyLevel(hint ?? this.routerSettings.consistency, this.routerSettings.maxLagMs);
   }
 
-  /** True if the open transaction is on a replica, or is on no server yet and may start on a replica. */
-  get isTransactionOnOrEligibleForReplica(): boolean {
-    const { status, transaction } = this;
-    if (status !== 'T' || transaction === null) return false;
-    return this.isTransactionOnReplica || (transaction.connection === null && this.isReadOnlyForReplica('read-write'));
-  }
-
   /** True if the open transaction is REPEATABLE READ and has taken its snapshot. */
   get hasRepeatableReadSnapshot(): boolean {
     const { transaction } = this;
@@ -518,6 +514,27 @@ class State {
   recordReadBackLost(): void {
     this.#loss.settingRequests &&= this.#settingRequests;
     this.settings.clearChangedNames();
+  }
+
+  recordAsynchronousCommit(commit: AsynchronousCommit | null): void {
+    this.asynchronousCommit = commit;
+  }
+
+  recordLoss(lost: LostSessionState): void {
+    this.#loss.pins.add(lost);
+  }
+
+  /** True if the client still believes in locks that it has asked for, and that no replay will restore. */
+  get hasLostExplicitLocks(): boolean {
+    const locks = this.transaction?.explicitLocks;
+    if (!locks || this.status !== 'T') return false;
+    return this.#lostTransaction === 'unreported' || (locks === 'unverifiable' && this.transaction?.loss !== null);
+  }
+
+  /** Has the next read-back find out whether code has defined this custom setting. */
+  checkSettingName(name: string): void {
+    if (!this.settings.needsReadBack) this.#settingRequests = [];
+    this.settings.applyEffect({ kind: 'reset', name });
   }
 
   /** Records that settings were lost and cannot be restored. */

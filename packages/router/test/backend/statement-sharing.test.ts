@@ -12,10 +12,10 @@ import { freeSentMessagesOfOversizedBatch } from '../../src/requests/client-requ
 import { analyzeRequest } from '../../src/requests/description/analyze-request.ts';
 import { describeRequest } from '../../src/requests/description/describe-request.ts';
 import { RequestReader, type RequestReceiver } from '../../src/requests/request-reader.ts';
-import { describeSessionForCheckout } from '../../src/session/plan/checkout-facts.ts';
 import { planRequest } from '../../src/session/plan/plan-request.ts';
 import { IDLE_ROUTE_CONTEXT } from '../../src/session/plan/route.ts';
 import { type Transport } from '../../src/session/plan/transport.ts';
+import { describeSessionForCheckout } from '../../src/state/checkout-facts.ts';
 import { createSession } from '../requests.ts';
 
 const classifier = new SqlClassifier({ parser: await loadSqlParser() });

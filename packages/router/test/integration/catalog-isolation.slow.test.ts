@@ -200,7 +200,7 @@ test("one client's DDL on plain tables leaves reads on replicas before the route
 });
 
 describe('a command for a whole database', () => {
-  const backendOf = (c: pg.Client): Promise<unknown> => valueOf(c, 'SELECT pg_backend_pid()');
+  const backendOf = (c: pg.Client): Promise<unknown> => valueOf(c, 'SELECT pg_backend_pid() FROM pg_am LIMIT 1');
 
   beforeAll(async () => {
     for (const name of ['kept', 'given']) await sql(fixture.primary, `CREATE DATABASE ${name}`);

@@ -73,7 +73,8 @@ describe('clients that share a few backends are isolated from each other', () =>
     await observer.query('CREATE DOMAIN locking AS int CHECK (pg_try_advisory_lock(VALUE))');
     const oid = Number(await queryValue(observer, "SELECT oid FROM pg_type WHERE typname = 'locking'"));
     const holder = await wire();
-    const isOnReplica = async () => (await roundTrip(holder, encodeQuery('SELECT pg_is_in_recovery()')))[0] === 't';
+    const isOnReplica = async () =>
+      (await roundTrip(holder, encodeQuery('SELECT pg_is_in_recovery() FROM pg_am LIMIT 1')))[0] === 't';
     await eventually(isOnReplica, 'the catalog');
     await roundTrip(holder, encodeParse('', 'SELECT $1', [oid]), encodeBind('', '', ['77']), encodeExecute(), SYNC);
     expect(await queryValue(observer, 'SELECT pg_try_advisory_lock(77)')).toBe(false);
@@ -86,7 +87,7 @@ describe('clients that share a few backends are isolated from each other', () =>
     // Loading PL/pgSQL reserves its prefix on the connection to the primary, but not on the one to the replica.
     await listener.query('DO $$ BEGIN END $$');
     await listener.query('LISTEN kept');
-    await eventually(() => queryValue(listener, 'SELECT pg_is_in_recovery()'), 'the catalog');
+    await eventually(() => queryValue(listener, 'SELECT pg_is_in_recovery() FROM pg_am LIMIT 1'), 'the catalog');
     for (const text of ['BEGIN READ ONLY', 'SELECT 1', 'SET plpgsql.nothing = 1', 'COMMIT']) await listener.query(text);
     await expect(listener.query('NOTIFY kept')).rejects.toMatchObject({ severity: 'FATAL', code: '57P01' });
     const channels = '/* understudy:primary */ SELECT pg_listening_channels()';

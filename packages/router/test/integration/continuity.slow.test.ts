@@ -216,6 +216,7 @@ test.each([
     await waitForSleepingQueries([n2, n3]);
     c.send(extendedQuery('insert into t values (7)'), frontend.SYNC);
     await connectClient(fixture);
+    await fixture.primary.server.setSynchronousNames({ kind: 'none' }, 60_000);
     for (const replica of [n2, n3]) await replica.server.fence();
     expect(messageTypes(await c.untilReady()).replaceAll('N', '')).toBe(types);
     expect(await sql(fixture.primary, 'TABLE t')).toHaveLength(rows);

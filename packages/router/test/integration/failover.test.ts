@@ -33,7 +33,9 @@ describe('a primary is lost', () => {
   afterAll(() => template?.close());
 
   beforeEach(async () => {
-    fixture = await startProxyOn(await template.startCopy(), { holdTimeoutMs: 20_000, continuity: 'off' });
+    const cluster = await template.startCopy();
+    await cluster.primary.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n2_t1', 'n3_t1'] }, 60_000);
+    fixture = await startProxyOn(cluster, { holdTimeoutMs: 20_000, continuity: 'off' });
     [n2, n3] = fixture.replicas as [TestMember, TestMember];
   });
 

@@ -18,7 +18,7 @@ let fixture: ProxyFixture;
 let n2: TestMember;
 
 beforeAll(async () => {
-  fixture = await startProxyFixture(1, { freshWaitMs: 50 });
+  fixture = await startProxyFixture(1, { readsInTransactions: 'all', freshWaitMs: 50 });
   n2 = fixture.replicas[0] as TestMember;
   await sql(fixture.primary, 'CREATE TABLE t (i int)');
 });
@@ -294,7 +294,7 @@ test('a transaction that cannot leave its replica gets an error for a primary-on
     // Behind a ROLLBACK that is still on the primary, the next attempt would run there too.
     wire.send(frontend.encodeQuery('ROLLBACK'));
     await wire.untilReady();
-    const texts = ['BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SELECT pg_is_in_recovery()'];
+    const texts = ['BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SELECT pg_is_in_recovery() FROM pg_am LIMIT 1'];
     wire.send(...texts.map(text => frontend.encodeQuery(text)));
     return (await wire.untilReady(2)).some(({ type, frame }) => type === 'D' && backend.readDataRow(frame)[0] === 't');
   }, 'the transaction runs on a replica');

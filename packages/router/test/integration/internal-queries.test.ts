@@ -89,7 +89,12 @@ test("an internal connection ignores the users' timeouts and transaction default
   expect(await monitor.query(show)).toEqual([overrides]);
   // The values of the router's own database must not pass for the cluster's.
   await monitor.probePrimary();
-  expect(Object.keys(monitor.configuredSettings!.values).sort()).toEqual(['client_min_messages', 'search_path']);
+  expect(Object.keys(monitor.configuredSettings!.values).sort()).toEqual([
+    'client_min_messages',
+    'search_path',
+    'synchronous_commit',
+    'synchronous_standby_names',
+  ]);
   monitor.end();
 });
 

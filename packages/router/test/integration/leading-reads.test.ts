@@ -96,7 +96,9 @@ describe('G13: a query string with several statements', () => {
 
   test('applies its settings to its reads, and again after the move', async () => {
     const c = await connectClient(fixture);
-    const results = await c.query('BEGIN; SET LOCAL ROLE tenant; SELECT current_user, pg_is_in_recovery() AS r');
+    const results = await c.query(
+      'BEGIN; SET LOCAL ROLE tenant; SELECT current_user, pg_is_in_recovery() AS r FROM pg_am LIMIT 1',
+    );
     expect(results).toMatchObject([{}, {}, { rows: [{ current_user: 'tenant', r: true }] }]);
     expect(await value(c, 'INSERT INTO child VALUES (1, current_user) RETURNING note')).toBe('tenant');
     await c.query('ROLLBACK');
@@ -284,7 +286,7 @@ describe('G13: a READ COMMITTED transaction', () => {
       '[["app.user", "7"]]',
     ]);
     const identity = "current_user || current_setting('app.user')";
-    const read = `SELECT ${identity} || pg_is_in_recovery()`;
+    const read = `SELECT ${identity} || pg_is_in_recovery() FROM pg_am LIMIT 1`;
     expect(await value(c, read)).toBe('tenant7true');
     await eventually(async () => (await countOpenTransactions(replica)) === 0, 'the transaction leaves the replica');
     expect(await value(c, read)).toBe('tenant7true');
@@ -295,7 +297,7 @@ describe('G13: a READ COMMITTED transaction', () => {
 
   test('stays off the primary when it resets its role and settings', async () => {
     const c = await begin('SET LOCAL ROLE tenant', WHERE, "SELECT set_config('app.user', NULL, true); RESET ROLE");
-    expect(await value(c, 'SELECT current_user::text || pg_is_in_recovery()')).toBe('postgrestrue');
+    expect(await value(c, 'SELECT current_user::text || pg_is_in_recovery() FROM pg_am LIMIT 1')).toBe('postgrestrue');
     await c.query('COMMIT');
     expect(await lastRoute(c)).toContain(`${replica.id}: `);
   });
@@ -304,7 +306,7 @@ describe('G13: a READ COMMITTED transaction', () => {
     const options = '-c work_mem=1234 -c role=tenant';
     const c = await run(await connectClient(fixture, { options }), 'SET work_mem = 100', 'SET ROLE NONE');
     const state = "current_user || current_setting('work_mem')";
-    const read = `SELECT ${state} || pg_is_in_recovery()`;
+    const read = `SELECT ${state} || pg_is_in_recovery() FROM pg_am LIMIT 1`;
     await run(c, 'BEGIN', 'RESET work_mem', 'RESET ROLE');
     expect(await value(c, read)).toBe('tenant1234kBtrue');
     await eventually(async () => (await countOpenTransactions(replica)) === 0, 'the transaction leaves the replica');
@@ -529,7 +531,7 @@ describe('a READ UNCOMMITTED transaction, which PostgreSQL treats as READ COMMIT
   test('leaves the replica while its client is idle, and then reads there again', async () => {
     const c = await run(await connectClient(fixture), BEGIN, WHERE);
     await eventually(async () => (await countOpenTransactions(replica)) === 0, 'the transaction leaves the replica');
-    expect(await value(c, `SELECT ${LEVEL} || pg_is_in_recovery()`)).toBe('read uncommittedtrue');
+    expect(await value(c, `SELECT ${LEVEL} || pg_is_in_recovery() FROM pg_am LIMIT 1`)).toBe('read uncommittedtrue');
     await c.query('COMMIT');
   });
 

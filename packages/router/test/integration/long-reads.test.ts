@@ -39,7 +39,7 @@ afterEach(async () => {
 /** Each test has a router of its own, which has read the schema and has no opinion of the replicas. */
 async function setUp(schema: string, options: Parameters<typeof startExtraProxy>[1] = {}): Promise<pg.Client> {
   await sql(cluster.primary, schema);
-  fixture = await startExtraProxy(cluster, options);
+  fixture = await startExtraProxy(cluster, { readsInTransactions: 'all', ...options });
   const client = await connect();
   await eventually(
     async () => (await value(client, 'SELECT pg_is_in_recovery() FROM other')) === true,
@@ -234,7 +234,7 @@ describe('G11: while replay waits for an export', () => {
 
   test("another router's read does not stay in the queue for the lock", async () => {
     await startExportAndVacuum('queued');
-    const second = await startExtraProxy(cluster, { roleReplicas: { nobody: 'n2' } });
+    const second = await startExtraProxy(cluster, { readsInTransactions: 'all', roleReplicas: { nobody: 'n2' } });
     const reader = await connect({ port: second.port, options: '-c understudy.consistency=eventual' });
     expect([await value(reader, 'SELECT count(*) FROM queued'), await serverOf(reader)]).toEqual(['9999', 'n1']);
   });
@@ -303,15 +303,14 @@ describe('a slow read stops on its server', () => {
 test('G14: reads that hang on one replica finish on another, and that replica is reported', async () => {
   const first = await setUp('', { consistency: 'eventual' });
   const readers = [first, ...(await Promise.all(Array.from({ length: 7 }, () => connect())))];
-  const readAll = (stalledPort: number) =>
-    Promise.all(
-      readers.map(each =>
-        value(each, 'SELECT inet_server_port(), pg_sleep(600 * (inet_server_port() = $1)::int)', [stalledPort]),
-      ),
-    );
-  await readAll(0);
+  const readAll = () => Promise.all(readers.map(each => value(each, 'SELECT inet_server_port()')));
+  const frozen = new Set<number>();
+  onTestFinished(() => signalAll([...frozen], 'SIGCONT'));
   const reported = await eventually(async () => {
-    expect(await readAll(portOf(0))).not.toContain(portOf(0));
+    await readAll();
+    const idle = "SELECT pid FROM pg_stat_activity WHERE state = 'idle' AND query = 'SELECT inet_server_port()'";
+    for (const { pid } of await sql(cluster.replicas[0]!, idle)) frozen.add(Number(pid));
+    signalAll([...frozen], 'SIGSTOP');
     return fixture.proxy.stats().stallingReplicas;
   }, 'the replica is reported');
   expect(reported).toEqual(['n2']);
@@ -373,6 +372,12 @@ test('a read that was cancelled on a frozen backend does not run on another serv
   } finally {
     signalAll([Number(pid)], 'SIGCONT');
   }
+});
+
+test('a read that is unusually slow on a healthy replica runs once', async () => {
+  const client = await setUp('', { lanes: 'off' });
+  for (const seconds of [0, 0, 1.6]) await client.query('SELECT pg_sleep($1) FROM other', [seconds]);
+  expect(fixture.proxy.stats().retries).not.toHaveProperty('overdue');
 });
 
 test('a pinned session does not wait for a second connection to the primary', async () => {

@@ -134,8 +134,7 @@ test('a read counts as a write if the router has since learned that its function
   resumeCatalogRefresh();
   await waitForCatalogRefresh();
   await killPrimaryAndFailOver();
-  expect(await commit(c)).toBe(COMMITTED);
-  expect(await sql(n2, 'SELECT i FROM t WHERE i = 1')).toEqual([{ i: 1 }]);
+  expect(await commit(c)).toMatch(/^57P01 .* I$/);
 });
 
 describe('a read that a schema change has turned into a write, unseen by the router', () => {
@@ -152,13 +151,13 @@ describe('a read that a schema change has turned into a write, unseen by the rou
   }
 
   test.each([
-    ['commits', ['commit'], [1]],
-    ['goes on', ['insert into t values (2)', 'commit'], [1, 2]],
-  ])('is replayed if its transaction %s', async (_, texts, rows) => {
+    ['commits', 'commit'],
+    ['goes on', 'insert into t values (2)'],
+  ])('is reported as rolled back if its transaction %s', async (_, text) => {
     const c = await writeUnnoticed();
     await killPrimaryAndFailOver();
-    expect((await runStatements(c, texts)).at(-1)).toBe(COMMITTED);
-    expect((await rowsOnNewPrimary()).slice(0, -5)).toEqual(rows);
+    await expect(c.query(text)).rejects.toMatchObject({ code: '57P01' });
+    expect((await rowsOnNewPrimary()).slice(0, -5)).toEqual([]);
   });
 
   test('is reported as rolled back if its transaction has no record', async () => {

@@ -14,7 +14,7 @@ import { formatWireMessage, WireClient } from '../../../../test/support/wire-cli
 let fixture: ProxyFixture;
 
 beforeAll(async () => {
-  fixture = await startProxyFixture(1);
+  fixture = await startProxyFixture(1, { readsInTransactions: 'all' });
   await sql(fixture.primary, 'CREATE TABLE t (i int)');
 });
 
@@ -38,9 +38,9 @@ describe('a read-only transaction', () => {
       const before = await count(writer);
       await reader.query(begin);
       expect(await count(reader)).toBe(before);
-      expect((await reader.query('SELECT pg_is_in_recovery() AS r, $1::int AS n', [7])).rows).toEqual([
-        { r: true, n: 7 },
-      ]);
+      expect(
+        (await reader.query('SELECT pg_is_in_recovery() AS r, $1::int AS n FROM pg_am LIMIT 1', [7])).rows,
+      ).toEqual([{ r: true, n: 7 }]);
       await writer.query('INSERT INTO t VALUES (2)');
       await reader.query('COMMIT');
       expect(await count(reader)).toBe(before + 1);

@@ -18,7 +18,8 @@ describe('the proxy in front of a primary and two replicas', () => {
 
   test('autocommit reads go to replicas, and a transaction stays on the primary once it has needed it', async () => {
     const c = await connectClient(fixture);
-    const recovering = async (): Promise<unknown> => (await c.query('SELECT pg_is_in_recovery() AS r')).rows[0]?.r;
+    const recovering = async (): Promise<unknown> =>
+      (await c.query('SELECT pg_is_in_recovery() AS r FROM pg_am LIMIT 1')).rows[0]?.r;
     expect(await recovering(), await lastRoute(c)).toBe(true);
     expect(await lastRoute(c)).toMatch(/^n[23]: /);
     await c.query('BEGIN');

@@ -27,7 +27,7 @@ describe('sessions through the proxy', () => {
 
   describe('settings apply on every server that serves a session', () => {
     const onReplica = (name: string): string =>
-      `SELECT current_setting('${name}', true) || CASE WHEN pg_is_in_recovery() THEN ' on a replica' ELSE ' on the primary' END`;
+      `SELECT current_setting('${name}', true) || CASE WHEN pg_is_in_recovery() THEN ' on a replica' ELSE ' on the primary' END FROM pg_am LIMIT 1`;
 
     test('SET, RESET, SET LOCAL and transactions that roll back', async () => {
       const c = await connectClient(fixture);
@@ -79,13 +79,18 @@ describe('sessions through the proxy', () => {
       await c.query("SET TIME ZONE 'Asia/Tokyo'");
       await c.query('SET search_path TO gallery');
       await c.query('SET ROLE painter');
-      expect(await queryValue(c, "SELECT current_user || current_setting('TimeZone') || pg_is_in_recovery()")).toBe(
-        'painterAsia/Tokyotrue',
-      );
+      expect(
+        await queryValue(
+          c,
+          "SELECT current_user || current_setting('TimeZone') || pg_is_in_recovery() FROM pg_am LIMIT 1",
+        ),
+      ).toBe('painterAsia/Tokyotrue');
       expect((await c.query('SELECT * FROM pictures')).rows).toEqual([]);
       expect(await lastRoute(c)).toMatch(/^n[23]/);
       await c.query('DISCARD ALL');
-      expect(await queryValue(c, 'SELECT current_user::text || pg_is_in_recovery()')).toBe('postgrestrue');
+      expect(await queryValue(c, 'SELECT current_user::text || pg_is_in_recovery() FROM pg_am LIMIT 1')).toBe(
+        'postgrestrue',
+      );
       await expect(c.query('SELECT * FROM pictures')).rejects.toMatchObject({ code: '42P01' });
     });
 
@@ -94,7 +99,7 @@ describe('sessions through the proxy', () => {
       expect(
         await queryValue(
           c,
-          "SELECT current_setting('work_mem') || current_setting('application_name') || pg_is_in_recovery()",
+          "SELECT current_setting('work_mem') || current_setting('application_name') || pg_is_in_recovery() FROM pg_am LIMIT 1",
         ),
       ).toBe('9MBtestertrue');
     });
@@ -102,7 +107,7 @@ describe('sessions through the proxy', () => {
     test('a serializable default keeps reads on the primary, because replicas do not support it', async () => {
       const c = await connectClient(fixture);
       await c.query("SET default_transaction_isolation = 'serializable'");
-      expect(await queryValue(c, 'SELECT pg_is_in_recovery()')).toBe(false);
+      expect(await queryValue(c, 'SELECT pg_is_in_recovery() FROM pg_am LIMIT 1')).toBe(false);
       const d = await connectClient(fixture, { options: '-c default_transaction_isolation=serializable' });
       expect(await queryValue(d, 'SELECT 1')).toBe(1);
     });
@@ -115,7 +120,7 @@ describe('sessions through the proxy', () => {
       expect(await queryValue(c, 'SELECT i FROM mine')).toBe(1);
       await c.query('DISCARD TEMP');
       await expect(c.query('SELECT i FROM mine')).rejects.toMatchObject({ code: '42P01' });
-      expect(await queryValue(c, 'SELECT pg_is_in_recovery()')).toBe(true);
+      expect(await queryValue(c, 'SELECT pg_is_in_recovery() FROM pg_am LIMIT 1')).toBe(true);
     });
 
     test('advisory locks are taken on the primary and exclude each other', async () => {
@@ -184,10 +189,10 @@ describe('sessions through the proxy', () => {
     test('SET understudy.route and hints choose the server', async () => {
       const c = await connectClient(fixture);
       await c.query("SET understudy.route = 'primary'");
-      expect(await queryValue(c, 'SELECT pg_is_in_recovery()')).toBe(false);
+      expect(await queryValue(c, 'SELECT pg_is_in_recovery() FROM pg_am LIMIT 1')).toBe(false);
       await c.query('RESET understudy.route');
-      expect(await queryValue(c, 'SELECT pg_is_in_recovery()')).toBe(true);
-      expect(await queryValue(c, '/* understudy:primary */ SELECT pg_is_in_recovery()')).toBe(false);
+      expect(await queryValue(c, 'SELECT pg_is_in_recovery() FROM pg_am LIMIT 1')).toBe(true);
+      expect(await queryValue(c, '/* understudy:primary */ SELECT pg_is_in_recovery() FROM pg_am LIMIT 1')).toBe(false);
       await expect(c.query("SET understudy.route = 'moon'")).rejects.toMatchObject({ code: '22023' });
       await expect(c.query('SHOW understudy.nonsense')).rejects.toMatchObject({ code: '42704' });
       expect(await queryValue(c, 'SHOW understudy.route')).toBe('auto');
@@ -208,7 +213,7 @@ describe('sessions through the proxy', () => {
 
     test('prepared statements work on whichever server a read goes to', async () => {
       const c = await connectClient(fixture);
-      const named = { name: 'where', text: 'SELECT pg_is_in_recovery() AS r, $1::int AS i' };
+      const named = { name: 'where', text: 'SELECT pg_is_in_recovery() AS r, $1::int AS i FROM pg_am LIMIT 1' };
       expect((await c.query({ ...named, values: [1] })).rows).toEqual([{ r: true, i: 1 }]);
       await c.query('/* understudy:primary */ BEGIN');
       expect((await c.query({ ...named, values: [2] })).rows).toEqual([{ r: false, i: 2 }]);
@@ -231,7 +236,7 @@ describe('sessions through the proxy', () => {
       const pid = await eventually(async () => {
         for (const text of [
           'rollback',
-          'begin isolation level repeatable read read only',
+          '/* understudy:replica */ begin isolation level repeatable read read only',
           'select 1 as before_split',
         ]) {
           c.send(frontend.encodeQuery(text));

@@ -70,7 +70,6 @@ describe('the budget of a server', () => {
     const pids: number[] = [];
     for (const client of [...writers, ...writers]) {
       pids.push((await client.query('INSERT INTO orders VALUES (pg_backend_pid()) RETURNING i')).rows[0].i);
-      await eventually(async () => proxy.proxy.stats().tenants.length === 0, 'the connection is back in its pool');
     }
     expect(pids.map(pid => pids.indexOf(pid))).toEqual([0, 1, 0, 1]);
   });
@@ -87,7 +86,6 @@ describe('the budget of a server', () => {
         const writers = [await login(proxy, role), await login(proxy, role)];
         for (const client of writers) {
           await write(client);
-          await eventually(async () => proxy.proxy.stats().tenants.length === 0, 'the connection is back in its pool');
         }
         await Promise.all(writers.map(client => client.end()));
       }

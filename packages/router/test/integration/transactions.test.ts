@@ -11,7 +11,7 @@ import { connectDirectly, runRoutedAndDirect, runStatements } from './support/st
 let fixture: ProxyFixture;
 
 beforeAll(async () => {
-  fixture = await startProxyFixture(1);
+  fixture = await startProxyFixture(1, { readsInTransactions: 'all' });
   await sql(
     fixture.primary,
     `CREATE TABLE t (i int); INSERT INTO t VALUES (1), (2); CREATE SEQUENCE numbers; CREATE UNLOGGED TABLE quick AS SELECT 3 AS x;

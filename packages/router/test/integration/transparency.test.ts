@@ -122,7 +122,7 @@ describe('the statements that drivers send', () => {
 
   test('the backend of a pinned session does not stay idle while its client reads on a replica', async () => {
     const c = await connectClient(fixture);
-    const [{ pid }] = (await c.query('SELECT pg_backend_pid() AS pid, pg_advisory_lock(8)')).rows;
+    const [{ pid }] = (await c.query('SELECT pg_backend_pid() AS pid, pg_advisory_lock(8) FROM pg_am LIMIT 1')).rows;
     await eventually(
       async () => (await c.query('SELECT 1')) && (await lastRoute(c)).startsWith('n2'),
       'it reads there',
@@ -339,7 +339,8 @@ test('only a superuser gets in when all server connections are in use', { tags: 
 test('a connection past its lifetime is replaced when it is idle', async () => {
   const shortLived = await startExtraProxy(fixture, { serverLifetimeMs: 0 });
   const c = await connectClient(shortLived);
-  const process = async (): Promise<unknown> => (await c.query('SELECT pg_backend_pid() AS p')).rows[0]?.p;
+  const process = async (): Promise<unknown> =>
+    (await c.query('SELECT pg_backend_pid() AS p FROM pg_am LIMIT 1')).rows[0]?.p;
   const first = await process();
   await eventually(async () => (await process()) !== first, 'another backend serves the client', 60_000);
 });

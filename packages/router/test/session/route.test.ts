@@ -269,7 +269,7 @@ table('the first statement of a transaction', { before: [BEGIN_READ] }, [
   ],
 ]);
 
-table('a transaction that has lost its server', {}, [
+table('a transaction that has lost its server', { context: { readsInTransactions: 'all' } }, [
   ['reads on another replica', READ, { before: [BEGIN_READ, READ] }, STRONG_READ],
   [
     'needs the primary if an earlier request did',
@@ -291,35 +291,44 @@ table('a transaction on the primary', { before: [BEGIN_READ], context: { transac
 ]);
 
 const STAY: Route = { kind: 'transaction-replica' };
-table('a transaction on a replica', { before: [BEGIN_READ, READ], context: { transactionServerRole: 'replica' } }, [
-  ['stays for a read', READ, {}, STAY],
-  ['stays for a pipelined read', READ, { context: busy }, STAY],
-  ['stays if its BEGIN is still in flight', READ, { before: [], context: { status: 'T' } }, STAY],
-  ['moves for a write', WRITE, {}, move('INSERT')],
-  ['moves only after earlier responses', WRITE, { context: busy }, AWAIT],
-  ['moves after the replica refused a request', READ, { request: refused }, move('')],
-  ['stays after it failed, because every server refuses a write then', WRITE, { context: { status: 'E' } }, STAY],
+table(
+  'a transaction on a replica',
+  { before: [BEGIN_READ, READ], context: { transactionServerRole: 'replica', readsInTransactions: 'all' } },
   [
-    'moves after it failed if a write follows a rollback',
-    `ROLLBACK TO s; ${WRITE}`,
-    { context: { status: 'E' } },
-    move(''),
+    ['stays for a read', READ, {}, STAY],
+    ['stays for a pipelined read', READ, { context: busy }, STAY],
+    ['stays if its BEGIN is still in flight', READ, { before: [], context: { status: 'T' } }, STAY],
+    ['moves for a write', WRITE, {}, move('INSERT')],
+    ['moves only after earlier responses', WRITE, { context: busy }, AWAIT],
+    ['moves after the replica refused a request', READ, { request: refused }, move('')],
+    ['stays after it failed, because every server refuses a write then', WRITE, { context: { status: 'E' } }, STAY],
+    [
+      'moves after it failed if a write follows a rollback',
+      `ROLLBACK TO s; ${WRITE}`,
+      { context: { status: 'E' } },
+      move(''),
+    ],
+    ['stays for an incomplete request', READ, { request: incomplete }, STAY],
+    [
+      'moves before an incomplete request that goes beyond its end',
+      `COMMIT; ${READ}`,
+      { request: incomplete },
+      move(''),
+    ],
+    [
+      'stays for that if it cannot be replayed',
+      `COMMIT; ${READ}`,
+      { request: incomplete, session: state => state.transaction?.disableReplay('too long') },
+      STAY,
+    ],
+    [
+      'stays for an incomplete request to keep its snapshot',
+      READ,
+      { request: incomplete, before: [`${BEGIN_READ} ISOLATION LEVEL REPEATABLE READ`, READ] },
+      STAY,
+    ],
   ],
-  ['stays for an incomplete request', READ, { request: incomplete }, STAY],
-  ['moves before an incomplete request that goes beyond its end', `COMMIT; ${READ}`, { request: incomplete }, move('')],
-  [
-    'stays for that if it cannot be replayed',
-    `COMMIT; ${READ}`,
-    { request: incomplete, session: state => state.transaction?.disableReplay('too long') },
-    STAY,
-  ],
-  [
-    'stays for an incomplete request to keep its snapshot',
-    READ,
-    { request: incomplete, before: [`${BEGIN_READ} ISOLATION LEVEL REPEATABLE READ`, READ] },
-    STAY,
-  ],
-]);
+);
 
 const LOCAL = "SET LOCAL work_mem = '5MB'";
 const EVENTUAL = "SET understudy.consistency = 'eventual'";
@@ -342,7 +351,7 @@ const startOnPrimary = (state: SessionState) =>
 
 const DECLARE = 'DECLARE c CURSOR FOR SELECT 1';
 
-table('a cursor in a read-only transaction', { before: ['BEGIN READ ONLY'] }, [
+table('a cursor in a read-only transaction', { context: { readsInTransactions: 'all' }, before: ['BEGIN READ ONLY'] }, [
   ['needs the primary', DECLARE, {}, primary('cursor')],
   ['so does a read that has exceeded its fetch size', READ, { request: exceedRowLimit }, primary('more rows')],
   ['a read of the first rows does not', READ, { request: limitRows }, STRONG_READ],
@@ -443,7 +452,12 @@ describe.each(['settings', 'defaults'] as const)('a value among the %s of a sess
     ['default_transaction_isolation', 'serializable', { before: [BEGIN_READ] }, 'primary'],
     ['default_transaction_isolation', 'repeatable read', { request: incomplete }, 'primary'],
     ['default_transaction_isolation', 'repeatable read', { before: ['BEGIN'] }, 'primary'],
-    ['default_transaction_read_only', 'on', { before: ['BEGIN ISOLATION LEVEL REPEATABLE READ'] }, 'read'],
+    [
+      'default_transaction_read_only',
+      'on',
+      { before: ['BEGIN ISOLATION LEVEL REPEATABLE READ'], context: { hasReportReplica: true } },
+      'read',
+    ],
   ])('changes the route: %s = %s, %j', (name, value, facts, kind) => {
     expect(route(READ, facts).kind).not.toBe(kind);
     expect(route(READ, { ...facts, [level]: { [name]: value } }).kind).toBe(kind);

@@ -102,6 +102,7 @@ export function withSettingNames(leftovers: ConnectionLeftovers, names: Iterable
 export type LeftoverEvent =
   | { readonly kind: 'used'; readonly session: SessionIdentity; readonly searchPathKey: string }
   | { readonly kind: 'settings-defined'; readonly names: Iterable<string> }
+  | { readonly kind: 'setting-found-undefined'; readonly name: string }
   | { readonly kind: 'disowned'; readonly session: SessionIdentity; readonly field: OwnerField }
   | { readonly kind: 'sequences-used'; readonly session: SessionIdentity }
   /** A checkout has run the `ResetStep` of this name for `session`. */
@@ -122,6 +123,10 @@ export function applyLeftoverEvent(leftovers: ConnectionLeftovers, event: Leftov
       return withUse(leftovers, event.session, event.searchPathKey);
     case 'settings-defined':
       return withSettingNames(leftovers, event.names);
+    case 'setting-found-undefined':
+      return update(leftovers, {
+        customSettingNames: new Set([...leftovers.customSettingNames].filter(name => name !== event.name)),
+      });
     case 'disowned':
       return withoutOwner(leftovers, event.field, event.session);
     case 'sequences-used':

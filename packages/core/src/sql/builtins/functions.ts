@@ -29,8 +29,8 @@ export type BuiltinCategory =
  * `s`, and omits operator implementations, type input and output functions and other internals. The other lists were
  * written by hand from chapter 9 of the manual.
  *
- * pg_is_in_recovery() and inet_server_addr() are deliberately `replicaSafe`: a client calls these functions to find out
- * which server handles its reads.
+ * pg_is_in_recovery() and inet_server_addr() are deliberately `replicaSafe`: beside a table's columns, they show
+ * which server handles a client's reads.
  */
 const FUNCTIONS_BY_CATEGORY: Readonly<Record<BuiltinCategory, string>> = {
   multiplexable: `

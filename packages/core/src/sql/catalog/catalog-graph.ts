@@ -55,12 +55,14 @@ function fromKey(key: string): readonly [role: number, id: string, path: SearchP
 /** Returns the ID of writing to a relation, given the ID of reading it. */
 export const toWriteId = (id: string): string => `w${id.slice(1)}`;
 
-/** What a read can reach that schema changes on the primary do not protect on a replica. */
+/** The facts about the tables and the code that a statement can reach. */
 export interface ReadReach {
   /** The OIDs of the partitioned tables. */
   readonly partitionedTables: readonly string[];
   /** True if a function reads tables. It plans each query when it gets there, long after the snapshot was taken. */
   readonly plansWhileRunning: boolean;
+  /** The settings that functions set. */
+  readonly settingNames: readonly string[];
 }
 
 /** Computes and caches the effects of objects and names. A graph is valid until its index changes. */
@@ -103,13 +105,14 @@ export class CatalogGraph {
     const start = toKey(role, id);
     const known = this.#reaches.get(start);
     if (known !== undefined) return known;
-    const reach = { partitionedTables: [] as string[], plansWhileRunning: false };
+    const reach = { partitionedTables: [] as string[], plansWhileRunning: false, settingNames: [] as string[] };
     const isRelation = (node: string): boolean =>
       node === ANY_RELATION || node.startsWith(NameNode.read) || this.index.relations.get(node) !== undefined;
     const visited = new Set([start]);
     for (const key of visited) {
       const [, node] = fromKey(key);
       if (this.index.partitionedTables.has(node)) reach.partitionedTables.push(node.slice(1));
+      reach.settingNames.push(...(this.index.functions.get(node)?.analysis?.settingNames ?? []));
       for (const to of this.#describe(...fromKey(key)).dependencies) {
         reach.plansWhileRunning ||= this.index.functions.get(node) !== undefined && isRelation(fromKey(to)[1]);
         visited.add(to);

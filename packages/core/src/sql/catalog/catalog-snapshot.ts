@@ -166,12 +166,16 @@ export class CatalogSnapshot implements CatalogLookup {
           ? [NameNode.read + name]
           : this.#findCandidates(schema, relations.named(name)).map(({ id }) => id),
       ),
+      ...names.writtenRelations.flatMap(({ schema, name }) =>
+        this.#findCandidates(schema, relations.named(name)).flatMap(({ id }) => [id, toWriteId(id)]),
+      ),
       ...names.functions.map(name => NameNode.function + name),
       ...names.operators.map(name => NameNode.operator + name),
     ].map(id => this.#graph.getReach(this.#role, id));
     const reach = {
       partitionedTables: [...new Set(parts.flatMap(part => part.partitionedTables))],
       plansWhileRunning: parts.some(part => part.plansWhileRunning),
+      settingNames: [...new Set(parts.flatMap(part => part.settingNames))],
     };
     this.#reaches.set(names, reach);
     return reach;

@@ -48,6 +48,8 @@ export interface FunctionSourceAnalysis {
   readonly operators: ReadonlySet<string>;
   /** The custom settings that the function sets for the session. */
   readonly customSettingNames: ReadonlySet<string>;
+  /** All settings that the function sets by name, even if only for the call or the transaction. */
+  readonly settingNames: ReadonlySet<string>;
   /** The settings that the function resets to their login values. `all` stands for any setting. */
   readonly resetSettingNames: ReadonlySet<string>;
   /** True if the function's dynamic SQL may call any function. */
@@ -184,6 +186,7 @@ export function analyzeFunctionSource(
     searchPath: settings.find(each => each.startsWith('search_path='))?.replace('search_path=', '') ?? null,
     typedCalls: findTypedCalls(tokens),
     customSettingNames: analyzer.customSettingNames,
+    settingNames: analyzer.settingNames,
     resetSettingNames: analyzer.resetSettingNames,
   };
 }
@@ -228,6 +231,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   readonly fieldNames: Set<string> = new Set();
   readonly operators: Set<string> = new Set();
   readonly customSettingNames: Set<string> = new Set();
+  readonly settingNames: Set<string> = new Set();
   readonly resetSettingNames: Set<string> = new Set();
 
   constructor(tokens: readonly SqlToken[], language: SourceLanguage | 'fragment', budget: WorkBudget) {
@@ -274,6 +278,9 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     this.changesParseContext ||= name === null || isParserSetting(name);
     this.mayCacheUnshareablePlans ||= name !== null && isRoleSetting(name);
     if (name === 'seed') this.#recordSessionSet(name);
+    if (name !== null) this.settingNames.add(name);
+    // The name of a custom setting stays defined after a SET clause, too.
+    if (name?.includes('.')) this.#recordTransactionSideEffect();
   }
 
   run(): void {
@@ -331,6 +338,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
       'fieldNames',
       'operators',
       'customSettingNames',
+      'settingNames',
       'resetSettingNames',
     ] as const)
       for (const name of fragment[names]) this[names].add(name);
@@ -424,6 +432,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
   #recordSessionSet(name: string): void {
     // The random seed outlasts the transaction, and the router cannot read it back from the backend.
     this.#recordSideEffect(normalizeSettingName(name) === 'seed' ? 'unknown' : 'state', `sets ${name}`);
+    this.settingNames.add(normalizeSettingName(name));
     if (name.includes('.')) this.customSettingNames.add(normalizeSettingName(name));
   }
 
@@ -560,6 +569,7 @@ class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls' | 'sea
     this.sideEffects = maxSideEffectLevel(this.sideEffects, innerAnalyzer.sideEffects);
     for (const name of innerAnalyzer.calledNames) this.calledNames.add(name);
     for (const name of innerAnalyzer.customSettingNames) this.customSettingNames.add(name);
+    for (const name of innerAnalyzer.settingNames) this.settingNames.add(name);
     for (const name of innerAnalyzer.resetSettingNames) this.resetSettingNames.add(name);
   }
 

@@ -1,5 +1,6 @@
 // Combines the classified statements of one query into a `ParsedQuery` and applies the query's routing hints.
 
+import { analyzeFunctionSource } from '../catalog/function-source.ts';
 import { NO_HINTS, type RoutingHints } from '../statement/hints.ts';
 import type {
   FunctionCall,
@@ -18,6 +19,7 @@ import {
   type ClassificationContext,
   type ClassifiedStatement,
   classifyStatement,
+  getDoBlockSource,
   isReplicaReadReason,
 } from './classify-statement.ts';
 import { collectReferences } from './collect-references.ts';
@@ -55,6 +57,7 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
     ),
     dependsOnTime: classified.some(classification => classification.dependsOnTime === true),
     referencedNames: findReferencedNames(nodes.filter((_, i) => takesSnapshot(statements[i]!))),
+    namesOfWrites: findReferencedNames(nodes.filter((_, i) => writesRows(statements[i]!))),
     ...findReachedObjects(tree, context.facts),
     mayBeRewritten: classified.some(classification => classification.mayBeRewritten === true),
     onlySetsConstants: onlySetsConstants(tree),
@@ -67,11 +70,24 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
   };
 }
 
+const writesRows = ({ kind, reason }: Statement): boolean =>
+  (kind === 'write' && reason.code !== 'ddl') || reason.code === 'copy-in' || reason.code === 'do-block';
+
 function findReferencedNames(nodes: readonly unknown[]): ReferencedNames {
   const all = nodes.map(node => collectReferences(unwrapNode(node)?.fields ?? {}));
+  const blocks = nodes
+    .map(unwrapNode)
+    .flatMap(node => (node?.type === 'DoStmt' ? analyzeFunctionSource(getDoBlockSource(node.fields), 'plpgsql') : []));
   return {
     relations: all.flatMap(({ relations }) => relations.map(({ schema, name }) => ({ schema, name }))),
-    functions: all.flatMap(({ calls }) => calls.map(({ name }) => name)),
+    writtenRelations: [
+      ...all.flatMap(({ writtenRelations }) => writtenRelations),
+      ...blocks.flatMap(({ identifiers }) => [...identifiers].map(name => ({ schema: null, name }))),
+    ],
+    functions: [
+      ...all.flatMap(({ calls }) => calls.map(({ name }) => name)),
+      ...blocks.flatMap(({ calledNames }) => [...calledNames]),
+    ],
     // A prefix plus is left out, because `+1` has the same fingerprint as `1`.
     operators: all.flatMap(({ operators }) =>
       [...operators].flatMap(([name, shapes]) =>
@@ -119,6 +135,7 @@ export function buildFallbackClassification(
     dependsOnTime: false,
     unloggedData: NO_UNLOGGED_DATA,
     referencedNames: findReferencedNames([]),
+    namesOfWrites: findReferencedNames([]),
     usesAmbiguousDeclarations: false,
     mayBeRewritten: true,
     onlySetsConstants: false,

@@ -246,6 +246,8 @@ function createCacheEntry(
       transactionMs: null,
       neededPrimaryAtMs: null,
       precedesWriteScore: 0,
+      leadingRunCount: 0,
+      precedesTimeUntilRun: 0,
       meanDurationMs: 0,
       meanResponseBytes: 0,
       runCount: 0,

@@ -166,14 +166,16 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
     case 'do-block': {
       const source = getDoBlockSource(fields);
       // A DO block is not in the catalog, so its body is analyzed here to find the settings that the block changes.
-      const { customSettingNames } = analyzeFunctionSource(source, 'plpgsql');
-      const effects = [...customSettingNames].map(
-        (name): SessionEffect => ({
-          kind: 'set-config',
-          name,
-          scope: 'session',
-        }),
-      );
+      const { settingNames, customSettingNames } = analyzeFunctionSource(source, 'plpgsql');
+      const effects = [...settingNames]
+        .filter(name => name.includes('.') || name === 'synchronous_commit')
+        .map(
+          (name): SessionEffect => ({
+            kind: 'set-config',
+            name,
+            scope: customSettingNames.has(name) ? 'session' : 'transaction',
+          }),
+        );
       return { ...classified, effects, sideEffects: facts.getCodeBlockEffects(source).sideEffects };
     }
     case 'ddl':
@@ -300,9 +302,21 @@ function toSelectStatement(
     functionReason ??
     mayWriteReason ??
     references.nonReplicatedReason ??
+    findQuestionAboutRecovery(references) ??
     resolved.reason ??
     reason(isCatalogRead(references) ? 'read-catalog' : 'read');
   return { kind: 'read', reason: statementReason };
+}
+
+const RECOVERY_FUNCTIONS = /^pg_(?:is_in_recovery|last_wal_(?:receive|replay)_lsn|last_xact_replay_timestamp)$/;
+
+/**
+ * Drivers and health checks ask whether the address is a primary, as pgx does for `target_session_attrs`. A statement
+ * that also reads a table instead shows where that read has run.
+ */
+function findQuestionAboutRecovery({ relations, cteNames, calls }: StatementReferences): ClassificationReason | null {
+  const call = calls.find(({ name }) => RECOVERY_FUNCTIONS.test(name));
+  return call && relations.every(({ name }) => cteNames.has(name)) ? reason('function-of-server', call.name) : null;
 }
 
 const REPLICA_READ_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([

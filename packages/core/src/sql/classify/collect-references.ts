@@ -28,6 +28,8 @@ export interface FunctionCallSite extends FunctionCall {
    * The constant arguments as text, in order. An entry is null if the argument is not a constant or is passed by name.
    */
   readonly constantArguments: readonly (string | null)[];
+  /** The number of the parameter that is the first argument, with or without a cast. */
+  readonly firstParameter?: number | undefined;
 }
 
 /** Everything that a statement refers to, including in its subqueries and WITH queries. */
@@ -315,5 +317,12 @@ function toCallSite(node: ParseNode): FunctionCallSite {
     schema: path.length > 1 ? (path[path.length - 2] as string) : null,
     name: path[path.length - 1] ?? '',
     constantArguments: getListField(node, 'args').map(getConstantText),
+    firstParameter: getParameterNumber(getListField(node, 'args')[0]),
   };
+}
+
+function getParameterNumber(argument: unknown): number | undefined {
+  const outer = unwrapNode(argument);
+  const node = outer?.type === 'TypeCast' ? unwrapNode(outer.fields['arg']) : outer;
+  return node?.type === 'ParamRef' ? Number(node.fields['number']) : undefined;
 }

@@ -59,6 +59,7 @@ function getSetConfigEffect(call: FunctionCallSite): SessionEffect {
     kind: 'set-config',
     name: name === null ? null : normalizeSettingName(name),
     scope: getSetConfigScope(call),
+    ...(call.firstParameter && { nameParameter: call.firstParameter }),
   };
 }
 

@@ -26,6 +26,10 @@ export interface StatementRunStats {
   neededPrimaryAtMs: number | null;
   /** Rises while the statement after this read is its transaction's first write. */
   precedesWriteScore: number;
+  /** The number of transactions that have run this read before they needed the primary. */
+  leadingRunCount: number;
+  /** Up to this `leadingRunCount`, a statement that names the time is expected later in the transaction. */
+  precedesTimeUntilRun: number;
   /** Moving average of the duration of past runs, or 0 before the first run. */
   meanDurationMs: number;
   /** Moving average of the response size of past runs, or 0 before the first run. */

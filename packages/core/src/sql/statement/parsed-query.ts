@@ -55,7 +55,13 @@ export type SessionEffect =
    * set_config(). `name` is null unless the name argument is a constant. The value is unavailable, because literals are
    * stripped before parsing.
    */
-  | { readonly kind: 'set-config'; readonly name: string | null; readonly scope: SettingScope }
+  | {
+      readonly kind: 'set-config';
+      readonly name: string | null;
+      readonly scope: SettingScope;
+      /** The number of the parameter that holds the name, if one does. */
+      readonly nameParameter?: number;
+    }
   /** SET TRANSACTION, SET transaction_read_only and similar, which affect only the current transaction. */
   | { readonly kind: 'set-transaction'; readonly modes: TransactionModes }
   | { readonly kind: 'import-snapshot' }
@@ -171,6 +177,8 @@ export interface ParsedQuery {
   readonly dependsOnTime: boolean;
   readonly unloggedData: UnloggedDataUse;
   readonly referencedNames: ReferencedNames;
+  /** The same for the statements that write or lock rows. */
+  readonly namesOfWrites: ReferencedNames;
   /** True if the query reaches a function with a variable whose type depends on the search path of its first call. */
   readonly usesAmbiguousDeclarations: boolean;
   /** True if a rewrite rule (CREATE RULE) may turn a write into several statements, each with its own result. */
@@ -206,6 +214,8 @@ export interface ParsedQuery {
 /** The names that a query's reads and cursors use, as they are written. */
 export interface ReferencedNames {
   readonly relations: readonly { readonly schema: string | null; readonly name: string }[];
+  /** The targets of writes. They are in `relations` only if the query names them again. */
+  readonly writtenRelations: ReferencedNames['relations'];
   readonly functions: readonly string[];
   readonly operators: readonly string[];
 }

@@ -116,7 +116,7 @@ export function canRunTransactionOnReplica(
   );
 }
 
-/** The settings on which a route depends. Each may be set for the session, the role, the database or the cluster. */
+/** The settings that the router acts on. Each may be set for the session, the role, the database or the cluster. */
 export const ROUTING_SETTING_NAMES = [
   'default_transaction_isolation',
   'default_transaction_read_only',
@@ -125,6 +125,7 @@ export const ROUTING_SETTING_NAMES = [
   'lock_timeout',
   'client_min_messages',
   'search_path',
+  'synchronous_commit',
 ] as const;
 
 export type RoutingSettingName = (typeof ROUTING_SETTING_NAMES)[number];

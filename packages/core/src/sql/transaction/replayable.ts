@@ -4,6 +4,7 @@
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import { isTimeDependentFunction } from '../builtins/time-functions.ts';
 import type { ParsedQuery, Statement } from '../statement/parsed-query.ts';
+import { type ReferencedNames } from '../statement/parsed-query.ts';
 
 /**
  * Built-in functions that write but are safe to replay, because their work is rolled back with the transaction. The
@@ -25,6 +26,34 @@ export function isQueryReplayable({ statements, functions, sideEffects }: Parsed
     functions.every(({ name }) => isReplayableFunction(name))
   );
 }
+
+/**
+ * Returns true if a replay of the completed query that gives the same response has also stored the same values. The
+ * response to a write shows only a count, so that holds only for:
+ *
+ * - reads, row locks, and commands for the session or the transaction;
+ * - an INSERT, UPDATE, DELETE or COPY that uses no rows but those that it locks, which no other client has changed.
+ *
+ * @param usesTablesInCode Tells whether the names lead to a function or trigger that uses a table.
+ */
+export function isReplayVerifiable(
+  { statements, effects, sideEffects, referencedNames, namesOfWrites, mayBeRewritten }: ParsedQuery,
+  usesTablesInCode: (names: ReferencedNames) => boolean,
+): boolean {
+  if (mayBeRewritten || usesTablesInCode(namesOfWrites)) return false;
+  // A setting can carry a row's value to a later write.
+  const maySet = sideEffects !== 'nothing' || effects.some(({ kind }) => kind === 'set-config');
+  const readsRows = referencedNames.relations.length + namesOfWrites.relations.length > 0;
+  if (maySet && (readsRows || usesTablesInCode(referencedNames))) return false;
+  return statements.every(({ kind, reason: { code } }) => {
+    if (kind === 'transaction' || kind === 'session' || VERIFIABLE_COMMANDS.has(code)) return true;
+    if (OWN_ROW_WRITES.has(code)) return namesOfWrites.relations.length === 0;
+    return kind === 'read' && (code.startsWith('read') || !usesTablesInCode(referencedNames));
+  });
+}
+
+const VERIFIABLE_COMMANDS: ReadonlySet<string> = new Set(['row-lock', 'copy-out', 'show', 'session-state', 'notify']);
+const OWN_ROW_WRITES: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'copy-in', 'function-writes']);
 
 /** Functions that return the transaction's start time, which changes when the transaction is replayed. */
 const TRANSACTION_TIME_FUNCTIONS: ReadonlySet<string> = new Set(['now', 'transaction_timestamp']);

@@ -6,7 +6,13 @@
 // Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-MULTI-STATEMENT
 
 import type { ParsedQuery } from '../statement/parsed-query.ts';
-import { getModesIfOnlySetTransaction, getSoleTransactionControl, isEndOfTransaction, isPlainRead } from './modes.ts';
+import {
+  getModesIfOnlySetTransaction,
+  getSoleTransactionControl,
+  isChained,
+  isEndOfTransaction,
+  isPlainRead,
+} from './modes.ts';
 
 /** Larger strings are not split, because each part is padded and costs a round trip. */
 const MAX_STATEMENTS = 32;
@@ -37,6 +43,7 @@ export function splitTransactionQuery(
   // Hints and current_query() refer to the whole string.
   if (query.functions.some(({ name }) => name === 'current_query')) return null;
   if (Object.values(query.hints).some(hint => hint !== null)) return null;
+  if (query.statements.slice(0, -1).some(isChained)) return null;
   // A semicolon in a literal or a comment would yield more pieces than there are statements.
   const pieces = [...text.matchAll(/[^;]+/g)].filter(([piece]) => piece.trim() !== '');
   if (pieces.length !== count) return null;
@@ -45,8 +52,8 @@ export function splitTransactionQuery(
   let previous: StatementRole | null = null;
   for (const { 0: piece, index } of pieces) {
     const role = getRole(classify(piece));
-    const mustBegin = previous === null && !isInTransaction;
-    if (role === null || (role === 'begin') !== mustBegin || previous === 'end') return null;
+    const mustBegin = previous === null ? !isInTransaction : previous === 'end';
+    if (role === null || (role === 'begin') !== mustBegin) return null;
     if (role !== previous || (role !== 'setup' && role !== 'read')) starts.push(index);
     previous = role;
   }

@@ -17,7 +17,7 @@ test('the share leaves out write transactions, and the reasons of several router
     inWriteTransactions: 500,
     replicaShare: 0.3,
     reasons: [
-      { code: 'in-transaction', reads: 45, advice: expect.stringContaining('READ ONLY') },
+      { code: 'in-transaction', reads: 45, advice: expect.stringContaining('Read before') },
       { code: 'relation-leads', reads: 25, advice: expect.stringContaining('allowFunctions'), example },
     ],
   });

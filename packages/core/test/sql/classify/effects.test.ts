@@ -66,7 +66,7 @@ describe('effects on the session', () => {
     ],
     ["select set_config('A.b', 'x', false)", { kind: 'set-config', name: 'a.b', scope: 'session' }],
     ["select set_config('a.b', 'x', true)", { kind: 'set-config', name: 'a.b', scope: 'transaction' }],
-    ['select set_config($1, $2, $3)', { kind: 'set-config', name: null, scope: 'unknown' }],
+    ['select set_config($1, $2, $3)', { kind: 'set-config', name: null, scope: 'unknown', nameParameter: 1 }],
     [
       "select set_config(setting_name => 'a', new_value => 'b', is_local => true)",
       { kind: 'set-config', name: null, scope: 'unknown' },

@@ -32,11 +32,13 @@ import {
 } from '../portals.ts';
 import { type RequestDescription } from './request-description.ts';
 import {
+  bindSettingNames,
   changesNameResolution,
   customSettingNamesDefinedBy,
   isCommit,
   isQueryOrDml,
   isRollbackOrRollbackTo,
+  mayChangeSetting,
   pinsSessionToBackend,
   readsSequenceState,
 } from './statements.ts';
@@ -48,6 +50,7 @@ const MAX_STATELESS_MESSAGES = 8;
 export function analyzeRequest(request: ClientRequest): RequestDescription {
   const { kind, complete, runsUnknownSql, usedStaleCatalog, destination, texts, messages, statements, effects } =
     request;
+  const boundEffects = bindSettingNames(request.effects, request);
   const queries = texts.map(({ parsed }) => parsed);
   const referenced = queries.flatMap(each => each.statements);
   const hasOnly = (matches: (statement: Statement) => boolean): boolean =>
@@ -82,7 +85,12 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
       sideEffects !== 'nothing' || callsStatefulCode || effects.some(({ kind }) => !kind.endsWith('-cursor')),
     dependsOnTime: queries.some(each => each.dependsOnTime),
     mayUseTransactionTime: usesTime,
-    readsBackendPid: request.executedTexts.some(({ parsed }) => calls(parsed, /^pg_backend_pid$/)),
+    readsBackendPid: request.executedTexts.some(
+      ({ parsed }) => calls(parsed, /^pg_backend_pid$/) && parsed.referencedNames.relations.length === 0,
+    ),
+    signalsBackend: request.executedTexts.some(({ parsed }) => calls(parsed, /^pg_(?:cancel|terminate)_backend$/)),
+    mayChangeCommitLevel: boundEffects.some(each => mayChangeSetting(each, name => name === 'synchronous_commit')),
+    explicitLocks: findExplicitLocks(request),
     readsStatementStatistics: statements.some(
       each => each.kind === 'read' && each.reason.detail.includes('pg_stat_statements'),
     ),
@@ -93,13 +101,14 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
       isComplete: complete,
       runsUnknownSql: sideEffects !== 'nothing',
       readsSequenceState: effects.some(readsSequenceState),
-      readsSettings: queries.some(readsSettings),
+      // Only a backend without other clients' names shows which settings the code defines.
+      readsSettings: callsStatefulCode || queries.some(readsSettings),
       keepsConnection: effects.some(pinsSessionToBackend) || statements.some(({ kind }) => kind === 'transaction'),
       mayChangeSearchPath: callsStatefulCode || effects.some(changesNameResolution),
       setsSearchPath: effects.some(changesNameResolution),
       usesAmbiguousDeclarations: queries.some(each => each.usesAmbiguousDeclarations),
       createsFirstTemporaryObject: effects.some(({ kind }) => kind === 'temporary-object'),
-      definedSettingNames: customSettingNamesDefinedBy(effects),
+      definedSettingNames: customSettingNamesDefinedBy(boundEffects),
       isSetup: false,
       allowsEarlierStatement: true,
     },
@@ -156,6 +165,21 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
       complete && !!queries[0]?.isShareable && !usedStaleCatalog && (kind === 'query' || bindsOnce(messages)),
   };
 }
+
+function findExplicitLocks({ statements, effects }: ClientRequest): RequestDescription['explicitLocks'] {
+  const locksTable = statements.some(({ reason }) => reason.code === 'lock-table');
+  if (locksTable || effects.some(({ kind }) => kind === 'advisory-lock')) return 'unverifiable';
+  return statements.some(({ reason }) => LOCKING_REASONS.has(reason.code)) ? 'possible' : null;
+}
+
+const LOCKING_REASONS: ReadonlySet<string> = new Set([
+  'row-lock',
+  'function-leads',
+  'function-unknown',
+  'call',
+  'do-block',
+  'prepared-in-session',
+]);
 
 const calls = ({ functions }: ParsedQuery, pattern: RegExp): boolean =>
   functions.some(({ name }) => pattern.test(name));

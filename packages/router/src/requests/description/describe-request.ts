@@ -7,6 +7,7 @@ import { type ClientRequest, keepDescription } from '../client-request.ts';
 import { getRowLimit } from '../portals.ts';
 import { analyzeRequest } from './analyze-request.ts';
 import { type RequestDescription } from './request-description.ts';
+import { bindSettingNames, hasNameParameter } from './statements.ts';
 import { mayUseTransactionTime } from './transaction-time.ts';
 
 /** A driver uses two or three forms for one text. The descriptions of further forms replace the earlier ones. */
@@ -14,7 +15,7 @@ const MAX_FORMS_PER_QUERY = 8;
 /** A form takes four bits for each message, and must stay a safe integer. */
 const MAX_FORM_MESSAGES = 10;
 
-const descriptionsByForm = new WeakMap<ParsedQuery, Map<number, RequestDescription>>();
+const descriptionsByForm = new WeakMap<ParsedQuery, Map<number | string, RequestDescription>>();
 
 /** Returns the description of the messages that have arrived, for the latest classification of their SQL. */
 export function describeRequest(request: ClientRequest): RequestDescription {
@@ -44,7 +45,7 @@ const FORM_TYPES: readonly number[] = [query, sync, flush, parse, bind, describe
  * Encodes all that `analyzeRequest` reads besides the classification. Returns null unless the request is complete, and
  * concerns one statement and the unnamed portal.
  */
-function getForm(request: ClientRequest): number | null {
+function getForm(request: ClientRequest): number | string | null {
   const { texts, messages, statements } = request;
   if (
     !request.complete ||
@@ -68,5 +69,7 @@ function getForm(request: ClientRequest): number | null {
     if ((targetsPortal || type === bind || type === execute) && chunk[portalAt] !== 0) return null;
     form = 16 * form + 2 * index + (targetsPortal || (type === execute && getRowLimit(message) > 0) ? 1 : 0);
   }
-  return request.hasNextPart ? -form : form;
+  if (request.hasNextPart) form = -form;
+  const { effects } = request;
+  return effects.some(hasNameParameter) ? `${form} ${JSON.stringify(bindSettingNames(effects, request))}` : form;
 }

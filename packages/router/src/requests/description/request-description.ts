@@ -44,7 +44,17 @@ export interface RequestDescription {
   readonly dependsOnTime: boolean;
   /** True if the request may read the start time of its transaction. Any write counts. */
   readonly mayUseTransactionTime: boolean;
+  /** True if the request tells the client its backend's process ID, and does not just filter a table by it. */
   readonly readsBackendPid: boolean;
+  /** True if the request calls pg_cancel_backend() or pg_terminate_backend(). */
+  readonly signalsBackend: boolean;
+  /** True if the text itself may change `synchronous_commit`. */
+  readonly mayChangeCommitLevel: boolean;
+  /**
+   * Set if the request may take a lock for its own sake, on which the client may then rely while it is idle. No replay
+   * can prove that an `unverifiable` lock, on a table or an advisory one, has had no other holder.
+   */
+  readonly explicitLocks: 'possible' | 'unverifiable' | null;
   readonly readsStatementStatistics: boolean;
   /** The functions and relations that the cached catalog has not resolved. */
   readonly unresolvedNames: readonly string[];

@@ -2,7 +2,9 @@
 
 import { type BackendPinReason } from '@understudy/core/recovery';
 import { type SessionEffect, type Statement } from '@understudy/core/sql';
+import { FrontendMessageType, frontend } from '@understudy/wire';
 import { affectsNameResolution } from '../../backend/settings-set.ts';
+import { type ClientMessage, type ClientRequest } from '../client-request.ts';
 
 /** Returns true for COMMIT, with or without AND CHAIN. */
 export const isCommit = (statement: Statement): boolean =>
@@ -59,5 +61,41 @@ export function pinCreatedBy(effect: SessionEffect): BackendPinReason | null {
       return 'what ends with its connection';
     default:
       return null;
+  }
+}
+
+export const hasNameParameter = (effect: SessionEffect): boolean =>
+  effect.kind === 'set-config' && effect.nameParameter !== undefined;
+
+/** Returns the effects with the names that the request's Binds give to `set_config($1, …)`. */
+export function bindSettingNames(
+  effects: readonly SessionEffect[],
+  { messages }: Pick<ClientRequest, 'messages'>,
+): readonly SessionEffect[] {
+  if (!effects.some(hasNameParameter)) return effects;
+  const binds = messages.filter(({ type }) => type === FrontendMessageType.bind);
+  const parameters = binds.map(readParameters);
+  return effects.flatMap((effect): SessionEffect | SessionEffect[] => {
+    if (effect.kind !== 'set-config' || effect.nameParameter === undefined) return effect;
+    const names = parameters
+      .filter((_, i) =>
+        binds[i]!.statement?.classification.parsed.effects.some(
+          each => each.kind === effect.kind && each.nameParameter === effect.nameParameter,
+        ),
+      )
+      .map(values => values[effect.nameParameter! - 1]?.value?.toString('latin1') ?? '');
+    if (names.length === 0 || !names.every(name => PLAIN_SETTING_NAME.test(name))) return effect;
+    return [...new Set(names)].map(name => ({ kind: effect.kind, name: name.toLowerCase(), scope: effect.scope }));
+  });
+}
+
+const PLAIN_SETTING_NAME = /^(?=.{1,256}$)[a-z_][\w$]*(?:\.[a-z_][\w$]*)*$/i;
+
+/** The server reports a malformed Bind. */
+export function readParameters({ chunk, start, end }: ClientMessage): ReturnType<typeof frontend.readBindParameters> {
+  try {
+    return frontend.readBindParameters(chunk, start, end);
+  } catch {
+    return [];
   }
 }

@@ -1,5 +1,6 @@
 // Recognizes the requests whose result may depend on the start time of their transaction.
 
+import { isTimeDependentFunction } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { type ClientRequest } from '../client-request.ts';
 
@@ -13,6 +14,19 @@ export function mayUseTransactionTime({ texts, messages }: ClientRequest): boole
     const kind = parsed.statements[0]?.kind;
     if (parsed.dependsOnTime || kind === 'write' || kind === 'unknown') return true;
   }
+  return hasNowValue(messages);
+}
+
+/** Returns true if the request asks for the time itself. A column's default or a trigger does not count. */
+export function namesTransactionTime({ texts, messages, bytes }: ClientRequest): boolean {
+  for (const { parsed } of texts)
+    if (parsed.dependsOnTime || parsed.functions.some(({ name }) => isTimeDependentFunction(name))) return true;
+  return bytes <= MAX_SEARCHED_BYTES && hasNowValue(messages);
+}
+
+const MAX_SEARCHED_BYTES = 4096;
+
+function hasNowValue(messages: ClientRequest['messages']): boolean {
   for (const { type, chunk, start, end } of messages) {
     const hasValues =
       type === FrontendMessageType.query || type === FrontendMessageType.parse || type === FrontendMessageType.bind;

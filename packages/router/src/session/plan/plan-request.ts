@@ -9,9 +9,9 @@ import { type ClientRequest } from '../../requests/client-request.ts';
 import { analyzeRequest } from '../../requests/description/analyze-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';
 import { type RequestDescription } from '../../requests/description/request-description.ts';
+import { describeRequestForCheckout } from '../../state/checkout-facts.ts';
 import { type SessionState } from '../../state/session-state.ts';
 import { type LeadingRead } from '../../state/update-transaction.ts';
-import { describeRequestForCheckout } from './checkout-facts.ts';
 import { type CommitTracking, chooseCommitTracking } from './commit-tracking.ts';
 import { decideRoute, type Route, type RouteContext } from './route.ts';
 import {

@@ -70,7 +70,9 @@ export interface RouteContext {
   /** The longest time that a read may wait for a replica. */
   readonly maxWaitMs: number;
   /** Where a transaction that may write reads before its first write. */
-  readonly readsInTransactions: 'replicas' | 'primary';
+  readonly readsInTransactions: 'replicas' | 'primary' | 'all';
+  /** True if a replica is set aside for the session's role. */
+  readonly hasReportReplica: boolean;
 }
 
 /** The context of a session that has nothing in flight and no transaction, in a healthy cluster. */
@@ -85,6 +87,7 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
   clockWaitMs: 0,
   maxWaitMs: 0,
   readsInTransactions: 'replicas',
+  hasReportReplica: false,
 };
 
 /** Returns the next step for a request. The checks are in order of precedence. */
@@ -184,17 +187,12 @@ export function getConsistencyLevel(
 }
 
 function routeInTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {
-  const { transactionServerRole, clusterMode } = context;
+  const { transactionServerRole } = context;
   const { transaction } = state;
   if (transactionServerRole === 'primary' || (transactionServerRole === null && transaction === null)) {
     return { kind: 'primary', reason: getReasonToStayOnPrimary(state) };
   }
-  if (
-    transaction === null ||
-    transaction.modes === null ||
-    clusterMode === 'standby' ||
-    state.isReadOnlyForReplica(clusterMode)
-  )
+  if (transaction === null || transaction.modes === null || staysOnReplica(state, context))
     return routeInReadOnlyTransaction(request, state, context);
   const reason =
     findReasonToOpenOnPrimary(transaction, state, context) ??
@@ -206,6 +204,21 @@ function routeInTransaction(request: ClientRequest, state: SessionState, context
   return reason === null ? routeRead(request, state, context) : { kind: 'primary', reason };
 }
 
+/**
+ * Returns true if the open transaction runs on a replica as a whole. It then fails with 40001 if it must change
+ * servers, which a read-only transaction never does on one server, so somebody must have asked for that.
+ */
+export function staysOnReplica(state: SessionState, context: RouteContext): boolean {
+  if (context.clusterMode === 'standby') return true;
+  if (state.isTransactionWritable) return false;
+  const isAsked =
+    context.readsInTransactions === 'all' ||
+    context.hasReportReplica ||
+    state.routerSettings.route === 'replica' ||
+    state.transaction?.hints.route === 'replica';
+  return (isAsked || state.hasSnapshotOnReplica) && state.isReadOnlyForReplica('read-write');
+}
+
 /** Returns why a transaction that may need the primary cannot run its leading requests on replicas, or null. */
 function findReasonToOpenOnPrimary(
   transaction: OpenTransaction,
@@ -213,8 +226,10 @@ function findReasonToOpenOnPrimary(
   context: RouteContext,
 ): RouteReason | null {
   if (transaction.hints.route === 'primary') return routeReason('hint-primary');
-  if (!state.isTransactionReadCommitted) return routeReason('transaction-isolation');
-  if (context.readsInTransactions === 'primary') return routeReason('transaction-reads-off');
+  if (!state.isTransactionReadCommitted)
+    return routeReason(state.isReadOnlyForReplica('read-write') ? 'transaction-snapshot' : 'transaction-isolation');
+  if (context.readsInTransactions === 'primary' && state.isTransactionWritable)
+    return routeReason('transaction-reads-off');
   return transaction.hasOnlySetup && transaction.primaryReason === null ? null : getReasonToStayOnPrimary(state);
 }
 

@@ -11,6 +11,7 @@ import { eventually, sql, type TestMember } from '../../../../../test/support/po
 import {
   connectClient,
   type ProxyFixture,
+  startExtraProxy,
   startProxyOn,
   startTestCluster,
 } from '../../../../../test/support/proxy-fixture.ts';
@@ -228,6 +229,15 @@ describe.runIf(has('micromamba'))('pgvector', () => {
   }, 600_000);
   afterAll(() => rmSync(directory, { recursive: true, force: true }));
   testInstallation(() => join(directory, 'env/bin'), ['vector'], VECTOR_TABLES, VECTOR_READS);
+
+  test('the settings are known after a search on another connection', async () => {
+    const c = await connectClient(await startExtraProxy(fixture, {}), { user: 'app', password: 'pw' });
+    await eventually(
+      async () => (await routeOf(c, "SELECT FROM item ORDER BY v <-> '[1,1]'")) === 'replica',
+      'a replica searches',
+    );
+    expect(await valueOf(c, "SELECT setting FROM pg_settings WHERE name = 'hnsw.ef_search'")).toBe('40');
+  });
 
   test.each([
     ['hnsw.ef_search', 'v', [7, 9], 40],

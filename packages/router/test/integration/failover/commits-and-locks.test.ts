@@ -5,8 +5,9 @@ import { once } from 'node:events';
 import type { Socket } from 'node:net';
 import { frontend } from '@understudy/wire';
 import { describe, expect, onTestFinished, test } from 'vitest';
+import { waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
 import { sql } from '../../../../../test/support/postgres-fixture.ts';
-import { connectClient } from '../../../../../test/support/proxy-fixture.ts';
+import { connectClient, startExtraProxy } from '../../../../../test/support/proxy-fixture.ts';
 import { COPY_DONE, copyData } from '../support/exchanges.ts';
 import {
   blockCommit,
@@ -14,6 +15,8 @@ import {
   commit,
   fixture,
   killPrimaryAndFailOver,
+  n2,
+  n3,
   openTransaction,
   rowsOnNewPrimary,
   setUp,
@@ -45,11 +48,13 @@ describe('G6: a transaction that held locks on the lost primary', () => {
       await openTransaction('select pg_advisory_xact_lock(1)'),
       await openTransaction('lock a in exclusive mode'),
       await openTransaction('select locks_b()'),
-      await openTransaction('insert into guarded values (1)'),
     ];
+    const closed = Promise.all(holders.map(c => once(c, 'error')));
+    const writer = await openTransaction('insert into guarded values (1)');
     const rowHolder = await openTransaction('select from t as alias where i = 1 for update of alias');
     await killPrimaryAndFailOver();
-    for (const c of holders) expect(await commit(c)).toMatch(/^(40001|57P01) .* I$/);
+    for (const [error] of await closed) expect(error.message).toContain('locks of its transaction');
+    expect(await commit(writer)).toMatch(/^(40001|57P01) .* I$/);
     expect(await commit(rowHolder)).toBe(COMMITTED);
   });
 });
@@ -110,3 +115,56 @@ test('G6: a transaction continues if a busy router learns of a shutdown only aft
   expect(await commit(c)).toBe(COMMITTED);
   expect(await sql(fixture.primary, 'TABLE t')).toHaveLength(1);
 });
+
+test('G9: a transaction continues only if its replay must store the same values', async () => {
+  await setUp(`INSERT INTO t VALUES (1), (2); CREATE TABLE a (i int, at timestamptz); CREATE TABLE priced (i int);
+    CREATE FUNCTION price() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN SELECT max(i) INTO NEW.i FROM t; RETURN NEW; END';
+    CREATE TRIGGER price BEFORE INSERT ON priced FOR EACH ROW EXECUTE FUNCTION price();
+    CREATE FUNCTION copy_rows() RETURNS void LANGUAGE sql AS 'INSERT INTO a SELECT i FROM t'`);
+  const refused = [
+    await openTransaction('insert into a select i from t'),
+    await openTransaction('update a set i = (select max(i) from t)'),
+    await openTransaction('insert into priced values (0)'),
+    await openTransaction('insert into a values (3)', "select set_config('app.i', i::text, true) is null from t"),
+    await openTransaction('select i from t', 'insert into a values (1, now())'),
+  ];
+  const callerClosed = once(await openTransaction('select copy_rows()'), 'error');
+  const ordinary = await openTransaction('update t set i = i + 10 where i = 1', 'insert into a values (2, now())');
+  await killPrimaryAndFailOver();
+  expect(await commit(ordinary)).toBe(COMMITTED);
+  for (const c of refused) expect(await commit(c)).toMatch(/^57P01 .* I$/);
+  expect(await callerClosed).toMatchObject([{ code: '57P01' }]);
+  expect(await sql(n2, 'SELECT i FROM a')).toEqual([{ i: 2 }]);
+});
+
+test.each(['none', 'blocked'] as const)(
+  'G6: a session that has lost a commit is closed while idle, and the others stay (synchronous standbys: %s)',
+  async kind => {
+    await setUp(
+      `CREATE FUNCTION hurry() RETURNS void LANGUAGE plpgsql AS 'BEGIN SET LOCAL synchronous_commit = off; END'`,
+    );
+    const run = async (...texts: string[]) => {
+      const c = await connectClient(proxy);
+      await waitForCatalog(c);
+      for (const text of texts) await c.query(text);
+      return c;
+    };
+    await fixture.primary.server.setSynchronousNames({ kind }, 60_000);
+    const proxy = await startExtraProxy(fixture, {});
+    const insert = 'insert into post default values';
+    const survivor = await run('set synchronous_commit = local', insert);
+    const losers = [
+      await run(...(kind === 'none' ? [] : ['set synchronous_commit = off']), 'begin'),
+      await run('begin', 'set local synchronous_commit = local'),
+      await run('begin', 'select hurry()'),
+      await run('begin', 'do $$ begin perform hurry(); end $$'),
+    ];
+    await waitForReplicaCatchUp(fixture);
+    for (const replica of [n2, n3]) await replica.server.stopReceivingWal(5_000);
+    for (const c of losers) await runStatements(c, [insert, 'commit']);
+    const closed = Promise.all(losers.map(c => once(c, 'error')));
+    await killPrimaryAndFailOver();
+    for (const [error] of await closed) expect(error.message).toContain('commits that no standby may have');
+    expect((await survivor.query('delete from post')).rowCount).toBe(1);
+  },
+);

@@ -101,7 +101,7 @@ test('a read that is taken off a stalled replica after the hold timeout waits fo
   fixture.topology.set({ ...open, replicas: open.replicas.filter(({ id }) => id === n2.id) });
   const c = await connectClient(fixture);
   await waitForCatalog(c);
-  const sleepOnReplica = 'SELECT pg_sleep($1 * pg_is_in_recovery()::int)';
+  const sleepOnReplica = 'SELECT pg_sleep($1 * pg_is_in_recovery()::int) FROM pg_am LIMIT 1';
   await c.query(sleepOnReplica, [0]);
   let hasEnded = false;
   const reading = c

@@ -88,7 +88,7 @@ test('a read fails if its replica stays out of the topology', async () => {
 test('the error for a transaction that was lost with its replica does not name the primary', async () => {
   await useOnlyReplica(n2);
   const c = await connectClient(fixture);
-  await c.query('begin isolation level repeatable read read only');
+  await c.query('/* understudy:replica */ begin isolation level repeatable read read only');
   // The router does not record a response of this size, so it cannot replay the transaction.
   await c.query("select repeat('x', 1000) from generate_series(1, 20000)");
   expect(await lastRoute(c)).toMatch(/^n2/);

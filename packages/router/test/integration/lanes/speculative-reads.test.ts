@@ -24,7 +24,7 @@ let positions: PositionTracker;
 
 beforeAll(async () => {
   const start = vi.spyOn(PositionTracker.prototype, 'start');
-  fixture = await startProxyFixture(1, { freshWaitMs: 600_000 });
+  fixture = await startProxyFixture(1, { readsInTransactions: 'all', freshWaitMs: 600_000 });
   positions = start.mock.contexts[0] as PositionTracker;
   await sql(fixture.primary, 'CREATE TABLE t AS SELECT 0 AS n');
   writers = { 'the router': await connectClient(fixture), 'another route': await connectDirectly(fixture) };

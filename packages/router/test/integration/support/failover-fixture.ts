@@ -38,7 +38,9 @@ export function useFailoverFixture(): void {
   afterAll(() => template?.close());
 
   beforeEach(async () => {
-    fixture = await startProxyOn(await template.startCopy(), FAILOVER_OPTIONS);
+    const cluster = await template.startCopy();
+    await cluster.primary.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n2_t1', 'n3_t1'] }, 60_000);
+    fixture = await startProxyOn(cluster, FAILOVER_OPTIONS);
     [n2, n3] = fixture.replicas as [TestMember, TestMember];
   });
 

@@ -46,7 +46,7 @@ function formatConnectionInstructions(
     '',
     `  connect    ${bold(displayedUrl)}${terminal.outIsTty ? '' : dim(`   (with the password: ${command('url')})`)}`,
     `  dashboard  ${dashboard}`,
-    `  try it     ${command('psql -- -c "select pg_is_in_recovery()"')}`,
+    `  try it     ${command('psql -- -c "select 1" -c "show understudy.last_route"')}`,
     `  watch it   ${command('status --watch')}`,
     `  stop it    ${stopHint}`,
   ].join('\n')}\n`;

@@ -2,10 +2,10 @@
 
 import type { CheckoutRequest, CheckoutSession, SessionIdentity } from '@understudy/core/routing';
 import type { Statement } from '@understudy/core/sql';
-import { type ClientRequest, referencedStatements } from '../../requests/client-request.ts';
-import { describeRequest } from '../../requests/description/describe-request.ts';
-import { type RequestDescription } from '../../requests/description/request-description.ts';
-import { type SessionState } from '../../state/session-state.ts';
+import { type ClientRequest, referencedStatements } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { type RequestDescription } from '../requests/description/request-description.ts';
+import { type SessionState } from './session-state.ts';
 
 /** Returns `last`, an earlier result for the same session, if that is idle and unchanged. */
 export function describeSessionForCheckout(

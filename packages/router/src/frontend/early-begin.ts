@@ -1,0 +1,166 @@
+// Keeps now() from being later than a transaction's reads on replicas. A job that reads the changed rows and then
+// stores now() as its mark would otherwise skip the rows that arrive in between.
+//
+// now() is the time at which the primary got the BEGIN. The router therefore sends the BEGIN ahead, on a connection
+// that it puts aside, while the reads still run on replicas. It does so before a read that is new, or that a statement
+// naming the time has recently followed, and for any transaction that has been open for a second.
+
+import { performance } from 'node:perf_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { type CheckoutRequest, decideCheckout, routeReason } from '@understudy/core/routing';
+import { type StatementRunStats } from '@understudy/core/sql';
+import { runResetStep } from '../backend/apply-settings.ts';
+import { BackendConnection } from '../backend/connection.ts';
+import { append, EMPTY_LIST } from '../backend/deque.ts';
+import { CatalogCache } from '../catalog/catalog-cache.ts';
+import { ANY_LANE_READ } from '../lanes/lane-checkout.ts';
+import { type ClientRequest } from '../requests/client-request.ts';
+import { namesTransactionTime } from '../requests/description/transaction-time.ts';
+import { describeSessionForCheckout } from '../state/checkout-facts.ts';
+import { type OpenTransaction } from '../state/open-transaction.ts';
+import { type SessionState } from '../state/session-state.ts';
+import { SessionBackends } from './session-backends.ts';
+import { type SessionContext } from './session-context.ts';
+
+interface Components {
+  readonly context: SessionContext;
+  readonly catalog: CatalogCache;
+  readonly state: SessionState;
+  readonly backends: Readonly<SessionBackends>;
+}
+
+/** A read counts as new for this many runs. */
+const NEW_READ_RUNS = 3;
+/** After a statement that names the time has followed a read, the read is protected for this many runs. */
+const PROTECTED_RUNS = 1_000;
+const MAX_UNPROTECTED_MS = 1_000;
+/** A read waits this long for the primary's answer to the BEGIN. */
+const BEGIN_TIMEOUT_MS = 1_000;
+const MAX_REMEMBERED_READS = 16;
+
+/** The reads of one transaction before it has needed the primary, and its BEGIN there. */
+interface LeadingReads {
+  readonly transaction: OpenTransaction;
+  readonly startedAtMs: number;
+  statements: readonly StatementRunStats[];
+  /** The BEGIN is attempted once. */
+  hasTried: boolean;
+  /** True if the time is expected. Otherwise the BEGIN gives way to clients that wait for a connection. */
+  isNeeded: boolean;
+  connection: BackendConnection | null;
+}
+
+/** Begins a session's transactions on the primary ahead of their first statement there. */
+export class EarlyBegin {
+  readonly #components: Components;
+  #reads: LeadingReads | null = null;
+
+  constructor(components: Components) {
+    this.#components = components;
+  }
+
+  /**
+   * Call this before a transaction's read goes to a replica. Returns null if it may. Otherwise the caller dispatches
+   * the read again after the promise, and the read may then need the primary.
+   */
+  beforeRead(request: ClientRequest, transaction: OpenTransaction): Promise<void> | null {
+    const statement = request.texts[0]?.runStats;
+    if (statement === undefined) return null;
+    if (this.#reads?.transaction !== transaction) this.end();
+    const startedAtMs = request.arrivedAtMs;
+    const reads = (this.#reads ??= {
+      transaction,
+      startedAtMs,
+      statements: EMPTY_LIST,
+      hasTried: false,
+      isNeeded: false,
+      connection: null,
+    });
+    if (reads.statements.length >= MAX_REMEMBERED_READS || reads.statements.includes(statement)) return null;
+    reads.statements = append(reads.statements, statement);
+    const precedesTime = ++statement.leadingRunCount <= statement.precedesTimeUntilRun;
+    reads.isNeeded ||= precedesTime;
+    if (!precedesTime && (reads.hasTried || statement.leadingRunCount > NEW_READ_RUNS)) return null;
+    return Promise.race([this.#begin(reads), sleep(BEGIN_TIMEOUT_MS, undefined, { ref: false })]).then(() => {
+      if (precedesTime && reads.connection === null)
+        request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('transaction-time') });
+    });
+  }
+
+  /** Call this before each request goes to the primary. Gives the session the connection that has the BEGIN, if any. */
+  beforePrimary(request: ClientRequest): void {
+    const reads = this.#reads;
+    const { state, backends } = this.#components;
+    if (reads?.transaction !== state.transaction) return this.end();
+    if (namesTransactionTime(request)) {
+      for (const each of reads.statements) each.precedesTimeUntilRun = each.leadingRunCount + PROTECTED_RUNS;
+      reads.transaction.recordTimeAfterReads();
+    }
+    reads.hasTried = true;
+    const { connection } = reads;
+    if (connection === null) return;
+    if (backends.primary !== null || !this.#isCurrent(connection)) return rollBack(reads);
+    reads.connection = null;
+    backends.attach(connection);
+  }
+
+  /** Call this several times a second. */
+  sweep(): void {
+    const reads = this.#reads;
+    if (reads?.transaction !== this.#components.state.transaction) return this.end();
+    const { connection } = reads;
+    if (connection !== null && ((!reads.isNeeded && connection.pool?.isExhausted) || !this.#isCurrent(connection)))
+      rollBack(reads);
+    else if (performance.now() - reads.startedAtMs >= MAX_UNPROTECTED_MS) void this.#begin(reads);
+  }
+
+  /** Call this when the transaction or the session has ended. */
+  end(): void {
+    if (this.#reads === null) return;
+    const { backends } = this.#components;
+    if (backends.primary?.hasEarlyBegin) backends.release(backends.primary);
+    rollBack(this.#reads);
+    this.#reads = null;
+  }
+
+  #isCurrent({ isLost, term, pool }: BackendConnection): boolean {
+    const { context, backends } = this.#components;
+    const { topology } = context.topologyTracker;
+    return !isLost && term === topology.term && pool === backends.getPrimaryPool();
+  }
+
+  /** Never rejects. A session that keeps a connection of its own could not use a second one. */
+  async #begin(reads: LeadingReads): Promise<void> {
+    const { state, backends, catalog } = this.#components;
+    const pool = backends.getPrimaryPool();
+    if (reads.hasTried || !pool?.canSpareForEarlyBegin || backends.primary !== null) return;
+    reads.hasTried = true;
+    const session = { ...describeSessionForCheckout(state, backends), hasBackendTransaction: false };
+    const decide = (each: BackendConnection) => decideCheckout(each, session, ANY_WRITE, catalog.lookup.snapshot);
+    const criteria = { accepts: (each: BackendConnection) => decide(each).kind !== 'replace', prefersNew: true };
+    const settings = state.settings.current;
+    let connection: BackendConnection | undefined;
+    try {
+      connection =
+        pool.tryAcquireWithAffinity(backends, settings, criteria) ?? (await pool.acquire(criteria).connection);
+      backends.disownOnce(connection);
+      for (let next = decide(connection); next.kind === 'reset'; next = decide(connection)) {
+        await runResetStep(connection, next.step, backends, settings);
+      }
+      await connection.beginEarly(reads.transaction.getBeginStatements('primary').join('; '));
+      reads.connection = connection;
+      if (reads !== this.#reads || reads.transaction.hasBeenOnPrimary) rollBack(reads);
+    } catch (error) {
+      connection?.destroy(error as Error);
+    }
+  }
+}
+
+/** The pool rolls the transaction back. */
+function rollBack(reads: LeadingReads): void {
+  const { connection } = reads;
+  reads.connection = null;
+  connection?.pool?.release(connection);
+}
+
+const ANY_WRITE: CheckoutRequest = { ...ANY_LANE_READ, mayWrite: true, allowsEarlierStatement: true };
