@@ -160,10 +160,6 @@ export class ClientStream {
     return this.#out.flushSoon() || this.#recording !== null;
   }
 
-  get needsDrain(): boolean {
-    return this.#out.needsDrain;
-  }
-
   /** Writes the buffered output at once. */
   flush(): void {
     this.#out.flush();

@@ -340,7 +340,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const request = queue.head ?? queueReplayTrigger(this.#components);
     if (request === undefined || !canDispatch) return false;
     // Start no new request while the client is not reading its responses. Other clients must not wait for that.
-    if (request.progress.sentMessageCount === 0 && this.#components.client.needsDrain) {
+    if (request.progress.sentMessageCount === 0 && this.#socket.writableNeedDrain) {
       this.#dispatcher.postpone(request);
       return false;
     }
