@@ -39,6 +39,8 @@ const EXPECTED_CODES: ReadonlySet<string> = new Set(['57P01', '40001', '08007', 
 /** A client that remembers whether its connection has ended. */
 class Client extends pg.Client {
   isClosed = false;
+  /** True if the router has closed the connection because the idle transaction had lost its locks. */
+  hasLostLocks = false;
 }
 
 /** Runs the clients through the cluster's endpoint, and records what they observe. */
@@ -100,14 +102,17 @@ export class CoordinationWorkload {
     const client = new Client({ connectionString: this.#url });
     this.#clients.add(client);
     client.on('error', () => (client.isClosed = true));
+    client.connection.on('errorMessage', ({ message }: Error) => {
+      client.hasLostLocks ||= message.endsWith('locks of its transaction');
+    });
     client.on('end', () => this.#clients.delete(client));
     await client.connect();
     return client;
   }
 
   /**
-   * Repeats `step` until the workload stops. A client that has session state reconnects after each error. Any other
-   * client rolls back, and must find its connection still open.
+   * Repeats `step` until the workload stops. A client that has session state reconnects after each error, and so does
+   * one that has lost its transaction's locks. Any other client rolls back, and must find its connection still open.
    */
   #repeat(hasSessionState: boolean, step: (client: Client, n: number) => Promise<void>): void {
     const run = async (): Promise<void> => {
@@ -118,12 +123,13 @@ export class CoordinationWorkload {
           await step(client, n);
         } catch (error) {
           const { code, message } = error as pg.DatabaseError;
-          const isExpected = code === undefined ? hasSessionState && client?.isClosed : EXPECTED_CODES.has(code);
+          const reconnects = hasSessionState || client?.hasLostLocks;
+          const isExpected = code === undefined ? reconnects && client?.isClosed : EXPECTED_CODES.has(code);
           if (!isExpected) this.unexpectedErrors.push(`coordination: ${code ?? 'no code'} ${message}`);
           await sleep(PAUSE_MS);
-          if (!hasSessionState) await client?.query('rollback').catch(() => undefined);
-          if (client === null || (!hasSessionState && !client.isClosed)) continue;
-          if (!hasSessionState) this.unexpectedErrors.push(`coordination: connection lost after: ${message}`);
+          if (!reconnects) await client?.query('rollback').catch(() => undefined);
+          if (client === null || (!reconnects && !client.isClosed)) continue;
+          if (!reconnects) this.unexpectedErrors.push(`coordination: connection lost after: ${message}`);
           client.isClosed = true;
           await client.end();
           client = null;

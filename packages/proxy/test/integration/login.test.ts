@@ -304,7 +304,7 @@ describe('logging in through the proxy', () => {
         async () => (await old.query('SELECT pg_is_in_recovery() AS r FROM pg_am LIMIT 1')).rows[0].r,
         'a read on the replica',
       );
-      await old.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
+      await old.query('/* understudy:replica */ BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
       await old.query('SELECT 1');
       expect(await lastRoute(old)).toMatch(/^n2/);
       const ended = once(old, 'error');

@@ -4,8 +4,8 @@
 import { getStandbyClusterSource, type RoutableServer, type RouteReason } from '@understudy/core/routing';
 import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { isLoginRevoked } from '../backend/login.ts';
 import { StatementRefused } from '../backend/errors.ts';
+import { isLoginRevoked } from '../backend/login.ts';
 import { RouterFailure, standbyClusterWriteError, transactionReplayFailedError } from '../errors.ts';
 import { canAwaitCommits } from '../freshness/shown-commits.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
