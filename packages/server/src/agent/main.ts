@@ -13,7 +13,7 @@ import {
 } from '../postgres/index.ts';
 import { becomeAccount } from '../postgres/os/account.ts';
 import { makePrivateDirectory } from '../postgres/os/files.ts';
-import { isControlledBy } from '../postgres/os/root/account-paths.ts';
+import { findControllingAccount } from '../postgres/os/root/account-paths.ts';
 import { openChannel } from '../store/link.ts';
 import { createLinkToParent } from '../store/process-link.ts';
 import { RemoteStore } from '../store/remote.ts';
@@ -110,7 +110,7 @@ async function startAgent(
 
 /** Gives the member's directory to PostgreSQL's account, and continues as that account. */
 async function dropRoot(account: OsAccount, { directory, credentials }: AgentOptions): Promise<void> {
-  if (!(await isControlledBy(account.uid, dirname(directory)))) {
+  if (!(await findControllingAccount([account], dirname(directory)))) {
     await makePrivateDirectory(account, directory);
     // An agent lists the other members of its machine, to keep out of their tablespaces.
     await chmod(dirname(directory), 0o755);

@@ -1,7 +1,7 @@
 // A PID-file lock that gives one process exclusive use of a cluster directory. The file records the holder's PID and
 // start time, so that a lock left by a dead process can be taken over safely.
 
-import { readFileSync } from 'node:fs';
+import { lstatSync, readFileSync, statSync } from 'node:fs';
 import { link, readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { UnderstudyError } from '@understudy/core/cluster';
 
@@ -89,6 +89,25 @@ export async function readLockHolderPid(path: string): Promise<number | null> {
 /** Like `readLockHolderPid`, but blocks the process. It is for commands that do not serve. */
 export function findLockHolderPid(path: string): number | null {
   return parseLivePid(readOrNullSync(path) ?? '');
+}
+
+/**
+ * Signals the process if it still holds the lock. The lock's owner can write any PID into it, so on Linux the process
+ * must be that user's, or run Understudy: root's lock in an account's directory belongs to the account. Throws
+ * `state-corrupt` otherwise.
+ */
+export function signalLockHolder(path: string, pid: number, signal: NodeJS.Signals): void {
+  const lock = lstatSync(path, { throwIfNoEntry: false });
+  const holder = statSync(`/proc/${pid}`, { throwIfNoEntry: false });
+  const [, ...args] = (readOrNullSync(`/proc/${pid}/cmdline`) ?? '').split('\0');
+  if (findLockHolderPid(path) !== pid) return;
+  const script = args.find(arg => !arg.startsWith('-')) ?? '';
+  if (holder && holder.uid !== lock?.uid && !/understudy(\.mjs)?$/.test(script))
+    throw new UnderstudyError('state-corrupt', {
+      path,
+      why: `it names process ${pid}, which is another user's program`,
+    });
+  process.kill(pid, signal);
 }
 
 function parseLivePid(text: string): number | null {

@@ -2,7 +2,7 @@
 // swap and removed after it; if the marker exists at the next start, the swap is rolled back.
 
 import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs';
-import { join } from 'node:path';
+import { basename, join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
 import { syncDirectory } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
@@ -10,7 +10,12 @@ import { ensureTraversableDirectory } from './directory.ts';
 import { transferWalLocations } from './other-disks.ts';
 import type { ClusterPaths } from './paths.ts';
 
-type SwapPaths = Pick<ClusterPaths, 'swapMarker' | 'members' | 'state'>;
+type SwapPaths = Pick<ClusterPaths, 'swapMarker' | 'members' | 'state' | 'preRestore'>;
+
+/** Uses only the last name in the marker. The cluster may have been moved, and root must not take a path on trust. */
+function readPreviousDataDirectory(marker: string, preRestore: string): string {
+  return join(preRestore, basename(readFileSync(marker, 'utf8')));
+}
 
 /** The restored member directory, which replaces all existing member directories. */
 export interface RestoredMemberDirectory {
@@ -21,7 +26,7 @@ export interface RestoredMemberDirectory {
 /**
  * Saves all member directories and a copy of the state file in `previousDataDirectory`, then moves `replacement` into
  * the emptied members directory. The cluster directory must be locked. Until `commitDataSwap` is called,
- * `rollBackDataSwap` can undo the swap, even after a crash.
+ * `rollBackDataSwap` can undo the swap, even after a crash. `previousDataDirectory` must be an entry of `preRestore`.
  */
 export async function beginDataSwap(
   { swapMarker, members, state }: SwapPaths,
@@ -48,10 +53,10 @@ export async function commitDataSwap({ swapMarker }: Pick<ClusterPaths, 'swapMar
 }
 
 /** Completes a committed swap, also after a crash, if there is one. The cluster directory must be locked. */
-export async function finishDataSwap({ swapMarker, members }: SwapPaths): Promise<void> {
+export async function finishDataSwap({ swapMarker, members, preRestore }: SwapPaths): Promise<void> {
   const marker = committedMarkerPath(swapMarker);
   if (!existsSync(marker)) return;
-  await transferWalLocations(join(readFileSync(marker, 'utf8'), 'members'), members);
+  await transferWalLocations(join(readPreviousDataDirectory(marker, preRestore), 'members'), members);
   rmSync(marker);
 }
 
@@ -59,9 +64,9 @@ export async function finishDataSwap({ swapMarker, members }: SwapPaths): Promis
  * Undoes an uncommitted swap: deletes the swapped-in data, and puts back the previous member directories and state
  * file. Does nothing if there is no uncommitted swap. The cluster directory must be locked.
  */
-export async function rollBackDataSwap({ swapMarker, members, state }: SwapPaths): Promise<void> {
+export async function rollBackDataSwap({ swapMarker, members, state, preRestore }: SwapPaths): Promise<void> {
   if (!existsSync(swapMarker)) return;
-  const previousDataDirectory = readFileSync(swapMarker, 'utf8');
+  const previousDataDirectory = readPreviousDataDirectory(swapMarker, preRestore);
   const savedMembersDirectory = join(previousDataDirectory, 'members');
   if (existsSync(savedMembersDirectory)) {
     rmSync(members, { recursive: true, force: true });

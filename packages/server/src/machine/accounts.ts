@@ -4,17 +4,11 @@ import { spawnSync } from 'node:child_process';
 import { chmodSync, chownSync, existsSync, lchownSync, lstatSync, mkdirSync, readdirSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
-import { findAccount, type OsAccount } from '../postgres/os/account.ts';
+import { findAccount, type OsAccount, SERVICE_ACCOUNTS } from '../postgres/os/account.ts';
 import { SECRET_FILE_READERS } from './config-files.ts';
 import type { MachineComponent, MachineConfig, MachineSetupStep } from './files.ts';
 import { createSystemAccounts } from './systemd.ts';
 
-/** The `User=` of each unit. */
-const ACCOUNTS: Readonly<Record<MachineComponent, string>> = {
-  etcd: 'understudy-etcd',
-  member: 'postgres',
-  proxy: 'understudy-proxy',
-};
 /** The units' `SupplementaryGroups=`. It can read the configuration and the machine's key. */
 const SHARED_GROUP = 'understudy';
 /** A member may download PostgreSQL into its home directory. */
@@ -23,23 +17,25 @@ const MEMBER_HOME = '/var/lib/postgresql';
 const getent = (database: string, name: string): string =>
   spawnSync('getent', [database, name], { encoding: 'utf8' }).stdout ?? '';
 const accountOf = (component: MachineComponent): OsAccount | null =>
-  findAccount(getent('passwd', ACCOUNTS[component]), ACCOUNTS[component]);
+  findAccount(getent('passwd', SERVICE_ACCOUNTS[component]), SERVICE_ACCOUNTS[component]);
 /** NaN while the group does not exist. */
 const sharedGroupId = (): number => Number(getent('group', SHARED_GROUP).split(':')[2]);
 
 /** Returns the steps that remain. Each looks up the accounts when it runs, because the first may create them. */
 export function planServiceAccounts(machine: MachineConfig): readonly MachineSetupStep[] {
   const steps: MachineSetupStep[] = [];
-  const missing = machine.components.filter(component => !accountOf(component)).map(component => ACCOUNTS[component]);
+  const missing = machine.components
+    .filter(component => !accountOf(component))
+    .map(component => SERVICE_ACCOUNTS[component]);
   if (missing.length > 0 || Number.isNaN(sharedGroupId()))
     steps.push({
       description: `Create ${[`the group ${SHARED_GROUP}`, ...missing.map(name => `the account ${name}`)].join(', ')}.`,
       run: () => {
         createSystemAccounts(
-          Object.fromEntries(missing.map(name => [name, name === ACCOUNTS.member ? MEMBER_HOME : '/'])),
+          Object.fromEntries(missing.map(name => [name, name === SERVICE_ACCOUNTS.member ? MEMBER_HOME : '/'])),
           SHARED_GROUP,
         );
-        if (missing.includes(ACCOUNTS.member) && mkdirSync(MEMBER_HOME, { recursive: true }))
+        if (missing.includes(SERVICE_ACCOUNTS.member) && mkdirSync(MEMBER_HOME, { recursive: true }))
           giveTree(MEMBER_HOME, accountOf('member')!);
       },
     });
@@ -56,7 +52,7 @@ export function planServiceAccounts(machine: MachineConfig): readonly MachineSet
   for (const [component, path] of machine.dataDirectories)
     if ((statSync(path, { throwIfNoEntry: false })?.uid ?? 0) === 0)
       steps.push({
-        description: `Give ${path} to the account ${ACCOUNTS[component]}.`,
+        description: `Give ${path} to the account ${SERVICE_ACCOUNTS[component]}.`,
         run: async () => {
           await ensureTraversableDirectory(dirname(path));
           mkdirSync(path, { recursive: true, mode: 0o700 });

@@ -23,6 +23,7 @@ import { fetchEtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
+import { parseRemoteEvent } from './proxy-messages.ts';
 import { requestRouterClients } from './router-clients.ts';
 import { EVENTS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from './router-registry.ts';
 import { runSecretRotation } from './secret-rotation.ts';
@@ -131,7 +132,7 @@ export async function superviseMember(
         routers.onTopicMessage(message);
         notifyIfDrained();
       } else if (message.topic === EVENTS_TOPIC && message.from !== name)
-        events.appendWithoutBroadcast(message.content as UnsavedEvent);
+        events.appendWithoutBroadcast(parseRemoteEvent(message.content));
     }),
     store.watch({
       onState: ({ state }) => (state.members[name] ? notifyIfDrained() : void supervisor.stop()),

@@ -3,6 +3,7 @@
 import { randomUUID } from 'node:crypto';
 import type { AskRouters, ClientsRequest, RouterClients } from '../proxy/messages.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
+import { isClientsResponse } from './proxy-messages.ts';
 
 const REQUEST_TOPIC = 'client-requests';
 const responseTopic = (member: string): string => `clients-for-${member}`;
@@ -57,7 +58,8 @@ export function requestRouterClients(
     const timer = setTimeout(finish, TIMEOUT_MS);
     const unwatch = store.watchTopicMessages(({ topic, content }) => {
       const response = topic === responseTopic(member) ? (content as Response | null) : null;
-      if (response?.requestId === requestId && responses.push(response) === routerCount) finish();
+      if (response?.requestId === requestId && isClientsResponse(response) && responses.push(response) === routerCount)
+        finish();
     });
     store.publishTopicMessage(REQUEST_TOPIC, member, { ...request, requestId } satisfies Request).catch(finish);
   });

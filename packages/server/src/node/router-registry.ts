@@ -5,6 +5,7 @@ import type { Software, SoftwareList } from '@understudy/core/cluster';
 import { type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
 import type { RouterStatus } from '../api/types.ts';
 import type { TopicMessage } from '../store/etcd/key-cache.ts';
+import { type CheckedRouterReport, parseRouterReport } from './proxy-messages.ts';
 
 /** The notice topic under which routers publish their reports. */
 export const ROUTERS_TOPIC = 'routers';
@@ -31,11 +32,11 @@ export interface RouterReport {
 
 /** The latest report of each live router. */
 export class RouterRegistry {
-  readonly #reports = new Map<string, RouterReport>();
+  readonly #reports = new Map<string, CheckedRouterReport>();
 
   onTopicMessage({ from, content }: TopicMessage): void {
     if (content === null) this.#reports.delete(from);
-    else this.#reports.set(from, content as RouterReport);
+    else this.#reports.set(from, parseRouterReport(content));
   }
 
   /** Returns true if every router has drained for this switchover, or if there are no routers. */
@@ -60,8 +61,8 @@ export class RouterRegistry {
    * because the report of a lost machine's router outlives that machine by some seconds. Otherwise the names decide.
    */
   chooseAddress(ownHost: string): { readonly host: string; readonly port: number } | null {
-    const reports = [...this.#reports.keys()].toSorted().map(name => this.#reports.get(name)!);
-    return reports.find(({ host }) => host === ownHost) ?? reports[0] ?? null;
+    const addresses = [...this.#reports.keys()].toSorted().flatMap(name => this.#reports.get(name)!.address ?? []);
+    return addresses.find(({ host }) => host === ownHost) ?? addresses[0] ?? null;
   }
 
   /** The statistics of all routers, summed. */

@@ -2,9 +2,9 @@
 // SQL files of the setting `init`. This happens before the cluster has a state, so no client sees a half-initialized
 // database, and no directory counts as a member's data until all are complete.
 
-import { createReadStream, readdirSync, statSync } from 'node:fs';
+import { readdirSync, statSync } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
-import { pipeline, type Readable } from 'node:stream';
+import { pipeline, Readable } from 'node:stream';
 import { createGunzip } from 'node:zlib';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import pg from 'pg';
@@ -17,7 +17,7 @@ import { writeNewDataDirectory } from '../postgres/datadir/initdb.ts';
 import type { MemberPaths } from '../postgres/formats/layout.ts';
 import { withLocalServer } from '../postgres/import/local-server.ts';
 import { createScramVerifier } from '../postgres/instance/managed-roles.ts';
-import { syncTree } from '../postgres/os/files.ts';
+import { readChunks, syncTree } from '../postgres/os/files.ts';
 import type { ScriptLogin } from '../postgres/script/connection.ts';
 import { ScriptInput } from '../postgres/script/input.ts';
 import { formatScriptFailure, ScriptSession } from '../postgres/script/session.ts';
@@ -99,7 +99,7 @@ export async function createInitialDatabase(
 /** Each file gets a session of its own, because a dump changes settings such as search_path. */
 async function runInitFile(file: string, login: ScriptLogin, signal: AbortSignal): Promise<void> {
   signal.throwIfAborted();
-  const source = createReadStream(file, { signal });
+  const source = Readable.from(readChunks(file), { objectMode: false, signal });
   const stream: Readable = file.endsWith('.gz') ? pipeline(source, createGunzip(), () => undefined) : source;
   // The reader gets the stream's error, even if it occurs before the first read.
   stream.on('error', () => undefined);

@@ -71,6 +71,8 @@ async function cleanUp(): Promise<void> {
     await once(supervisor, 'exit');
   }
   if (parent !== null) {
+    const { confineRootFileAccess } = await import('../postgres/os/root/confine.ts');
+    await confineRootFileAccess();
     // This stops a supervisor that the command line has started, or the servers of a killed one.
     const { stopCluster } = await import('../cli/client/stop-cluster.ts');
     const { inspectLocalCluster } = await import('../cli/client/target.ts');

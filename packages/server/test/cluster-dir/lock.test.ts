@@ -1,10 +1,11 @@
 import { type ChildProcess, fork, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
+import { chownSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect, onTestFinished, test } from 'vitest';
-import { findLockHolderPid, isProcessAlive, lockDirectory } from '../../src/cluster-dir/lock.ts';
+import { has } from '../../../../test/support/requirements.ts';
+import { findLockHolderPid, isProcessAlive, lockDirectory, signalLockHolder } from '../../src/cluster-dir/lock.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 /** Returns an unused PID: that of a child that has exited and was reaped. */
@@ -96,3 +97,26 @@ async function contend(rival: ChildProcess, paths: readonly string[]): Promise<r
   const [{ won }] = (await once(rival, 'message')) as [{ won: readonly string[] }];
   return won;
 }
+
+test.runIf(has('root')).each([
+  ["root's program", 0, 'other', 'SIGKILL'],
+  ["the account's program", 1, 'other', 'SIGTERM'],
+  ["root's Understudy", 0, 'understudy.mjs', 'SIGTERM'],
+])(
+  "root signals only the account's programs and Understudy through an account's lock: %s",
+  async (_what, uid, name, signal) => {
+    const path = join(testDirectory(), 'lock');
+    const child = spawn('sh', ['-s', name], { uid, cwd: '/' });
+    child.stdin.write('echo\n');
+    await once(child.stdout, 'data');
+    writeFileSync(path, `${child.pid}\n`);
+    chownSync(path, 1, 1);
+    try {
+      signalLockHolder(path, child.pid!, 'SIGTERM');
+    } catch (error) {
+      child.kill('SIGKILL');
+      expect(error).toMatchObject({ code: 'state-corrupt' });
+    }
+    expect(await once(child, 'exit')).toEqual([null, signal]);
+  },
+);

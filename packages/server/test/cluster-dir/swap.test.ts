@@ -1,4 +1,4 @@
-import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { cpSync, existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { type ClusterPaths, clusterPaths } from '../../src/cluster-dir/paths.ts';
@@ -54,4 +54,14 @@ test('a committed swap is not rolled back', async () => {
   await rollBackDataSwap(paths);
   expect(dataOf(paths)).toBe('earlier');
   expect(existsSync(join(keptOf(paths), 'members', 'n2'))).toBe(true);
+});
+
+test('a rollback touches nothing outside the cluster, whatever its marker names', async () => {
+  const original = clusterWithEarlierData();
+  await beginDataSwap(original, next(original), keptOf(original));
+  const copy = clusterPaths(testDirectory());
+  cpSync(original.root, copy.root, { recursive: true });
+  await rollBackDataSwap(copy);
+  expectRolledBack(copy);
+  expect(existsSync(join(keptOf(original), 'members'))).toBe(true);
 });

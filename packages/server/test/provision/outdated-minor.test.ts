@@ -1,11 +1,14 @@
 import { chmodSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
+import { inspectLocalCluster } from '../../src/cli/client/target.ts';
+import { checkPostgresBinaries } from '../../src/cli/doctor/postgresql.ts';
 import { describeOutdatedMinor } from '../../src/postgres/install/minor-releases.ts';
 import { findOrInstallPostgres } from '../../src/provision/binaries.ts';
+import { loadSettings } from '../../src/settings/load.ts';
 import { testDirectory } from '../store/fixture.ts';
 
-test('the included release is the newest known one, and a start with the one before warns', async () => {
+test('the included release is the newest known one, and a start and `doctor` warn of the one before', async () => {
   const { version } = (await findOrInstallPostgres({ provider: 'embedded', binDir: null, postgresMajor: null }))
     .provider;
   expect(describeOutdatedMinor(version)).toBeNull();
@@ -19,4 +22,10 @@ test('the included release is the newest known one, and a start with the one bef
   expect(events).toMatchObject([
     { state: 'warning', message: expect.stringContaining(`${older} is older than ${version.text}`) },
   ]);
+  const input = { flags: { provider: 'system', binDir }, env: {}, cwd: binDir, command: 'doctor', configPath: null };
+  const context = { loadedSettings: await loadSettings(input, null), cluster: inspectLocalCluster(testDirectory()) };
+  expect(await checkPostgresBinaries(context)).toMatchObject({
+    result: 'warn',
+    message: expect.stringContaining(`${older} is older than ${version.text}`),
+  });
 });

@@ -184,8 +184,28 @@ describe('a healthy cluster', () => {
 
   test('names the router of the answering machine, which cannot be a lost one', () => {
     const routers = new RouterRegistry();
-    for (const host of ['b', 'a']) routers.onTopicMessage({ topic: 'routers', from: host, content: { host } });
+    for (const host of ['b', 'a'])
+      routers.onTopicMessage({ topic: 'routers', from: host, content: { host, port: 5432 } });
     expect(['b', 'without-router'].map(ownHost => routers.chooseAddress(ownHost)?.host)).toEqual(['b', 'a']);
+  });
+
+  const idleRouter = { clients: 1, reads: {}, writes: 0, held: 0, pid: 5 };
+  test.each<unknown>([
+    {},
+    'text',
+    { host: 'a', port: 5432, status: { ...idleRouter, traffic: {} } },
+    { host: 'a', port: 5432, status: { ...idleRouter, outages: 1 } },
+    { host: 'a/?options=', port: 5432, status: idleRouter },
+    { host: 'a', port: 70_000, status: idleRouter },
+  ])('names a router whose report is %j, and still counts the others', content => {
+    const routers = new RouterRegistry();
+    routers.onTopicMessage({ topic: 'routers', from: 'p1', content });
+    routers.onTopicMessage({ topic: 'routers', from: 'p2', content: { host: 'a', port: 5432, status: idleRouter } });
+    expect(statusOf({ router: routers.status })).toMatchObject({
+      summary: expect.stringContaining("On p1: The router's report is not valid."),
+      router: { clients: 1 },
+    });
+    expect(routers.chooseAddress('b')).toEqual({ host: 'a', port: 5432 });
   });
 
   test('shows its members', () => {

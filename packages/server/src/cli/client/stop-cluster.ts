@@ -2,7 +2,7 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { OperationPlanResponse } from '../../api/types.ts';
-import { findLockHolderPid } from '../../cluster-dir/lock.ts';
+import { findLockHolderPid, signalLockHolder } from '../../cluster-dir/lock.ts';
 import { clearRestartRequest, requestRestart } from '../../cluster-dir/restart-request.ts';
 import { pollUntil } from '../../waiting.ts';
 import { GET_TIMEOUT_MS } from './api-client.ts';
@@ -86,9 +86,8 @@ async function requestShutdown(cluster: LocalCluster, pid: number): Promise<void
   try {
     await createLocalClient(cluster).performOperation('POST', '/shutdown', {}, STOP_TIMEOUT_MS);
   } catch {
-    // The API did not respond, so send SIGTERM, which the supervisor treats as a shutdown request. Check the lock
-    // first, to be sure that the PID still belongs to the supervisor.
-    if (findLockHolderPid(cluster.paths.lock) === pid) process.kill(pid, 'SIGTERM');
+    // The API did not respond, so send SIGTERM, which the supervisor treats as a shutdown request.
+    signalLockHolder(cluster.paths.lock, pid, 'SIGTERM');
   }
 }
 

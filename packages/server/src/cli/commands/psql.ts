@@ -23,7 +23,7 @@ export async function run(context: CommandContext, options: PsqlOptions): Promis
   const directory = cluster && (await inspectClusterDirectory(cluster.paths));
   const marker = directory?.kind === 'ours' ? directory.marker : null;
   const major = marker?.major ?? (await fetchServerMajor(api));
-  // Root must not run a program that PostgreSQL's account has named.
+  // Root must not run a program that a service's account has named.
   const isMarkerTrusted = cluster && (process.getuid?.() !== 0 || (await isAccessedAsRoot(cluster.paths.marker)));
   const psql = options.builtIn
     ? null

@@ -1,9 +1,9 @@
 // The built-in SQL client of `understudy psql`, for machines without psql: runs -c, -f and stdin, or shows a prompt.
 // It uses the process's streams directly, because data must pass through unchanged.
 
-import { createReadStream } from 'node:fs';
 import { resolve } from 'node:path';
 import { createInterface } from 'node:readline';
+import { readChunks } from '../../postgres/os/files.ts';
 import { ScriptConnectionError, type ScriptLogin } from '../../postgres/script/connection.ts';
 import { ScriptInput, toByteString } from '../../postgres/script/input.ts';
 import { formatScriptFailure, ScriptSession } from '../../postgres/script/session.ts';
@@ -52,7 +52,7 @@ async function runActions(session: ScriptSession, options: SqlClientArguments, c
   let exitCode: number = EXIT.ok;
   for (const { kind, value } of options.actions.length > 0 ? options.actions : [{ kind: 'file', value: '-' }]) {
     if (kind === 'file') {
-      const input = value === '-' ? stdin : new ScriptInput(createReadStream(resolve(cwd, value)));
+      const input = value === '-' ? stdin : new ScriptInput(readChunks(resolve(cwd, value)));
       exitCode = await runFile(session, input, value === '-' ? '<stdin>' : value, options.stopsOnError);
     } else {
       exitCode = await runCommand(value).then(

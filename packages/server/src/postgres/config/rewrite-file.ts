@@ -4,7 +4,7 @@ import { realpath, stat } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { replaceFile } from '../../atomic-file.ts';
-import { isAccessedAsRoot } from '../os/root/confine.ts';
+import { exceedsPostgresRights } from '../os/root/confine.ts';
 
 /**
  * Replaces the text of an existing file, keeping its owner and mode. A reader sees either the old or the new text, even
@@ -20,7 +20,7 @@ export async function rewriteFileAtomically(linkOrPath: string, text: string): P
 
 /** Throws `adoption-failed` if a path that PostgreSQL's account has named would be written with root's rights. */
 export async function requireAccountDirectory(path: string): Promise<void> {
-  if (await isAccessedAsRoot(dirname(path)))
+  if (await exceedsPostgresRights(dirname(path)))
     throw new UnderstudyError('adoption-failed', {
       why: `${path} must be edited, but its directory does not belong to PostgreSQL's account`,
     });

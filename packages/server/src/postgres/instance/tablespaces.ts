@@ -9,7 +9,7 @@ import type { MemberPaths } from '../formats/layout.ts';
 import { chownToAccount, type OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
 import { makePrivateDirectory } from '../os/files.ts';
-import { isAccessedAsRoot } from '../os/root/confine.ts';
+import { exceedsPostgresRights } from '../os/root/confine.ts';
 
 /** A tablespace of a server. */
 export interface Tablespace {
@@ -69,7 +69,7 @@ async function tryClaimLocation(
   const path = join(location, versionDirectory);
   try {
     // Another server has named the location.
-    if (await isAccessedAsRoot(location)) return false;
+    if (await exceedsPostgresRights(location)) return false;
     await mkdir(path, { mode: 0o700 });
     await chownToAccount(account, path);
     return true;

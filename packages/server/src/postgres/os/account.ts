@@ -18,6 +18,9 @@ export interface OsAccount {
  */
 const UNPRIVILEGED_ACCOUNTS = ['postgres', 'nobody'];
 
+/** The `User=` of each systemd unit. */
+export const SERVICE_ACCOUNTS = { etcd: 'understudy-etcd', member: 'postgres', proxy: 'understudy-proxy' } as const;
+
 /** Finds an account in the text of /etc/passwd. Returns null if there is none of that name. */
 export function findAccount(passwd: string, name: string): OsAccount | null {
   for (const line of passwd.split('\n')) {

@@ -123,6 +123,11 @@ export async function syncFile(path: string): Promise<void> {
   }
 }
 
+/** Yields a file's content. Unlike `createReadStream`, this follows the rule of root/confine.ts. */
+export async function* readChunks(path: string): AsyncGenerator<Buffer> {
+  yield* (await open(path)).createReadStream();
+}
+
 /** True if a relative path from outside, such as from a server or an archive, stays below the directory it is for. */
 export function isContainedPath(path: string): boolean {
   return !path.startsWith('/') && !path.split('/').includes('..');

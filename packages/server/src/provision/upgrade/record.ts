@@ -37,7 +37,11 @@ export interface UpgradeRecord {
 export async function readUpgradeRecord({ upgradeRecord: path }: ClusterPaths): Promise<UpgradeRecord | null> {
   if (!(await isAccessible(path))) return null;
   try {
-    return JSON.parse(await readFile(path, 'utf8')) as UpgradeRecord;
+    const record = JSON.parse(await readFile(path, 'utf8')) as UpgradeRecord;
+    // These values become parts of paths.
+    if (`${record.member}${record.to.major}${record.rolledBackAtMs}`.includes('/'))
+      throw new Error('a name has a slash');
+    return record;
   } catch (error) {
     throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
   }

@@ -13,7 +13,10 @@ import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
 import { expectSuccess, run } from '../../../../../test/support/program.ts';
 import { has } from '../../../../../test/support/requirements.ts';
-import { choosePostgresOsAccount } from '../../../src/postgres/os/account.ts';
+import { clusterPaths } from '../../../src/cluster-dir/paths.ts';
+import { choosePostgresOsAccount, findAccount } from '../../../src/postgres/os/account.ts';
+import { PATH_ARGUMENTS } from '../../../src/postgres/os/root/confine.ts';
+import { readUpgradeRecord } from '../../../src/provision/upgrade/record.ts';
 import { testDirectory } from '../../store/fixture.ts';
 
 const compiled = (name: string): string => new URL(`../../../dist/postgres/${name}.js`, import.meta.url).href;
@@ -32,6 +35,13 @@ async function prepare(): Promise<{ at: (path: string) => string; uid: number }>
   for (const name of ['folder', 'wal-location']) symlinkSync(at('private'), at(`members/n1/${name}`));
   symlinkSync(at('private/00000001'), at('members/n1/file'));
   symlinkSync('members/n1', at('alias'));
+  for (const name of ['proxy', 'shared']) {
+    mkdirSync(at(name));
+    symlinkSync(at('private/00000001'), at(`${name}/file`));
+  }
+  chownSync(at('proxy'), findAccount(readFileSync('/etc/passwd', 'utf8'), 'daemon')!.uid, 0);
+  chownSync(at('shared'), 0, gid);
+  chmodSync(at('shared'), 0o770);
   return { at, uid };
 }
 
@@ -43,7 +53,7 @@ async function evaluate(cwd: string, expressions: readonly string[]): Promise<un
     import { rewriteFileAtomically } from '${compiled('config/rewrite-file')}';
     import { moveWalToSavedLocation } from '${compiled('datadir/wal-location')}';
     import { confineRootFileAccess } from '${compiled('os/root/confine')}';
-    await confineRootFileAccess();
+    await confineRootFileAccess(['daemon']);
     const results = [];
     for (const call of [${expressions.map(text => `async () => ${text}`)}])
       results.push(await call().catch(error => error.code ?? error.message));
@@ -71,6 +81,9 @@ describe.runIf(has('root'))("root in a directory of PostgreSQL's account", () =>
       "rename('folder/00000001', 'moved')",
       "rm('folder/00000001', { recursive: true })",
       "readFile('../../alias/file')",
+      "readFile('../../alias/../n1/file')",
+      "readFile('../../proxy/file')",
+      "readFile('../../shared/file')",
     ].flatMap(call => [`fs.${call}`, `sync.${call.replace('(', 'Sync(')}`]);
     calls.push("moveWalToSavedLocation(null, { memberDirectory: '.' }, 'data')");
     expect(await evaluate(at('members/n1'), [...calls, "rewriteFileAtomically('file', '')"])).toEqual([
@@ -99,4 +112,42 @@ describe.runIf(has('root'))("root in a directory of PostgreSQL's account", () =>
       expect([statSync(at('private/new')).uid, existsSync(at('members'))]).toEqual([0, false]);
     },
   );
+});
+
+test('the server imports no function of node:fs that takes a path past the rule', () => {
+  const metadata = [
+    'access',
+    'close',
+    'constants',
+    'exists',
+    'fstat',
+    'lstat',
+    'readdir',
+    'readlink',
+    'realpath',
+    'stat',
+    'statfs',
+    'watch',
+  ];
+  const source = new URL('../../../src/', import.meta.url);
+  const uncovered: string[] = [];
+  for (const file of readdirSync(source, { recursive: true, encoding: 'utf8' }).filter(name => name.endsWith('.ts'))) {
+    const imports = readFileSync(new URL(file, source), 'utf8').matchAll(
+      /^import (?!type)([^;]*) from 'node:fs(\/promises)?'/gm,
+    );
+    for (const [, names, promises] of imports)
+      for (const name of names!.replaceAll(/type \w+/g, '').match(/\w+/g) ?? []) {
+        const base = name.replace(/Sync$/, '');
+        const isWrapped = base in PATH_ARGUMENTS && (promises || base !== name);
+        if (!isWrapped && !metadata.includes(base)) uncovered.push(`${file}: ${name}`);
+      }
+  }
+  // The log writer passes a descriptor.
+  expect(uncovered.sort()).toEqual(['log/background-writer.ts: writeFile', 'postgres/os/root/confine.ts: fs']);
+});
+
+test("an upgrade's record cannot name a path outside the cluster", async () => {
+  const paths = clusterPaths(testDirectory());
+  writeFileSync(paths.upgradeRecord, JSON.stringify({ member: '../../other', to: { major: 18 } }));
+  await expect(readUpgradeRecord(paths)).rejects.toThrow('a name has a slash');
 });

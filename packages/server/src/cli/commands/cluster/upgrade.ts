@@ -14,7 +14,7 @@ import {
 import { findUpgradeStateBlocker, isUpgradeUnconfirmed } from '@understudy/core/failover';
 import { requireNoManagedAdoptedServer } from '../../../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory, type MarkerFileContent } from '../../../cluster-dir/directory.ts';
-import { findLockHolderPid } from '../../../cluster-dir/lock.ts';
+import { findLockHolderPid, signalLockHolder } from '../../../cluster-dir/lock.ts';
 import { describeDirectoriesOnOtherDisks } from '../../../cluster-dir/other-disks.ts';
 import { type ClusterPaths, memberDirectory } from '../../../cluster-dir/paths.ts';
 import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../../node/stall-timeout.ts';
@@ -135,7 +135,7 @@ async function upgrade(invocation: Invocation): Promise<ExitCode> {
     throw error instanceof UnderstudyError ? error : refuse((error as Error).message);
   }
   // The request names programs to run, so it goes through the cluster's directory and not through the HTTP API.
-  process.kill(cluster.supervisorPid!, 'SIGUSR2');
+  signalLockHolder(cluster.paths.lock, cluster.supervisorPid!, 'SIGUSR2');
   return await awaitUpgrade(invocation);
 }
 

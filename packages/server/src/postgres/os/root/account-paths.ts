@@ -4,26 +4,39 @@
 
 import { lstatSync, readlinkSync, type Stats } from 'node:fs';
 import { lstat, readlink } from 'node:fs/promises';
-import { join, resolve } from 'node:path';
+import { isAbsolute, join } from 'node:path';
+import type { OsAccount } from '../account.ts';
 import { errnoOf } from '../errors.ts';
 
 /** Linux's limit (path_resolution(7)). */
 const MAX_LINKS = 40;
 const ENTER_BY_GROUP_OR_OTHERS = 0o011;
+const WRITE_BY_GROUP = 0o020;
+
+/** Unlike `resolve`, this keeps each `..`, whose meaning depends on the links before it. */
+export const toAbsolutePath = (path: string): string =>
+  isAbsolute(path) || path === '' ? path : `${process.cwd()}/${path}`;
+
+const canChange = ({ uid, gid }: OsAccount, stats: Stats): boolean =>
+  stats.uid === uid || (stats.isDirectory() && stats.gid === gid && (stats.mode & WRITE_BY_GROUP) !== 0);
 
 /** Yields each path to inspect. Expects its `lstat` and the target if it is a link, or null if it does not exist. */
-function* walk(uid: number, path: string): Generator<string, boolean, readonly [Stats, string | null] | null> {
-  const names = resolve(path).split('/').slice(1);
+function* walk(
+  accounts: readonly OsAccount[],
+  path: string,
+): Generator<string, OsAccount | null, readonly [Stats, string | null] | null> {
+  const names = toAbsolutePath(path).split('/').slice(1);
   // An account owns the directories of its processes, but cannot write there.
-  if (names[0] === 'proc') return false;
+  if (names[0] === 'proc') return null;
   for (let directory = '/', links = 0; names.length > 0; ) {
     const current = join(directory, names.shift()!);
     const entry = yield current;
-    if (entry === null) return false;
+    if (entry === null) return null;
     const [stats, target] = entry;
-    if (stats.uid === uid || links > MAX_LINKS) return true;
+    const account = accounts.find(candidate => canChange(candidate, stats) || links > MAX_LINKS);
+    if (account) return account;
     if (target === null) {
-      if ((stats.mode & ENTER_BY_GROUP_OR_OTHERS) === 0) return false;
+      if ((stats.mode & ENTER_BY_GROUP_OR_OTHERS) === 0) return null;
       directory = current;
     } else {
       names.unshift(...target.split('/'));
@@ -31,12 +44,12 @@ function* walk(uid: number, path: string): Generator<string, boolean, readonly [
       links += 1;
     }
   }
-  return false;
+  return null;
 }
 
-/** True if the path leads to or through something that this user owns and can reach. Throws errors of `lstat`. */
-export async function isControlledBy(uid: number, path: string): Promise<boolean> {
-  const steps = walk(uid, path);
+/** Returns the first account on the path that can reach and change a part of it, or null. Throws errors of `lstat`. */
+export async function findControllingAccount(accounts: readonly OsAccount[], path: string): Promise<OsAccount | null> {
+  const steps = walk(accounts, path);
   let step = steps.next();
   while (!step.done) {
     const stats = await lstat(step.value).catch(nullIfMissing);
@@ -45,9 +58,9 @@ export async function isControlledBy(uid: number, path: string): Promise<boolean
   return step.value;
 }
 
-/** Like `isControlledBy`. */
-export function isControlledBySync(uid: number, path: string): boolean {
-  const steps = walk(uid, path);
+/** Like `findControllingAccount`. */
+export function findControllingAccountSync(accounts: readonly OsAccount[], path: string): OsAccount | null {
+  const steps = walk(accounts, path);
   let step = steps.next();
   while (!step.done) {
     const stats = lstatSync(step.value, { throwIfNoEntry: false });

@@ -1,5 +1,5 @@
-// The rule for a process that stays root: in the directories of PostgreSQL's account, it reads and changes files with
-// that account's rights. Any database superuser can put links there, which root would otherwise follow.
+// The rule for a process that stays root: in the directories of a service's account, it reads and changes files with
+// that account's rights. A database superuser or a lost proxy can put links there, which root would otherwise follow.
 //
 // An agent simply becomes the account. Commands, the supervisor and the archiver cannot, because their code, their
 // configuration and the archive may be readable only by root. The rule is applied to node:fs itself, so that no caller
@@ -9,13 +9,19 @@
 import fs, { type Stats } from 'node:fs';
 import type { FileHandle } from 'node:fs/promises';
 import { syncBuiltinESMExports } from 'node:module';
-import { dirname, join, resolve } from 'node:path';
-import { choosePostgresOsAccount, type OsAccount, runAsAccountSync } from '../account.ts';
-import { isControlledBy, isControlledBySync, nullIfMissing } from './account-paths.ts';
+import { dirname, join } from 'node:path';
+import {
+  choosePostgresOsAccount,
+  findAccount,
+  type OsAccount,
+  runAsAccountSync,
+  SERVICE_ACCOUNTS,
+} from '../account.ts';
+import { findControllingAccount, findControllingAccountSync, nullIfMissing, toAbsolutePath } from './account-paths.ts';
 import { FileHelper } from './helper.ts';
 
 /** What a function does with each argument: it uses the file that a path leads to, or an entry of its directory. */
-const PATH_ARGUMENTS: Readonly<Record<string, readonly ('file' | 'entry' | null)[]>> = {
+export const PATH_ARGUMENTS: Readonly<Record<string, readonly ('file' | 'entry' | null)[]>> = {
   appendFile: ['file'],
   chmod: ['file'],
   chown: ['file'],
@@ -40,14 +46,18 @@ const PATH_ARGUMENTS: Readonly<Record<string, readonly ('file' | 'entry' | null)
 type Functions = Record<string, (...args: unknown[]) => unknown>;
 
 const openAsRoot = fs.promises.open;
-let confinedTo: OsAccount | null = null;
+/** PostgreSQL's account is the first. Empty while the rule does not apply. */
+let accounts: readonly OsAccount[] = [];
 
 /** Applies the rule to this process. Does nothing unless it is root and PostgreSQL has an account. */
-export async function confineRootFileAccess(): Promise<void> {
-  const account = await choosePostgresOsAccount().catch(() => null);
-  if (account === null) return;
-  confinedTo = account;
-  const helper = new FileHelper(account);
+export async function confineRootFileAccess(
+  otherAccountNames: readonly string[] = [SERVICE_ACCOUNTS.proxy, SERVICE_ACCOUNTS.etcd],
+): Promise<void> {
+  const postgres = await choosePostgresOsAccount().catch(() => null);
+  if (postgres === null) return;
+  const passwd = fs.readFileSync('/etc/passwd', 'utf8');
+  accounts = [postgres, ...otherAccountNames.flatMap(name => findAccount(passwd, name) ?? [])];
+  const helpers = new Map(accounts.map(account => [account, new FileHelper(account)]));
   const [promises, synchronous] = [fs.promises, fs] as unknown as [Functions, Functions];
   for (const [name, kinds] of Object.entries(PATH_ARGUMENTS)) {
     const [asRoot, asRootSync] = [promises[name]!, synchronous[`${name}Sync`]!];
@@ -58,17 +68,21 @@ export async function confineRootFileAccess(): Promise<void> {
       name === 'rm' && (args[1] as fs.RmOptions | undefined)?.recursive === true;
 
     promises[name] = async (...given) => {
-      const args = given.map((arg, i) => (isPath(arg, i) ? resolve(arg) : arg));
-      for (const path of listPaths(args))
-        if (await isControlledBy(account.uid, path)) return await callAsAccount(helper, name, args);
+      const args = given.map((arg, i) => (isPath(arg, i) ? toAbsolutePath(arg) : arg));
+      for (const path of listPaths(args)) {
+        const account = await findControllingAccount(accounts, path);
+        if (account) return await callAsAccount(helpers.get(account)!, name, args);
+      }
       if (removesTree(args) && (await fs.promises.lstat(args[0]).catch(nullIfMissing))?.isDirectory())
         return await removeDirectory(...args);
       return await asRoot(...given);
     };
     synchronous[`${name}Sync`] = (...args) => {
       if (process.geteuid!() !== 0) return asRootSync(...args);
-      if (listPaths(args).some(path => isControlledBySync(account.uid, path)))
-        return runAsAccountSync(account, () => asRootSync(...args));
+      for (const path of listPaths(args)) {
+        const account = findControllingAccountSync(accounts, path);
+        if (account) return runAsAccountSync(account, () => asRootSync(...args));
+      }
       if (removesTree(args) && fs.lstatSync(args[0], { throwIfNoEntry: false })?.isDirectory())
         return removeDirectorySync(...args);
       return asRootSync(...args);
@@ -77,12 +91,17 @@ export async function confineRootFileAccess(): Promise<void> {
   syncBuiltinESMExports();
 }
 
-/**
- * True if this process would use root's rights for the path. The rule cannot tell that a path was read from one of the
- * account's links or files, so code that uses such a path must ask.
- */
+/** True if this process would use root's rights for the path. */
 export async function isAccessedAsRoot(path: string): Promise<boolean> {
-  return confinedTo !== null && !(await isControlledBy(confinedTo.uid, path));
+  return accounts.length > 0 && (await findControllingAccount(accounts, path)) === null;
+}
+
+/**
+ * True if root would use other rights than those of PostgreSQL's account for the path. The rule cannot tell that a path
+ * was read from one of the account's links or files, so code that uses such a path must ask.
+ */
+export async function exceedsPostgresRights(path: string): Promise<boolean> {
+  return accounts.length > 0 && (await findControllingAccount(accounts, path)) !== accounts[0];
 }
 
 /** Removes each entry with a call of its own, because a directory of root may contain those of the account. */

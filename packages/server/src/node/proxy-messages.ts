@@ -1,0 +1,96 @@
+// Validates what a proxy can write to etcd, because the members do not trust a proxy. Unknown keys are accepted,
+// because a newer release may have added them.
+
+import type { Software, UnsavedEvent } from '@understudy/core/cluster';
+import * as z from 'zod';
+import type { RouterStatus } from '../api/types.ts';
+import { formatHostPort } from '../cluster-dir/ports.ts';
+
+const [count, text] = [z.number(), z.string()];
+const counts = z.record(text, count);
+const histogram = z.object({ counts: z.array(count), sumMs: count });
+
+const trafficSchema = z.looseObject({
+  laneReads: count,
+  lanes: count,
+  sharedReads: count,
+  retries: counts,
+  refusedLogins: count,
+  cancels: count,
+  sessions: counts,
+  pools: z.array(z.looseObject({ member: text, role: text, connections: count, idle: count, waiting: count })),
+  tenants: z.array(z.looseObject({ member: text, user: text, database: text, busy: count, waiting: count })),
+  prepared: counts,
+  answers: z.record(text, histogram),
+  waits: z.record(text, histogram),
+  holds: histogram,
+  holdFailures: counts,
+  unreadableCatalogs: count.optional(),
+  stallingReplicas: z.array(text).optional(),
+  readRoutes: z.object({ total: counts, recent: counts, examples: z.record(text, z.looseObject({})).optional() }),
+});
+
+const statusSchema = z.looseObject({
+  clients: count,
+  reads: counts,
+  writes: count,
+  held: count,
+  outages: z.array(text).optional(),
+  traffic: trafficSchema.optional(),
+});
+
+/** The address becomes part of a URL, to which it must not add parameters. */
+const addressSchema = z
+  .object({ host: text.regex(/^[\w.:-]+$/), port: z.int() })
+  .refine(({ host, port }) => URL.canParse(`postgres://${formatHostPort(host, port)}`));
+
+const progressSchema = z.object({
+  drained: text.nullable().catch(null),
+  software: z
+    .object({ version: text, features: z.array(text) })
+    .optional()
+    .catch(undefined),
+  secretsGeneration: count.catch(0),
+});
+
+const eventSchema = z.object({
+  // The range of a `Date`.
+  atMs: count.min(0).max(8.64e15),
+  kind: text.regex(/^[\w-]+$/),
+  member: text.nullable(),
+  term: count.nullable(),
+  message: text,
+  inputs: z.record(text, z.union([text, count, z.boolean(), z.null()])),
+});
+
+export interface CheckedRouterReport {
+  /** Null if the report has no valid one. */
+  readonly address: { readonly host: string; readonly port: number } | null;
+  readonly drained: string | null;
+  readonly status: RouterStatus;
+  readonly software?: Software | undefined;
+  readonly secretsGeneration: number;
+}
+
+/** Never throws. Each valid part counts, and the status reports an invalid address or status as an outage. */
+export function parseRouterReport(content: unknown): CheckedRouterReport {
+  const fields: { status?: unknown } = typeof content === 'object' ? { ...content } : {};
+  const address = addressSchema.safeParse(fields).data ?? null;
+  const status =
+    address && statusSchema.safeParse(fields.status).success
+      ? (fields.status as RouterStatus)
+      : { clients: 0, reads: {}, writes: 0, held: 0, pid: null, outages: ["The router's report is not valid."] };
+  return { ...progressSchema.parse(fields), address, status };
+}
+
+/** Drops an `id`, which only the receiver's log assigns. Throws `ZodError`. */
+export function parseRemoteEvent(content: unknown): UnsavedEvent {
+  return eventSchema.parse(content) as UnsavedEvent;
+}
+
+const clientsSchema = z.object({ clients: z.array(z.object({})), terminated: count.optional() });
+
+/** True if a member can combine this answer to its request for clients with the other routers' answers. */
+export function isClientsResponse(content: unknown): boolean {
+  return clientsSchema.safeParse(content).success;
+}
