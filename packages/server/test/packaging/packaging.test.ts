@@ -126,3 +126,11 @@ describe('packaging files', () => {
     }
   });
 });
+
+test('no pod runs as root', () => {
+  const pods = parseAllDocuments(read('kubernetes/understudy.yaml')).flatMap(document => {
+    const { spec } = document.toJS() ?? {};
+    return (spec?.jobTemplate?.spec ?? spec)?.template?.spec ?? [];
+  });
+  expect(new Set(pods.map(pod => pod.securityContext.runAsNonRoot))).toEqual(new Set([true]));
+});

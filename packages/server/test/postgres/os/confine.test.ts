@@ -115,7 +115,7 @@ describe.runIf(has('root'))("root in a directory of PostgreSQL's account", () =>
 });
 
 test('the server imports no function of node:fs that takes a path past the rule', () => {
-  const metadata = [
+  const metadata = new Set([
     'access',
     'close',
     'constants',
@@ -128,7 +128,7 @@ test('the server imports no function of node:fs that takes a path past the rule'
     'stat',
     'statfs',
     'watch',
-  ];
+  ]);
   const source = new URL('../../../src/', import.meta.url);
   const uncovered: string[] = [];
   for (const file of readdirSync(source, { recursive: true, encoding: 'utf8' }).filter(name => name.endsWith('.ts'))) {
@@ -139,7 +139,7 @@ test('the server imports no function of node:fs that takes a path past the rule'
       for (const name of names!.replaceAll(/type \w+/g, '').match(/\w+/g) ?? []) {
         const base = name.replace(/Sync$/, '');
         const isWrapped = base in PATH_ARGUMENTS && (promises || base !== name);
-        if (!isWrapped && !metadata.includes(base)) uncovered.push(`${file}: ${name}`);
+        if (!isWrapped && !metadata.has(base)) uncovered.push(`${file}: ${name}`);
       }
   }
   // The log writer passes a descriptor.
