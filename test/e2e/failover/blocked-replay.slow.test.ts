@@ -137,7 +137,7 @@ describe('with one replica', () => {
       JSON.stringify((await client.query('show understudy.last_route')).rows);
     await client.query('copy t to stdout');
     expect(await lastRoute()).toContain('an export');
-    await client.query('begin isolation level repeatable read read only');
+    await client.query('/* understudy:replica */ begin isolation level repeatable read read only');
     await client.query('select max(n) from t');
     expect(await lastRoute()).toContain('an export');
     await client.query('commit');

@@ -357,7 +357,8 @@ describe('logging in through the proxy', () => {
       const extra = await startExtraProxy(fixture, { roleConnections: { evicted: 1 } });
       const connectWith = (password: string) => connectClient(extra, { user: 'evicted', password });
       const [reader, idle] = [await connectWith('old'), await connectWith('old')];
-      const isOnReplica = async () => (await reader.query('SELECT pg_is_in_recovery() AS r FROM pg_am LIMIT 1')).rows[0].r;
+      const isOnReplica = async () =>
+        (await reader.query('SELECT pg_is_in_recovery() AS r FROM pg_am LIMIT 1')).rows[0].r;
       await eventually(isOnReplica, 'a read on the replica');
       await reader.query('BEGIN READ ONLY');
       expect(await isOnReplica()).toBe(true);
