@@ -95,12 +95,14 @@ export async function renewMachineCertificate(
   cert: string,
   nowMs: number,
 ): Promise<string> {
-  const { subject, issuer, publicKey, extensions } = new X509Certificate(cert);
+  const { subject, issuer, publicKey, extensions, notBefore } = new X509Certificate(cert);
   const renewed = await X509CertificateGenerator.create({
     serialNumber: serialNumber(),
     subject,
     issuer,
     ...validityPeriod(nowMs, MACHINE_VALIDITY_DAYS),
+    // A clock that is wrongly ahead must not yield a certificate that is not valid yet.
+    notBefore,
     signingAlgorithm: ALGORITHM,
     publicKey,
     signingKey: await importSigningKey(authority),

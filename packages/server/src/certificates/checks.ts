@@ -30,7 +30,12 @@ export function assertUsableCertificate({
   const chain = parseCertificates(cert);
   if (chain[0] === undefined) throw new Error('the file holds no certificate');
   if (!chain[0].checkPrivateKey(createPrivateKey(key))) throw new Error('the certificate does not belong to the key');
-  if (ca !== undefined && !parseCertificates(ca).some(({ publicKey }) => chain.some(each => each.verify(publicKey))))
+  const path = new Set([chain[0]]);
+  for (const issued of path) for (const each of chain) if (issued.verify(each.publicKey)) path.add(each);
+  if (
+    ca !== undefined &&
+    !parseCertificates(ca).some(({ publicKey }) => [...path].some(each => each.verify(publicKey)))
+  )
     throw new Error('the certificate was not issued by a trusted authority');
 }
 

@@ -1,6 +1,6 @@
 // Renews a machine's certificate, if the key of the authority is on that machine.
 
-import { X509Certificate } from 'node:crypto';
+import { createPublicKey, X509Certificate } from 'node:crypto';
 import { readFile, realpath } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { replaceFile } from '../atomic-file.ts';
@@ -24,11 +24,10 @@ export async function renewCertificateIfDue(files: TlsFiles, nowMs: number): Pro
   const { issuer, validTo } = new X509Certificate(current.cert);
   if (!issuer.includes('O=Understudy') || Date.parse(validTo) - nowMs > RENEW_BEFORE_MS) return false;
   const { renewMachineCertificate } = await import('../certificates/authority.ts');
-  const cert = await renewMachineCertificate(
-    { cert: current.ca, key: await readFile(keyPath, 'utf8') },
-    current.cert,
-    nowMs,
-  );
+  const key = await readFile(keyPath, 'utf8');
+  // While the authority is being replaced, the key may already be the next one's.
+  if (!new X509Certificate(current.cert).verify(createPublicKey(key))) throw new Error(`${keyPath} did not issue it`);
+  const cert = await renewMachineCertificate({ cert: current.ca, key }, current.cert, nowMs);
   assertUsableCertificate({ ...current, cert });
   await replaceFile(await realpath(files.cert), cert, { mode: 0o644 });
   return true;

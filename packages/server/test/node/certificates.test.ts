@@ -6,7 +6,7 @@ import {
   getSubjectAltNames,
   issueMachineCertificate,
 } from '../../src/certificates/authority.ts';
-import { describeExpiry } from '../../src/certificates/checks.ts';
+import { assertUsableCertificate, describeExpiry, parseCertificates } from '../../src/certificates/checks.ts';
 import { renewCertificateIfDue } from '../../src/node/certificate-renewal.ts';
 import { installTlsFiles, tlsFilePaths } from '../../src/postgres/client/tls-files.ts';
 import { loadTlsOptions } from '../../src/postgres/client/tls-options.ts';
@@ -30,12 +30,13 @@ test("a certificate is renewed ahead of its alarm, but only with the authority's
   expect(describeExpiry(contents, onDay(370))).toContain('10.0.0.1');
   expect(await renewCertificateIfDue(files, onDay(320))).toBe(false);
   await writeFile(join(directory, 'ca.key'), contents.key);
-  await expect(renewCertificateIfDue(files, onDay(320))).rejects.toThrow('trusted authority');
+  await expect(renewCertificateIfDue(files, onDay(320))).rejects.toThrow('did not issue');
   await writeFile(join(directory, 'ca.key'), authority.key);
   expect(await renewCertificateIfDue(files, onDay(300))).toBe(false);
   expect(await readTlsFiles(files)).toEqual(contents);
   expect(await renewCertificateIfDue(files, onDay(320))).toBe(true);
   const renewed = await readTlsFiles(files);
+  expect(Date.parse(parseCertificates(renewed.cert)[0]!.validFrom)).toBeLessThan(onDay(0));
   expect(describeExpiry(renewed, onDay(680))).toBeNull();
   expect(getSubjectAltNames(renewed.cert)).toEqual(getSubjectAltNames(contents.cert));
   await renewCertificateIfDue(files, onDay(3640));
@@ -54,4 +55,14 @@ test.each(['ca', 'cert', 'key'] as const)('an empty, cut or foreign %s never rep
     expect(await readTlsFiles(tlsFilePaths(installed))).toEqual(contents);
     expect(await loadTlsOptions(files)).toMatchObject(contents);
   }
+});
+
+test("a foreign certificate is refused even if its file also holds the authority's", async () => {
+  const [
+    {
+      contents: { ca },
+    },
+    { contents: foreign },
+  ] = [await createFiles(), await createFiles()];
+  expect(() => assertUsableCertificate({ ...foreign, ca, cert: foreign.cert + ca })).toThrow('trusted authority');
 });

@@ -159,7 +159,8 @@ function shouldWaitForMoreVotes(
   return listPotentialVoters(view, rule, nowMs).some(
     id =>
       !voters.has(id) &&
-      !isSpared(view, id) &&
+      // Without a cohort, any replica may be the only one with the last commits.
+      !(rule.acks > 0 && isSpared(view, id)) &&
       canBePrimaryOrSyncStandby(view.state.members[id]) &&
       getMemberReport(view, id)?.server.kind === 'replica',
   );

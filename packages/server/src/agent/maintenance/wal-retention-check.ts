@@ -21,12 +21,17 @@ const SLOTS_SQL = `SELECT slot_name, safe_wal_size FROM pg_catalog.pg_replicatio
 
 /** Returns the WAL limits for the disk of the member's pg_wal, or for that of its directory if it has no data yet. */
 export async function readWalLimits(paths: MemberPaths): Promise<ReturnType<typeof computeWalLimits>> {
+  const { walBytes, freeBytes, diskBytes } = await measureWalDisk(paths);
+  return computeWalLimits(diskBytes, walBytes + freeBytes);
+}
+
+async function measureWalDisk(paths: MemberPaths) {
   const walDirectory = join(paths.dataDirectory, 'pg_wal');
   const names = await readdir(walDirectory).catch(() => []);
   // A checkpoint removes the oldest segments meanwhile.
   const walBytes = names.length * (await readWalSegmentBytes(walDirectory, names.sort().reverse()));
   const directory = names.length > 0 ? walDirectory : paths.memberDirectory;
-  return computeWalLimits(await getDiskSizeBytes(directory), walBytes + (await freeBytesAt(directory)));
+  return { walBytes, freeBytes: await freeBytesAt(directory), diskBytes: await getDiskSizeBytes(directory) };
 }
 
 export class WalRetentionCheck {
@@ -46,9 +51,16 @@ export class WalRetentionCheck {
       const { paths, settings } = this.#server.spec;
       const { slotWalKeepMb } = await readWalLimits(paths);
       if (slotWalKeepMb === settings.slotWalKeepMb) return;
+      if (slotWalKeepMb < settings.slotWalKeepMb && (await this.#wouldEndangerSlot(slotWalKeepMb))) return;
       await this.#server.changeDefaults({ slotWalKeepMb });
       this.#server.reload();
     });
+  }
+
+  /** Space may be taken only for a while, as by a test restore. That costs no slot, unless the disk is nearly full. */
+  async #wouldEndangerSlot(limitMb: number): Promise<boolean> {
+    const { walBytes, freeBytes, diskBytes } = await measureWalDisk(this.#server.spec.paths);
+    return walBytes > (limitMb * 2 ** 20) / 2 && freeBytes > diskBytes / 10;
   }
 
   /**

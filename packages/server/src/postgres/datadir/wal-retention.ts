@@ -25,20 +25,27 @@ export async function retainWal(
   const options = { timeoutMs: QUERY_TIMEOUT_MS, ...(signal && { signal }) };
   const connection = await openConnection(source, options);
   const slot = `understudy_copy_${randomBytes(4).toString('hex')}`;
+  // Any error drops a session's temporary slots, and errors are expected for the lasting slot.
+  let second: typeof connection | undefined;
+  const close = (): void => {
+    connection.close();
+    second?.close();
+  };
   try {
     await connection.runWithTimeout(options, async () => {
       await connection.query(`CREATE_REPLICATION_SLOT "${slot}" TEMPORARY PHYSICAL RESERVE_WAL`);
-      if (lastingSlot !== null) await ensureSlot(connection, lastingSlot);
     });
+    if (lastingSlot !== null) second = await openConnection(source, options);
+    await second?.runWithTimeout(options, () => ensureSlot(second!, lastingSlot!));
   } catch (error) {
-    connection.close();
+    close();
     throw error;
   }
   const advance = async (lsn: Lsn): Promise<void> => {
     await connection.query(`SELECT pg_catalog.pg_replication_slot_advance(slot_name, '${formatLsn(lsn)}')
       FROM pg_catalog.pg_replication_slots WHERE slot_name = '${slot}' AND restart_lsn < '${formatLsn(lsn)}'`);
     // The source's agent may be using the slot at this moment. The next call makes up for that.
-    if (lastingSlot !== null) await advanceSlot(connection, lastingSlot, lsn).catch(() => undefined);
+    await second?.runWithTimeout(options, () => advanceSlot(second, lastingSlot!, lsn)).catch(() => undefined);
   };
-  return { advance: lsn => connection.runWithTimeout(options, () => advance(lsn)), close: () => connection.close() };
+  return { advance: lsn => connection.runWithTimeout(options, () => advance(lsn)), close };
 }

@@ -71,6 +71,7 @@ export function runCommand(
       kill();
     }, options.timeoutMs);
     options.signal?.addEventListener('abort', kill, { once: true });
+    if (options.signal?.aborted) kill();
     child.stdout.setEncoding('utf8').on('data', (text: string) => {
       stdout = (stdout + text).slice(-OUTPUT_LIMIT_CHARS);
     });
