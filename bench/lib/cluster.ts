@@ -42,6 +42,8 @@ export interface BenchClusterOptions {
   readonly replicas: number;
   /** PostgreSQL settings that differ from Understudy's defaults. */
   readonly postgres: Readonly<Record<string, string | number>>;
+  /** The proxy's threads. Defaults to 1. */
+  readonly workers?: number;
   /** Defaults to this checkout on the current Node.js. */
   readonly program?: readonly [runtime: string, bin: string];
 }
@@ -102,6 +104,10 @@ export class BenchCluster {
 
   get postmasterPids(): readonly number[] {
     return this.#currentStatus.members.flatMap(member => member.postmasterPid ?? []);
+  }
+
+  get primaryPid(): number {
+    return this.#members('primary')[0]?.postmasterPid ?? 0;
   }
 
   get replicaPids(): readonly number[] {
@@ -225,7 +231,12 @@ export class BenchCluster {
   }
 
   async #command(...args: string[]): Promise<string> {
-    const env = { ...RELAXED_FAILOVER_TIMEOUTS, UNDERSTUDY_MEMBER_PORT: String(this.#ports.members), NO_COLOR: '1' };
+    const env = {
+      ...RELAXED_FAILOVER_TIMEOUTS,
+      UNDERSTUDY_MEMBER_PORT: String(this.#ports.members),
+      UNDERSTUDY_PROXY_WORKERS: String(this.#options.workers ?? 1),
+      NO_COLOR: '1',
+    };
     const [runtime, bin] = this.#options.program ?? [process.execPath, UNDERSTUDY_BIN];
     const outcome = await run(runtime, [bin, ...args, '--data', join(this.directory, 'data')], {
       cwd: this.directory,

@@ -6,7 +6,7 @@ import type { ScenarioResult } from '../lib/scenario.ts';
 import { countStatements } from '../workloads/blog.ts';
 import { drawResults, formatResults, formatSummary, replaceResults } from '../workloads/page.ts';
 
-const EMPTY = { setup: '', workloads: [], roundTrips: [], scaling: [], problems: [] };
+const EMPTY = { setup: '', workloads: [], roundTrips: [], scaling: [], proxies: [], sizing: [], problems: [] };
 
 function resultOf(better: 'more' | 'less', ours: (number | null)[], theirs: (number | null)[]): ScenarioResult {
   const peer = (values: (number | null)[]) => ({
@@ -65,4 +65,10 @@ test('the README gets its figure once reads and writes are measured', () => {
   expect(replaceResults(readme, formatSummary({ ...EMPTY, scaling, workloads: [mixed, tpcb] })!)).toMatch(
     /4.5 times with 4 replicas.* 1.50 times, .* 0.50 times/s,
   );
+});
+
+test('the sizing table marks the rates above the measured one', () => {
+  const text = formatResults({ ...EMPTY, sizing: [{ title: 'A', readsPerSecond: 20_000, costsUs: [20, 30, 4, 1] }] });
+  expect(text).toContain('| A | 10,000 | 0.2 | 0.3 | 0.04 | 0.01 |');
+  expect(text).toContain('| A | 1,000,000 † | 20 | 30 | 4 | 1 |');
 });

@@ -47,6 +47,7 @@ const inTransaction = (...lines: readonly string[]): string => [ANY_POST, 'BEGIN
 const SCRIPTS = {
   page: inTransaction(PAGE_QUERIES),
   viral: `\\set post ${VIRAL_POST.id}\n${PAGE_QUERIES}`,
+  lookup: inTransaction('SELECT title FROM posts WHERE id = :post;'),
   edit: inTransaction(READ_POST, 'UPDATE posts SET title = upper(title) WHERE id = :post;'),
   tenant: inTransaction(
     `\\set author random(1, ${AUTHORS})`,

@@ -1,7 +1,7 @@
 // Measures a blog's workloads through Understudy, direct connections and the PgBouncer on the PATH, and rewrites the
 // results in docs/performance.md, its chart and the README.
 //
-//     npm run bench -- [--only mixed,insert,round-trips,scaling] [--rounds 3] [--seconds 2] [--minutes 15] [--out DIR]
+//     npm run bench -- [--only mixed,insert,round-trips,scaling] [--rounds 3] [--seconds 2] [--minutes 20] [--out DIR]
 //
 // The page is written after each part, so a failure loses only that part. No part starts after `--minutes`. With
 // `--only`, the page goes to bench-results instead of docs, unless `--out` names another directory.
@@ -27,15 +27,16 @@ import {
   replaceResults,
 } from './page.ts';
 import { measureAllRoundTrips } from './round-trips.ts';
-import { measureScaling } from './scaling.ts';
+import { measureProxyScaling, measureScaling } from './scaling.ts';
 import { createWorkloads } from './scenarios.ts';
+import { measureSizing } from './sizing.ts';
 
 const { values } = parseArgs({
   options: {
     only: { type: 'string' },
     rounds: { type: 'string', default: '3' },
     seconds: { type: 'string', default: '2' },
-    minutes: { type: 'string', default: '15' },
+    minutes: { type: 'string', default: '20' },
     out: { type: 'string' },
   },
 });
@@ -106,6 +107,16 @@ function listParts(cluster: BenchCluster, peers: Peer[], environment: BenchEnvir
       run: async () => results.roundTrips.push(...(await measureAllRoundTrips())),
     },
     {
+      id: 'sizing',
+      title: 'Sizing',
+      run: async () => results.sizing.push(...(await measureSizing(cluster, environment, rounds))),
+    },
+    {
+      id: 'proxies',
+      title: 'More proxies',
+      run: async () => results.proxies.push(...(await measureProxyScaling(cluster, environment, rounds))),
+    },
+    {
       id: 'scaling',
       title: 'More replicas',
       run: async () => results.scaling.push(...(await measureScaling(cluster, peers, environment, rounds))),
@@ -135,7 +146,7 @@ async function measure(cluster: BenchCluster, peers: Peer[], directory: string):
   }
   const environment = { setting, postmasters: cluster.postmasterPids, seconds };
   const setup = await describeSetup(cluster, peers);
-  const results: Results = { setup, workloads: [], scaling: [], roundTrips: [], problems };
+  const results: Results = { setup, workloads: [], scaling: [], proxies: [], sizing: [], roundTrips: [], problems };
   const parts = selectParts(listParts(cluster, peers, environment, results));
   await cluster.warmUp();
   for (const part of parts) {

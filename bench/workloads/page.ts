@@ -5,13 +5,16 @@ import { markdownTable } from '../lib/publish.ts';
 import { formatNumber, medianValue, ratioToPeer, type ScenarioResult } from '../lib/scenario.ts';
 import { median, type Ratio, ratioOfRounds } from '../lib/stats.ts';
 import { ROUND_TRIP_MS, type RoundTripResult } from './round-trips.ts';
-import { CPU_CAP, type ScalingResult } from './scaling.ts';
+import { CPU_CAP, PROXY_CPU_CAP, type ProxyScalingResult, type ScalingResult } from './scaling.ts';
+import type { SizingResult } from './sizing.ts';
 
 export interface Results {
   /** Sentences on the machine, the versions and the rounds. */
   readonly setup: string;
   readonly workloads: ScenarioResult[];
   readonly scaling: ScalingResult[];
+  readonly proxies: ProxyScalingResult[];
+  readonly sizing: SizingResult[];
   readonly roundTrips: RoundTripResult[];
   /** One line for each part that failed or was left out. */
   readonly problems: string[];
@@ -41,11 +44,13 @@ export function replaceResults(page: string, results: string): string {
 }
 
 /** Formats the results as Markdown. A part without results is left out. */
-export function formatResults({ setup, workloads, roundTrips, scaling, problems }: Results): string {
+export function formatResults({ setup, workloads, roundTrips, scaling, proxies, sizing, problems }: Results): string {
   return [
     setup,
     `![The results as bars](${CHART_PATH})`,
     ...formatScaling(scaling),
+    ...formatProxyScaling(proxies),
+    ...formatSizing(sizing),
     ...formatThroughput(workloads.filter(({ better }) => better === 'more')),
     ...formatLatency(workloads.filter(({ better }) => better === 'less')),
     ...formatRoundTrips(roundTrips),
@@ -151,6 +156,41 @@ function formatScaling(results: readonly ScalingResult[]): string[] {
       ...[understudy, pgbouncer].map(rates => formatValue(median(rates))),
       formatRatio(ratioOfRounds(understudy, pgbouncer)),
     ]),
+  );
+}
+
+function formatProxyScaling(results: readonly ProxyScalingResult[]): string[] {
+  return section(
+    'More proxies',
+    [
+      `Five servers and each proxy are capped at ${PROXY_CPU_CAP * 100} % of a core.`,
+      'Transactions have one point read, so the proxies are the limit; one in 100 writes.',
+    ],
+    ['Proxies', 'Transactions a second', '÷ one proxy'],
+    results.map(({ proxies, rates }) => [
+      String(proxies),
+      formatValue(median(rates)),
+      formatRatio(ratioOfRounds(rates, results[0]!.rates)),
+    ]),
+  );
+}
+
+function formatSizing(results: readonly SizingResult[]): string[] {
+  return section(
+    'Sizing',
+    [
+      'Fully busy cores at 100 reads for each write; plan for twice as many.',
+      `**† is extrapolated** from ${results.map(({ readsPerSecond }) => formatValue(readsPerSecond)).join(' and ')} reads a second.`,
+      '**The first limit that more machines cannot lift is the rate of writes:** one primary runs them all, and each replica replays them all on one core.',
+    ],
+    ['', 'Reads a second', 'Routers', 'Replicas', 'Primary', 'Replay (at most 1)'],
+    results.flatMap(({ title, readsPerSecond, costsUs }) =>
+      [10_000, 100_000, 1_000_000].map(rate => [
+        title,
+        `${formatValue(rate)}${rate > readsPerSecond ? ' †' : ''}`,
+        ...costsUs.map(us => String(Number(((us * rate) / 1e6).toPrecision(2)))),
+      ]),
+    ),
   );
 }
 

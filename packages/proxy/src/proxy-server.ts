@@ -99,6 +99,7 @@ export class ProxyServer {
       stats: this.#stats,
       statements: this.statements,
       commitCounter: new SharedCommitCounter(this.#worker.commitCounterMemory),
+      sharedProbes: this.#worker.sharedProbes,
       peers: this.#worker,
       signalClient: (processId, signal) => this.#clients.signal(processId, signal),
       tables: {

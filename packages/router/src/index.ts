@@ -28,6 +28,7 @@ export {
   wrongPasswordError,
 } from './errors.ts';
 export { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
+export { SharedProbes } from './freshness/shared-probes.ts';
 export { type ClientSocket } from './frontend/client-stream.ts';
 export { type ClientActivity } from './frontend/client-timeouts.ts';
 export { type RouteListener } from './frontend/session-components.ts';

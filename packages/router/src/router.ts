@@ -12,6 +12,7 @@ import { FreshnessTracker } from './freshness/freshness-tracker.ts';
 import { PositionTracker } from './freshness/position-tracker.ts';
 import { SessionFloors } from './freshness/session-floors.ts';
 import type { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
+import { SharedProbes } from './freshness/shared-probes.ts';
 import { SpeculativeReads } from './freshness/speculative-reads.ts';
 import { ClientTimeoutEnforcer } from './frontend/client-timeouts.ts';
 import { ParameterStatusCache } from './frontend/parameter-status.ts';
@@ -24,6 +25,7 @@ import { PoolUserRegistry } from './pool/pool-users.ts';
 import { SnapshotHolders } from './pool/snapshot-holders.ts';
 import { ReplicaReadMonitor } from './session/replica-read-monitor.ts';
 import { Session, type SessionOptions } from './session/session.ts';
+import { BackgroundTimer } from './stats/background-timer.ts';
 import type { RouterCounters } from './stats/counters.ts';
 import { InterruptedWorkReporter } from './stats/interrupted-work.ts';
 import type { StatementSampler } from './stats/statement-sampler.ts';
@@ -51,6 +53,8 @@ export interface RouterDependencies {
   /** The statement sampler that all sessions share. */
   readonly statements: Readonly<StatementSampler>;
   readonly commitCounter: SharedCommitCounter;
+  /** Absent if the router has no other workers beside it. */
+  readonly sharedProbes?: SharedProbes | null;
   /** Sends messages to the other worker threads of the proxy. */
   readonly peers: SessionContext['peers'];
   /** Produces the results of `SHOW understudy.<table>`. */
@@ -81,10 +85,12 @@ export class Router {
     stats,
     statements,
     commitCounter,
+    sharedProbes = null,
     peers,
     tables,
   }: RouterDependencies) {
-    const positions = new PositionTracker(options, topologySource.current());
+    const timer = new BackgroundTimer();
+    const positions = new PositionTracker(options, topologySource.current(), sharedProbes);
     const freshness = new FreshnessTracker(options, positions, commitCounter);
     topologySource.onUpstreamPosition?.((lsn, atMs) => positions.lag.recordPrimaryLsn(lsn, atMs));
     this.#interruptedWorkReporter = new InterruptedWorkReporter(stats.retries, (term, counts) =>
@@ -108,6 +114,7 @@ export class Router {
       (member, sql) =>
         positions.getMonitor(member)?.query(sql) ?? Promise.reject(new Error(`${member} is not monitored`)),
       this.#sessions,
+      timer,
     );
     this.poolUsers = new PoolUserRegistry(() => {
       // A login that was not seen before may depend on a recent change to the role on the primary, such as CREATE ROLE.
@@ -119,6 +126,7 @@ export class Router {
       options,
       topologyTracker,
       replayGate,
+      timer,
       positions,
       freshness,
       speculativeReads: new SpeculativeReads(positions),
@@ -134,6 +142,7 @@ export class Router {
         () => this.serverAddresses,
         address => pools.getCatalogConnections(address),
         message => onEvent({ kind: 'warning', message }),
+        (database, digest) => peers.broadcast({ kind: 'catalog-polled', database, digest }),
       ),
       pools,
       lanes: new MultiplexedLaneManager(pools, options, member => positions.getRoundTripMs(member)),
@@ -153,7 +162,7 @@ export class Router {
   /** Starts polling the servers' WAL positions. Resolves when all have responded, or after a short timeout. */
   async start(): Promise<void> {
     const timeout = new Promise<void>(resolve => setTimeout(resolve, INITIAL_POSITIONS_TIMEOUT_MS).unref());
-    await Promise.race([this.context.positions.start(), timeout]);
+    await Promise.race([this.context.positions.start(this.context.timer), timeout]);
     this.context.pools.onTopology(this.context.topologyTracker.topology);
   }
 

@@ -153,7 +153,7 @@ const failover = z.strictObject({
     ),
   heartbeatMs: failoverSetting(
     'heartbeatMs',
-    'How often a member reports that it is alive. An idle cluster on one machine waits a second longer, its replicas two.',
+    'How often a member reports that it is alive. An idle cluster on one machine waits a second longer, its replicas four.',
   ),
   leaseMs: failoverSetting(
     'leaseMs',

@@ -55,6 +55,9 @@ export class WorkerPeerHandler implements PeerMessageHandler {
       case 'definition-changed':
         this.#context.databases.onSchemaChange(notification.database, notification.change);
         return;
+      case 'catalog-polled':
+        this.#context.databases.onPeerPoll(notification.database, notification.digest);
+        return;
       case 'prepared':
         this.#context.databases.recordPreparedTransaction(notification.name, notification.hasChangedCatalog);
         return;

@@ -3,7 +3,7 @@
 import type { ClientFilter } from '@understudy/core/cluster';
 import type { RouterTableName } from '@understudy/core/sql';
 import type { ClientSignal, RouterPeerMessage } from '@understudy/router';
-import { SharedCommitCounter } from '@understudy/router';
+import { SharedCommitCounter, type SharedProbes } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
 import type { AdminRowByTable, BackendClient } from '../admin/tables.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
@@ -54,6 +54,8 @@ export interface WorkerContext {
   readonly commitCounterMemory: SharedArrayBuffer;
   /** The number of clients of each worker. */
   readonly clientCounts: PerWorkerCounter;
+  /** Null for a single worker. */
+  readonly sharedProbes: SharedProbes | null;
   setPeerHandler(handler: PeerMessageHandler): void;
   /**
    * Sends a request to all other workers, or only to the one at `workerIndex`, and resolves with their responses.
@@ -71,6 +73,7 @@ export function createSingleWorkerContext(listenFd: number | null = null): Worke
     listenFd,
     commitCounterMemory: SharedCommitCounter.allocateMemory(),
     clientCounts: new PerWorkerCounter(PerWorkerCounter.allocateMemory(1)),
+    sharedProbes: null,
     setPeerHandler: () => undefined,
     request: () => Promise.resolve([]),
     broadcast: () => undefined,

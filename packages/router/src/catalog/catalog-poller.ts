@@ -4,6 +4,7 @@
 // A loop polls a fingerprint of the catalog, sooner if the router has seen DDL, and reads the parts that have changed.
 // The loop stops when the database is no longer used, or is used too little to deserve a scarce connection.
 
+import { hash } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import type { ExtensionFunctions } from '@understudy/core/cluster';
 import {
@@ -63,6 +64,8 @@ export interface CatalogPollerOptions {
   readonly idleMs: () => number;
   /** Called after the copy of the catalog has changed. */
   readonly onUpdate: () => void;
+  /** Tells the other workers what a poll of the primary has found. */
+  readonly announcePoll?: (digest: string) => void;
   /** Called with the cause when the catalog has become unreadable, and with null when it is readable again. */
   readonly onReadability: (failure: Error | null) => void;
 }
@@ -76,6 +79,10 @@ export class CatalogPoller {
   graph: CatalogGraph | null = null;
   readonly #options: CatalogPollerOptions;
   #index = new CatalogIndex();
+  /** A digest of the copy's fingerprint. */
+  #digest = '';
+  /** When another worker last found the same digest. */
+  #confirmedAtMs = Number.NEGATIVE_INFINITY;
   readonly #resultTypes = new ResultTypeCheck();
   /** The result of `READ_CATALOG_ACTIVITY_SQL` on the current connection before the last successful poll. */
   #lastActivity: string | null = null;
@@ -200,7 +207,7 @@ export class CatalogPoller {
     return (
       this.#handledInvalidations !== this.#invalidations ||
       this.#unreadTableChanges + this.#unreadStatelessChanges + this.#requestedNames.size > 0 ||
-      nowMs - this.#polledAtMs > MAX_COPY_AGE_MS ||
+      nowMs - Math.max(this.#polledAtMs, this.#confirmedAtMs) > MAX_COPY_AGE_MS ||
       this.#options.mayPoll(this.#connection?.isLost === false, useRate)
     );
   }
@@ -275,6 +282,15 @@ export class CatalogPoller {
       this.#loadWaiters.add(done);
       this.#startPollingIfWanted();
     });
+  }
+
+  /**
+   * Records what another worker's poll has found. While that matches the copy, this worker leaves the periodic polls to
+   * the other one, so that their cost does not grow with the number of workers.
+   */
+  onPeerPoll(digest: string): void {
+    if (digest !== this.#digest && Number.isFinite(this.#confirmedAtMs)) this.#interruptSleep?.();
+    this.#confirmedAtMs = digest === this.#digest ? performance.now() : Number.NEGATIVE_INFINITY;
   }
 
   /** Records a schema change that a client made through the router, in this worker thread or another. */
@@ -416,7 +432,10 @@ export class CatalogPoller {
     await this.#withTimeout(connection, this.#resultTypes.runIfQuick(connection));
     this.#lastActivity = activity;
     this.#polledAtMs = beganAtMs;
-    if (activity !== null) this.#primaryPolledAtMs = beganAtMs;
+    if (activity !== null) {
+      this.#primaryPolledAtMs = beganAtMs;
+      this.#options.announcePoll?.(this.#digest);
+    }
     this.#unreadTableChanges -= tableChanges;
     this.#unreadStatelessChanges -= statelessChanges;
     this.#markLookedUp(requested, beganAtMs);
@@ -438,6 +457,8 @@ export class CatalogPoller {
       while (!step.done) step = reader.next(await this.#queryValue(connection, step.value));
       if (step.value === null || this.#stopped) return false;
       this.#index.apply(step.value);
+      const parts = [...step.value.fingerprint].map(part => JSON.stringify(part));
+      this.#digest = hash('sha256', parts.sort().join());
     } catch (error) {
       // The copy is known to be outdated.
       this.#needsPoll ||= hasSeenChange;
@@ -488,23 +509,33 @@ export class CatalogPoller {
 
   /** Waits until the next poll is due, which is sooner if statements are waiting. */
   async #pause(): Promise<void> {
-    if (this.#failingSinceMs !== null) return await this.#sleep(POLL_INTERVAL_MS, 'uninterruptible');
+    if (this.#failingSinceMs !== null) return void (await this.#sleep(POLL_INTERVAL_MS, 'uninterruptible'));
     const isPostponed = this.#postponement !== null && !this.mayLackStatefulCode && this.#loadWaiters.size === 0;
-    if (isPostponed || (!this.#isPollUrgent && this.#unreadTableChanges === 0))
-      await this.#sleep(Math.max(POLL_INTERVAL_MS, POLL_BACKOFF_FACTOR * this.#scanDurationMs), 'interruptible');
+    if (isPostponed || (!this.#isPollUrgent && this.#unreadTableChanges === 0)) await this.#awaitPeriodicPoll();
     const backoffMs = this.#nextPollAtMs - performance.now();
     if (backoffMs > 0) await this.#sleep(backoffMs, 'uninterruptible');
   }
 
-  async #sleep(ms: number, mode: 'uninterruptible' | 'interruptible'): Promise<void> {
-    await new Promise<void>(resolve => {
-      const timer = setTimeout(resolve, ms).unref();
+  async #awaitPeriodicPoll(): Promise<void> {
+    const intervalMs = Math.max(POLL_INTERVAL_MS, POLL_BACKOFF_FACTOR * this.#scanDurationMs);
+    // The margins differ, so that only one worker takes over from another that stops polling.
+    const peerTimeoutMs = intervalMs * (1.1 + Math.random() / 4);
+    for (let leftMs = intervalMs; leftMs > 0; leftMs = this.#confirmedAtMs + peerTimeoutMs - performance.now())
+      if (!(await this.#sleep(leftMs, 'interruptible')) || this.#resultTypes.isOutdated || !this.#isPollWanted())
+        return;
+  }
+
+  /** Returns false if the sleep was interrupted. */
+  async #sleep(ms: number, mode: 'uninterruptible' | 'interruptible'): Promise<boolean> {
+    const isComplete = await new Promise<boolean>(resolve => {
+      const timer = setTimeout(resolve, ms, true).unref();
       if (mode === 'uninterruptible') return;
       this.#interruptSleep = () => {
         clearTimeout(timer);
-        resolve();
+        resolve(false);
       };
     });
     this.#interruptSleep = null;
+    return isComplete;
   }
 }

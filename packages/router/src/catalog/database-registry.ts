@@ -59,6 +59,7 @@ export class DatabaseRegistry {
   readonly #getServers: () => readonly ServerAddress[];
   readonly #getConnections: (server: ServerAddress) => CatalogConnections;
   readonly #warn: (message: string) => void;
+  readonly #announcePoll: (database: string, digest: string) => void;
   /** The functions that the options allow or deny. The classifiers hold this same object, so it is updated in place. */
   readonly #overrides: FunctionRoutingOverrides;
   readonly #databases = new Map<string, Database>();
@@ -80,7 +81,9 @@ export class DatabaseRegistry {
     servers: () => readonly ServerAddress[],
     getConnections: (server: ServerAddress) => CatalogConnections,
     warn: (message: string) => void,
+    announcePoll: (database: string, digest: string) => void,
   ) {
+    this.#announcePoll = announcePoll;
     this.#warn = warn;
     this.#options = options;
     this.#parser = parser;
@@ -101,6 +104,11 @@ export class DatabaseRegistry {
   /** Called when the topology has changed. */
   onTopology(): void {
     for (const { poller } of this.#databases.values()) poller.onTopology();
+  }
+
+  /** See `CatalogPoller.onPeerPoll`. */
+  onPeerPoll(name: string, digest: string): void {
+    this.#databases.get(name)?.poller.onPeerPoll(digest);
   }
 
   /** The number of databases in use whose catalog cannot be read. */
@@ -150,6 +158,7 @@ export class DatabaseRegistry {
           classifier.invalidate();
         }
       },
+      announcePoll: digest => this.#announcePoll(name, digest),
       onReadability: failure =>
         this.#warn(
           failure === null

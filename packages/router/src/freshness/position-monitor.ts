@@ -62,8 +62,8 @@ const SNAPSHOT_AND_POSITION = Buffer.concat([CURRENT_SNAPSHOT, frontend.encodeFu
 const REPLICA_POSITION_QUERY = positionQuery(
   `pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused', ${START_TIME_SQL}`,
 );
-/** Interval between samples of the server's clock. */
-const CLOCK_SAMPLE_INTERVAL_MS = 200;
+/** Interval between samples of the server's clock. It is short enough that each slow poll takes one. */
+const CLOCK_SAMPLE_INTERVAL_MS = 190;
 /** The first PostgreSQL version that supports WAIT FOR LSN. */
 const WAIT_FOR_LSN_MIN_VERSION = 19;
 const RECONNECT_DELAY_MS = 200;
@@ -129,7 +129,7 @@ export class WalPositionMonitor {
    */
   probePrimary(): Promise<PrimaryObservation> {
     const [backend, timeline] = [this.#soleBackend, this.#timeline];
-    if (backend === null || timeline === null || this.#isClockSampleDue()) return this.#probeWithStatement();
+    if (backend === null || timeline === null || this.isClockSampleDue()) return this.#probeWithStatement();
     return this.#withTimeout(connection =>
       callFunctions(connection, SNAPSHOT_AND_POSITION, ([snapshot, lsn]) => {
         const position = { timeline, lsn: endOfLastRecord(lsn!.readBigUInt64BE()) };
@@ -228,7 +228,8 @@ export class WalPositionMonitor {
     this.#connection = null;
   }
 
-  #isClockSampleDue(): boolean {
+  /** Returns true if the next probe also reads the server's clock and checks its settings. */
+  isClockSampleDue(): boolean {
     return performance.now() - this.#lastClockSampleAtMs >= CLOCK_SAMPLE_INTERVAL_MS;
   }
 
@@ -236,7 +237,7 @@ export class WalPositionMonitor {
   async #queryPosition(query: PositionQuery): Promise<(string | null)[] | undefined> {
     // Connect first, so that connection setup does not count as round-trip time.
     if (this.#connection === null) await this.#open();
-    const withClock = this.#isClockSampleDue();
+    const withClock = this.isClockSampleDue();
     const sentAtMs = performance.now();
     if (withClock) this.#lastClockSampleAtMs = sentAtMs;
     const [row] = await this.#withTimeout(connection => (withClock ? query.withClock : query.plain).run(connection));

@@ -36,19 +36,13 @@ import {
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import type { ConfiguredSettings } from '../pool/login-defaults.ts';
+import { BackgroundTimer } from '../stats/background-timer.ts';
 import type { ReplayStatus, WalPositionMonitor } from './position-monitor.ts';
 import { type PrimaryProbePurpose, PrimaryProber, type PrimaryProberOwner } from './primary-probe.ts';
 import { ReadWaiters } from './read-waiters.ts';
 import { ReplicaPoller, type ReplicaPollerOwner, type ReplicaRun } from './replica-poll.ts';
+import { SharedProbes } from './shared-probes.ts';
 
-/** Polling interval while no read is waiting. */
-const SLOW_POLL_INTERVAL_MS = 250;
-/**
- * After this many polls without a read, polling slows down by the factor `IDLE_POLL_SLOWDOWN_FACTOR`. Replicas are then
- * still polled often enough to count as healthy.
- */
-const POLLS_UNTIL_IDLE = 20;
-const IDLE_POLL_SLOWDOWN_FACTOR = 4;
 /**
  * The primary is probed this long after a commit, even if no read needs the result. If the primary then dies, the
  * router still knows the position that a replica must reach for the commit to be visible.
@@ -83,10 +77,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   readonly #replayedProbes = new Map<MemberId, { readonly term: number; readonly probeId: number }>();
   #primaryAsReadCandidate: ReplicaState | null = null;
   #probeTimer: NodeJS.Timeout | null = null;
-  #slowTimer: NodeJS.Timeout | null = null;
-  #slowPollCount = 0;
-  /** Number of slow polls since the last read. */
-  #pollsSinceLastRead = 0;
+  #stopSlowPolls: (() => void) | null = null;
+  readonly sharedProbes: SharedProbes | null;
   #commitsSinceLastRead = 0;
   /** The floor after each recent probe, indexed by its ID modulo the length. */
   readonly #probeResults: LsnFloor[] = new Array(KEPT_PROBE_RESULTS).fill(NO_LSN_FLOOR);
@@ -110,7 +102,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
    */
   systemIdentifier: string | null = null;
 
-  constructor(options: RouterOptions, topology: Topology) {
+  constructor(options: RouterOptions, topology: Topology, sharedProbes: SharedProbes | null) {
+    this.sharedProbes = sharedProbes;
     this.#options = options;
     this.#policy = toReadPolicy(options);
     this.waiters = new ReadWaiters(options.maxClients);
@@ -165,8 +158,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   }
 
   /** Starts polling. Resolves when every server has been queried once, so that the first reads do not have to wait. */
-  async start(): Promise<void> {
-    this.#slowTimer = setInterval(() => this.#slowPoll(), SLOW_POLL_INTERVAL_MS).unref();
+  async start(timer: BackgroundTimer): Promise<void> {
+    this.#stopSlowPolls = timer.repeat(() => this.#slowPoll());
     await Promise.all([
       this.primaryProber?.probe('floor'),
       ...[...this.#pollers.values()].map(poller => poller.poll()),
@@ -175,7 +168,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
 
   stop(): void {
     this.isStopped = true;
-    if (this.#slowTimer) clearInterval(this.#slowTimer);
+    this.#stopSlowPolls?.();
     if (this.#probeTimer) clearTimeout(this.#probeTimer);
     this.primaryProber?.end();
     for (const poller of this.#pollers.values()) poller.end();
@@ -247,9 +240,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     }
   }
 
-  /** Keeps the servers polled at the normal rate. Must be called for every read. */
+  /** Must be called for every read. */
   recordRead(): void {
-    this.#pollsSinceLastRead = 0;
     this.#commitsSinceLastRead = 0;
   }
 
@@ -390,9 +382,6 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   }
 
   #slowPoll(): void {
-    this.#slowPollCount += 1;
-    this.#pollsSinceLastRead += 1;
-    if (this.#pollsSinceLastRead > POLLS_UNTIL_IDLE && this.#slowPollCount % IDLE_POLL_SLOWDOWN_FACTOR !== 0) return;
     this.probePrimary(this.#nextProbePurpose());
     this.pollReplicas();
   }

@@ -1,6 +1,7 @@
 // Probes the primary (queries its WAL position) on behalf of `PositionTracker`. Concurrent reads share one probe. The
 // result becomes the floor: the minimum LSN that a replica must have replayed to serve those reads.
 
+import { hash } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
 import {
@@ -18,6 +19,7 @@ import type { RouterOptions } from '../options.ts';
 import { type ConfiguredSettings } from '../pool/login-defaults.ts';
 import { WalPositionMonitor } from './position-monitor.ts';
 import { ReadWaiters } from './read-waiters.ts';
+import { SharedProbes } from './shared-probes.ts';
 import { WalFlushTrigger } from './wal-flush-trigger.ts';
 
 /**
@@ -26,6 +28,8 @@ import { WalFlushTrigger } from './wal-flush-trigger.ts';
  */
 const UNPACED_PROBES = 4;
 const PROBE_INTERVAL_MS = 1;
+/** If another worker's probe is this late, that worker may be busy with other work, and is no longer awaited. */
+const OTHER_WORKER_DELAY_MS = 5;
 /** With this many in flight, the next probe waits for an answer. */
 const MAX_PROBES_IN_FLIGHT = 128;
 /** After a probe has found a commit, more are expected for this many probes. */
@@ -47,6 +51,7 @@ export interface PrimaryProberOwner {
   readonly consistencyState: RouterConsistencyState;
   readonly waiters: Pick<ReadWaiters, 'wakeAll'>;
   readonly lag: LagTracker;
+  readonly sharedProbes: SharedProbes | null;
   /** The lowest position that reads need and no replica has. Null if there is none, or if no flush is allowed. */
   readonly lsnToFlush: Lsn | null;
   /** Called when probe `probeId` has completed. */
@@ -70,6 +75,8 @@ export class PrimaryProber {
   /** True if the last probe has failed. */
   isFailing = false;
   readonly #owner: PrimaryProberOwner;
+  /** Identifies the server and the term to other workers. */
+  readonly #key: bigint;
   #inFlightCount = 0;
   /** The ID of the last probe that was sent, or 0 after a failure. */
   #lastSentId = 0;
@@ -94,6 +101,7 @@ export class PrimaryProber {
     this.clock = this.monitor.clock;
     this.isLocal = server.socket !== undefined;
     this.#owner = owner;
+    this.#key = hash('sha256', `${term} ${server.id} ${server.host} ${server.port}`, 'buffer').readBigInt64BE();
   }
 
   /** True if the next probe will probably raise the floor. */
@@ -157,6 +165,34 @@ export class PrimaryProber {
     void this.probe('floor');
   };
 
+  /** Takes the result of another worker's probe, or returns the shared number of a probe that this one must send. */
+  async #awaitTurn(probeId: number, shared: SharedProbes): Promise<bigint | 'answered'> {
+    if (this.#isSampleDue || this.monitor.isClockSampleDue()) return shared.begin();
+    const { consistencyState } = this.#owner;
+    const needsEndOfWal = hasUnprobedCommit(consistencyState);
+    const answerMs = this.clock.roundTripMs + OTHER_WORKER_DELAY_MS;
+    const result = await shared.join(
+      this.#key,
+      this.isLocal
+        ? { maxInFlight: 1, intervalMs: answerMs, answerMs }
+        : { maxInFlight: UNPACED_PROBES, intervalMs: PROBE_INTERVAL_MS, answerMs },
+    );
+    if (typeof result === 'bigint') return result;
+    if (this.#ended || (needsEndOfWal && result.endOfWal === null)) return shared.begin();
+    this.#countProbe(result.commitBound.lsn > consistencyState.floor.lsn);
+    this.#owner.onProbeResult(probeId, result);
+    return 'answered';
+  }
+
+  #report(probeId: number, turn: bigint | null, positions: PrimaryPositions): void {
+    if (turn !== null) this.#owner.sharedProbes!.publish(turn, this.#key, positions);
+    this.#owner.onProbeResult(probeId, positions);
+  }
+
+  #countProbe(hasFoundCommit: boolean): void {
+    this.#probesUntilQuiet = hasFoundCommit ? PROBES_UNTIL_QUIET : Math.max(0, this.#probesUntilQuiet - 1);
+  }
+
   end(): void {
     this.#ended = true;
     this.monitor.end();
@@ -171,6 +207,11 @@ export class PrimaryProber {
   async #sendProbe(purpose: PrimaryProbePurpose): Promise<boolean> {
     const probeId = purpose === 'floor' ? recordProbeSent(this.#owner.consistencyState.probes) : null;
     this.#lastSentId = probeId ?? this.#lastSentId;
+    const turn =
+      probeId === null || this.#owner.sharedProbes === null
+        ? null
+        : await this.#awaitTurn(probeId, this.#owner.sharedProbes);
+    if (turn === 'answered' || this.#ended) return !this.#ended;
     const bound = this.lastObservation;
 
     // Checking only the snapshot saves the primary work, but costs a second round trip if a transaction has ended.
@@ -178,7 +219,7 @@ export class PrimaryProber {
       const isUnchanged = await this.monitor.isSnapshotUnchanged(bound);
       if (this.#ended) return false;
       if (isUnchanged) {
-        this.#owner.onProbeResult(probeId, { endOfWal: null, commitBound: bound.position });
+        this.#report(probeId, turn, { endOfWal: null, commitBound: bound.position });
         return true;
       }
     }
@@ -193,10 +234,9 @@ export class PrimaryProber {
     this.#owner.lag.recordPrimaryLsn(observation.position.lsn, sentAtMs);
     const previous = this.lastObservation;
     this.lastObservation = advanceCommitBound(previous, observation, this.flushTrigger.takeLastCommit());
-    const hasFoundCommit = this.lastObservation !== previous;
-    this.#probesUntilQuiet = hasFoundCommit ? PROBES_UNTIL_QUIET : Math.max(0, this.#probesUntilQuiet - 1);
+    this.#countProbe(this.lastObservation !== previous);
     if (probeId !== null)
-      this.#owner.onProbeResult(probeId, {
+      this.#report(probeId, turn, {
         endOfWal: observation.position,
         commitBound: this.lastObservation.position,
       });

@@ -15,6 +15,7 @@ import type { PoolManager } from '../pool/pool-manager.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import type { SnapshotHolders } from '../pool/snapshot-holders.ts';
 import type { LocalStatementResult } from '../requests/local-response.ts';
+import { BackgroundTimer } from '../stats/background-timer.ts';
 import type { RouterCounters } from '../stats/counters.ts';
 import type { StatementSampler } from '../stats/statement-sampler.ts';
 import type { ReplayGate } from '../topology/replay-gate.ts';
@@ -44,6 +45,8 @@ export interface ExplainRequest {
 export type RouterPeerMessage =
   /** DDL has run in the database, so prepared statements and the cached catalog may be stale. */
   | { readonly kind: 'definition-changed'; readonly database: string; readonly change: SchemaChange }
+  /** A worker has just found this digest of the database's catalog on the primary. */
+  | { readonly kind: 'catalog-polled'; readonly database: string; readonly digest: string }
   /**
    * A transaction was prepared for two-phase commit under `name`, and any client may now commit it. `hasChangedCatalog`
    * is true if the transaction ran DDL, which takes effect with that commit.
@@ -60,6 +63,7 @@ export interface SessionContext {
   readonly options: RouterOptions;
   readonly topologyTracker: Readonly<TopologyTracker>;
   readonly replayGate: ReplayGate;
+  readonly timer: BackgroundTimer;
   readonly positions: Readonly<PositionTracker>;
   readonly freshness: FreshnessTracker;
   readonly speculativeReads: SpeculativeReads;

@@ -2,36 +2,43 @@
 // its WAL position connection, and reads the others' claims from the server. That needs no store and no privilege, and
 // the claim of a router ends with it.
 
-import { setTimeout as sleep } from 'node:timers/promises';
 import { decideRouterShare, type RouterClaim } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
+import { BackgroundTimer } from '../stats/background-timer.ts';
 import type { ServerBudget } from './server-budget.ts';
 
-const INTERVAL_MS = 1_000;
-/** Applies while there are other routers, and this one has connections. */
-const SHARING_INTERVAL_MS = 200;
+/** These apply unless a router lacks connections that others could give up. Claims are then exchanged at each tick. */
+const INTERVAL_MS = { active: 1_000, idle: 2_500 };
 /** The connection of a router whose machine was lost stays open, so a silent router's claim is ignored. */
 const CLAIM_LIFETIME = '5 s';
 
 type Query = (sql: string) => Promise<readonly (readonly (string | null)[])[]>;
 
 /** Keeps the share of `budget` up to date until `signal` aborts. After a failed query, the last share remains. */
-export async function exchangeClaims(
+export function exchangeClaims(
   budget: ServerBudget,
   options: Pick<RouterOptions, 'maxServerConnections'>,
   query: Query,
+  timer: BackgroundTimer,
   signal: AbortSignal,
-): Promise<void> {
-  while (!signal.aborted) {
-    const limit = options.maxServerConnections;
-    const own = budget.claim;
-    const others = await publishAndRead(query, limit, own);
-    if (others !== null)
-      budget.setShare(others.length === 0 ? Number.POSITIVE_INFINITY : decideRouterShare(limit, own, others));
+): void {
+  let others: readonly RouterClaim[] = [];
+  let exchangedAtMs = 0;
+  const exchange = async (): Promise<void> => {
+    const [limit, own] = [options.maxServerConnections, budget.claim];
+    exchangedAtMs = performance.now();
+    const claims = await publishAndRead(query, limit, own);
+    if (claims === null) return;
+    others = claims;
+    budget.setShare(others.length === 0 ? Number.POSITIVE_INFINITY : decideRouterShare(limit, own, others));
     if (budget.claim.claimed !== own.claimed) await publishAndRead(query, limit, budget.claim);
-    const intervalMs = others?.length && budget.limit.used > 0 ? SHARING_INTERVAL_MS : INTERVAL_MS;
-    await sleep(intervalMs, undefined, { ref: false });
-  }
+  };
+  const exchangeIfDue = (): Promise<void> | void => {
+    const isContested = others.length > 0 && [budget.claim, ...others].some(({ wanted, claimed }) => wanted > claimed);
+    if (isContested || performance.now() - exchangedAtMs >= INTERVAL_MS[timer.isIdle ? 'idle' : 'active'])
+      return exchange();
+  };
+  void exchange().then(() => signal.aborted || signal.addEventListener('abort', timer.repeat(exchangeIfDue)));
 }
 
 /** Returns the claims of the other routers that have the same role and limit, or null if the query fails. */

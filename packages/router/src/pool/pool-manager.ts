@@ -11,6 +11,7 @@ import {
 import type { BackendConnection } from '../backend/connection.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import type { RouterOptions } from '../options.ts';
+import { BackgroundTimer } from '../stats/background-timer.ts';
 import { CatalogConnections } from './catalog-connections.ts';
 import { exchangeClaims } from './claim-exchange.ts';
 import type { ServerRole, WaitForReplicaReplay } from './open-connection.ts';
@@ -62,6 +63,7 @@ export class PoolManager {
   readonly #servers = new Map<string, ServerConnections>();
   readonly #claimExchanges = new Map<string, AbortController>();
   readonly #queryServer: QueryServer;
+  readonly #timer: BackgroundTimer;
   readonly #waitForReplay: WaitForReplicaReplay;
   /**
    * Users that had a pool on the previous primary. Connections for them are opened to the next primary before that
@@ -76,8 +78,10 @@ export class PoolManager {
     waitForReplay: WaitForReplicaReplay,
     queryServer: QueryServer,
     clients: ReadonlySet<PoolClient>,
+    timer: BackgroundTimer,
   ) {
-    this.#revokedLogins = new RevokedLogins(this.#pools, this.getPool.bind(this), clients);
+    this.#timer = timer;
+    this.#revokedLogins = new RevokedLogins(this.#pools, this.getPool.bind(this), clients, timer);
     this.#queryServer = queryServer;
     this.#options = options;
     this.#waitForReplay = waitForReplay;
@@ -158,7 +162,7 @@ export class PoolManager {
       const abort = new AbortController();
       this.#claimExchanges.set(toAddressKey(server), abort);
       const { budget } = this.#getServer(server);
-      void exchangeClaims(budget, this.#options, sql => this.#queryServer(server.id, sql), abort.signal);
+      exchangeClaims(budget, this.#options, sql => this.#queryServer(server.id, sql), this.#timer, abort.signal);
     }
   }
 

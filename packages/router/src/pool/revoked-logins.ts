@@ -8,6 +8,7 @@ import { performance } from 'node:perf_hooks';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
 import type { LoginRefused } from '../backend/login.ts';
 import { RouterFailure } from '../errors.ts';
+import { BackgroundTimer } from '../stats/background-timer.ts';
 import type { PoolKey } from './open-connection.ts';
 import type { BackendPool } from './pool.ts';
 import type { ClientIdentity, PoolUser } from './pool-users.ts';
@@ -38,10 +39,16 @@ export class RevokedLogins {
   readonly #clients: ReadonlySet<PoolClient>;
   readonly #checkedAtMs = new WeakMap<ClientIdentity, number>();
   readonly #graceEndsAtMs = new WeakMap<ClientIdentity, number>();
-  readonly #timer = setInterval(() => this.keepConnectedToPrimary(), SCAN_INTERVAL_MS).unref();
+  readonly stop: () => void;
   #topology: Topology | null = null;
 
-  constructor(pools: ReadonlyMap<string, BackendPool>, getPool: GetPool, clients: ReadonlySet<PoolClient>) {
+  constructor(
+    pools: ReadonlyMap<string, BackendPool>,
+    getPool: GetPool,
+    clients: ReadonlySet<PoolClient>,
+    timer: BackgroundTimer,
+  ) {
+    this.stop = timer.repeat(() => this.keepConnectedToPrimary(), SCAN_INTERVAL_MS);
     this.#pools = pools;
     this.#getPool = getPool;
     this.#clients = clients;
@@ -71,10 +78,6 @@ export class RevokedLogins {
     const ending = clients.filter(({ activity }) => activity === 'idle' || !mayFinish);
     for (const client of ending) client.fail(new RouterFailure({ ...fields, severity: 'FATAL' }));
     if (ending.length === clients.length) for (const pool of pools) pool.invalidateConnections();
-  }
-
-  stop(): void {
-    clearInterval(this.#timer);
   }
 
   /** Keeps or opens a connection to the primary for each login with an open transaction or a replica connection. */

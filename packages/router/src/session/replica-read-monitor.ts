@@ -7,10 +7,9 @@ import { chooseReadsToMove, MIN_OVERDUE_MS, type ReplicaCondition } from '@under
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
 import { type InFlightRequest } from '../state/in-flight-request.ts';
+import { TICK_MS } from '../stats/background-timer.ts';
 
 type Components = SessionComponents<'state' | 'inFlight' | 'backends' | 'earlyBegin'>;
-
-const SWEEP_INTERVAL_MS = 200;
 
 /** Returns the processes that wait for a table, each with the replay position if more WAL has arrived. */
 const LOCK_WAITS_SQL = `SELECT CASE WHEN pg_last_wal_replay_lsn() < pg_last_wal_receive_lsn() THEN pg_last_wal_replay_lsn() END, pid
@@ -30,27 +29,26 @@ interface LockWaits {
 
 /** Moves reads off a replica that is sick, or whose replay waits for another read. */
 export class ReplicaReadMonitor {
+  readonly stop: () => void;
   readonly #context: SessionContext;
   readonly #sessions: Iterable<{ readonly components: Components }>;
   #lockWaits: ReadonlyMap<MemberId, LockWaits> = new Map();
   readonly #lastWorkingAtMs = new WeakMap<InFlightRequest, number>();
-  #timer: NodeJS.Timeout | null;
 
   constructor(context: SessionContext, sessions: Iterable<{ readonly components: Components }>) {
     this.#context = context;
     this.#sessions = sessions;
-    this.#timer = setTimeout(() => void this.#sweep().finally(() => this.#timer?.refresh()), SWEEP_INTERVAL_MS).unref();
-  }
-
-  stop(): void {
-    clearTimeout(this.#timer ?? undefined);
-    this.#timer = null;
+    this.stop = context.timer.repeat(() => this.#sweep());
   }
 
   async #sweep(): Promise<void> {
-    const { freshness, stats } = this.#context;
-    const cutoffMs = performance.now() - SWEEP_INTERVAL_MS;
-    for (const { components } of this.#sessions) components.earlyBegin.sweep();
+    const { freshness, stats, timer } = this.#context;
+    const cutoffMs = performance.now() - TICK_MS;
+    for (const { components } of this.#sessions) {
+      components.earlyBegin.sweep();
+      if (components.inFlight.size > 0 || components.state.status !== 'I') timer.recordActivity();
+    }
+    if (timer.isIdle) return;
     const holders: Components[] = [];
     for (const { components } of this.#sessions)
       if (components.backends.replica !== null && (components.inFlight.head?.sentAtMs ?? 0) <= cutoffMs)
@@ -81,8 +79,7 @@ export class ReplicaReadMonitor {
   async #readLockWaits(id: MemberId): Promise<LockWaits> {
     const monitor = this.#context.positions.getMonitor(id);
     const queries = Promise.all([monitor?.query(LOCK_WAITS_SQL), monitor?.query(WORKING_SQL)]).catch(() => undefined);
-    const [rows = [], working = []] =
-      (await Promise.race([queries, sleep(SWEEP_INTERVAL_MS, undefined, { ref: false })])) ?? [];
+    const [rows = [], working = []] = (await Promise.race([queries, sleep(TICK_MS, undefined, { ref: false })])) ?? [];
     const replayLsn = rows[0]?.[0] ?? null;
     const isReplayBlocked = replayLsn !== null && replayLsn === this.#lockWaits.get(id)?.replayLsn;
     const workingPids = new Set(working.map(([pid]) => Number(pid)));

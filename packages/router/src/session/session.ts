@@ -233,6 +233,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   onRequest(request: ClientRequest): void {
     this.#dispatcher.onRequestArrived();
     this.#requestCount += 1;
+    this.#components.context.timer.recordActivity();
     this.#components.queue.enqueue(request);
     if (this.#waiter.isWaiting && isRollbackWaitingForReplay(this.#components)) this.#waiter.cancel();
     // An open request is dispatched when the reader stops, so that its messages share a write and a routing decision.

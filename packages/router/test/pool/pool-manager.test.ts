@@ -3,6 +3,7 @@ import { expect, onTestFinished, test } from 'vitest';
 import type { RouterOptions } from '../../src/options.ts';
 import { PoolManager } from '../../src/pool/pool-manager.ts';
 import type { PoolUser } from '../../src/pool/pool-users.ts';
+import { BackgroundTimer } from '../../src/stats/background-timer.ts';
 
 const server = { id: 'n2', host: 'unused', port: 1 } as RoutableServer;
 const user = { signature: '1', identity: { user: 'app' }, database: 'shop' } as PoolUser;
@@ -15,6 +16,7 @@ function setUp() {
     async () => true,
     async () => [],
     new Set(),
+    new BackgroundTimer(),
   );
   onTestFinished(() => pools.stop());
   return { options, pools };

@@ -4,6 +4,7 @@ import { expect, onTestFinished, test, vi } from 'vitest';
 import { LoginRefused } from '../../src/backend/login.ts';
 import type { PoolKey } from '../../src/pool/open-connection.ts';
 import { type PoolClient, RevokedLogins } from '../../src/pool/revoked-logins.ts';
+import { BackgroundTimer } from '../../src/stats/background-timer.ts';
 
 test.each([
   ['28P01', 59_999, false],
@@ -13,7 +14,7 @@ test.each([
   const key = { role: 'primary', user: { identity: { user: 'app' } } } as PoolKey;
   const fail = vi.fn();
   const client: PoolClient = { user: key.user, isStarting: false, activity: 'in-transaction', fail };
-  const logins = new RevokedLogins(new Map(), () => expect.unreachable(), new Set([client]));
+  const logins = new RevokedLogins(new Map(), () => expect.unreachable(), new Set([client]), new BackgroundTimer());
   logins.stop();
   logins.onTopology({ primary: { kind: 'open' } } as Topology);
   const now = vi.spyOn(performance, 'now');

@@ -86,6 +86,9 @@ const BUSY_INTERVAL_MS = 80;
 /** The primary's agent keeps the short observation interval for this long after an action or a state change. */
 const RECENT_CHANGE_WINDOW_MS = 1000;
 
+/** In idle mode, file watches report most changes of the configuration, so the files are compared only this often. */
+const IDLE_SYNC_INTERVAL_MS = 10_000;
+
 export interface AgentDependencies {
   readonly store: Store;
   readonly server: PostgresServer;
@@ -137,6 +140,7 @@ export class Agent {
   readonly #overload = new OverloadDetector(() => readCpuWaitMs('self'));
   readonly #idleMode: IdleModeDetector;
   #lastActionStartedAtMs = Number.NEGATIVE_INFINITY;
+  #syncedAtMs = 0;
   #lastObserveError: Error | null = null;
   /** True while the log of a failed start is read. The next start depends on what it says. */
   #isExplainingFailedStart = false;
@@ -179,7 +183,7 @@ export class Agent {
       onError: error =>
         emit('action-failed', `The cluster's settings could not be applied on ${options.member}: ${error.message}`),
     });
-    this.#accessSync = new AccessRulesSync(deps.server, () => this.#wakeup.notify());
+    this.#accessSync = new AccessRulesSync(deps.server, () => this.wake());
     this.#lagSync = new SimulatedLagSync(deps.server, error =>
       this.#emit('action-failed', `The simulated lag could not be changed: ${error.message}`),
     );
@@ -467,9 +471,7 @@ export class Agent {
     );
     this.#updateIdleMode(now);
     void this.#publishReport(report, now);
-    if (this.#storeClient.state) void this.#accessSync.sync(this.#storeClient.state, report);
-    if (this.#storeClient.state) void this.#lagSync.sync(this.#storeClient.state, report);
-    const settingsProposal = this.#syncSettings(report);
+    const settingsProposal = this.#syncSettings(report, now);
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
       this.#settingsMonitor
         .checkIfDue(() => this.#wakeup.notify())
@@ -512,8 +514,12 @@ export class Agent {
   }
 
   /** Returns the change that the cluster's settings need, after an ALTER SYSTEM or to roll a setting back, or null. */
-  #syncSettings(report: MemberReport): SettingsProposal | null {
+  #syncSettings(report: MemberReport, now: number): SettingsProposal | null {
+    if (this.#idleMode.isIdle && now - this.#syncedAtMs < IDLE_SYNC_INTERVAL_MS) return null;
+    this.#syncedAtMs = now;
     const { state } = this.#storeClient;
+    if (state) void this.#accessSync.sync(state, report);
+    if (state) void this.#lagSync.sync(state, report);
     const rollback = this.#settingsRollback;
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
       rollback.recordRunning().catch((error: Error) => log(`recording the settings: ${error.message}`));

@@ -36,6 +36,11 @@ function main(): void {
   const store = new RemoteStore(openChannel(link, 'store'));
   const send = (message: MessageFromAgent): void => control.send(message);
   let agent: Promise<Agent> | null = null;
+  const wakeAgent = (): void =>
+    void agent?.then(
+      startedAgent => startedAgent.wake(),
+      () => undefined,
+    );
   link.onClose(() => process.exit(0));
   control.onMessage(message => {
     const command = message as MessageToAgent;
@@ -53,6 +58,8 @@ function main(): void {
       case 'credentials':
         void agent?.then(startedAgent => startedAgent.applyCredentials(command.credentials));
         return;
+      case 'wake':
+        return wakeAgent();
       case 'retire':
         void agent?.then(startedAgent => startedAgent.stopDeciding());
         return;
@@ -65,14 +72,7 @@ function main(): void {
   });
   // Node.js has no event for a child process that is stopped by a signal, but SIGCHLD is sent in that case too. Wake
   // the agent so that it checks the postmaster.
-  process.on(
-    'SIGCHLD',
-    () =>
-      void agent?.then(
-        startedAgent => startedAgent.wake(),
-        () => undefined,
-      ),
-  );
+  process.on('SIGCHLD', wakeAgent);
   for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => undefined);
 }
 

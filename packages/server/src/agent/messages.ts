@@ -45,6 +45,8 @@ export type MessageToAgent =
    * the routers drained their transactions.
    */
   | { readonly kind: 'drained'; readonly intentId: string }
+  /** Leave idle mode, because an operation needs current reports. */
+  | { readonly kind: 'wake' }
   /** The operator has changed PostgreSQL's settings. */
   | { readonly kind: 'settings'; readonly postgres: PostgresSettings }
   /** The managed roles get new passwords. */

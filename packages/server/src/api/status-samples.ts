@@ -1,10 +1,13 @@
 // Keeps a short history of lag and traffic, so that the dashboard's charts have data as soon as the page opens.
 
+import { isDeepStrictEqual } from 'node:util';
 import type { StatusDocument, StatusSample } from './types.ts';
 
 /** One sample per second, for five minutes. */
 const SAMPLE_INTERVAL_MS = 1000;
 const MAX_SAMPLES = 300;
+/** Applies while the samples are all alike. */
+const IDLE_INTERVAL_MS = 5000;
 
 /** Extracts the lag and the traffic counters from a status document. */
 export function toStatusSample(status: StatusDocument, atMs: number): StatusSample {
@@ -26,13 +29,16 @@ export function toStatusSample(status: StatusDocument, atMs: number): StatusSamp
  */
 export class StatusSampler {
   readonly #samples: StatusSample[] = [];
-  readonly #timer: NodeJS.Timeout;
+  #timer: NodeJS.Timeout;
 
   constructor(status: () => StatusDocument) {
-    this.#timer = setInterval(() => {
-      this.#samples.push(toStatusSample(status(), Date.now()));
-      if (this.#samples.length > MAX_SAMPLES) this.#samples.shift();
-    }, SAMPLE_INTERVAL_MS).unref();
+    const takeSample = (): void => {
+      const sample = toStatusSample(status(), Date.now());
+      const isIdle = isDeepStrictEqual(sample, { ...this.#samples.at(-1), atMs: sample.atMs });
+      if (this.#samples.push(sample) > MAX_SAMPLES) this.#samples.shift();
+      this.#timer = setTimeout(takeSample, isIdle ? IDLE_INTERVAL_MS : SAMPLE_INTERVAL_MS).unref();
+    };
+    this.#timer = setTimeout(takeSample, SAMPLE_INTERVAL_MS).unref();
   }
 
   /** Oldest first. */
@@ -41,6 +47,6 @@ export class StatusSampler {
   }
 
   stop(): void {
-    clearInterval(this.#timer);
+    clearTimeout(this.#timer);
   }
 }

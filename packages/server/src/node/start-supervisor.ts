@@ -20,7 +20,7 @@ import { Supervisor } from './supervisor.ts';
  * hangs while idle is still replaced within three seconds (guarantee G5). A replica's interval does not delay a
  * failover, because its agent wakes early when an election begins or the primary's report is overdue.
  */
-const EXTRA_IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
+const EXTRA_IDLE_INTERVAL_MS = { primary: 1000, replica: 4000 };
 
 /**
  * Creates or resumes the cluster in `directory` in this process, and resolves once the API and the proxy listen. Use

@@ -185,6 +185,9 @@ export class Supervisor {
       topology: () => this.#view.topology(),
       stop: () => void this.stop(),
       setDataAside: (id, check) => this.#setDataAside(id, check),
+      wakeAgents: () => {
+        for (const member of this.#members.values()) member.wake();
+      },
       askRouters: options.askRemoteRouters ?? (async request => this.#proxy?.askClients(request) ?? UNKNOWN_CLIENTS),
       watchStatements: listener => this.#proxy?.watchStatements(listener) ?? (() => undefined),
     });

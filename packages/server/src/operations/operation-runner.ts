@@ -82,6 +82,7 @@ export interface OperationRunnerDeps extends OperationContextDeps {
   readonly software: () => SoftwareList;
   readonly topology: () => Topology;
   readonly stop: () => void;
+  readonly wakeAgents: () => void;
   readonly askRouters: AskRouters;
   readonly watchStatements: (listener: (sample: StatementSample) => void) => () => void;
 }
@@ -275,6 +276,7 @@ export class OperationRunner implements ClusterFacade {
   /** Decides whether the operation is allowed, for the dry run and the operation alike. Changes nothing. */
   async #check(request: OperationRequest, timeoutMs: number): Promise<OperationPlan> {
     const context = this.#context;
+    this.#deps.wakeAgents();
     // The agents need time to report newly installed binaries. Without those reports, an upgrade could find nothing to
     // restart, or could restart the primary while some replicas still run the old version.
     if (request.kind === 'upgrade') await setTimeout(MAX_VERSION_REPORT_DELAY_MS);

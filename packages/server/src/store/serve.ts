@@ -4,15 +4,25 @@ import type { MemberId, MemberReport, Store, StoreListener, VersionedState } fro
 import type { IpcLink, MessageFromStore, StoreRequest } from './link.ts';
 
 /**
- * Serves the store to the process at the other end of the link. `onReport` sees each report that the process publishes.
- * Returns a function that stops forwarding updates.
+ * Serves the store to the process at the other end of the link. If that is a member's agent, its reports go to
+ * `member.onReport`, and are not sent back. Returns a function that stops forwarding updates.
  */
-export function serveStore(store: Store, link: IpcLink, onReport?: (report: MemberReport) => void): () => void {
+export function serveStore(
+  store: Store,
+  link: IpcLink,
+  member?: { readonly id: MemberId; readonly onReport: (report: MemberReport) => void },
+): () => void {
   const send = (message: MessageFromStore): void => link.send(message);
-  const stopWatching = store.watch(new UpdateForwarder(link));
+  const forwarder = new UpdateForwarder(link);
+  const stopWatching = store.watch({
+    onState: state => forwarder.onState(state),
+    onReport: report => {
+      if (report.id !== member?.id) forwarder.onReport(report);
+    },
+  });
   link.onMessage(message => {
     const request = message as StoreRequest;
-    if (request.kind === 'report') onReport?.(request.report);
+    if (request.kind === 'report') member?.onReport(request.report);
     handleRequest(store, request).then(
       value => send({ kind: 'answer', id: request.id, value }),
       (error: Error) => send({ kind: 'error', id: request.id, message: error.message }),

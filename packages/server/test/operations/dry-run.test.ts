@@ -85,6 +85,7 @@ async function serve({ state, reports, where = 'here' }: Cluster) {
     stop: () => undefined,
     askRouters: async () => ({ clients: [], isComplete: true }),
     watchStatements: () => () => undefined,
+    wakeAgents: () => undefined,
   });
   const app = createApi(runner, { host: '127.0.0.1', dashboardDirectory: null, version: '0' });
   return { app, runner, store };

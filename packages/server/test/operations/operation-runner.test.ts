@@ -52,6 +52,7 @@ async function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1', 
     stop: () => undefined,
     askRouters: async () => ({ clients: [], isComplete: true }),
     watchStatements: () => () => undefined,
+    wakeAgents: () => undefined,
   });
   return { operator: made, store, events };
 }

@@ -93,7 +93,7 @@ export class ServerMaintenance {
     );
     this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
     this.#collationCheck = new CollationCheck(server, maintenanceClock);
-    this.#slotMaintenance = new SlotMaintenance(server, now, emit);
+    this.#slotMaintenance = new SlotMaintenance(server, now, maintenanceClock, emit);
     this.#subscriptionGuard = new SubscriptionGuard(server, maintenanceClock, subscription =>
       emit(
         'subscription-protected',

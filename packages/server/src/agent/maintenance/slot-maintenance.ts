@@ -45,12 +45,12 @@ export class SlotMaintenance {
   #confirmedLsns: ReadonlyMap<string, Lsn | null> = new Map();
   #oldestWalLsn: Lsn | null = null;
 
-  constructor(server: PostgresServer, now: () => number, emit: Emit) {
+  constructor(server: PostgresServer, now: () => number, maintenanceClock: () => number, emit: Emit) {
     this.#server = server;
     this.#now = now;
     this.#emit = emit;
     this.#task = new PeriodicTask(INTERVAL_MS, now);
-    this.#oldestWalTask = new PeriodicTask(FILES_INTERVAL_MS, now);
+    this.#oldestWalTask = new PeriodicTask(FILES_INTERVAL_MS, maintenanceClock);
     this.#handoverTask = new PeriodicTask(FILES_INTERVAL_MS, now);
   }
 

@@ -6,7 +6,7 @@ import type { Lsn } from '@understudy/core/cluster';
 import type { MemberPaths } from '../../postgres/formats/layout.ts';
 
 /** The agent enters idle mode after the cluster has stayed at one LSN for this long. */
-const IDLE_AFTER_MS = 3000;
+const IDLE_AFTER_MS = 1000;
 /** In idle mode, maintenance tasks run this many times less often. */
 const IDLE_SLOWDOWN = 10;
 

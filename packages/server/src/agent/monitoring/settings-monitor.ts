@@ -20,8 +20,8 @@ const RELOAD_POLL_MS = 10;
 const RELOAD_TIMEOUT_MS = 2000;
 
 /**
- * Time within which an agent reports newly installed binaries, provided that its server responds and its machine is not
- * very slow.
+ * Time within which an agent that is not idle reports newly installed binaries, provided that its server responds and
+ * its machine is not very slow.
  */
 export const MAX_VERSION_REPORT_DELAY_MS: number = BINARIES_INTERVAL_MS + QUERY_TIMEOUT_MS;
 
@@ -42,7 +42,7 @@ export class SettingsMonitor {
   #isChecking = false;
 
   /**
-   * @param maintenanceClock The clock that schedules the check of the settings. Unlike `now`, it runs slowly while the
+   * @param maintenanceClock The clock that schedules the checks. Unlike `now`, it runs slowly while the
    *   cluster is idle.
    */
   constructor(server: PostgresServer, binaries: InstalledBinaries, now: () => number, maintenanceClock: () => number) {
@@ -94,7 +94,7 @@ export class SettingsMonitor {
    * after `SETTINGS_INTERVAL_MS` instead of `BINARIES_INTERVAL_MS`.
    */
   async #checkBinaries(): Promise<void> {
-    const now = this.#now();
+    const now = this.#maintenanceClock();
     if (now < this.#binariesDueAtMs) return;
     this.#binariesDueAtMs = now + SETTINGS_INTERVAL_MS;
     await this.#binaries.refresh();

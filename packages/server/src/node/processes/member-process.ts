@@ -90,6 +90,11 @@ export class MemberProcess {
     this.#controlChannel?.send({ kind: 'credentials', credentials } satisfies MessageToAgent);
   }
 
+  /** Makes an idle agent observe and report at once. */
+  wake(): void {
+    this.#controlChannel?.send({ kind: 'wake' } satisfies MessageToAgent);
+  }
+
   /** Stops the agent from making further decisions. PostgreSQL keeps running until `stop`. */
   stopDecisions(): void {
     this.#controlChannel?.send({ kind: 'retire' } satisfies MessageToAgent);
@@ -142,7 +147,7 @@ export class MemberProcess {
           received satisfies never;
       }
     });
-    serveStore(store, openChannel(link, 'store'), this.#options.onReport);
+    serveStore(store, openChannel(link, 'store'), { id: spec.id, onReport: this.#options.onReport });
     serveMachineFiles(openMachineFiles(this.#agentOptions), openChannel(link, 'files'));
     control.send({ kind: 'begin', options: this.#agentOptions } satisfies MessageToAgent);
     onEvent(createUnsavedEvent('agent-started', spec.id, `The agent of ${spec.id} started (process ${pid}).`));

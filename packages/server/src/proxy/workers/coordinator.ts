@@ -5,7 +5,7 @@ import { Worker } from 'node:worker_threads';
 import { backoffMs } from '@understudy/core/cluster';
 import { PerWorkerCounter } from '@understudy/proxy';
 import { divideLimitsAmongWorkers, type ProxyOptions } from '@understudy/proxy/options';
-import { SharedCommitCounter } from '@understudy/router';
+import { SharedCommitCounter, SharedProbes } from '@understudy/router';
 import { findCurrentTask } from '../../postgres/os/process-stats.ts';
 import { programUrl } from '../../program-url.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
@@ -64,6 +64,7 @@ export class WorkerCoordinator {
   readonly #workerCount: number;
   readonly #commitCounterMemory: SharedArrayBuffer = SharedCommitCounter.allocateMemory();
   readonly #clientCountMemory: SharedArrayBuffer;
+  readonly #probeMemory: SharedArrayBuffer;
   readonly #workers = new Map<number, RunningWorker>();
   readonly #stats = new WorkerStatsAggregator();
   readonly #eventDeduplicator = new WorkerEventDeduplicator();
@@ -83,6 +84,7 @@ export class WorkerCoordinator {
     this.#workerCount = workerCount;
     this.#threadModuleUrl = threadModuleUrl;
     this.#exit = exit;
+    this.#probeMemory = SharedProbes.allocateMemory(workerCount);
     this.#clientCountMemory = PerWorkerCounter.allocateMemory(workerCount);
     this.#controlChannel = openChannel(link, 'control');
     this.#store = new RemoteStore(openChannel(link, 'store'));
@@ -196,6 +198,7 @@ export class WorkerCoordinator {
       listenFd,
       commitCounterMemory: this.#commitCounterMemory,
       clientCountMemory: this.#clientCountMemory,
+      probeMemory: this.#probeMemory,
     };
     const thread = new Worker(this.#threadModuleUrl, { workerData: threadData, name: `worker ${workerIndex + 1}` });
     const link = createMessagePortLink(thread);

@@ -9,6 +9,7 @@ import type {
   WorkerPeerResponse,
 } from '@understudy/proxy';
 import { PerWorkerCounter } from '@understudy/proxy';
+import { SharedProbes } from '@understudy/router';
 import type { IpcLink } from '../../store/link.ts';
 import type { ProxyStartMessage } from '../messages.ts';
 
@@ -20,6 +21,7 @@ export interface WorkerThreadData {
   readonly listenFd: number;
   readonly commitCounterMemory: SharedArrayBuffer;
   readonly clientCountMemory: SharedArrayBuffer;
+  readonly probeMemory: SharedArrayBuffer;
 }
 
 /** A message from a worker to the coordinator. */
@@ -46,6 +48,7 @@ export class ThreadWorkerContext implements WorkerContext {
   readonly listenFd: number;
   readonly commitCounterMemory: SharedArrayBuffer;
   readonly clientCounts: PerWorkerCounter;
+  readonly sharedProbes: SharedProbes;
   readonly #coordinator: IpcLink;
   readonly #pendingRequests = new Map<number, (responses: readonly WorkerPeerResponse[]) => void>();
   #handler: PeerMessageHandler | null = null;
@@ -58,6 +61,7 @@ export class ThreadWorkerContext implements WorkerContext {
       listenFd,
       commitCounterMemory,
       clientCountMemory,
+      probeMemory,
     }: Omit<WorkerThreadData, 'startMessage'>,
     coordinator: IpcLink,
   ) {
@@ -66,6 +70,7 @@ export class ThreadWorkerContext implements WorkerContext {
     this.listenFd = listenFd;
     this.commitCounterMemory = commitCounterMemory;
     this.clientCounts = new PerWorkerCounter(clientCountMemory);
+    this.sharedProbes = new SharedProbes(probeMemory, workerIndex);
     this.#coordinator = coordinator;
     coordinator.onMessage(message => this.#onMessage(message as MessageFromCoordinator));
   }
