@@ -787,6 +787,21 @@ describe('operator requests', () => {
     expect(nextState({ ...after(1000, late), silentMs: { n3: 2000 } }).rule?.primary).toBe('n2');
   });
 
+  it.each([
+    [{ cohort: ['n2'], acks: 1 }, ['change-store']],
+    [{ cohort: [], acks: 0 }, []],
+  ])(
+    'an election under %j passes over a replica that an export holds only if it cannot have more',
+    (quorum, expected) => {
+      const held = report('n3', streaming('n3', { receiveLsn: 2n ** 30n }));
+      const reports = [report('n1', stopped(false), { promisedTerm: 8 }), vote('n2'), held];
+      const local = { observed: { proposalAtMs: NOW_MS - 100, ruleAtMs: 0, intentAtMs: 0, primaryActiveAtMs: 0 } };
+      expect(
+        kinds({ self: 'n2', reports, local, state: { ...ELECTION, rule: { ...DEFAULT_RULE, ...quorum } } }),
+      ).toEqual(expected);
+    },
+  );
+
   it('a switchover raises the term once the primary has shut down', () => {
     const next = nextState({
       self: 'n1',

@@ -25,7 +25,16 @@ export async function readWalLimits(paths: MemberPaths): Promise<ReturnType<type
   return computeWalLimits(diskBytes, walBytes + freeBytes);
 }
 
-async function measureWalDisk(paths: MemberPaths) {
+type WalDisk = Readonly<Record<'walBytes' | 'freeBytes' | 'diskBytes', number>>;
+
+/** Space may be taken only for a while, as by a test restore. That costs no slot, unless the disk is nearly full. */
+export function chooseSlotLimitMb(currentMb: number, { walBytes, freeBytes, diskBytes }: WalDisk): number {
+  const limitMb = computeWalLimits(diskBytes, walBytes + freeBytes).slotWalKeepMb;
+  const mayEndangerSlot = walBytes > (limitMb * 2 ** 20) / 2 && freeBytes > diskBytes / 10;
+  return mayEndangerSlot ? Math.max(currentMb, limitMb) : limitMb;
+}
+
+async function measureWalDisk(paths: MemberPaths): Promise<WalDisk> {
   const walDirectory = join(paths.dataDirectory, 'pg_wal');
   const names = await readdir(walDirectory).catch(() => []);
   // A checkpoint removes the oldest segments meanwhile.
@@ -49,18 +58,11 @@ export class WalRetentionCheck {
   async adjustLimitIfDue(): Promise<void> {
     await this.#diskTask.runIfDue(async () => {
       const { paths, settings } = this.#server.spec;
-      const { slotWalKeepMb } = await readWalLimits(paths);
+      const slotWalKeepMb = chooseSlotLimitMb(settings.slotWalKeepMb, await measureWalDisk(paths));
       if (slotWalKeepMb === settings.slotWalKeepMb) return;
-      if (slotWalKeepMb < settings.slotWalKeepMb && (await this.#wouldEndangerSlot(slotWalKeepMb))) return;
       await this.#server.changeDefaults({ slotWalKeepMb });
       this.#server.reload();
     });
-  }
-
-  /** Space may be taken only for a while, as by a test restore. That costs no slot, unless the disk is nearly full. */
-  async #wouldEndangerSlot(limitMb: number): Promise<boolean> {
-    const { walBytes, freeBytes, diskBytes } = await measureWalDisk(this.#server.spec.paths);
-    return walBytes > (limitMb * 2 ** 20) / 2 && freeBytes > diskBytes / 10;
   }
 
   /**

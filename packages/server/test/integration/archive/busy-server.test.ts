@@ -14,13 +14,14 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { analyzeForgottenTables } from '../../../src/agent/maintenance/statistics-refresh.ts';
-import { WalRetentionCheck } from '../../../src/agent/maintenance/wal-retention-check.ts';
+import { chooseSlotLimitMb, WalRetentionCheck } from '../../../src/agent/maintenance/wal-retention-check.ts';
 import { Archive } from '../../../src/archive/archive.ts';
 import { createSingleBackup } from '../../../src/archive/manual-backup.ts';
 import { DirectoryStorage } from '../../../src/archive/storage/directory.ts';
 import { TestRestoreSkipped, verifyRestore } from '../../../src/archive/verify-restore.ts';
 import { stagingDirectoryPath } from '../../../src/postgres/formats/layout.ts';
 import { cloneServer } from '../../../src/postgres/index.ts';
+import { runCommand } from '../../../src/postgres/os/command.ts';
 import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
 
 /** Six segments. */
@@ -228,4 +229,19 @@ test('dead rows that the server has forgotten are counted again, once, and not w
   expect(await analyze(null)).toEqual(['10/1', '0/0']);
   expect(await analyze(null)).toEqual(['10/1', '0/0']);
   expect(await analyze(Date.now())).toEqual(['10/2', '0/0']);
+});
+
+test.each([
+  ['falls with the free space', 1, 63, 32],
+  ['stays while a slot may need it', 40, 56, 96],
+  ['falls on a nearly full disk', 40, 24, 32],
+])('the limit of retained WAL %s', (_, walGb, freeGb, limitGb) => {
+  const disk = { walBytes: walGb * 2 ** 30, freeBytes: freeGb * 2 ** 30, diskBytes: 500 * 2 ** 30 };
+  expect(chooseSlotLimitMb(96 * 1024, disk)).toBe(limitGb * 1024);
+});
+
+test('a program that starts after its copy was aborted is ended', async () => {
+  const options = { timeoutMs: 30_000, signal: AbortSignal.abort() };
+  const result = await runCommand(null, process.execPath, ['-e', 'setInterval(() => {}, 1000)'], options);
+  expect(result).toMatchObject({ exitCode: null, timedOut: false });
 });
