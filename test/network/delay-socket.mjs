@@ -31,13 +31,12 @@ export function delaySocket(socket, getDelayMs) {
     outgoing(() => socket.writable && end.apply(socket, args));
     return socket;
   };
-  const delayedPush = chunk => {
+  socket.push = chunk => {
     incoming(() => socket.destroyed || push.call(socket, chunk));
     return socket.readableLength < socket.readableHighWaterMark;
   };
-  // The router bypasses the stream of a plain socket in both directions, and with it the delay.
+  // The router's writes bypass the stream of a plain socket, and with it the delay.
   socket.constructor = class DelayedSocket extends net.Socket {};
-  Object.defineProperty(socket, 'push', { get: () => delayedPush, set: () => {} });
   return socket;
 }
 

@@ -1,6 +1,8 @@
 // Socket helpers: connecting to a server, and reading chunks.
 
 import { connect, Socket } from 'node:net';
+import { Readable } from 'node:stream';
+import { MAX_BYTEWISE_COPY } from './write-buffer.ts';
 
 export interface ServerAddress {
   readonly host: string;
@@ -36,24 +38,53 @@ export function readNextSocketChunk(socket: Socket): Promise<Buffer | null> {
   });
 }
 
+/** Receives the bytes of all consumed sockets, until {@link copyReceivedBytes} has copied them. */
+const receivedMemory = new ArrayBuffer(64 * 1024);
+const received = Buffer.from(receivedMemory);
+/** Small chunks share an allocation of this size, so a chunk that is kept may hold that much memory. */
+const SLAB_BYTES = 8 * 1024;
+let slab = Buffer.allocUnsafeSlow(SLAB_BYTES);
+let slabOffset = 0;
+
+function copyReceivedBytes(count: number): Buffer {
+  const isSmall = count <= SLAB_BYTES / 2;
+  if (isSmall && slabOffset + count > SLAB_BYTES) [slab, slabOffset] = [Buffer.allocUnsafeSlow(SLAB_BYTES), 0];
+  const chunk = isSmall ? slab.subarray(slabOffset, (slabOffset += count)) : Buffer.allocUnsafeSlow(count);
+  if (count > MAX_BYTEWISE_COPY) chunk.set(new Uint8Array(receivedMemory, 0, count));
+  else for (let i = 0; i < count; i++) chunk[i] = received[i]!;
+  return chunk;
+}
+
 /**
- * Makes `listener` the only reader of the socket. A chunk that the stream would emit at once skips the stream, which
- * would schedule a tick for each chunk only to ask for more (maybeReadMore in lib/internal/streams/readable.js). Node's
- * `onread` option does the same, but is not available for accepted sockets.
+ * Makes `listener` the only reader of the socket. The listener may keep its chunks.
+ *
+ * For each chunk, Node.js would allocate 64 kB, shrink them, and schedule a tick only to ask for more. Its `onread`
+ * option avoids that, but exists only for new, outgoing sockets. This function sets the same fields as that option
+ * (lib/net.js). If it does not find them, the chunks pass through the stream.
  */
 export function consumeSocket(
   socket: { on(event: 'data', listener: (chunk: Buffer) => void): unknown },
   listener: (chunk: Buffer) => void,
 ): void {
   socket.on('data', listener);
-  if (!(socket instanceof Socket)) return;
-  const { push } = socket;
+  if (!(socket instanceof Socket) || socket.push !== Readable.prototype.push) return;
+  const fields = Object.getOwnPropertySymbols(socket);
+  const [buffer, callback] = ['kBuffer', 'kBufferCb'].map(name => fields.find(field => field.description === name));
+  const handle = (socket as { _handle?: { useUserBuffer?(buffer: Buffer): void } })._handle;
+  if (!buffer || !callback || !handle?.useUserBuffer) return;
   let isDirect = false;
   socket.on('pause', () => (isDirect = false));
-  socket.push = (chunk: Buffer | null): boolean => {
-    isDirect ||= socket.readableFlowing === true && socket.readableLength === 0;
-    if (chunk === null || !isDirect) return push.call(socket, chunk);
-    listener(chunk);
-    return true;
-  };
+  Object.assign(socket, {
+    // With `onread`, the socket's own method stops reading at once, so a paused socket would not notice a disconnect.
+    pause: Readable.prototype.pause,
+    [buffer]: received,
+    [callback]: (count: number): boolean => {
+      const chunk = copyReceivedBytes(count);
+      isDirect ||= socket.readableFlowing === true && socket.readableLength === 0;
+      if (!isDirect) return socket.push(chunk);
+      listener(chunk);
+      return true;
+    },
+  });
+  handle.useUserBuffer(received);
 }

@@ -20,7 +20,7 @@ const MAX_COPY_BYTES = 16 * 1024;
 /** The same holds for any size if the mean range is smaller than this, as in a deep pipeline. */
 const MIN_VIEW_BYTES = 1024;
 /** Up to this size, copying byte by byte is faster than `Buffer.copy`, which creates a view. */
-const MAX_BYTEWISE_COPY = 256;
+export const MAX_BYTEWISE_COPY = 256;
 /** The lists of ranges are reused from write to write, up to this length. */
 const MAX_KEPT_RANGES = 256;
 const NO_DESCRIPTOR = -1;
