@@ -10,7 +10,7 @@ import type { PrimaryPositions } from '@understudy/core/routing';
 /** The memory begins with the number of the last probe sent, and with that of the last answered and its worker. */
 const [SENT, ANSWERED, FIRST_SLOT] = [0, 1, 2];
 const WORKER_BITS = 16n;
-/** Each worker then has a slot for its last result. No slot has two writers, so a dying thread leaves no lock behind. */
+/** Each worker then has a slot for its last result. No slot has two writers, so a dying thread leaves no lock. */
 const [NUMBER, PRIMARY, TIMELINE, COMMIT_BOUND, END_OF_WAL, SLOT_WORDS] = [0, 1, 2, 3, 4, 5];
 
 /** How long a worker waits for others before it sends a probe of its own. */
