@@ -1,10 +1,11 @@
 // Runs outside test suites directly and through the router, and compares them test by test. The check fails on a hang,
 // and on a difference that explanations.ts does not list.
 //
-//     npm run check -- suites [--only SUITE[/MODULE]]… [--reuse direct|router]… [--write]
+//     npm run check -- suites [--only SUITE[/MODULE]]… [--reuse direct|router]… [--lag-ms N] [--write]
 //
 // It needs Debian 12 and micromamba, and root if Debian packages are missing. Results and logs are kept in
 // test-results/suites. `--reuse` takes one side's results from there. `--write` updates docs/compatibility.md.
+// With `--lag-ms`, the replicas replay each commit that late, and the router has its default settings.
 
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -30,18 +31,22 @@ const SHOWN_LINES = 30;
 const {
   only = [],
   reuse = [],
+  'lag-ms': lag = '0',
   write,
 } = parseArgs({
   options: {
     only: { type: 'string', multiple: true },
     reuse: { type: 'string', multiple: true },
+    'lag-ms': { type: 'string' },
     write: { type: 'boolean' },
   },
 }).values;
 const names = SUITES.flatMap(([name, { modules }]) => [name, ...modules.map(module => `${name}/${module}`)]);
 if (only.some(name => !names.includes(name))) exitWithUsage(`--only takes one of: ${names.join(' ')}`);
 if (reuse.some(side => side !== 'direct' && side !== 'router')) exitWithUsage('--reuse takes direct or router');
-if (write && only.length > 0) exitWithUsage('--write needs all suites');
+if (!/^\d+$/.test(lag)) exitWithUsage('--lag-ms takes a whole number');
+const lagMs = Number(lag);
+if (write && (only.length > 0 || lagMs > 0)) exitWithUsage('--write needs all suites, without lag');
 
 const rows = [['Suite', 'Tests', 'Pass directly', 'Same through the router', 'Differ', 'Reads on replicas', 'Modules']];
 for (const [name, suite] of SUITES) {
@@ -51,7 +56,7 @@ for (const [name, suite] of SUITES) {
   if (modules.length === 0) continue;
   const directory = join(RESULTS, name);
   install({ ...suite.software, debian: ['postgresql-15', ...(suite.software.debian ?? [])] });
-  for (const side of SIDES) if (!reuse.includes(side)) await runModules(suite, modules, side, directory);
+  for (const side of SIDES) if (!reuse.includes(side)) await runModules(suite, modules, side, directory, lagMs);
   rows.push([suite.title, ...(await summarize(name, modules, directory)), modules.join(', ')]);
 }
 process.stdout.write(markdownTable(rows));

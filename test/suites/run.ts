@@ -33,6 +33,7 @@ export async function runModules(
   modules: readonly string[],
   side: Side,
   directory: string,
+  lagMs: number,
 ): Promise<void> {
   mkdirSync(directory, { recursive: true });
   const cluster = await TestCluster.start({
@@ -40,11 +41,12 @@ export async function runModules(
     binDir: DEBIAN_BIN,
     replicas: side === 'router' ? 2 : 0,
     // The tests read right after their writes and DDL. On a busy machine, the primary would answer most of those reads.
-    routing: { freshWaitMs: 500 },
+    routing: lagMs === 0 ? { freshWaitMs: 500 } : {},
     // Plans and statistics must not depend on when autovacuum runs.
     postgres: { max_prepared_transactions: 10, autovacuum: 'off' },
   });
   try {
+    if (side === 'router' && lagMs > 0) await cluster.setLag(lagMs);
     const address = side === 'router' ? cluster.url : (await cluster.command('url', '--role', 'primary')).stdout.trim();
     const replicaPorts = (await cluster.status()).members
       .filter(({ role }) => role !== 'primary')
