@@ -32,7 +32,7 @@ export type HandshakeResult =
   | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendCancelKey }
   /** The client violated the protocol or the TLS requirement. */
   | { readonly kind: 'refused'; readonly socket: Socket; readonly failure: RouterFailure }
-  /** The client disconnected, timed out, failed the TLS handshake, or sent bytes that are not a startup packet. */
+  /** The client disconnected, timed out, or sent bytes that are not a startup packet. */
   | { readonly kind: 'disconnected' };
 
 const ENCRYPTION_DENIED = Buffer.from('N');
@@ -55,7 +55,7 @@ export async function performHandshake(
     if (socket === plainSocket && tls !== null && data[0] === TLS_HANDSHAKE_BYTE && seenRequests.size === 0) {
       // Direct TLS (PostgreSQL 17): there is no SSLRequest, and ALPN identifies the protocol.
       const tlsSocket = await tls.upgrade(plainSocket, data, 'alpn-required');
-      if (tlsSocket === null) return { kind: 'disconnected' };
+      if (tlsSocket === null) return refuseTls(plainSocket);
       socket = tlsSocket;
       data = Buffer.alloc(0);
     }
@@ -115,9 +115,14 @@ export async function performHandshake(
         }
         plainSocket.write(SSL_ACCEPTED);
         const tlsSocket = await tls.upgrade(plainSocket, data, 'alpn-optional');
-        if (tlsSocket === null) return { kind: 'disconnected' };
+        if (tlsSocket === null) return refuseTls(plainSocket);
         socket = tlsSocket;
       }
     }
   }
+}
+
+/** The refusal is only logged, because the client could not read an error. */
+function refuseTls(socket: Socket): HandshakeResult {
+  return { kind: 'refused', socket: socket.destroy(), failure: protocolViolationError('the TLS handshake failed') };
 }

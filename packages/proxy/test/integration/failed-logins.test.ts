@@ -201,3 +201,10 @@ test('refusals of the proxy and of the server are logged', async () => {
     `code=28000 role="locked" database="postgres" reason="role 'locked' is not permitted to log in"`,
   ]);
 });
+
+test('a client that TLS turns away for lack of a certificate is logged', async () => {
+  const { proxy, options, lines, open } = await startProxy(5);
+  await proxy.reload({ ...options, tls: { ...options.tls!, clientCa: options.tls!.cert } });
+  await open(true);
+  await expect.poll(() => lines, POLL).toEqual([expect.stringMatching(/address=127.0.0.1 code=08P01 .*TLS handshake/)]);
+});

@@ -171,6 +171,13 @@ describe('a lagging replica', () => {
     });
     await delayReplay('0');
     await eventually(async () => (await count(reader)).join() === `${before + 1},n2`, 'reads go to the replica again');
+
+    // A forged token can raise the floor of its own session, and can lower none.
+    for (const lsn of ['FFFFFFFF/0', '0/1']) {
+      await reader.query(`SET understudy.token = '${token.replace(/[^:]+$/, lsn)}'`);
+      expect(await count(reader)).toEqual([before + 1, 'n1']);
+    }
+    await eventually(async () => (await count(writer))[1] === 'n2', 'other sessions read on the replica');
   });
 });
 

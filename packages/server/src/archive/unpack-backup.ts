@@ -67,8 +67,6 @@ export async function unpackBackup(
     onProgress({ bytesDone, bytesTotal, elapsedMs: performance.now() - startedAtMs });
   };
   const paths = await unpackSingleBackup(archive, record, tempPath, account, onBytes);
-  // PostgreSQL would link the tablespaces to the paths in this file. Understudy's backups have none.
-  await rm(join(tempPath, 'tablespace_map'), { force: true });
   if (fullBackup !== null) {
     // Unpack the full backup into a subdirectory of `tempPath`, so that deleting `tempPath` after a failed restore
     // removes both backups.
@@ -78,6 +76,8 @@ export async function unpackBackup(
     await combineBackups(tempPath, paths, fullBackupDirectory, signal);
     await rm(fullBackupDirectory, { recursive: true });
   }
+  // PostgreSQL would link the tablespaces to the paths in this file. Understudy's backups have none.
+  await rm(join(tempPath, 'tablespace_map'), { force: true });
 }
 
 function requireRecord(records: readonly BackupRecord[], id: string): BackupRecord {

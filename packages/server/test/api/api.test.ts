@@ -300,6 +300,11 @@ describe('cross-site requests', () => {
     ).toBe(200);
   });
 
+  it('get no header that lets their page read the answer', async () => {
+    const { headers } = await setup().app.request('/status', { headers: { origin: 'http://evil.example' } });
+    expect([...headers.keys()].filter(name => name.startsWith('access-control-'))).toEqual([]);
+  });
+
   it('cannot use DNS rebinding', async () => {
     const read = async (host: string, listen: string): Promise<number> =>
       (await setup(listen).app.request('/primary', { headers: { host } })).status;

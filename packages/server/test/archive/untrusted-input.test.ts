@@ -1,8 +1,12 @@
+import { createHash } from 'node:crypto';
 import { readdirSync, statSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { buffer } from 'node:stream/consumers';
+import { pack } from 'tar-stream';
 import { expect, test } from 'vitest';
-import { Archive, type BackupRecord } from '../../src/archive/archive.ts';
+import { Archive, type BackupRecord, toArchivedBackup } from '../../src/archive/archive.ts';
 import { DirectoryStorage } from '../../src/archive/storage/directory.ts';
+import { unpackBackup } from '../../src/archive/unpack-backup.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 const OWNER = { schema: 1, id: 'id', cluster: 'main', systemId: '7', segmentBytes: 2 ** 24 } as const;
@@ -77,4 +81,21 @@ test('neither a name nor a link leads out of a directory', async () => {
     ])
       await expect(call()).rejects.toThrow(/symbolic link|is outside/);
   expect(readdirSync(other)).toEqual(['file']);
+});
+
+test("a backup's tablespace_map, whose paths PostgreSQL would link to, is not restored", async () => {
+  const sha256 = (text: string): string => createHash('sha256').update(text).digest('hex');
+  const names = ['backup_label', 'tablespace_map'];
+  const tar = pack();
+  for (const name of names) tar.entry({ name }, '');
+  tar.finalize();
+  const files = names.map(Path => ({ Path, Size: 0, 'Checksum-Algorithm': 'SHA256', Checksum: sha256('') }));
+  const manifest = `{"Files": ${JSON.stringify(files)},\n`;
+  const archive = await Archive.openOrCreate(new DirectoryStorage(testDirectory()), OWNER, true);
+  const { name } = await archive.putBackupChunk(BACKUP.id, 0, await buffer(tar));
+  const record = { ...BACKUP, pieces: [name], tablespaces: [] };
+  await archive.completeBackup(record, Buffer.from(`${manifest}"Manifest-Checksum": "${sha256(manifest)}"}\n`));
+  const options = { tempPath: testDirectory(), account: null, onProgress: () => undefined, signal: undefined };
+  await unpackBackup(archive, toArchivedBackup(record), options);
+  expect(readdirSync(options.tempPath)).toEqual(['backup_label']);
 });

@@ -3,6 +3,7 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { mkdir } from 'node:fs/promises';
 import { connect } from 'node:net';
 import { join } from 'node:path';
+import { AGENT_ROLE, REPLICATION_ROLE, ROUTER_ROLE } from '@understudy/core/cluster';
 import { ProxyServer } from '@understudy/proxy';
 import { connectAsRouterRole } from '@understudy/router';
 import pg from 'pg';
@@ -142,6 +143,20 @@ describe('streaming with certificates', () => {
     } as pg.ClientConfig);
     thief.on('error', () => undefined);
     await expect(thief.connect()).rejects.toThrow(/pg_hba|certificate/);
+  });
+
+  test("on the Unix socket, PostgreSQL's account needs no password only for the agent and replication", async () => {
+    const { paths, settings } = primary.spec;
+    const endpoint = {
+      host: paths.memberDirectory,
+      port: settings.port,
+      password: 'wrong',
+      peerAccount: sandbox.account,
+    };
+    const logIn = (user: string) =>
+      withConnection({ ...endpoint, user }, { timeoutMs: 60_000 }, async () => 'admitted').catch(({ code }) => code);
+    for (const user of [AGENT_ROLE, REPLICATION_ROLE]) expect(await logIn(user)).toBe('admitted');
+    for (const user of [ROUTER_ROLE, 'postgres']) expect(await logIn(user)).toBe('authentication-failed');
   });
 
   test('a certificate from another cluster gives no access, even with the right password', async () => {

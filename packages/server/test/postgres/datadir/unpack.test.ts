@@ -37,6 +37,13 @@ describe('unpacking a tar stream', () => {
     ).rejects.toThrow('outside');
   });
 
+  it.each(['symlink', 'link'] as const)('refuses a %s', async type => {
+    const archive = pack();
+    archive.entry({ name: 'pg_tblspc/1', type, linkname: '../other' });
+    archive.finalize();
+    await expect(unpackArchiveStream(Readable.from(archive), directory, null)).rejects.toThrow(`but a ${type}`);
+  });
+
   it('rejects with the error of the source stream', async () => {
     const cut = async function* (): AsyncGenerator<Buffer> {
       yield (await files('c'))[0]!;
