@@ -191,7 +191,8 @@ function planForScope({ scope, seed, only, onLine }: ChaosOptions, impossible: r
   return planFaults(seed, possible, wanted === FAULTS ? 3 : 0);
 }
 
-function copyLogs(from: string, to: string): void {
+/** Replaces the directory `to` by a copy of the logs below `from`. */
+export function copyLogs(from: string, to: string): void {
   rmSync(to, { recursive: true, force: true });
   // The data directories are skipped, because their files come and go.
   const filter = (path: string): boolean =>

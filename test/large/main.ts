@@ -6,15 +6,15 @@
 // Needs Linux, a PostgreSQL with pg_basebackup, and ten times the size in free disk space.
 
 import assert from 'node:assert/strict';
-import { mkdirSync, writeFileSync } from 'node:fs';
+import { rmSync, writeFileSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { parseArgs } from 'node:util';
+import { inspect, parseArgs } from 'node:util';
 import { median } from '../../bench/lib/stats.ts';
 import type { MemberStatus, StatusDocument } from '../../packages/server/src/api/types.ts';
 import { trySignal } from '../../packages/server/src/postgres/os/processes.ts';
-import { fetchAllEvents } from '../chaos/run.ts';
+import { copyLogs, fetchAllEvents } from '../chaos/run.ts';
 import { primaryOf, TestCluster } from '../support/cluster.ts';
 import { expectSuccess, run } from '../support/program.ts';
 import { isSettled } from '../support/settled.ts';
@@ -33,7 +33,7 @@ import {
 const MB = 1024 ** 2;
 const STEP_TIMEOUT_MS = 3_600_000;
 const LIMITS = { memoryMb: 300, cpuRatio: 1.5, failoverRatio: 2 };
-const EVENTS_FILE = 'test-results/large-events.jsonl';
+const LOG_DIRECTORY = 'test-results/large';
 const FAILURE_EVENTS =
   /^(clone-failed|backup-failed|backup-unproven|test-restore-skipped|archive-(gap|damaged)|slot-lost)$/;
 
@@ -83,6 +83,20 @@ function checkLimit(name: string, value: number, limit: number): void {
   if (!(value <= limit)) process.exitCode = 1;
 }
 
+/** Runs a step. A failure is reported with the cluster's logs, and the later steps still run: a run takes an hour. */
+async function step(name: string, action: () => Promise<unknown>): Promise<void> {
+  print(`begin: ${name}`);
+  try {
+    await action();
+  } catch (error) {
+    process.exitCode = 1;
+    const directory = join(LOG_DIRECTORY, name.replaceAll(' ', '-'));
+    print(`PROBLEM in ${name}; see ${directory}\n${inspect(error)}`);
+    for (const [part, { parent }] of Object.entries({ cluster, restored })) copyLogs(parent, join(directory, part));
+    writeFileSync(join(directory, 'status.json'), JSON.stringify(await cluster.status().catch(String), null, 2));
+  }
+}
+
 async function underWrites(steps: () => Promise<void>): Promise<void> {
   const stop = new AbortController();
   const [startBytes, startMs] = [await readWalBytes(cluster.url), performance.now()];
@@ -96,6 +110,7 @@ async function underWrites(steps: () => Promise<void>): Promise<void> {
     `${ids.length}`,
   );
   print(`all ${ids.length} acknowledged writes are there; ${rate.toFixed(1)} MB/s of WAL`);
+  assert.ok(rate >= 0.95 * option('wal-mb-per-second'), 'the writer did not reach its rate');
 }
 
 /** Adds a replica, and calls `onCopied` when its copy is complete. */
@@ -144,12 +159,13 @@ async function addReplicaSlowly(): Promise<void> {
   const rateKb = Math.floor((1024 * option('size-mb') * option('wal-mb-per-second')) / option('span-mb'));
   await command('config', 'set', 'understudy.max_copy_rate', `${rateKb}kB`);
   const startBytes = await readWalBytes(cluster.url);
+  let spanMb = 0;
   await addReplica(async ({ id }) => {
-    const spanMb = Math.round(((await readWalBytes(cluster.url)) - startBytes) / MB);
+    spanMb = Math.round(((await readWalBytes(cluster.url)) - startBytes) / MB);
     print(`the slowed copy of ${id} spanned ${spanMb} MB of WAL`);
-    assert.ok(spanMb >= option('span-mb'), 'the copy spanned too little WAL');
   });
   await command('config', 'set', 'understudy.max_copy_rate', '0');
+  assert.ok(spanMb >= option('span-mb'), 'the copy spanned too little WAL');
 }
 
 /** Starts an export, and makes the replay of its replica wait for it. */
@@ -218,12 +234,6 @@ async function failOverWithRewind(): Promise<void> {
   print(`${primary.id} was rewound after a failover`);
 }
 
-async function saveEvents(): Promise<void> {
-  const events = await fetchAllEvents(cluster);
-  mkdirSync('test-results', { recursive: true });
-  writeFileSync(EVENTS_FILE, events.map(event => `${JSON.stringify(event)}\n`).join(''));
-}
-
 async function compareRowsAndRestore(): Promise<void> {
   const stoppedAtMs = Date.now();
   const digest = await readDigest(urlOf(primaryOf(await settle())));
@@ -236,6 +246,7 @@ async function compareRowsAndRestore(): Promise<void> {
   for (const { message } of failures) print(message);
   checkLimit('failed steps', failures.length, 0);
   checkLimit('copies of replicas', await countEvents('clone-started'), option('rounds') + 1);
+  copyLogs(cluster.parent, join(LOG_DIRECTORY, 'end'));
   await command('destroy', '--yes');
   print('all members have the same rows');
   expectSuccess(await restored.up('--replicas', '0', '--from', archive));
@@ -244,25 +255,29 @@ async function compareRowsAndRestore(): Promise<void> {
 }
 
 try {
+  rmSync(LOG_DIRECTORY, { recursive: true, force: true });
   cluster.commandTimeoutMs = restored.commandTimeoutMs = STEP_TIMEOUT_MS;
   expectSuccess(await cluster.up('--replicas', '0'));
   await createTables(cluster.url, rows);
+  print(`PostgreSQL ${await queryValue(cluster.url, 'show server_version')}`);
   print(`loaded ${await queryValue(cluster.url, 'select pg_size_pretty(pg_database_size(current_database()))')}`);
-  await underWrites(compareCopies).finally(saveEvents);
+  await step('copies', () => underWrites(compareCopies));
   await command('down');
   expectSuccess(await cluster.up('--backups-to', archive));
-  await underWrites(async () => {
-    await waitFor('a backup', status => status.archive?.backups);
-    print('a base backup is in the archive');
-    await addReplicaSlowly();
-    await waitFor('a test restore', status => status.archive?.provenAtMs);
-    assert.deepEqual(await (await startBlockingExport()).outcome, [rows, (rows * (rows + 1)) / 2]);
-    print('an export that held replay back has every row');
-    await failOverWithRewind();
-    await compareFailovers();
-  }).finally(saveEvents);
-  await compareRowsAndRestore();
-  print(`see ${EVENTS_FILE}`);
+  await step('writes', () =>
+    underWrites(async () => {
+      await step('backup', () => waitFor('a backup', status => status.archive?.backups));
+      await step('slowed copy', addReplicaSlowly);
+      await step('test restore', () => waitFor('a test restore', status => status.archive?.provenAtMs));
+      await step('export', async () =>
+        assert.deepEqual(await (await startBlockingExport()).outcome, [rows, (rows * (rows + 1)) / 2]),
+      );
+      await step('rewind', failOverWithRewind);
+      await step('failovers', compareFailovers);
+    }),
+  );
+  await step('restore', compareRowsAndRestore);
+  print(`${process.exitCode ? 'failed' : 'passed'}; the logs are in ${LOG_DIRECTORY}`);
 } finally {
   for (const [program, megabytes] of peakMemoryMb) checkLimit(`MB of ${program}`, megabytes, LIMITS.memoryMb);
   await cluster.destroy();
