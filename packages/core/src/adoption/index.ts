@@ -2,8 +2,9 @@
 // the preflight checks, of which `up --from` shares the comparison with the installation, and the initial cluster
 // state.
 
-export { type AdoptionCheckResult, formatNameList, sortBySeverity } from './check-result.ts';
+export { type AdoptionCheckResult, blockingResult, formatNameList, sortBySeverity } from './check-result.ts';
 export * from './checks.ts';
+export * from './copy-differences.ts';
 export * from './inherited-settings.ts';
 export * from './initial-state.ts';
 export * from './inspected-server.ts';

@@ -63,6 +63,8 @@ export interface BackupRecord {
   readonly endedAtMs: number;
   /** The ID of the member that the backup was taken from. */
   readonly from: string;
+  /** The superuser for administrators, unless that is `postgres`. A new cluster from this backup logs in with it. */
+  readonly superuserRole?: string;
   /** For an incremental backup, the ID of the underlying full backup. */
   readonly basedOn?: string;
   /** The uncompressed size. `storedBytes` is the size in the archive. */

@@ -3,6 +3,7 @@
 import { formatBackupId } from '@understudy/core/archive';
 import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
+import { DEFAULT_SUPERUSER, SUPERUSER_NAMES } from '../postgres/client/credentials.ts';
 import { TarArchiveHasher } from '../postgres/datadir/archive-digests.ts';
 import { type BackupSink, type BaseBackupOptions, streamBaseBackup } from '../postgres/datadir/base-backup.ts';
 import { BLOCK_BYTES, BLOCKS_PER_SEGMENT } from '../postgres/datadir/incremental-files.ts';
@@ -57,6 +58,7 @@ export async function takeBackupToArchive(
       );
       const basedOn = fullBackupId !== null && (await supportsIncrementalBackup(connection)) ? fullBackupId : null;
       const priorManifest = basedOn === null ? undefined : await archive.readManifest(basedOn);
+      const superuserRole = await findSuperuserRole(connection);
       const sink = new ChunkUploadSink(archive, id);
       try {
         await streamBaseBackup(connection, Math.floor(Number(version?.[0]?.['number']) / 10_000), sink, {
@@ -67,6 +69,7 @@ export async function takeBackupToArchive(
           id,
           from: server.id,
           serverVersion: version?.[0]?.['text'] ?? '',
+          ...(superuserRole !== DEFAULT_SUPERUSER && { superuserRole }),
           ...(basedOn && { basedOn }),
           ...(replaces.length > 0 && { replaces }),
         };
@@ -79,6 +82,11 @@ export async function takeBackupToArchive(
       }
     },
   );
+}
+
+async function findSuperuserRole(connection: Connection): Promise<string> {
+  const [rows = []] = await connection.query('SELECT rolname FROM pg_catalog.pg_roles WHERE rolsuper');
+  return SUPERUSER_NAMES.find(name => rows.some(({ rolname }) => rolname === name)) ?? DEFAULT_SUPERUSER;
 }
 
 async function supportsIncrementalBackup(connection: Connection): Promise<boolean> {
@@ -96,7 +104,7 @@ async function queryClock(connection: Connection): Promise<number> {
 
 async function verifyAndRecordBackup(
   connection: Connection,
-  metadata: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'basedOn' | 'replaces'>,
+  metadata: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'superuserRole' | 'basedOn' | 'replaces'>,
   archive: Archive,
   sink: ChunkUploadSink,
   readClock: BackupOptions['readClock'],

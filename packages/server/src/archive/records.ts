@@ -2,6 +2,7 @@
 // release may have added them.
 
 import * as z from 'zod/mini';
+import { SUPERUSER_NAMES } from '../postgres/client/credentials.ts';
 import { ArchiveError } from './storage/storage.ts';
 
 const matching = (pattern: RegExp) => z.string().check(z.regex(pattern));
@@ -40,6 +41,8 @@ const SCHEMAS: Readonly<Record<RecordKind, z.ZodMiniType>> = {
       basedOn: z.optional(backupId),
       bytes: count,
       storedBytes: count,
+      // The name becomes part of SQL statements.
+      superuserRole: z.optional(z.enum(SUPERUSER_NAMES)),
       files: count,
       pieces: z.array(matching(/^base\/[^/]+\/\w[\w.-]*$/)),
       tablespaces: z.optional(z.array(z.looseObject({ oid: matching(/^\d{1,10}$/), endBytes: count }))),

@@ -35,6 +35,8 @@ export interface ClusterPaths {
    * Exists while an import replicates from its source server and waits for the cutover (see import-cutover-file.ts).
    */
   readonly importCutoverFile: string;
+  /** Lists the roles, rights and objects in which a logical import differs from its source server. */
+  readonly importDifferences: string;
   /** The lock held by a running `restore` command. */
   readonly restoreLock: string;
   /** Exists while the members' data is being swapped for restored data (see swap.ts). */
@@ -75,6 +77,7 @@ export function clusterPaths(root: string): ClusterPaths {
     lock: join(root, 'run', 'supervisor.lock'),
     copyMarker: join(root, 'run', 'copying'),
     importCutoverFile: join(root, 'run', 'following'),
+    importDifferences: join(root, 'import-differences.txt'),
     restoreLock: join(root, 'run', 'restore.lock'),
     swapMarker: join(root, 'run', 'exchange'),
     restartRequest: join(root, 'run', 'start-again'),

@@ -3,6 +3,7 @@
 
 import {
   type AdoptionCheckResult,
+  blockingResult,
   compareServerWithInstallation,
   type ServerComparisonInputs,
 } from '@understudy/core/adoption';
@@ -18,12 +19,12 @@ import { inspectServerContents } from '../postgres/adoption/server-contents.ts';
 import type { Endpoint } from '../postgres/client/connection.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import { findPgDumpDirectory } from '../postgres/import/logical/dump-programs.ts';
-import { assertCanConnectToAllDatabases, assertReadyForLogicalReplication } from '../postgres/import/logical/import.ts';
 import {
   assertCanTakeBaseBackup,
   type ExternalServerInfo,
   inspectExternalServer,
 } from '../postgres/import/physical.ts';
+import { findLogicalCopyObstacles, findPhysicalCopyObstacles } from '../postgres/import/preconditions.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import { UnfitInstallationError } from './binaries.ts';
 
@@ -55,6 +56,13 @@ export async function inspectImportSource(endpoint: Endpoint): Promise<ImportSou
   };
 }
 
+const WILDCARD_STANDBY_OBSTACLE = blockingResult(
+  'Its synchronous_standby_names has a *, so the copy would acknowledge commits in place of a real standby.',
+  'Name the standbys there.',
+);
+
+const isObstacle = ({ level }: AdoptionCheckResult): boolean => level === 'stop';
+
 interface ImportPlanOptions {
   readonly followsSource: boolean;
   readonly progress: ProgressListener;
@@ -63,7 +71,8 @@ interface ImportPlanOptions {
 
 /**
  * Chooses a physical copy if the role may take one and this installation reads the source's files correctly, and a
- * logical copy otherwise. Changes nothing. Throws `server-uncopyable` if neither would give the same database.
+ * logical copy otherwise. Changes nothing. Throws `server-uncopyable` with all obstacles if neither would give the
+ * same database.
  */
 export async function planImport(
   server: ImportSource,
@@ -72,15 +81,12 @@ export async function planImport(
   { followsSource, progress, signal }: ImportPlanOptions,
 ): Promise<ImportPlan> {
   const { endpoint, major, displayAddress } = server;
-  const refusal = (why: string, cause?: unknown): UnderstudyError =>
-    new UnderstudyError('server-uncopyable', { server: displayAddress, why }, { cause });
-  if (followsSource && server.hasWildcardSynchronousStandby)
-    throw refusal(
-      'its synchronous_standby_names has a *, so the copy would acknowledge commits in place of a real standby. Name the standbys there first',
-    );
   const versionMismatchText = `it is PostgreSQL ${major}, and the programs here are PostgreSQL ${provider.version.major}`;
   if (major > provider.version.major)
-    throw refusal(`${versionMismatchText}. Leave out --postgres, or name the programs with --bin-dir`);
+    throw new UnderstudyError('server-uncopyable', {
+      server: displayAddress,
+      why: `${versionMismatchText}. Leave out --postgres, or name the programs with --bin-dir`,
+    });
   const baseBackupError =
     major < provider.version.major
       ? versionMismatchText
@@ -94,25 +100,32 @@ export async function planImport(
     compareServerWithInstallation({ ...inspection, method });
   const [physical, logical] = [compare('physical-copy'), compare('logical-copy')];
   const physicalCopyError = baseBackupError ?? describeObstacles(physical);
-  if (physicalCopyError === null) return { inspection, findings: physical, logicalCopy: null };
-  const obstacles = describeObstacles(logical);
-  if (obstacles !== null) {
-    const why = baseBackupError === null ? physicalCopyError : obstacles;
-    // Every installation takes its libc locales from the operating system.
-    if (inspection.installation.missingLibcLocales.length > 0) throw refusal(why);
-    throw new UnfitInstallationError('server-uncopyable', { server: displayAddress, why });
-  }
-  try {
-    await assertCanConnectToAllDatabases(endpoint);
-    if (followsSource) await assertReadyForLogicalReplication(endpoint);
-    const pgDumpDirectory = await findPgDumpDirectory(major, provider, account);
-    return { inspection, findings: logical, logicalCopy: { reason: physicalCopyError, pgDumpDirectory } };
-  } catch (error) {
-    throw refusal(
-      `its files cannot be used (${physicalCopyError}), and a logical copy is not possible either (${(error as Error).message})`,
-      error,
-    );
-  }
+  // If neither method suits this installation, the advice aims at the physical copy, which the role may take.
+  const isPhysical = physicalCopyError === null || (baseBackupError === null && logical.some(isObstacle));
+  const findings = isPhysical ? physical : logical;
+  const obstacles = [
+    ...findings.filter(isObstacle),
+    ...(followsSource && server.hasWildcardSynchronousStandby ? [WILDCARD_STANDBY_OBSTACLE] : []),
+    ...(await withImportErrors(displayAddress, () =>
+      isPhysical
+        ? findPhysicalCopyObstacles(endpoint)
+        : findLogicalCopyObstacles(endpoint, { followsSource, targetMajor: provider.version.major }),
+    )),
+  ];
+  let logicalCopy: ImportPlan['logicalCopy'] = null;
+  if (!isPhysical)
+    try {
+      logicalCopy = { reason: physicalCopyError, pgDumpDirectory: await findPgDumpDirectory(major, provider, account) };
+    } catch (error) {
+      obstacles.push({ level: 'stop', message: `Programs are missing: ${(error as Error).message}.`, action: null });
+    }
+  if (obstacles.length === 0) return { inspection, findings, logicalCopy };
+  const introduction = isPhysical ? '' : `its files cannot be used (${physicalCopyError}), and for a logical copy, `;
+  const list = obstacles.map(obstacle => `\n  - ${formatFinding(obstacle)}`).join('.');
+  const values = { server: displayAddress, why: `${introduction}this must be changed first:${list}` };
+  // Every installation takes its libc locales from the operating system.
+  const mayOtherInstallationFit = findings.some(isObstacle) && inspection.installation.missingLibcLocales.length === 0;
+  throw new (mayOtherInstallationFit ? UnfitInstallationError : UnderstudyError)('server-uncopyable', values);
 }
 
 /**
@@ -186,7 +199,7 @@ export function formatFinding({ level, message, action }: AdoptionCheckResult): 
 }
 
 function describeObstacles(findings: readonly AdoptionCheckResult[]): string | null {
-  const obstacles = findings.filter(({ level }) => level === 'stop');
+  const obstacles = findings.filter(isObstacle);
   return obstacles.length === 0 ? null : obstacles.map(formatFinding).join('. ');
 }
 

@@ -2,7 +2,8 @@
 // progress and what differs in the copy. With `followsSource`, the import keeps replicating from the source after the
 // initial copy, until the user runs `understudy cluster finish-import` to cut over.
 
-import { formatNameList, selectSettingsOfCopy } from '@understudy/core/adoption';
+import { appendFile, rm } from 'node:fs/promises';
+import { type CopyDifference, formatNameList, selectSettingsOfCopy } from '@understudy/core/adoption';
 import { formatBytes } from '@understudy/core/cluster';
 import {
   type ImportCutoverPaths,
@@ -11,7 +12,9 @@ import {
   removeImportCutoverFiles,
   writeImportCutoverFile,
 } from '../cluster-dir/import-cutover-file.ts';
+import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
+import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import type { CloneProgress } from '../postgres/datadir/clone.ts';
 import type { ImportStreamingOptions } from '../postgres/datadir/import-streaming.ts';
@@ -33,9 +36,13 @@ import {
   withImportErrors,
 } from './import-checks.ts';
 
+export type ImportPaths = ImportCutoverPaths & Pick<ClusterPaths, 'importDifferences'>;
+
+const MAX_PRINTED_DIFFERENCES = 50;
+
 interface ImportContext {
   readonly progress: ProgressListener;
-  readonly paths: ImportCutoverPaths;
+  readonly paths: ImportPaths;
   readonly followsSource: boolean;
   readonly signal?: AbortSignal;
 }
@@ -109,6 +116,13 @@ export async function importExternalServer(
       elapsedMs,
       ...(bytesTotal !== null && { bytesTotal: Math.max(bytesTotal, bytesDone) }),
     });
+  let isCompared = false;
+  const onDifferences = async (differences: readonly CopyDifference[]): Promise<void> => {
+    if (differences.length > 0)
+      for (const note of await recordDifferences(differences, paths.importDifferences)) onNote(note);
+    else if (!isCompared) onNote(`The roles, rights and objects are the same as on ${displayAddress}`);
+    isCompared = true;
+  };
   const copy = (): Promise<ImportResult> => {
     const inheritedSettings = selectSettingsOfCopy(inspection.source.settings);
     const common = { followOptions: followsSource ? followOptions : null, inheritedSettings, signal };
@@ -126,10 +140,17 @@ export async function importExternalServer(
       ...common,
       pgDumpDirectory: logicalCopy.pgDumpDirectory,
       onCopySize,
+      onDifferences,
       onNote,
     });
   };
   for (const finding of plan.findings) reportStep('done', { message: formatFinding(finding) });
+  const { superuserRole } = spec.credentials;
+  if (superuserRole !== DEFAULT_SUPERUSER)
+    reportStep('done', {
+      message: `The role ${DEFAULT_SUPERUSER} is no superuser on ${displayAddress}, and keeps its rights. This cluster's superuser is ${superuserRole}, whose login \`understudy url\` prints. Row-level security does not apply to it, so let applications log in with their own roles`,
+    });
+  await rm(paths.importDifferences, { force: true });
   reportStep('begin');
   // Report progress periodically, so that the waiting command sees activity even during a long fsync.
   const progressTimer = setInterval(() => reportStep('progress'), PROGRESS_INTERVAL_MS);
@@ -149,6 +170,18 @@ export async function importExternalServer(
     clearInterval(progressTimer);
     removeImportCutoverFiles(paths);
   }
+}
+
+/** Appends every difference to `file`, and returns a summary, in sentences without the final period. */
+async function recordDifferences(differences: readonly CopyDifference[], file: string): Promise<readonly string[]> {
+  const lines = differences.flatMap(({ change, objects }) => objects.map(object => `${object}: ${change}\n`));
+  await appendFile(file, lines.join(''), { mode: 0o600 });
+  return [
+    ...differences
+      .slice(0, MAX_PRINTED_DIFFERENCES)
+      .map(({ change, objects }) => `Differs in the copy: ${formatNameList(objects)}: ${change}`),
+    `Warning: roles, rights or objects differ from the old server (${lines.length} in all). ${file} lists each of them`,
+  ];
 }
 
 const formatSubscriptionNames = (subscriptions: readonly SourceSubscription[]): string =>

@@ -20,7 +20,6 @@ import { type RestorePurpose, TURNED_OFF_NOTES } from '../archive/restored-data.
 import { openArchiveStorage } from '../archive/storage/open.ts';
 import { ArchiveError } from '../archive/storage/storage.ts';
 import { requireDiskSpace } from '../cluster-dir/directory.ts';
-import type { ImportCutoverPaths } from '../cluster-dir/import-cutover-file.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { toBackupError } from '../cluster-dir/user-errors.ts';
 import type { Endpoint } from '../postgres/client/connection.ts';
@@ -28,7 +27,7 @@ import type { ServerSpec } from '../postgres/config/spec.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import { sleep } from '../waiting.ts';
 import { type ImportPlan, type ImportSource, inspectImportSource } from './import-checks.ts';
-import { importExternalServer } from './import-server.ts';
+import { type ImportPaths, importExternalServer } from './import-server.ts';
 
 /**
  * How long to wait for recent WAL to be archived. A running cluster archives its WAL within this time, even when it is
@@ -72,6 +71,8 @@ export type ResolvedDataOrigin =
       readonly purpose: RestorePurpose;
       /** The major version of PostgreSQL that wrote the base backup. */
       readonly major: number | null;
+      /** The name of the superuser in the base backup, unless it is the default. */
+      readonly superuserRole: string | undefined;
     };
 
 /**
@@ -106,6 +107,7 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
       plan,
       purpose,
       major: backup ? Number.parseInt(backup.serverVersion, 10) : null,
+      superuserRole: backup?.superuserRole,
     };
   });
 }
@@ -150,7 +152,7 @@ export interface RestoreContext {
   readonly progress: ProgressListener;
   /** The lowest timeline ID that the server may be promoted to after a restore from an archive. Null means no limit. */
   readonly minTimeline: number | null;
-  readonly paths: ImportCutoverPaths;
+  readonly paths: ImportPaths;
   readonly signal?: AbortSignal;
 }
 

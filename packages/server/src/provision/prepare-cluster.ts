@@ -33,7 +33,6 @@ import {
   selectApplicationLogin,
 } from '../cluster-dir/secrets.ts';
 import { finishDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
-import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import { hasLocale, validateSettings } from '../postgres/config/validate.ts';
@@ -242,7 +241,8 @@ async function createOrResumeCluster(
   const passwords = hasChosenDatabase
     ? generatePasswordsWithLogin(settings)
     : (await readStandbySourceAndSecrets(settings)).secrets;
-  const secrets = await createSecrets(paths.secrets, DEFAULT_SUPERUSER, passwords);
+  const superuserRole = (origin?.kind === 'server' ? origin.server : origin)?.superuserRole;
+  const secrets = await createSecrets(paths.secrets, superuserRole, passwords);
   const state = {
     ...(await createSingleMachineState(settings, ports)),
     ...initialStandbyClusterState(settings),

@@ -41,6 +41,8 @@ export interface Credentials {
  * does not depend on it.
  */
 export const DEFAULT_SUPERUSER = 'postgres';
+/** The names that a cluster's superuser gets, in this order, if the earlier ones belong to ordinary roles. */
+export const SUPERUSER_NAMES: readonly string[] = [DEFAULT_SUPERUSER, 'understudy', 'understudy_admin'];
 export { AGENT_ROLE };
 /** The small database that agents connect to, so that changes to user databases cannot affect them. */
 export const AGENT_DATABASE = 'understudy_agent';

@@ -23,7 +23,7 @@ export interface Relation {
 }
 
 /** An extension fills its own relations, except those that it has marked with pg_extension_config_dump. */
-const IS_DUMPED_SQL = `relpersistence <> 't' AND (filter IS NOT NULL
+export const IS_DUMPED_SQL: string = `relpersistence <> 't' AND (filter IS NOT NULL
   OR NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e'))`;
 
 /**

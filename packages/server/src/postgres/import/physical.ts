@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import type { PostgresSettings } from '@understudy/core/cluster';
 import { ensureManagedRoles } from '../adoption/roles.ts';
 import { type Endpoint, withConnection } from '../client/connection.ts';
-import { DEFAULT_SUPERUSER } from '../client/credentials.ts';
+import { SUPERUSER_NAMES } from '../client/credentials.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
 import { installSettingsFiles, writeInheritedSettingsFile } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
@@ -22,7 +22,7 @@ import { runSingleUser } from '../instance/single-user.ts';
 import { PostgresError } from '../os/errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
 import { withLocalServer } from './local-server.ts';
-import { runStatements } from './logical/catalog.ts';
+import { queryColumn, runStatements } from './logical/catalog.ts';
 import type { ImportResult } from './result.ts';
 import { copyUnloggedData } from './unlogged-data.ts';
 
@@ -39,6 +39,11 @@ export interface ExternalServerInfo {
    * acknowledge the server's commits.
    */
   readonly hasWildcardSynchronousStandby: boolean;
+  /**
+   * The name for the copy's superuser. It is no ordinary role of the server, which would gain rights: on hosting
+   * services, `postgres` is one, and applications log in with it.
+   */
+  readonly superuserRole: string;
 }
 
 /**
@@ -58,14 +63,22 @@ export async function assertCanTakeBaseBackup(endpoint: Endpoint, willStream: bo
   if (rows.length === 0) throw new PostgresError('clone-failed', 'the role does not have REPLICATION');
 }
 
-/** Reads the version and size of the server to import. Throws connection errors. */
+/** Reads the version and size of the server to import. Throws `clone-failed` and connection errors. */
 export async function inspectExternalServer(endpoint: Endpoint): Promise<ExternalServerInfo> {
   const [row] = await runStatements(endpoint, [
     `SELECT current_setting('server_version_num') AS version, current_setting('synchronous_standby_names') AS standbys,
       (SELECT sum(pg_database_size(oid)) FROM pg_database
         WHERE has_database_privilege(oid, 'CONNECT') OR pg_has_role('pg_read_all_stats', 'USAGE')) AS bytes`,
   ]);
+  const ordinaryRoles = await queryColumn(endpoint, 'SELECT rolname FROM pg_roles WHERE NOT rolsuper');
+  const superuserRole = SUPERUSER_NAMES.find(name => !ordinaryRoles.includes(name));
+  if (superuserRole === undefined)
+    throw new PostgresError(
+      'clone-failed',
+      `the copy's superuser needs one of the names ${SUPERUSER_NAMES.join(', ')}. Rename one of those roles`,
+    );
   return {
+    superuserRole,
     major: Math.floor(Number(row?.['version']) / 10_000),
     bytes: Number(row?.['bytes']),
     hasWildcardSynchronousStandby: row?.['standbys']?.includes('*') ?? false,
@@ -89,7 +102,7 @@ export interface PhysicalImportOptions {
 /**
  * Creates a member's data directory from a physical copy of an external server. The copy has all databases and roles as
  * of the end of the backup or, if `followOptions` is set, as of the cutover. Unlogged tables are copied afterwards. The
- * source's configuration files are discarded, because they were written for another machine. The role `postgres` is
+ * source's configuration files are discarded, because they were written for another machine. The superuser is
  * created if necessary, and gets this cluster's password. Nothing is left behind on error.
  *
  * @throws The errors of cloneServer, and `initdb-failed`.
@@ -128,7 +141,7 @@ export async function runPhysicalImport(
       directory: staging,
       statements: [
         ...restoreAsNewClusterStatements(credentials),
-        createOrAlterSuperuserSql(createScramVerifier(credentials.superuser)),
+        createOrAlterSuperuserSql(credentials.superuserRole, createScramVerifier(credentials.superuser)),
       ],
       // fsync can be off, because the whole directory is synced afterwards.
       settings: ['restore_command=false', 'hot_standby=off', 'fsync=off', ...recoverySettings],
@@ -159,11 +172,11 @@ export async function runPhysicalImport(
   }
 }
 
-function createOrAlterSuperuserSql(verifier: string): string {
+function createOrAlterSuperuserSql(role: string, verifier: string): string {
   const attributes = `SUPERUSER LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD '${verifier}'`;
   return `DO $$ BEGIN
-    IF EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '${DEFAULT_SUPERUSER}') THEN ALTER ROLE ${DEFAULT_SUPERUSER} ${attributes};
-    ELSE CREATE ROLE ${DEFAULT_SUPERUSER} ${attributes}; END IF; END $$`;
+    IF EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '${role}') THEN ALTER ROLE ${role} ${attributes};
+    ELSE CREATE ROLE ${role} ${attributes}; END IF; END $$`;
 }
 
 /** Stops a postmaster that an earlier, killed import left streaming from the source. */

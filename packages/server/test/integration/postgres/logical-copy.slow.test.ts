@@ -88,6 +88,9 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
       followOptions,
       onCopySize: () => undefined,
       onNote: note => notes.push(note),
+      onDifferences: async differences => {
+        notes.push(...differences.map(({ objects, change }) => `${objects.join()}: ${change}`));
+      },
       signal,
     });
   }
@@ -151,6 +154,7 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
     await sql(old, `${last}; TRUNCATE tags CASCADE; ALTER ROLE app NOLOGIN`, SHOP);
     copying.command = 'switch';
     await copying.ended;
+    expect(copying.notes.slice(2)).toEqual(['role app: gained LOGIN']);
     await expectSame(member);
     const app = await connect(member, 'app', 'app', SHOP);
     expect((await app.query("SELECT pg_has_role('staff', 'USAGE') AS is")).rows).toEqual([{ is: true }]);

@@ -19,7 +19,7 @@ import type { ProgressListener } from '../../../src/cluster-dir/progress.ts';
 import { inspectServerAndInstallation } from '../../../src/postgres/adoption/compare-server.ts';
 import type { Endpoint } from '../../../src/postgres/client/connection.ts';
 import { findPgDumpDirectory } from '../../../src/postgres/import/logical/dump-programs.ts';
-import { assertReadyForLogicalReplication } from '../../../src/postgres/import/logical/import.ts';
+import { findLogicalCopyObstacles, findPhysicalCopyObstacles } from '../../../src/postgres/import/preconditions.ts';
 import {
   readSubscriptionProgress,
   restoreSubscriptionProgress,
@@ -264,6 +264,9 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
     const { provider, account } = sandboxes.system;
     expect(await findPgDumpDirectory(15, provider, account)).toBe(provider.binDirectory);
     await sql(old, "SELECT pg_create_physical_replication_slot('s' || n) FROM generate_series(1, 30) n");
-    await expect(assertReadyForLogicalReplication(endpointOf(old))).rejects.toThrow('needs 3 free');
+    expect(await findLogicalCopyObstacles(endpointOf(old), { followsSource: true, targetMajor: 18 })).toMatchObject([
+      { message: expect.stringContaining('replication slots, and the copy needs 3') },
+    ]);
+    expect(await findPhysicalCopyObstacles(endpointOf(old))).toEqual([]);
   });
 });

@@ -5,6 +5,7 @@
 import { createHash } from 'node:crypto';
 import { hostname } from 'node:os';
 import { join } from 'node:path';
+import { type CopyDifference, formatNameList } from '@understudy/core/adoption';
 import { formatBytes, type PostgresSettings } from '@understudy/core/cluster';
 import { pollUntil } from '../../../waiting.ts';
 import { supportsLz4 } from '../../adoption/installation-support.ts';
@@ -16,7 +17,6 @@ import type { ServerSpec } from '../../config/spec.ts';
 import type { ImportStreamingOptions } from '../../datadir/import-streaming.ts';
 import { initializeDataDirectory } from '../../datadir/initdb.ts';
 import { removeMemberDirectory } from '../../instance/fence.ts';
-import { PostgresError } from '../../os/errors.ts';
 import { syncTree, writeFileAtomically } from '../../os/files.ts';
 import { withLocalServer } from '../local-server.ts';
 import type { ImportResult } from '../result.ts';
@@ -27,6 +27,7 @@ import {
   type SubscriptionProgress,
 } from '../source-subscriptions.ts';
 import { queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
+import { CopyComparison } from './copy-comparison.ts';
 import { DumpProgramRunner, PORTABLE_DUMP_ARGS } from './dump-programs.ts';
 import { WITHOUT_ROWS_ARG, withSourceData } from './load-data.ts';
 import { areDumpsEquivalent, canReadRolePasswords, dumpRoles } from './roles.ts';
@@ -50,6 +51,11 @@ interface LogicalImportOptions {
   readonly onCopySize: (bytes: number) => void;
   /** Reports something that the operator must know, as a sentence without the final period. */
   readonly onNote: (note: string) => void;
+  /**
+   * Reports how the copy's roles, rights and objects differ from the source's: when the copy is complete. A copy that
+   * follows the source reports before it copies rows, and at the cutover only the new differences.
+   */
+  readonly onDifferences: (differences: readonly CopyDifference[]) => Promise<void>;
   readonly signal: AbortSignal;
 }
 
@@ -59,37 +65,7 @@ interface ImportContext extends LogicalImportOptions {
   readonly target: Endpoint;
   readonly databases: readonly string[];
   readonly programs: DumpProgramRunner;
-}
-
-/**
- * Checks that the source's login role can connect to every database to be imported. Throws the errors of
- * withConnection.
- */
-export async function assertCanConnectToAllDatabases(source: Endpoint): Promise<void> {
-  for (const database of await queryColumn(source, USER_DATABASES_SQL))
-    await runStatements({ ...source, database }, []);
-}
-
-/**
- * Checks that the source is a primary that is configured for logical replication. Throws `clone-failed`, and the errors
- * of withConnection.
- */
-export async function assertReadyForLogicalReplication(source: Endpoint): Promise<void> {
-  // An inactive slot of a killed import counts as free, because the next attempt drops it.
-  const [row] = await runStatements(source, [
-    `SELECT current_setting('wal_level') AS level, pg_is_in_recovery() AS replica,
-    least(current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots WHERE active OR slot_name !~ '^understudy_copy_'),
-      current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication)) AS room`,
-  ]);
-  const neededSlots = (await queryColumn(source, USER_DATABASES_SQL)).length + 1;
-  if (Number(row?.['room']) < neededSlots)
-    throw new PostgresError(
-      'clone-failed',
-      `it needs ${neededSlots} free max_replication_slots and max_wal_senders, and has ${row?.['room']}`,
-    );
-  if (row?.['replica'] === 't') throw new PostgresError('clone-failed', 'it is a replica: name its primary');
-  if (row?.['level'] !== 'logical')
-    throw new PostgresError('clone-failed', 'to be followed it needs wal_level = logical, and a restart for that');
+  readonly comparison: CopyComparison;
 }
 
 /**
@@ -119,7 +95,8 @@ export async function runLogicalImport(
       // The import replaces the database `postgres`, so it must not be connected to it.
       const target = { ...endpoint, database: AGENT_DATABASE };
       const programs = new DumpProgramRunner(options.pgDumpDirectory, workSignal);
-      return importDatabases({ ...options, spec, source, target, databases, programs, signal: workSignal });
+      const comparison = new CopyComparison(source, target, workSignal);
+      return importDatabases({ ...options, spec, source, target, databases, programs, comparison, signal: workSignal });
     });
     await syncTree(paths.dataDirectory);
     return result;
@@ -148,12 +125,16 @@ function bulkLoadSettings(subscriptionCount: number, major: number): readonly st
 
 async function importDatabases(context: ImportContext): Promise<ImportResult> {
   const { source, target, databases, programs, followOptions, onNote } = context;
-  const rolesScript = await dumpRoles(programs, source);
+  const { superuserRole } = context.spec.credentials;
+  const rolesScript = await dumpRoles(programs, source, superuserRole);
   await programs.runScript(target, rolesScript);
-  if (!(await canReadRolePasswords(source)))
-    onNote(
-      'Roles are copied without their passwords, which the server does not show: set them with ALTER ROLE name PASSWORD',
-    );
+  if (!(await canReadRolePasswords(source))) {
+    const logins = await queryColumn(target, 'SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL');
+    if (logins.length > 0)
+      onNote(
+        `These roles are copied without their passwords, which the server does not show: ${formatNameList(logins)}. Set them with ALTER ROLE name PASSWORD`,
+      );
+  }
   const progress = new Map<string, SubscriptionProgress>();
   const recordProgress = async (database: string): Promise<void> => {
     progress.set(database, await readSubscriptionProgress({ ...source, database }));
@@ -172,6 +153,7 @@ async function importDatabases(context: ImportContext): Promise<ImportResult> {
         await copyDatabase(context, database);
         await restoreProgress(database);
       });
+    await compareCompleteCopy(context);
     return { remainingSessions: null, uncopiedRelations: [], detachedSubscriptions };
   }
   const remainingSessions = await replicateDatabases(context, {
@@ -184,10 +166,17 @@ async function importDatabases(context: ImportContext): Promise<ImportResult> {
   });
   if ((await queryColumn(source, USER_DATABASES_SQL)).join() !== databases.join())
     throw createChangedDuringImportError('the list of databases');
-  if (!areDumpsEquivalent(await dumpRoles(programs, source), rolesScript))
+  if (!areDumpsEquivalent(await dumpRoles(programs, source, superuserRole), rolesScript))
     throw createChangedDuringImportError('a role');
   for (const database of databases) await restoreProgress(database);
+  await compareCompleteCopy(context);
   return { remainingSessions, uncopiedRelations: [], detachedSubscriptions };
+}
+
+async function compareCompleteCopy({ comparison, databases, onDifferences }: ImportContext): Promise<void> {
+  await comparison.compareServer();
+  for (const database of databases) await comparison.compareDatabase(database, 'schema-and-data');
+  await onDifferences(comparison.takeDifferences());
 }
 
 async function copyDatabase(context: ImportContext, database: string): Promise<void> {
@@ -251,7 +240,7 @@ async function populateAndAnalyzeDatabase(
 }
 
 async function replicateDatabases(context: ImportContext, followOptions: ImportStreamingOptions): Promise<number> {
-  const { spec, source, target, programs, onNote, signal } = context;
+  const { spec, source, target, programs, comparison, onNote, signal } = context;
   const { account, paths } = spec;
   const subscriptions = new Map<string, DatabaseSubscription>();
   await writePassfile(account, paths.passfileDirectory, 'source', source.password);
@@ -273,8 +262,14 @@ async function replicateDatabases(context: ImportContext, followOptions: ImportS
       await subscription.cleanUp();
       const deferredTables = await subscription.inspectSource();
       if (deferredTables.length > 0) onNote(formatDeferredTables(deferredTables));
-      await populateAndAnalyzeDatabase(context, database, async () => {
-        await dumpAndRestoreDatabase(context, database, ['--schema-only']);
+      await dumpAndRestoreDatabase(context, database, ['--schema-only']);
+      await comparison.compareDatabase(database, 'schema');
+    }
+    // The subscriptions change rights and constraints until the cutover, so the comparison comes first.
+    await comparison.compareServer();
+    await context.onDifferences(comparison.takeDifferences());
+    for (const subscription of subscriptions.values()) {
+      await populateAndAnalyzeDatabase(context, subscription.database, async () => {
         await subscription.subscribe(passfilePath(paths.passfileDirectory, 'source'));
         await waitForInitialSync(subscription, paths.logFile, signal);
       });

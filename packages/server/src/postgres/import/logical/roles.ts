@@ -3,12 +3,12 @@
 
 import { ROUTER_ROLE } from '@understudy/core/cluster';
 import type { Endpoint } from '../../client/connection.ts';
-import { AGENT_ROLE, DEFAULT_SUPERUSER } from '../../client/credentials.ts';
+import { AGENT_ROLE } from '../../client/credentials.ts';
 import { REPLICATION_ROLE } from '../../config/settings.ts';
 import { queryColumn } from './catalog.ts';
 import type { DumpProgramRunner } from './dump-programs.ts';
 
-const MANAGED_ROLES_PATTERN = [AGENT_ROLE, ROUTER_ROLE, REPLICATION_ROLE].join('|');
+export const MANAGED_ROLES_PATTERN: string = [AGENT_ROLE, ROUTER_ROLE, REPLICATION_ROLE].join('|');
 
 /** True if the role that logs in to the source can read pg_authid. Managed services usually do not allow that. */
 export async function canReadRolePasswords(source: Endpoint): Promise<boolean> {
@@ -16,12 +16,12 @@ export async function canReadRolePasswords(source: Endpoint): Promise<boolean> {
 }
 
 /**
- * Returns a script that creates the source's roles in a new cluster. The superuser and Understudy's roles already exist
- * in that cluster, and keep their passwords and attributes. GRANTED BY is removed, so that the superuser grants all
+ * Returns a script that creates the source's roles in a new cluster. `superuserRole` and Understudy's roles already
+ * exist there, and keep their passwords and attributes. GRANTED BY is removed, so that the superuser grants all
  * memberships. From PostgreSQL 16 on, any other grantor must hold the ADMIN option, and a grantor recorded by an
  * earlier version may lack it.
  */
-export async function dumpRoles(programs: DumpProgramRunner, source: Endpoint): Promise<string> {
+export async function dumpRoles(programs: DumpProgramRunner, source: Endpoint, superuserRole: string): Promise<string> {
   const passwordArgs = (await canReadRolePasswords(source)) ? [] : ['--no-role-passwords'];
   const script = await programs.dump('pg_dumpall', source, [
     '--roles-only',
@@ -30,7 +30,7 @@ export async function dumpRoles(programs: DumpProgramRunner, source: Endpoint): 
   ]);
   return script
     .replaceAll(
-      new RegExp(`^(?:CREATE|ALTER) ROLE (?:${DEFAULT_SUPERUSER}|${MANAGED_ROLES_PATTERN})(?: WITH .*)?;$`, 'gm'),
+      new RegExp(`^(?:CREATE|ALTER) ROLE (?:${superuserRole}|${MANAGED_ROLES_PATTERN})(?: WITH .*)?;$`, 'gm'),
       '',
     )
     .replaceAll(/^(GRANT .*) GRANTED BY (?:\w+|(?:"[^"]*")+);$/gm, '$1;');

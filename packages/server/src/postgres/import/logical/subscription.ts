@@ -50,7 +50,7 @@ const PUBLISHER_SETTINGS = [
 const SLOW_SUBSCRIBE_WARNING_MS = 30_000;
 
 /** Older versions apply a subscription's changes as the subscription's owner, who is a superuser. */
-const FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER = 16;
+export const FIRST_MAJOR_THAT_APPLIES_AS_TABLE_OWNER = 16;
 
 /** Replicates one database's tables by logical replication where possible. Everything else is copied at the cutover. */
 export class DatabaseSubscription {
@@ -65,6 +65,10 @@ export class DatabaseSubscription {
 
   constructor(subscriptionOptions: SubscriptionOptions) {
     this.#options = subscriptionOptions;
+  }
+
+  get database(): string {
+    return this.#options.source.database!;
   }
 
   /** The slot's name, or null if the database has no table that can be published. */
