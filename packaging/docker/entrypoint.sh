@@ -1,7 +1,11 @@
 #!/bin/sh
-# Runs `understudy` with the container's arguments. Without any, runs a local cluster in place of the postgres image.
+# Runs `understudy` with the container's arguments. Without any, runs a local cluster in place of the postgres image,
+# or only a proxy if UNDERSTUDY_SERVERS is set.
 set -eu
 [ $# -eq 0 ] || exec understudy "$@"
+
+export UNDERSTUDY_HOST="${UNDERSTUDY_HOST:-0.0.0.0}" UNDERSTUDY_HTTP_HOST="${UNDERSTUDY_HTTP_HOST:-0.0.0.0}"
+[ -z "${UNDERSTUDY_SERVERS:-}" ] || exec understudy proxy
 
 # An empty cluster beside the data of the postgres image would look like a loss of that data.
 for file in "${PGDATA:-/var/lib/postgresql/data}/PG_VERSION" /var/lib/postgresql/*/docker/PG_VERSION; do
@@ -16,5 +20,4 @@ if [ -n "$(ls /docker-entrypoint-initdb.d 2>/dev/null)" ]; then
 fi
 # psql and pg_isready look for the socket in /tmp.
 export UNDERSTUDY_SOCKET_DIR="${UNDERSTUDY_SOCKET_DIR:-/tmp}"
-export UNDERSTUDY_HOST="${UNDERSTUDY_HOST:-0.0.0.0}" UNDERSTUDY_HTTP_HOST="${UNDERSTUDY_HTTP_HOST:-0.0.0.0}"
 exec understudy up

@@ -1,6 +1,6 @@
 // Performs a failover by hand, without agents, for tests that set the router's topology themselves.
 
-import { SERVER_ROLE_QUERY, type Topology } from '@understudy/core/routing';
+import { buildServerRoleQuery, type Topology } from '@understudy/core/routing';
 import { eventually, sql, type TestMember } from './postgres-fixture.ts';
 import { type ProxyFixture, topologyWithPrimary } from './proxy-fixture.ts';
 
@@ -52,7 +52,7 @@ export async function promoteExternally(replica: TestMember): Promise<void> {
     async () => (await sql(replica, `SELECT clock_timestamp()::text AS at WHERE EXISTS (${HAS_REPLAYED_ALL})`))[0],
     'the end of replay',
   );
-  const hasPolled = `SELECT FROM pg_stat_activity WHERE query = $q$${SERVER_ROLE_QUERY}$q$
+  const hasPolled = `SELECT FROM pg_stat_activity WHERE query = $q$${buildServerRoleQuery([])}$q$
     HAVING bool_and(state = 'idle' AND query_start > '${String(at)}')`;
   await eventually(async () => (await sql(replica, hasPolled)).length, 'the router has polled the replica');
   await replica.server.promote(null, AbortSignal.timeout(60_000));

@@ -5,10 +5,12 @@ import { EXTENSION_FUNCTION_KEY, type ExtensionFunctions, FUNCTION_BEHAVIORS } f
 import {
   type Address,
   CONNECTION_URL_PATTERN,
+  type ConnectionParameters,
   DEFAULT_PORT,
   formatAddress,
   parseAddress,
   type ReadPolicy,
+  readTlsParameters,
 } from '@understudy/core/routing';
 import type { ConsistencyLevelName } from '@understudy/core/sql';
 import type { ServerDiscoveryConfig } from '@understudy/router';
@@ -31,6 +33,8 @@ export interface ResolvedClientConfig {
   readonly source: TopologySourceConfig;
   /** pg's connection options, without host and port. */
   readonly pgOptions: pg.ClientConfig;
+  /** The TLS parameters of the URL if libpq's rules apply, or null if pg's `ssl` option does. */
+  readonly libpqTls: ConnectionParameters | null;
   readonly consistency: ConsistencyLevelName;
   readonly strongScope: 'everybody' | 'this-router';
   readonly maxLagMs: number;
@@ -81,13 +85,11 @@ const POOL_KEYS: ReadonlySet<string> = new Set([
   'Promise',
   'Client',
 ]);
-/** Default connect timeout, so that a server that is permanently down cannot block a connection attempt forever. */
-const CONNECT_TIMEOUT_MS = 5_000;
 const DEFAULT_API_PORT = 8008;
 
 /** Resolves the options of a pool or client. Throws TypeError if they are invalid. */
 export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
-  const { scheme, addresses, pgOptions } = parseConnectionOptions(config);
+  const { scheme, addresses, pgOptions, libpqTls } = parseConnectionOptions(config);
   const [firstAddress] = addresses;
   const clusterDefinition =
     scheme === 'postgres' && addresses.length === 1 && firstAddress && !config.servers
@@ -104,7 +106,8 @@ export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
           pgOptions,
         )
       : toTopologySource(scheme, [...addresses, ...extraServers], pgOptions),
-    pgOptions: pgOptions,
+    pgOptions,
+    libpqTls,
     consistency: getRoutingOption('consistency') ?? 'strong',
     strongScope: getRoutingOption('strongScope') ?? 'everybody',
     maxLagMs: getRoutingOption('maxLagMs') ?? 1_000,
@@ -135,11 +138,6 @@ function checkExtensionFunctions(functions: ExtensionFunctions): ExtensionFuncti
 export function firstConfiguredAddress(source: TopologySourceConfig): Address {
   const [first] = source.kind === 'addresses' ? source.addresses : source.apis;
   return first ?? { host: 'localhost', port: DEFAULT_PORT };
-}
-
-/** Returns plain pg options for connecting to one server. */
-export function pgConfigForServer(pgOptions: pg.ClientConfig, { host, port }: Address): pg.ClientConfig {
-  return { connectionTimeoutMillis: CONNECT_TIMEOUT_MS, ...pgOptions, host, port };
 }
 
 function toTopologySource(
@@ -184,6 +182,7 @@ interface ParsedConnection {
   readonly scheme: Scheme;
   readonly addresses: readonly Address[];
   readonly pgOptions: pg.ClientConfig;
+  readonly libpqTls: ConnectionParameters | null;
 }
 
 /**
@@ -197,18 +196,30 @@ function parseConnectionOptions(config: PoolConfig): ParsedConnection {
   // pg makes the password non-enumerable in a pool's options, so `Object.entries` above did not copy the password.
   if (config.password !== undefined) options.password = config.password;
   const urlMatch = CONNECTION_URL_PATTERN.exec(config.connectionString ?? '');
-  if (!urlMatch?.[3]) return { scheme: 'postgres', ...parseSingleServer(options) };
+  if (!urlMatch?.[3]) return { scheme: 'postgres', ...parseSingleServer(options), libpqTls: null };
   const [, scheme = '', credentials, hosts, rest = ''] = urlMatch;
   const isApi = isApiScheme(scheme);
   const addresses = hosts.split(',').map(text => parseAddress(text, isApi ? DEFAULT_API_PORT : DEFAULT_PORT));
   const { connectionString: _text, ...otherOptions } = options;
-  const singleHostUrl = `postgres://${credentials === undefined ? '' : `${credentials}@`}server${rest}`;
+  const [path = '', query] = rest.split(/\?(.*)/s);
+  const search = new URLSearchParams(query);
+  const libpqTls = readTlsParameters(search, process.env);
+  // `ssl` and `no-verify` exist only in pg, so pg interprets them.
+  const followsLibpq = config.ssl === undefined && !search.has('ssl') && libpqTls.sslmode !== 'no-verify';
+  if (followsLibpq) search.delete('sslmode');
+  if (followsLibpq && libpqTls.sslrootcert === 'system') search.delete('sslrootcert');
+  const singleHostUrl = `postgres://${credentials === undefined ? '' : `${credentials}@`}server${path}?${search}`;
   const { host: _host, port: _port, ...parsed } = parseConnectionString(singleHostUrl) as unknown as pg.ClientConfig;
-  return { scheme: isApi ? scheme : 'postgres', addresses, pgOptions: { ...otherOptions, ...parsed } };
+  return {
+    scheme: isApi ? scheme : 'postgres',
+    addresses,
+    pgOptions: { ...otherOptions, ...parsed },
+    libpqTls: followsLibpq ? libpqTls : null,
+  };
 }
 
 /** Resolves host and port the way pg does: from the options, then the environment, then pg's defaults. */
-function parseSingleServer(options: pg.ClientConfig): Omit<ParsedConnection, 'scheme'> {
+function parseSingleServer(options: pg.ClientConfig): Omit<ParsedConnection, 'scheme' | 'libpqTls'> {
   const { host, port } = new pg.Client(options);
   const { connectionString, host: _host, port: _port, ...pgOptions } = options;
   const parsed =

@@ -1,13 +1,24 @@
 // The router's public interface. The proxy and the in-process client import the router only through this file.
 
+export { tryBothTransports } from './backend/connect.ts';
 export { type BackendConnector } from './backend/connect-options.ts';
 export { BackendConnection } from './backend/connection.ts';
 export { StatementRefused } from './backend/errors.ts';
+export { ATTEMPTS_PER_SERVER, WrongServerError } from './backend/identity.ts';
+export { loadLibpqTls, readPasswordFile } from './backend/libpq-files.ts';
 export type { BackendCredential } from './backend/login.ts';
 export { BackendLogin, LoginRefused } from './backend/login.ts';
 export { SettingValueMap } from './backend/settings-set.ts';
-export { readNextSocketChunk, type ServerAddress } from './backend/socket.ts';
-export { type BackendTlsCredentials, startBackendTls } from './backend/tls.ts';
+export { dialServer, readNextSocketChunk, type ServerAddress } from './backend/socket.ts';
+export {
+  type BackendTls,
+  type BackendTlsCredentials,
+  getSslMode,
+  type LibpqTls,
+  startBackendTls,
+  TlsRefused,
+  toNodeTlsOptions,
+} from './backend/tls.ts';
 export { loadSqlParser } from './catalog/sql-parser.ts';
 export {
   authUnavailableError,
@@ -62,4 +73,5 @@ export { formatInterruptedWorkCounts } from './stats/interrupted-work.ts';
 export { StatementSampler } from './stats/statement-sampler.ts';
 export { fetchPatroniMembers } from './topology/patroni-poller.ts';
 export { createPolledTopology, type ServerDiscoveryConfig } from './topology/polled-topology.ts';
+export { fetchRoleReport } from './topology/role-poller.ts';
 export { type ProxyTopologySource, type RouterEvent, type TopologySource } from './topology/source.ts';

@@ -4,7 +4,7 @@ import type { ExtensionFunctions } from '@understudy/core/cluster';
 import type { ReadPolicy } from '@understudy/core/routing';
 import type { ConsistencyLevelName, TransactionRecoveryMode } from '@understudy/core/sql';
 import type { BackendConnector } from './backend/connect-options.ts';
-import type { BackendTlsCredentials } from './backend/tls.ts';
+import type { BackendTls } from './backend/tls.ts';
 
 /** Configuration of a router. Times are in milliseconds, sizes in bytes. */
 export interface RouterOptions {
@@ -19,7 +19,7 @@ export interface RouterOptions {
     readonly otherDatabases?: readonly string[];
   };
   /** TLS for backend connections. Null means unencrypted. */
-  readonly serverTls: BackendTlsCredentials | null;
+  readonly serverTls: BackendTls | null;
   /**
    * A custom way to open and authenticate backend connections. If null, the router logs in with SCRAM-SHA-256: as its
    * internal role with the configured password, or as a client's role with the SCRAM key obtained from that client's

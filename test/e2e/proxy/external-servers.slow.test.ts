@@ -56,9 +56,7 @@ describe('understudy proxy in front of servers that Understudy did not start', (
     expect(refused).toMatchObject({ code: 1, stdout: '' });
     expect(refused.stderr).toContain('The servers rejected the login of the role understudy_router');
     expect(refused.stderr).toContain('understudy proxy --setup-sql');
-    const asApp = await proxy([...named, '--router-user', 'app'], 'app-secret');
-    expect(asApp.stderr).toContain('The role app may not read the password verifiers');
-    expect((await proxy(named, null)).code).toBe(2);
+    expect((await proxy(named, null)).stderr).toContain('the proxy was given no password');
     expect((await proxy(['--port', '1234'])).stderr).toContain('--port can only be used with --servers');
     expect((await proxy(['--servers', 'db1,:9'])).stderr).toContain('":9" is not host, host:port');
     writeFileSync(join(directory, 'users.txt'), 'app app-secret\n');

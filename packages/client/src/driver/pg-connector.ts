@@ -2,11 +2,21 @@
 // takes over the socket.
 
 import type { EventEmitter } from 'node:events';
-import type { Socket } from 'node:net';
+import { Socket } from 'node:net';
+import { SERVER_RUN_QUERY } from '@understudy/core/routing';
 import type { BackendConnector } from '@understudy/router';
-import { LoginRefused } from '@understudy/router';
+import {
+  ATTEMPTS_PER_SERVER,
+  LoginRefused,
+  loadLibpqTls,
+  type ServerAddress,
+  toNodeTlsOptions,
+  tryBothTransports,
+  WrongServerError,
+} from '@understudy/router';
 import type { ErrorFields } from '@understudy/wire';
 import pg from 'pg';
+import type { ResolvedClientConfig } from '../config.ts';
 
 /** Members of a pg client that its type definitions omit. All of them exist since pg 8.0. */
 interface PgClientInternals {
@@ -26,6 +36,9 @@ export interface RoleLevelRouterSettings {
   continuity: string | null | undefined;
 }
 
+/** Default connect timeout, so that a server that is permanently down cannot block a connection attempt forever. */
+export const CONNECT_TIMEOUT_MS = 5_000;
+
 const CONTINUITY_SETTING_SQL = "SELECT pg_catalog.current_setting('understudy.continuity', true) AS continuity";
 
 /**
@@ -37,19 +50,16 @@ const CONTINUITY_SETTING_SQL = "SELECT pg_catalog.current_setting('understudy.co
  * @param roleSettings Output parameter. The connector fills it in at the first login.
  */
 export function createPgConnector(
-  pgOptions: pg.ClientConfig,
+  config: ConnectionConfig,
   sockets: Set<Socket>,
   roleSettings: RoleLevelRouterSettings,
 ): BackendConnector {
-  return async ({ address: { host, port }, parameters, timeoutMs, signal }) => {
+  const logIn = async (
+    target: pg.ClientConfig,
+    { parameters, signal }: Parameters<BackendConnector>[0],
+  ): ReturnType<BackendConnector> => {
     const applicationName = parameters.get('application_name');
-    const client = new pg.Client({
-      ...pgOptions,
-      ...(applicationName ? { application_name: applicationName } : {}),
-      host,
-      port,
-      connectionTimeoutMillis: timeoutMs,
-    });
+    const client = new pg.Client({ ...target, ...(applicationName ? { application_name: applicationName } : {}) });
     const { connection } = client as unknown as PgClientInternals;
     // Values are stored as latin1 (one character per byte), as on connections that the router opens itself.
     const reportedParameters = new Map<string, string>();
@@ -84,7 +94,64 @@ export function createPgConnector(
     secret.writeInt32BE(secretKey);
     return { socket: stream, parameters: reportedParameters, key: { processId: processID, secret } };
   };
+  return request => withPgConfig(config, request.address, request.timeoutMs, target => logIn(target, request));
 }
+
+type ConnectionConfig = Pick<ResolvedClientConfig, 'pgOptions' | 'libpqTls'>;
+
+/** Calls `attempt` with pg's options for one server, and a second time if `sslmode` allows another transport. */
+async function withPgConfig<T>(
+  { pgOptions, libpqTls }: ConnectionConfig,
+  { host, port, identity }: ServerAddress,
+  connectionTimeoutMillis: number,
+  attempt: (target: pg.ClientConfig) => Promise<T>,
+): Promise<T> {
+  const route = identity?.ip ? { stream: createSocketFactory(identity.ip) } : {};
+  const target = { ...route, ...pgOptions, host, port, connectionTimeoutMillis };
+  if (libpqTls === null) return await attempt(target);
+  const { tls } = await loadLibpqTls(libpqTls, { cwd: process.cwd() });
+  return await tryBothTransports(host.startsWith('/') ? 'disable' : tls.mode, usesTls =>
+    attempt({ ...target, ssl: usesTls && toNodeTlsOptions(tls, host) }),
+  );
+}
+
+/** Opens a dedicated connection to the server, runs one query and closes the connection. */
+export async function queryOnNewConnection(
+  config: ConnectionConfig,
+  address: ServerAddress,
+  query: pg.QueryConfig,
+): Promise<unknown> {
+  const timeoutMs = config.pgOptions.connectionTimeoutMillis || CONNECT_TIMEOUT_MS;
+  const connect = async (target: pg.ClientConfig): Promise<pg.Client> => {
+    const client = new pg.Client(target);
+    client.on('error', () => undefined);
+    await client.connect().catch((error: Error) => Promise.reject(toLoginError(error)));
+    return client;
+  };
+  const { identity } = address;
+  for (let i = 0; i < ATTEMPTS_PER_SERVER * (identity?.serversAtAddress ?? 1); i++) {
+    const client = await withPgConfig(config, address, timeoutMs, connect).catch((error: Error) =>
+      Promise.reject(error.cause ?? error),
+    );
+    try {
+      // The query names a process ID, which belongs to somebody else on another server.
+      const results =
+        identity &&
+        ((await client.query({ text: SERVER_RUN_QUERY, rowMode: 'array' })) as unknown as pg.QueryArrayResult[]);
+      if (results?.at(-1)!.rows[0]![0] === identity?.run) return await client.query(query);
+    } finally {
+      void client.end().catch(() => undefined);
+    }
+  }
+  throw new WrongServerError();
+}
+
+/** Makes pg connect to this IP address. pg still uses the host name for TLS and for the password file. */
+const createSocketFactory = (ip: string) => (): Socket => {
+  const socket = new Socket();
+  const connect = socket.connect.bind(socket);
+  return Object.assign(socket, { connect: (port: number) => connect(port, ip) });
+};
 
 /**
  * Returns network errors and timeouts unchanged, because a retry may fix them. Wraps any other error, from the server

@@ -6,9 +6,10 @@ import type { RouteListener, Session as RouterSession } from '@understudy/router
 import { SettingValueMap, toStartupFailure } from '@understudy/router';
 import { backend, readStartupPacket } from '@understudy/wire';
 import pg from 'pg';
-import { firstConfiguredAddress, pgConfigForServer } from '../config.ts';
+import { firstConfiguredAddress } from '../config.ts';
 import type { ClientConfig } from '../options.ts';
 import { currentSession, type Session } from '../session.ts';
+import { queryOnNewConnection } from './pg-connector.ts';
 import { countAndPublishRoute } from './route-events.ts';
 import { getSharedRouter, releaseSharedRouter, retainSharedRouter } from './router-registry.ts';
 import type { SharedRouter } from './shared-router.ts';
@@ -84,7 +85,8 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     const connectionTimeoutMillis = options.connectionTimeoutMillis ?? 0;
     // TLS applies only to the backend connections, not to the virtual socket.
     super({
-      ...pgConfigForServer(pgOptions, firstConfiguredAddress(source)),
+      ...pgOptions,
+      ...firstConfiguredAddress(source),
       connectionTimeoutMillis,
       ssl: false,
       stream: socket as never,
@@ -192,9 +194,13 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     const { text = '' } = queryConfig;
     const translated = translateVirtualPids(text, queryConfig.values);
     if (translated !== null) {
-      const { pgOptions, source } = this.#router.config;
-      const target = pgConfigForServer(pgOptions, translated.address ?? firstConfiguredAddress(source));
-      queryOnNewConnection(target, { ...queryConfig, text: translated.text, values: translated.values }).then(
+      const { config } = this.#router;
+      const address = translated.address ?? firstConfiguredAddress(config.source);
+      queryOnNewConnection(config, address, {
+        ...queryConfig,
+        text: translated.text,
+        values: translated.values,
+      } as pg.QueryConfig).then(
         result => onResult(null, result),
         (error: Error) => onResult(error),
       );
@@ -256,18 +262,6 @@ function copyQueryConfig(queryConfig: PgQueryConfig, values: unknown): PgQueryCo
     portal,
     query_timeout,
   } as PgQueryConfig;
-}
-
-/** Opens a dedicated connection, runs one query and closes the connection. */
-async function queryOnNewConnection(target: pg.ClientConfig, query: PgQueryConfig): Promise<unknown> {
-  const client = new pg.Client(target);
-  client.on('error', () => undefined);
-  try {
-    await client.connect();
-    return await client.query(query as pg.QueryConfig);
-  } finally {
-    void client.end().catch(() => undefined);
-  }
 }
 
 /**

@@ -22,16 +22,17 @@ import {
 import pg from 'pg';
 import { firstConfiguredAddress, type ResolvedClientConfig } from '../config.ts';
 import { ApiTopologySource } from '../topology/api-source.ts';
-import { createPgConnector, type RoleLevelRouterSettings } from './pg-connector.ts';
+import { CONNECT_TIMEOUT_MS, createPgConnector, type RoleLevelRouterSettings } from './pg-connector.ts';
 
 /**
  * Used in place of the proxy's connection limits. An in-process router needs none, because the application's own pools
  * limit the number of connections.
  */
 const NO_CONNECTION_LIMIT = Number.POSITIVE_INFINITY;
-const CONNECT_TIMEOUT_MS = 5_000;
 /** Maximum time that the first statement waits for the catalog to load. */
 const CATALOG_LOAD_TIMEOUT_MS = 500;
+
+const warn = (message: string): void => process.emitWarning(message, 'UnderstudyWarning');
 
 type StartableTopologySource = TopologySource & { start(): Promise<void>; stop(): void };
 
@@ -65,7 +66,7 @@ export class SharedRouter {
     this.#options = {
       ...DEFAULT_ROUTER_OPTIONS,
       router: { user, password: '', database },
-      connect: createPgConnector(config.pgOptions, this.#sockets, this.#roleSettings),
+      connect: createPgConnector(config, this.#sockets, this.#roleSettings),
       connectTimeoutMs: config.pgOptions.connectionTimeoutMillis || CONNECT_TIMEOUT_MS,
       consistency: config.consistency,
       strongScope: config.strongScope,
@@ -109,7 +110,6 @@ export class SharedRouter {
   async #start(): Promise<Router> {
     const topologySource = this.#createTopologySource();
     this.#topologySource = topologySource;
-    const warn = (message: string): void => process.emitWarning(message, 'UnderstudyWarning');
     const [parser] = await Promise.all([loadSqlParser(warn), topologySource.start()]);
     const router = new Router({
       options: this.#options,
@@ -140,7 +140,7 @@ export class SharedRouter {
         return new ApiTopologySource(source.apis, source.transport);
       case 'addresses':
       case 'patroni':
-        return createPolledTopology(this.#options, source);
+        return createPolledTopology(this.#options, source, warn);
       default:
         return source satisfies never;
     }

@@ -570,13 +570,19 @@ export const ERROR_CATALOG = {
   'router-refused': {
     message: 'The servers rejected the login of the role {role}: {why}.',
     action:
-      'Put its password into UNDERSTUDY_ROUTER_PASSWORD, or use another role with --router-user. `understudy proxy --setup-sql` prints the SQL that creates the role.',
+      'Name a role, its password and a database in the URLs of --servers, or put the password into PGPASSWORD or UNDERSTUDY_ROUTER_PASSWORD. `understudy proxy --setup-sql` prints SQL that creates a role for the proxy alone.',
     exit: 'error',
   },
   'no-user-secrets': {
     message: 'The role {role} may not read the password verifiers of the other roles.',
     action:
-      'On the primary, run the SQL that `understudy proxy --setup-sql` prints. Or list the roles in a file, and pass it with --users.',
+      'List the roles in a file, and pass it with --users. Or have a superuser run the SQL that `understudy proxy --setup-sql` prints. If only one role logs in, name it and its password in the URLs of --servers.',
+    exit: 'error',
+  },
+  'server-unusable': {
+    message: 'The proxy cannot use these servers: {why}.',
+    action:
+      'If TLS failed, check sslmode and sslrootcert, and that the certificate names the host. If a function was refused, grant EXECUTE on it to the roles that log in.',
     exit: 'error',
   },
   'different-clusters': {

@@ -6,6 +6,30 @@ export interface Address {
   readonly port: number;
 }
 
+/** Says which server an address of an externally managed cluster is meant to reach. */
+export interface ServerIdentity {
+  /** The result of `SERVER_RUN_QUERY`. Each new connection is checked against it. */
+  readonly run: string;
+  /** The IP address at which the server was found, or null for a Unix socket. The name may have moved since. */
+  readonly ip: string | null;
+  /** The number of servers over which the address balances connections. */
+  readonly serversAtAddress: number;
+}
+
+/** An address with the server that it must reach. The members of an Understudy cluster need no identity. */
+export interface IdentifiedAddress extends Address {
+  readonly identity?: ServerIdentity;
+}
+
+/** Returns a text that is equal for two addresses of the same server. */
+export const getServerKey = ({ host, port, identity }: IdentifiedAddress): string => identity?.run ?? `${host} ${port}`;
+
+/** Returns a text that is equal for two addresses if they reach the same server in the same way. */
+export const getRouteKey = ({ host, port, identity }: IdentifiedAddress): string =>
+  identity ? `${host} ${port} ${identity.run} ${identity.ip} ${identity.serversAtAddress}` : `${host} ${port}`;
+
+export const isSameRoute = (a: IdentifiedAddress, b: IdentifiedAddress): boolean => getRouteKey(a) === getRouteKey(b);
+
 /** PostgreSQL's default port. */
 export const DEFAULT_PORT = 5432;
 /**

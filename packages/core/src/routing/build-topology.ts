@@ -72,7 +72,7 @@ export function buildTopology(
     ...collectCancelledReaders(reports),
     primary: computePrimaryState(state, rule, reports, drainDeadline),
     replicas,
-    ...(isReportReplicaNeeded(state, rule, replicas) ? { lacksSpareReplica: true } : {}),
+    ...(isReportReplicaNeeded(state, rule, replicas) ? { exportObstacle: 'no-spare-replica' } : {}),
     history: primaryServer?.kind === 'primary' && primaryServer.timeline === rule.timeline ? primaryServer.history : [],
   };
 }

@@ -67,6 +67,10 @@ const ROUTE_REASONS = {
     description: 'an export, which a replica might have to cancel, because a failover needs that replica to be current',
     advice: "Add a replica, or accept that risk with SET understudy.route = 'replica'.",
   },
+  'no-standby-feedback': {
+    description: 'an export, which a replica would cancel after a VACUUM, because its hot_standby_feedback is off',
+    advice: "Turn hot_standby_feedback on for the replicas, or accept that risk with SET understudy.route = 'replica'.",
+  },
   'replica-unreachable': {
     description: 'a replica could not be connected to',
     advice: 'Check that the replicas accept this role from the router, and that they have free connections.',

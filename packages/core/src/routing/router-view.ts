@@ -2,6 +2,7 @@
 // precomputed so that routing one read takes constant time.
 
 import type { MemberId } from '../cluster/member.ts';
+import { isSameRoute } from './address.ts';
 import type { RouterConsistencyState } from './consistency-state.ts';
 import { currentTimeline } from './floors.ts';
 import type { ReadBarrier } from './read-barrier.ts';
@@ -160,10 +161,7 @@ export function reconcileReplicaStates(
   startMode: 'warm' | 'slow',
 ): ReplicaState[] {
   return topology.replicas.map(server => {
-    const existing = previous.find(
-      replica =>
-        replica.server.id === server.id && replica.server.host === server.host && replica.server.port === server.port,
-    );
+    const existing = previous.find(replica => replica.server.id === server.id && isSameRoute(replica.server, server));
     if (!existing) return createReplicaState(server, nowMs, startMode);
     existing.server = server;
     return existing;

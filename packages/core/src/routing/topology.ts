@@ -4,12 +4,11 @@
 import type { Lsn } from '../cluster/lsn.ts';
 import type { MemberId } from '../cluster/member.ts';
 import { type CancelledReaders, type CrashRestart, type PrimaryRestart } from '../cluster/state.ts';
+import type { IdentifiedAddress } from './address.ts';
 
 /** A PostgreSQL server that the router may connect to. */
-export interface RoutableServer {
+export interface RoutableServer extends IdentifiedAddress {
   readonly id: MemberId;
-  readonly host: string;
-  readonly port: number;
   /** Path of the server's Unix socket, for a router on the same machine. */
   readonly socket?: string;
   /** The timeline that the server last reported, or 0 if unknown. */
@@ -19,6 +18,8 @@ export interface RoutableServer {
   readonly zone: string | null;
   /** The apply delay of a delayed replica, which serves only `eventual` reads. Absent for other servers. */
   readonly applyDelayMs?: number;
+  /** Set if an external server refuses the functions that return its WAL position. */
+  readonly refusesPositions?: true;
 }
 
 /** Whether the primary accepts new statements now (`open`), and if not, why. */
@@ -113,8 +114,11 @@ export interface Topology {
    * loss of that replica. Absent if there are none.
    */
   readonly cancelledReaders?: Readonly<Record<string, CancelledReaders>>;
-  /** Set if a failover needs the replica that gets the reports, so that its replay cannot wait for an export. */
-  readonly lacksSpareReplica?: true;
+  /**
+   * Set if a replica might cancel an export: because a failover needs the replica that gets the reports, so that its
+   * replay cannot wait, or because VACUUM does not keep the rows that the export needs.
+   */
+  readonly exportObstacle?: 'no-spare-replica' | 'no-standby-feedback';
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: Lsn }[];
 }

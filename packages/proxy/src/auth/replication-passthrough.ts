@@ -1,9 +1,9 @@
 // Connects replication clients (pg_basebackup, logical subscribers) directly to the primary, bypassing the router.
 
-import { connect, type Socket } from 'node:net';
+import type { Socket } from 'node:net';
 import { Transform } from 'node:stream';
 import type { ServerAddress } from '@understudy/router';
-import { type BackendCredential, BackendLogin, type BackendTlsCredentials, startBackendTls } from '@understudy/router';
+import { type BackendCredential, BackendLogin, type BackendTls, dialServer, startBackendTls } from '@understudy/router';
 import { encodeStartupMessage, FrameScanner, frontend } from '@understudy/wire';
 
 /** How to log in to the primary as the client. */
@@ -12,7 +12,7 @@ interface PrimaryLogin {
   readonly parameters: ReadonlyMap<string, string>;
   readonly credential: BackendCredential;
   /** Null for an unencrypted connection. */
-  readonly tls: BackendTlsCredentials | null;
+  readonly tls: BackendTls | null;
   readonly timeoutMs: number;
 }
 
@@ -99,19 +99,16 @@ async function enableSlotFailover(login: PrimaryLogin, slot: string): Promise<vo
 
 /** `messagesForClient` has everything after authentication: parameters, the cancel key and ReadyForQuery. */
 async function logIn(request: PrimaryLogin): Promise<{ server: Socket; messagesForClient: readonly Buffer[] }> {
-  const { host, port, socket: path } = request.server;
+  const { socket: _, ...overTcp } = request.server;
   // Without TLS, a server admits a router that has no password only on its private Unix socket.
-  const plainSocket =
-    request.credential.kind === 'none' && path !== undefined
-      ? connect({ path })
-      : connect({ host, port, noDelay: true, keepAlive: true });
+  const plainSocket = dialServer(request.credential.kind === 'none' ? request.server : overTcp);
   const login = new BackendLogin(request.credential);
   const timer = setTimeout(
     () => plainSocket.destroy(new Error('the server did not answer the login in time')),
     request.timeoutMs,
   );
   try {
-    const server = request.tls === null ? plainSocket : await startBackendTls(plainSocket, request.tls);
+    const server = await startBackendTls(plainSocket, request.tls, request.server);
     const messagesForClient: Buffer[] = [];
     await exchange(server, encodeStartupMessage(request.parameters), (type, frame) => {
       const step = login.handleMessage(type, frame);

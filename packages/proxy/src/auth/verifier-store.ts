@@ -4,6 +4,7 @@ import { createHmac } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { ROUTER_ROLE } from '@understudy/core/cluster';
+import { getServerKey } from '@understudy/core/routing';
 import type { BackendConnection, ServerAddress } from '@understudy/router';
 import {
   connectAsRouterRole,
@@ -358,7 +359,7 @@ export class ScramVerifierStore {
   }
 
   #open(address: ServerAddress): Promise<BackendConnection> {
-    const key = `${address.host} ${address.port}`;
+    const key = getServerKey(address);
     let pending = this.#pendingConnects.get(key);
     if (pending === undefined) {
       const abort = new AbortController();
@@ -388,5 +389,5 @@ const isCausedByName = (error: unknown): boolean =>
 
 const cacheKey = (user: string, database: string): string => JSON.stringify([user, database]);
 
-const isConnectedTo = ({ address }: BackendConnection, { host, port }: ServerAddress): boolean =>
-  address.host === host && address.port === port;
+const isConnectedTo = ({ address }: BackendConnection, server: ServerAddress): boolean =>
+  getServerKey(address) === getServerKey(server);

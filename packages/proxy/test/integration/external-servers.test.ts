@@ -238,20 +238,19 @@ describe('a proxy that discovers the roles of external servers', () => {
         const checks = await Promise.all(
           [fixture.primary, fixture.replica].map(member => checkExternalServer(addressOf(member), complete)),
         );
-        return decideProxyReadiness(checks, complete.router.user, passwords);
+        return decideProxyReadiness(checks, complete.router, passwords !== null);
       };
-      expect(await evaluate(superuser)).toEqual({ kind: 'ready', secrets: { kind: 'catalog' }, unreachable: [] });
+      expect(await evaluate(superuser)).toEqual({ kind: 'ready', secrets: 'catalog' });
       await expect(evaluate({})).rejects.toMatchObject({
         code: 'no-user-secrets',
         details: { role: 'understudy_router' },
       });
-      expect(await evaluate({}, { app: 'x' })).toMatchObject({ kind: 'ready', secrets: { kind: 'users' } });
+      expect(await evaluate({}, { app: 'x' })).toMatchObject({ kind: 'ready', secrets: 'users' });
       const wrong = { router: { ...router, password: 'wrong' } };
       await expect(evaluate(wrong)).rejects.toMatchObject({ code: 'router-refused' });
       await fixture.primary.server.fence();
       expect(await evaluate(superuser)).toMatchObject({
         kind: 'ready',
-        unreachable: [expect.stringContaining(nameOf(fixture.primary))],
       });
       await fixture.replica.server.fence();
       expect(await evaluate(superuser)).toMatchObject({

@@ -3,7 +3,15 @@
 import type { Socket } from 'node:net';
 import { type BackendCancelKey, encodeCancelRequest } from '@understudy/wire';
 import { dialServer, type ServerAddress } from './socket.ts';
-import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
+import { type BackendTls, startBackendTls } from './tls.ts';
+
+const COPIES_PER_SERVER = 4;
+
+interface CancelTarget {
+  readonly address: ServerAddress;
+  readonly tls: BackendTls | null;
+  readonly key: BackendCancelKey;
+}
 
 /**
  * Asks a server to cancel the running statement of the backend that `server.key` identifies. The request is sent on a
@@ -13,15 +21,14 @@ import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
  * @param onTimeout Called if the server does not respond within `timeoutMs`, just before the promise resolves. The
  *   server may still act on the request later.
  */
-export function sendCancelRequest(
-  server: {
-    readonly address: ServerAddress;
-    readonly tls: BackendTlsCredentials | null;
-    readonly key: BackendCancelKey;
-  },
-  timeoutMs: number,
-  onTimeout: () => void,
-): Promise<void> {
+export async function sendCancelRequest(server: CancelTarget, timeoutMs: number, onTimeout: () => void): Promise<void> {
+  // A request gets no answer that would tell which server behind a balancer it has reached. The others ignore it.
+  const servers = server.address.identity?.serversAtAddress ?? 1;
+  const length = servers === 1 ? 1 : servers * COPIES_PER_SERVER;
+  await Promise.all(Array.from({ length }, () => sendOneRequest(server, timeoutMs, onTimeout)));
+}
+
+function sendOneRequest(server: CancelTarget, timeoutMs: number, onTimeout: () => void): Promise<void> {
   return new Promise(resolve => {
     const tcpSocket = dialServer(server.address);
     tcpSocket.setTimeout(timeoutMs, () => {
@@ -36,7 +43,6 @@ export function sendCancelRequest(
       socket.write(encodeCancelRequest(server.key));
       socket.resume();
     };
-    if (server.tls === null) tcpSocket.on('connect', () => send(tcpSocket));
-    else startBackendTls(tcpSocket, server.tls).then(send, () => tcpSocket.destroy());
+    startBackendTls(tcpSocket, server.tls, server.address).then(send, () => tcpSocket.destroy());
   });
 }

@@ -5,7 +5,7 @@ import type { BackendCancelKey } from '@understudy/wire';
 import { type ScramSaltAndIterations } from '@understudy/wire';
 import type { BackendCredential } from './login.ts';
 import type { ServerAddress } from './socket.ts';
-import type { BackendTlsCredentials } from './tls.ts';
+import type { BackendTls } from './tls.ts';
 
 /** A socket on which a login has completed, with the parameters and cancel key that the server sent. */
 export interface AuthenticatedSocket {
@@ -35,7 +35,7 @@ export interface BackendConnectOptions {
   readonly parameters: ReadonlyMap<string, string>;
   readonly credential: BackendCredential;
   /** Null for an unencrypted connection. */
-  readonly tls: BackendTlsCredentials | null;
+  readonly tls: BackendTls | null;
   /** If set, replaces the built-in login, and `credential` and `tls` are ignored. */
   readonly connect?: BackendConnector | null;
   readonly timeoutMs: number;

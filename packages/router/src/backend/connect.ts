@@ -2,22 +2,48 @@
 
 import { encodeStartupMessage, FRAME_HEADER_BYTES, ProtocolError, readFrameSize } from '@understudy/wire';
 import { type AuthenticatedSocket, type BackendConnectOptions } from './connect-options.ts';
-import { BackendLogin } from './login.ts';
+import { BackendLogin, LoginRefused } from './login.ts';
 import { dialServer, readNextSocketChunk } from './socket.ts';
-import { startBackendTls } from './tls.ts';
+import { getSslMode, type LibpqTls, startBackendTls, TlsRefused } from './tls.ts';
 
 /** No message of a login is nearly as large. */
 const MAX_LOGIN_MESSAGE_BYTES = 1024 * 1024;
 
-/** Resolves to a paused socket. Rejects with LoginRefused, ProtocolError or the socket's error. */
-export async function logIn(options: BackendConnectOptions): Promise<AuthenticatedSocket> {
+/** Resolves to a paused socket. Rejects with LoginRefused, TlsRefused, ProtocolError or the socket's error. */
+export function logIn(options: BackendConnectOptions): Promise<AuthenticatedSocket> {
+  const mode = getSslMode(options.tls, options.address);
+  return tryBothTransports(mode, usesTls => logInOnce(usesTls ? options : { ...options, tls: null }));
+}
+
+/**
+ * Calls `attempt` with or without TLS, as `sslmode` says. As in libpq, `allow` and `prefer` try the other way if the
+ * handshake fails or pg_hba.conf has no entry for the first. If that has none either, the first error is thrown.
+ */
+export async function tryBothTransports<T>(
+  mode: LibpqTls['mode'],
+  attempt: (usesTls: boolean) => Promise<T>,
+): Promise<T> {
+  const startsWithTls = mode !== 'disable' && mode !== 'allow';
+  const isWrongTransport = (error: unknown): boolean =>
+    error instanceof TlsRefused || (error instanceof LoginRefused && error.fields.code === '28000');
+  try {
+    return await attempt(startsWithTls);
+  } catch (first) {
+    if ((mode !== 'allow' && mode !== 'prefer') || !isWrongTransport(first)) throw first;
+    return await attempt(!startsWithTls).catch((second: unknown) =>
+      Promise.reject(isWrongTransport(second) ? first : second),
+    );
+  }
+}
+
+async function logInOnce(options: BackendConnectOptions): Promise<AuthenticatedSocket> {
   const plainSocket = dialServer(options.address);
   const onTimeout = (): void => void plainSocket.destroy(new Error('the server did not answer the login in time'));
   const onAbort = (): void => void plainSocket.destroy(new Error('the topology has changed'));
   const timer = setTimeout(onTimeout, options.timeoutMs);
   options.signal?.addEventListener('abort', onAbort);
   try {
-    const socket = options.tls === null ? plainSocket : await startBackendTls(plainSocket, options.tls);
+    const socket = await startBackendTls(plainSocket, options.tls, options.address);
     // An error also ends the input, and is thrown there.
     socket.on('error', () => undefined).write(encodeStartupMessage(options.parameters));
     const login = new BackendLogin(options.credential);

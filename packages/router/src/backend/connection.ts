@@ -7,6 +7,7 @@
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { TLSSocket } from 'node:tls';
 import {
   applyLeftoverEvent,
   type ConnectionLeftovers,
@@ -36,6 +37,7 @@ import { logIn } from './connect.ts';
 import type { AuthenticatedSocket, BackendConnectOptions } from './connect-options.ts';
 import { recordBackendCrashNotice, recordSilentClose, reportServerCrash } from './crash-detection.ts';
 import { SessionEnded, toQueryError } from './errors.ts';
+import { ATTEMPTS_PER_SERVER, fetchServerRun, WrongServerError, wrongServerListeners } from './identity.ts';
 import { isCrashNotice, shouldForwardNotice } from './notices.ts';
 import {
   FOR_CLIENT,
@@ -266,8 +268,31 @@ class Connection implements FrameHandler {
     socket.resume();
   }
 
-  /** Connects and logs in. Rejects with LoginRefused, ProtocolError or the socket's error. */
+  /**
+   * Connects and logs in. If the address has an identity, tries again until it has reached that server. Rejects with
+   * LoginRefused, TlsRefused, WrongServerError, ProtocolError or the socket's error.
+   */
   static async open(options: BackendConnectOptions): Promise<BackendConnection> {
+    const { address, timeoutMs, signal } = options;
+    if (address.identity === undefined) return await Connection.#connect(options);
+    const { run, serversAtAddress } = address.identity;
+    const attempts = serversAtAddress === 1 ? 1 : serversAtAddress * ATTEMPTS_PER_SERVER;
+    const deadlineAtMs = performance.now() + timeoutMs;
+    for (let i = 0; i < attempts && performance.now() < deadlineAtMs; i++) {
+      signal?.throwIfAborted();
+      const connection = await Connection.#connect(options).catch((error: unknown) => {
+        // The balancer may have picked another server, which is down or full.
+        if (i + 1 >= Math.min(attempts, 2 * serversAtAddress)) throw error;
+      });
+      if (connection === undefined) continue;
+      if ((await fetchServerRun(connection, timeoutMs, signal)) === run) return connection;
+      connection.end();
+    }
+    for (const listener of wrongServerListeners) listener(address);
+    throw new WrongServerError();
+  }
+
+  static async #connect(options: BackendConnectOptions): Promise<BackendConnection> {
     const { host, port, socket } = options.address;
     try {
       return new Connection(options, await (options.connect ?? logIn)(options));
@@ -574,7 +599,7 @@ class Connection implements FrameHandler {
     // After a timeout the server may still act on the request, so the connection must not be given to another client.
     const onCancelTimeout = (): void => this.destroy(new Error('the server did not take a cancel request in time'));
     const request: Promise<void> = sendCancelRequest(
-      { address: this.address, tls: this.#options.tls, key },
+      { address: this.address, tls: this.socket instanceof TLSSocket ? this.#options.tls : null, key },
       timeoutMs,
       onCancelTimeout,
     ).then(() => void this.#pendingCancels.delete(request));

@@ -3,6 +3,7 @@
 import type { Socket } from 'node:net';
 import { BackendMessageType, encodeStartupMessage, readErrorFields } from '@understudy/wire';
 import type { BackendConnectOptions } from './connect-options.ts';
+import { WrongServerError } from './identity.ts';
 import { dialServer, readNextSocketChunk } from './socket.ts';
 import { startBackendTls } from './tls.ts';
 
@@ -36,7 +37,11 @@ export async function isServerStillRunning(
   const server = [address.host, address.port, startedAtMs];
   const accepts = (): Promise<boolean> => ping(options).catch(() => false);
   // The login fails if the database was dropped, but also if a shutdown has begun since the ping.
-  const isSameRun = (): Promise<boolean> => readStartTime().then(atMs => atMs === startedAtMs, accepts);
+  const isSameRun = (): Promise<boolean> =>
+    readStartTime().then(
+      atMs => atMs === startedAtMs,
+      error => !(error instanceof WrongServerError) && accepts(),
+    );
   if (!(await shareCheck(server, accepts))) return false;
   return startedAtMs === null || (await shareCheck([...server, parameters.get('database')], isSameRun));
 }
@@ -58,7 +63,7 @@ async function ping({ address, tls, timeoutMs }: BackendConnectOptions): Promise
   plainSocket.on('error', () => plainSocket.destroy());
   plainSocket.setTimeout(timeoutMs, () => plainSocket.destroy());
   try {
-    const socket: Socket = tls === null ? plainSocket : await startBackendTls(plainSocket, tls);
+    const socket: Socket = await startBackendTls(plainSocket, tls, address);
     socket.on('error', () => plainSocket.destroy());
     socket.write(encodeStartupMessage(new Map([['user', 'nobody']])));
     const response = await readNextSocketChunk(socket);

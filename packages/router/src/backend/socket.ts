@@ -2,20 +2,21 @@
 
 import { connect, Socket } from 'node:net';
 import { Readable } from 'node:stream';
+import type { IdentifiedAddress } from '@understudy/core/routing';
 import { MAX_BYTEWISE_COPY } from './write-buffer.ts';
 
-export interface ServerAddress {
-  readonly host: string;
-  readonly port: number;
+export interface ServerAddress extends IdentifiedAddress {
   /** Path of the server's Unix socket, if the server is on this machine. */
   readonly socket?: string;
 }
 
 /** Starts connecting to the server, through its Unix socket if it has one and over TCP otherwise. */
-export function dialServer({ host, port, socket }: ServerAddress): Socket {
+export function dialServer({ host, port, socket, identity }: ServerAddress): Socket {
   // As in libpq, a host that is a path names the socket directory.
   const path = socket ?? (host.startsWith('/') ? `${host}/.s.PGSQL.${port}` : undefined);
-  return path === undefined ? connect({ host, port, noDelay: true, keepAlive: true }) : connect({ path });
+  return path === undefined
+    ? connect({ host: identity?.ip ?? host, port, noDelay: true, keepAlive: true })
+    : connect({ path });
 }
 
 /** Reads the next chunk and pauses the socket again. Resolves to null if the socket ends first. */

@@ -1,13 +1,22 @@
-// Mutual TLS for connections from the router to the servers.
+// TLS for connections from the router to the servers.
 
-import type { Socket } from 'node:net';
-import { connect, createSecureContext, type SecureContext, type TLSSocket } from 'node:tls';
+import { isIP, type Socket } from 'node:net';
+import {
+  type ConnectionOptions,
+  checkServerIdentity,
+  connect,
+  createSecureContext,
+  type PeerCertificate,
+  type SecureContext,
+} from 'node:tls';
+import { formatAddress } from '@understudy/core/routing';
 import { SSL_REQUEST } from '@understudy/wire';
-import { readNextSocketChunk } from './socket.ts';
+import { readNextSocketChunk, type ServerAddress } from './socket.ts';
 
 /**
- * The certificates and key for the router's connections to servers, in PEM: the cluster's CA certificate, and the
- * router's own certificate and key.
+ * The certificates and key for the router's connections to the members of its cluster, in PEM: the cluster's CA
+ * certificate, and the router's own certificate and key. The host name is not checked: the CA is private to the
+ * cluster, so every certificate signed by the CA belongs to a cluster machine.
  */
 export interface BackendTlsCredentials {
   readonly ca: string;
@@ -15,16 +24,58 @@ export interface BackendTlsCredentials {
   readonly key: string;
 }
 
-const SSL_ACCEPTED = 0x53;
-/** Cached, because creating a context parses the certificates. */
-const contexts = new WeakMap<BackendTlsCredentials, SecureContext>();
+export const SSL_MODES = ['disable', 'allow', 'prefer', 'require', 'verify-ca', 'verify-full'] as const;
 
 /**
- * Sends SSLRequest and upgrades the connection to TLS. Rejects if the server does not support TLS, its certificate is
- * not signed by the CA, or the connection is lost. The host name is not checked: the CA is private to the cluster, so
- * every certificate signed by the CA belongs to a cluster machine.
+ * libpq's TLS settings, with the contents of the files in PEM. The server's certificate is verified if there is a `ca`.
+ * `verify-full` without one uses the authorities that Node.js trusts.
  */
-export async function startBackendTls(plainSocket: Socket, credentials: BackendTlsCredentials): Promise<TLSSocket> {
+export interface LibpqTls {
+  readonly mode: (typeof SSL_MODES)[number];
+  readonly ca?: string;
+  readonly crl?: string;
+  readonly cert?: string;
+  readonly key?: string;
+  readonly passphrase?: string;
+  readonly minVersion?: 'TLSv1.3';
+}
+
+/** TLS for all of a router's servers. The keys of `byAddress` are `host:port`. */
+export type BackendTls =
+  | BackendTlsCredentials
+  | { readonly byAddress: Readonly<Record<string, LibpqTls>>; readonly otherwise: LibpqTls };
+
+const [SSL_ACCEPTED, SSL_DECLINED] = [0x53, 0x4e];
+/** Cached, because creating a context parses the certificates. */
+const contexts = new WeakMap<object, SecureContext>();
+
+/** Thrown when a server declines TLS although it is required, or when the handshake fails. */
+export class TlsRefused extends Error {
+  override readonly name = 'TlsRefused';
+}
+
+function findSettings(tls: BackendTls, address: ServerAddress): BackendTlsCredentials | LibpqTls {
+  return 'byAddress' in tls ? (tls.byAddress[formatAddress(address)] ?? tls.otherwise) : tls;
+}
+
+/** Returns the `sslmode` for an address. As in libpq, a socket directory means no TLS. */
+export function getSslMode(tls: BackendTls | null, address: ServerAddress): LibpqTls['mode'] {
+  if (tls === null || address.host.startsWith('/')) return 'disable';
+  const settings = findSettings(tls, address);
+  return 'mode' in settings ? settings.mode : 'verify-ca';
+}
+
+/**
+ * Sends SSLRequest and upgrades the connection to TLS. Returns `plainSocket` if TLS is off, or if it is optional and
+ * the server declines it. Rejects with TlsRefused, or if the connection is lost.
+ */
+export async function startBackendTls(
+  plainSocket: Socket,
+  tls: BackendTls | null,
+  address: ServerAddress,
+): Promise<Socket> {
+  const mode = getSslMode(tls, address);
+  if (tls === null || mode === 'disable') return plainSocket;
   let failure: Error | null = null;
   plainSocket.on('error', error => {
     failure = error;
@@ -34,27 +85,46 @@ export async function startBackendTls(plainSocket: Socket, credentials: BackendT
   if (response === null) throw failure ?? new Error('the server closed the connection');
   // The reply to SSLRequest must be exactly one byte. Any further bytes were sent unencrypted and may have been
   // injected by an attacker.
-  if (response.length !== 1 || response[0] !== SSL_ACCEPTED) throw new Error('the server offers no TLS');
+  if (response.length !== 1) throw new Error('the server did not answer the request for TLS');
+  if (response[0] === SSL_DECLINED && (mode === 'allow' || mode === 'prefer')) return plainSocket;
+  if (response[0] !== SSL_ACCEPTED) throw new TlsRefused('the server offers no TLS');
+  const settings = findSettings(tls, address);
   return await new Promise((resolve, reject) => {
-    const tlsSocket = connect(
-      { socket: plainSocket, secureContext: getSecureContext(credentials), checkServerIdentity: () => undefined },
-      () => {
-        tlsSocket.off('error', reject);
-        tlsSocket.off('close', onClose);
-        resolve(tlsSocket);
-      },
-    );
+    const options = toNodeTlsOptions({ ...settings, mode }, address.host);
+    const secureContext = contexts.get(settings) ?? createSecureContext(options);
+    contexts.set(settings, secureContext);
+    const tlsSocket = connect({ ...options, socket: plainSocket, secureContext }, () => {
+      tlsSocket.off('error', onError);
+      tlsSocket.off('close', onClose);
+      resolve(tlsSocket);
+    });
+    const onError = (error: NodeJS.ErrnoException): void =>
+      reject(
+        /^E[A-Z]+$/.test(error.code ?? '') || error === failure
+          ? error
+          : new TlsRefused(error.message, { cause: error }),
+      );
     const onClose = (): void => reject(failure ?? new Error('the server closed the connection'));
-    tlsSocket.once('error', reject);
+    tlsSocket.once('error', onError);
     tlsSocket.once('close', onClose);
   });
 }
 
-function getSecureContext(credentials: BackendTlsCredentials): SecureContext {
-  let context = contexts.get(credentials);
-  if (context === undefined) {
-    context = createSecureContext({ ...credentials, minVersion: 'TLSv1.2' });
-    contexts.set(credentials, context);
-  }
-  return context;
+/** Returns the options of `tls.connect` that have the effect of these settings for a connection to `host`. */
+export function toNodeTlsOptions({ mode, ...files }: LibpqTls, host: string): ConnectionOptions {
+  return {
+    minVersion: 'TLSv1.2',
+    ...files,
+    ...(isIP(host) === 0 ? { servername: host } : {}),
+    rejectUnauthorized: files.ca !== undefined || mode === 'verify-full',
+    checkServerIdentity: (_name, certificate) =>
+      mode === 'verify-full' ? checkHostName(host, certificate) : undefined,
+  };
+}
+
+/** Unlike Node.js, libpq accepts an IP address as the common name of a certificate that lists no other address. */
+function checkHostName(host: string, certificate: PeerCertificate): Error | undefined {
+  const isNamed =
+    isIP(host) !== 0 && certificate.subject?.CN === host && !certificate.subjectaltname?.includes('IP Address:');
+  return isNamed ? undefined : checkServerIdentity(host, certificate);
 }

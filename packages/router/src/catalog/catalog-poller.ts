@@ -7,6 +7,7 @@
 import { hash } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import type { ExtensionFunctions } from '@understudy/core/cluster';
+import { getServerKey } from '@understudy/core/routing';
 import {
   CatalogGraph,
   CatalogIndex,
@@ -252,9 +253,12 @@ export class CatalogPoller {
   /** Drops the connection if its server has left the topology, since that server may never respond. */
   onTopology(): void {
     this.#attemptedAtMs = Number.NEGATIVE_INFINITY;
-    const { host, port } = this.#connection?.address ?? {};
-    if (!this.#options.servers().some(server => server.host === host && server.port === port))
-      this.#connection?.destroy(SERVER_REMOVED_ERROR);
+    const connection = this.#connection;
+    if (
+      connection &&
+      !this.#options.servers().some(server => getServerKey(server) === getServerKey(connection.address))
+    )
+      connection.destroy(SERVER_REMOVED_ERROR);
   }
 
   /**
@@ -402,7 +406,7 @@ export class CatalogPoller {
 
   #isOnPreferredServer({ address }: BackendConnection): boolean {
     const first = this.#options.servers()[0];
-    return first !== undefined && first.host === address.host && first.port === address.port;
+    return first !== undefined && getServerKey(first) === getServerKey(address);
   }
 
   async #openFirstAvailableServer(): Promise<BackendConnection> {

@@ -128,6 +128,7 @@ export class WalPositionMonitor {
    * in time.
    */
   probePrimary(): Promise<PrimaryObservation> {
+    if (this.server.refusesPositions) return Promise.reject(new Error('the server refuses to tell its position'));
     const [backend, timeline] = [this.#soleBackend, this.#timeline];
     if (backend === null || timeline === null || this.isClockSampleDue()) return this.#probeWithStatement();
     return this.#withTimeout(connection =>

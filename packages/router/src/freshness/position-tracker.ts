@@ -15,6 +15,7 @@ import {
   hasUnprobedCommit,
   isProbeAnswered,
   isReplicaUsable,
+  isSameRoute,
   LagTracker,
   type LsnFloor,
   maxClockLagMs,
@@ -74,7 +75,10 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   readonly #pollers = new Map<MemberId, ReplicaPoller>();
   /** The servers that take part in load balancing. */
   serverStates: ReadonlyMap<MemberId, ReplicaState> = new Map();
-  readonly #replayedProbes = new Map<MemberId, { readonly term: number; readonly probeId: number }>();
+  readonly #replayedProbes = new Map<
+    MemberId,
+    { readonly server: RoutableServer; readonly term: number; readonly probeId: number }
+  >();
   #primaryAsReadCandidate: ReplicaState | null = null;
   #probeTimer: NodeJS.Timeout | null = null;
   #stopSlowPolls: (() => void) | null = null;
@@ -136,7 +140,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   #recordReplayedProbe({ server, position }: ReplicaState): void {
     const { topology } = this.view;
     if (topology.primary.kind === 'open' && hasReachedLsnFloor(position, this.consistencyState.floor, topology))
-      this.#replayedProbes.set(server.id, { term: topology.term, probeId: this.probes.lastAnsweredId });
+      this.#replayedProbes.set(server.id, { server, term: topology.term, probeId: this.probes.lastAnsweredId });
   }
 
   recordSchemaChange(): void {
@@ -178,8 +182,12 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   onTopology(topology: Topology): void {
     this.#neededLsn = 0n;
     for (const { state } of this.#pollers.values()) this.#recordReplayedProbe(state);
-    for (const [id, { term }] of this.#replayedProbes)
-      if (term < this.view.topology.term - 1) this.#replayedProbes.delete(id);
+    const servers =
+      topology.primary.kind === 'absent' ? topology.replicas : [topology.primary.server, ...topology.replicas];
+    for (const [id, { server, term }] of this.#replayedProbes) {
+      const isOtherServer = servers.some(each => each.id === id && each.identity?.run !== server.identity?.run);
+      if (isOtherServer || term < this.view.topology.term - 1) this.#replayedProbes.delete(id);
+    }
     this.view = this.#buildView(topology, 'slow');
     this.#syncProberAndPollers(topology);
     this.probePrimary(this.#nextProbePurpose());
@@ -401,5 +409,5 @@ function toReadPolicy(options: RouterOptions): ReadPolicy {
 }
 
 function isSameServer(a: RoutableServer, b: RoutableServer): boolean {
-  return a.id === b.id && a.host === b.host && a.port === b.port;
+  return a.id === b.id && isSameRoute(a, b) && a.refusesPositions === b.refusesPositions;
 }

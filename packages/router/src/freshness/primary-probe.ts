@@ -7,6 +7,7 @@ import type { Lsn } from '@understudy/core/cluster';
 import {
   advanceCommitBound,
   type ClockOffsetEstimator,
+  getServerKey,
   hasUnprobedCommit,
   type LagTracker,
   type PrimaryObservation,
@@ -101,7 +102,7 @@ export class PrimaryProber {
     this.clock = this.monitor.clock;
     this.isLocal = server.socket !== undefined;
     this.#owner = owner;
-    this.#key = hash('sha256', `${term} ${server.id} ${server.host} ${server.port}`, 'buffer').readBigInt64BE();
+    this.#key = hash('sha256', `${term} ${server.id} ${getServerKey(server)}`, 'buffer').readBigInt64BE();
   }
 
   /** True if the next probe will probably raise the floor. */

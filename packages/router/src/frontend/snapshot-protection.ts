@@ -178,7 +178,7 @@ export class SnapshotProtection {
   }
 
   /**
-   * Call this before `prepare` if the cluster has no replica to spare. Keeps an export on the primary, unless the user
+   * Call this before `prepare` if the topology has an `exportObstacle`. Keeps an export on the primary, unless the user
    * has asked for a replica. Returns what `prepare` returns.
    */
   divertExport(request: ClientRequest): Promise<void> | 'blocked' | null {
@@ -196,7 +196,8 @@ export class SnapshotProtection {
     // The transaction is timed there too, so that the next one may use a replica if this one is short.
     if (transaction !== null)
       this.#first = { texts: request.texts, sentAtMs: performance.now(), onPrimary: transaction };
-    request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('no-spare-replica') });
+    const reason = routeReason(context.topologyTracker.topology.exportObstacle!);
+    request.progress.recordAttempt({ kind: 'needs-primary', reason });
     return Promise.resolve();
   }
 

@@ -6,7 +6,7 @@
 
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
-import type { RoutableServer, Topology } from '@understudy/core/routing';
+import { getServerKey, type RoutableServer, type Topology } from '@understudy/core/routing';
 import type { StatementCacheEntry } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { RouterFailure } from '../errors.ts';
@@ -182,8 +182,7 @@ export class MultiplexedLaneManager {
     const last = this.#lastGroups.get(server);
     const hasSameServer = last?.role === role && (role === 'replica' || last.term === term);
     if (hasSameServer && last.user === user && last.profile.signature === profile.signature) return last;
-    const { id, host, port } = server;
-    const key = `${id} ${host} ${port} ${role === 'primary' ? term : ''} ${user.signature} ${profile.signature}`;
+    const key = `${server.id} ${getServerKey(server)} ${role === 'primary' ? term : ''} ${user.signature} ${profile.signature}`;
     let group = this.#groups.get(key);
     if (group === undefined) {
       group = { role, term, user, profile, lanes: [], opening: null, batchLane: null, batchRoom: 0 };

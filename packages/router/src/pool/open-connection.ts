@@ -60,8 +60,9 @@ export async function openPooledConnection(
   const { credential } = user.identity;
   // Without TLS, a server admits a router that has no password only on its private Unix socket.
   const prefersSocket = transport === 'unix-socket' || credential.kind === 'none';
+  const { socket: _, ...overTcp } = server;
   const connection = await BackendConnection.open({
-    address: prefersSocket ? server : { host: server.host, port: server.port },
+    address: prefersSocket ? server : overTcp,
     member: server.id,
     role,
     term,

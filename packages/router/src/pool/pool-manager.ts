@@ -2,6 +2,9 @@
 
 import { performance } from 'node:perf_hooks';
 import {
+  getRouteKey,
+  getServerKey,
+  isSameRoute,
   listTopTenants,
   type PoolUsage,
   type RoutableServer,
@@ -40,8 +43,6 @@ interface ServerConnections {
 /** Runs a query on the router's permanent connection to a member. */
 type QueryServer = (member: string, sql: string) => Promise<(string | null)[][]>;
 
-const toAddressKey = ({ host, port }: ServerAddress): string => `${host} ${port}`;
-
 /**
  * After a failover, the router opens this many connections to the new primary in advance for each pool that the old
  * primary had, up to `MAX_PREWARMED_POOLS` pools. Other pools connect on demand.
@@ -59,7 +60,7 @@ export class PoolManager {
   readonly #pools = new Map<string, BackendPool>();
   /** Saves building the key for each checkout. It is discarded whenever a pool is removed. */
   #poolCache = new WeakMap<RoutableServer, WeakMap<PoolUser, BackendPool>>();
-  /** Both maps are keyed by {@link toAddressKey}. */
+  /** Both maps are keyed by {@link getServerKey}. */
   readonly #servers = new Map<string, ServerConnections>();
   readonly #claimExchanges = new Map<string, AbortController>();
   readonly #queryServer: QueryServer;
@@ -70,6 +71,8 @@ export class PoolManager {
    * server accepts writes.
    */
   readonly #usersToPrewarm = new Map<string, PoolUser>();
+  /** The pooled connections to external replicas, including those that sessions hold. */
+  readonly #identifiedReplicaConnections = new Set<BackendConnection>();
   readonly #revokedLogins: RevokedLogins;
   #idleSweepTimer: NodeJS.Timeout;
 
@@ -104,7 +107,7 @@ export class PoolManager {
     const byUser = this.#poolCache.get(server);
     const cached = byUser?.get(user);
     if (cached?.key.role === role && (role === 'replica' || cached.key.term === term)) return cached;
-    const key = `${server.id} ${server.host} ${server.port} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
+    const key = `${server.id} ${getRouteKey(server)} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
       // A new pool often means that the settings of a database role have changed, so that new clients no longer use
@@ -123,6 +126,11 @@ export class PoolManager {
         for (const other of this.#pools.values())
           if (other.key.server.id === key.server.id) other.invalidateConnections();
       },
+      onOpened: connection => {
+        if (key.role !== 'replica' || key.server.identity === undefined) return;
+        this.#identifiedReplicaConnections.add(connection);
+        connection.socket.once('close', () => this.#identifiedReplicaConnections.delete(connection));
+      },
       onTerminated: () => this.#revokedLogins.onTerminated(key),
       onLoginRevoked: error => this.#revokedLogins.onRefused(key, error),
     });
@@ -139,7 +147,7 @@ export class PoolManager {
   }
 
   #getServer(address: ServerAddress): ServerConnections {
-    const key = toAddressKey(address);
+    const key = getServerKey(address);
     let server = this.#servers.get(key);
     if (server === undefined) {
       const budget = new ServerBudget(this.#options);
@@ -152,15 +160,15 @@ export class PoolManager {
   /** Exchanges claims with other routers on exactly these servers. */
   #shareBudgetsOf(servers: readonly RoutableServer[]): void {
     for (const [key, abort] of this.#claimExchanges) {
-      if (servers.some(server => toAddressKey(server) === key)) continue;
+      if (servers.some(server => getServerKey(server) === key)) continue;
       abort.abort();
       this.#claimExchanges.delete(key);
       this.#servers.get(key)?.catalogs.cancelWaits();
     }
     if (!Number.isFinite(this.#options.maxServerConnections)) return;
-    for (const server of servers.filter(each => !this.#claimExchanges.has(toAddressKey(each)))) {
+    for (const server of servers.filter(each => !this.#claimExchanges.has(getServerKey(each)))) {
       const abort = new AbortController();
-      this.#claimExchanges.set(toAddressKey(server), abort);
+      this.#claimExchanges.set(getServerKey(server), abort);
       const { budget } = this.#getServer(server);
       exchangeClaims(budget, this.#options, sql => this.#queryServer(server.id, sql), this.#timer, abort.signal);
     }
@@ -177,15 +185,19 @@ export class PoolManager {
       const isCurrent =
         role === 'primary'
           ? term >= topology.term
-          : topology.replicas.some(
-              replica => replica.id === server.id && replica.host === server.host && replica.port === server.port,
-            );
+          : topology.replicas.some(replica => replica.id === server.id && isSameRoute(replica, server));
       if (isCurrent) continue;
       this.#remove(key, pool);
       if (role === 'primary' && user.connectionSharing === 'shared' && this.#usersToPrewarm.size < MAX_PREWARMED_POOLS)
         this.#usersToPrewarm.set(user.signature, user);
     }
     const { primary, replicas, term } = topology;
+    // A session judges its connection by the position of the replica with that ID, which may be another server now.
+    for (const connection of this.#identifiedReplicaConnections) {
+      const { member, address } = connection;
+      if (replicas.some(replica => replica.id === member && getServerKey(replica) !== getServerKey(address)))
+        connection.destroy(new Error(`${member} is another server now`));
+    }
     this.#shareBudgetsOf(primary.kind === 'absent' ? replicas : [primary.server, ...replicas]);
     const nextPrimary = primary.kind === 'absent' ? primary.next : primary.server;
     if (nextPrimary !== undefined) this.#prewarm(nextPrimary, term);
@@ -273,6 +285,11 @@ export class PoolManager {
       if (pool.isUnused) this.#remove(key, pool);
     }
     const referenced = new Set([...this.#pools.values()].flatMap(({ limits }) => limits));
-    for (const { budget } of this.#servers.values()) budget.forgetTenantsExcept(referenced);
+    for (const [key, { budget }] of this.#servers) {
+      budget.forgetTenantsExcept(referenced);
+      // Each restart of an external server leaves an entry behind.
+      if (!this.#claimExchanges.has(key) && !referenced.has(budget.limit) && budget.limit.used === 0)
+        this.#servers.delete(key);
+    }
   }
 }

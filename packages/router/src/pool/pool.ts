@@ -48,6 +48,7 @@ export interface CheckoutCriteria {
 type PoolWaiter = Waiter<BackendConnection, CheckoutCriteria>;
 
 export interface PoolObserver {
+  onOpened(connection: BackendConnection): void;
   /** A connection has closed in a way that suggests that the server is dying. */
   onServerFailure(): void;
   /** The server has terminated one of the pool's backends. */
@@ -525,6 +526,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       this.#pendingOpens.delete(abort);
       this.#revocation = null;
       connection.joinPool(this);
+      this.#observer.onOpened(connection);
       this.#reusableConnections.add(connection);
       if (transport === 'unix-socket') this.#onlyForLanes.add(connection);
       if (criteria.isFallbackRead) this.#fallbackReads.add(connection);

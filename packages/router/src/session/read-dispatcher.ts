@@ -75,7 +75,7 @@ export class ReadDispatcher {
     const protection =
       lane !== null
         ? null
-        : ((context.topologyTracker.topology.lacksSpareReplica && snapshots.divertExport(request)) ??
+        : ((context.topologyTracker.topology.exportObstacle && snapshots.divertExport(request)) ??
           snapshots.prepare(request));
     if (protection !== null)
       return protection === 'blocked' ? protection : this.#waiter.blockOnCancellable(request, protection);

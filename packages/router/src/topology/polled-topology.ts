@@ -1,15 +1,21 @@
-// Provides the topology of a cluster that Understudy does not manage, by polling each server for its role.
+// Provides the topology of a cluster that Understudy does not manage, by querying its addresses and servers.
 
+import { performance } from 'node:perf_hooks';
 import {
   type Address,
+  type ExternalClusterStatus,
   formatAddress,
-  type ServerRoleReport,
+  type ReachedServers,
+  type TimedReport,
   type Topology,
   TopologyDiscovery,
 } from '@understudy/core/routing';
+import type { BackendConnection } from '../backend/connection.ts';
+import { wrongServerListeners } from '../backend/identity.ts';
 import type { RouterOptions } from '../options.ts';
+import { AddressSurveyor, type AddressSurveyorOwner } from './address-surveyor.ts';
 import { PatroniPoller } from './patroni-poller.ts';
-import { type RolePollerListener, ServerRolePoller } from './role-poller.ts';
+import { fetchRoleReport, type RolePollerListener, ServerRolePoller } from './role-poller.ts';
 import type { ProxyTopologySource } from './source.ts';
 
 /** Specifies how to find the servers of an unmanaged cluster: from a list of addresses, or from Patroni's REST API. */
@@ -20,40 +26,66 @@ export type ServerDiscoveryConfig =
 /** Maximum time that `start` waits for unresponsive servers. */
 const STARTUP_TIMEOUT_MS = 2_000;
 
-/** Creates a topology source for an unmanaged cluster. Call `start` on it to begin polling. */
-export function createPolledTopology(options: RouterOptions, discovery: ServerDiscoveryConfig): PolledTopology {
+/**
+ * Creates a topology source for an unmanaged cluster. Call `start` on it to begin polling. `onSeveralPrimaries` gets
+ * the alarm's text whenever a further server has been found to accept writes.
+ */
+export function createPolledTopology(
+  options: RouterOptions,
+  discovery: ServerDiscoveryConfig,
+  onSeveralPrimaries: (message: string) => void = () => undefined,
+): PolledTopology {
   switch (discovery.kind) {
     case 'addresses':
-      return new PolledTopology(options, discovery.addresses, null);
+      return new PolledTopology(options, discovery.addresses, null, onSeveralPrimaries);
     case 'patroni':
-      return new PolledTopology(options, [], new PatroniPoller(discovery.apis));
+      return new PolledTopology(options, [], new PatroniPoller(discovery.apis), onSeveralPrimaries);
     default:
       return discovery satisfies never;
   }
 }
 
-/** Runs one {@link ServerRolePoller} per server and combines the pollers' reports into a topology. */
-export class PolledTopology implements ProxyTopologySource, RolePollerListener {
+/**
+ * Runs one {@link AddressSurveyor} per address and one {@link ServerRolePoller} per server, and combines their results
+ * into a topology.
+ */
+export class PolledTopology implements ProxyTopologySource, RolePollerListener, AddressSurveyorOwner {
   /** Always null: an unmanaged cluster does not announce switchovers. */
   readonly drainingSwitchoverId: null = null;
+  readonly discovery: TopologyDiscovery = new TopologyDiscovery();
+  unsettledAtMs: number = Number.NEGATIVE_INFINITY;
   readonly #options: RouterOptions;
   readonly #patroni: PatroniPoller | null;
-  readonly #discovery: TopologyDiscovery = new TopologyDiscovery([]);
+  /** By address. */
+  readonly #surveyors = new Map<string, AddressSurveyor>();
+  /** By run. */
   readonly #pollers = new Map<string, ServerRolePoller>();
   readonly #listeners = new Set<(topology: Topology) => void>();
   readonly #addresses: readonly Address[];
-  /** The first poll of each server, which `start` waits for. */
-  #initialPolls: Promise<void>[] | null = [];
+  #topology: Topology = this.discovery.topology;
+  readonly #onSeveralPrimaries: (message: string) => void;
+  #writableCount = 0;
+  #hasStopped = false;
 
   /** @param patroni Supplies the server addresses if they are not given in `addresses`. */
-  constructor(options: RouterOptions, addresses: readonly Address[], patroni: PatroniPoller | null) {
+  constructor(
+    options: RouterOptions,
+    addresses: readonly Address[],
+    patroni: PatroniPoller | null,
+    onSeveralPrimaries: (message: string) => void,
+  ) {
+    this.#onSeveralPrimaries = onSeveralPrimaries;
     this.#options = options;
     this.#patroni = patroni;
     this.#addresses = addresses;
   }
 
   current(): Topology {
-    return this.#discovery.topology;
+    return this.#topology;
+  }
+
+  describeServers(): ExternalClusterStatus {
+    return this.discovery.describe();
   }
 
   subscribe(listener: (topology: Topology) => void): () => void {
@@ -62,57 +94,105 @@ export class PolledTopology implements ProxyTopologySource, RolePollerListener {
   }
 
   async start(): Promise<void> {
-    const timeout = new Promise<void>(resolve => setTimeout(resolve, STARTUP_TIMEOUT_MS).unref());
-    await Promise.race([this.#startPollers(), timeout]);
-  }
-
-  async #startPollers(): Promise<void> {
-    if (this.#patroni === null) this.#setAddresses(this.#addresses);
-    else await this.#patroni.start(addresses => this.#setAddresses(addresses));
-    const initialPolls = this.#initialPolls ?? [];
-    this.#initialPolls = null;
-    await Promise.all(initialPolls);
+    wrongServerListeners.add(this.#onWrongServer);
+    if (this.#patroni === null) return await this.#setAddresses(this.#addresses);
+    let surveys = Promise.resolve();
+    await withStartupTimeout(this.#patroni.start(addresses => (surveys = this.#setAddresses(addresses))));
+    await surveys;
   }
 
   /** Does nothing, because polling the servers keeps the topology current. */
   confirmUpToDate(): void {}
 
   stop(): void {
+    this.#hasStopped = true;
+    wrongServerListeners.delete(this.#onWrongServer);
     this.#patroni?.stop();
-    for (const poller of this.#pollers.values()) poller.end();
+    for (const each of [...this.#surveyors.values(), ...this.#pollers.values()]) each.end();
     this.#listeners.clear();
   }
 
-  // ---- Callbacks of the pollers
+  // ---- Callbacks of the surveyors and pollers
 
   get isPrimaryMissing(): boolean {
-    return this.current().primary.kind === 'absent';
+    return this.#topology.primary.kind === 'absent';
   }
 
-  onReport(id: string, report: ServerRoleReport | null): void {
-    if (this.#discovery.recordReport(id, report)) this.#notify();
-  }
-
-  #setAddresses(addresses: readonly Address[]): void {
-    const addressesById = new Map(addresses.map(address => [formatAddress(address), address]));
-    for (const [id, poller] of this.#pollers) {
-      if (addressesById.has(id)) continue;
-      poller.end();
-      this.#pollers.delete(id);
+  async onSighting(address: string, run: string, connection: BackendConnection): Promise<void> {
+    let isPolled = false;
+    try {
+      const refused = this.#pollers.get(run)?.refusedFunctions ?? null;
+      const report = await fetchRoleReport(connection, refused, this.#options.connectTimeoutMs);
+      this.discovery.recordSighting(address, run, connection.socket.remoteAddress ?? null, report);
+      const server = this.discovery.findServer(run);
+      isPolled = server !== null && !this.#pollers.has(run) && !this.#hasStopped;
+      if (isPolled) this.#pollers.set(run, new ServerRolePoller(server!, connection, report, this.#options, this));
+      this.#publish();
+    } finally {
+      if (!isPolled) connection.end();
     }
-    const changed = this.#discovery.setAddresses(addresses);
-    for (const [id, address] of addressesById) {
-      if (this.#pollers.has(id)) continue;
-      const poller = new ServerRolePoller(address, this.#options, this);
-      this.#pollers.set(id, poller);
-      const poll = poller.poll();
-      this.#initialPolls?.push(poll);
-    }
-    if (changed) this.#notify();
   }
 
-  #notify(): void {
-    const topology = this.current();
-    for (const listener of this.#listeners) listener(topology);
+  onSurvey(address: string, reached: ReachedServers): void {
+    this.discovery.recordSurvey(address, reached);
+    this.#publish();
+  }
+
+  onSurveyFailed(address: string, error: NodeJS.ErrnoException): void {
+    this.discovery.recordFailure(address, error.message || String(error.code));
+    this.#publish();
+  }
+
+  onReport(run: string, report: TimedReport | null): void {
+    this.discovery.recordReport(run, report);
+    this.#publish();
+  }
+
+  readonly #onWrongServer = (address: Address): void => this.#surveyors.get(formatAddress(address))?.request();
+
+  async #setAddresses(addresses: readonly Address[]): Promise<void> {
+    const byKey = new Map(addresses.map(address => [formatAddress(address), address]));
+    for (const [key, surveyor] of this.#surveyors) {
+      if (byKey.has(key)) continue;
+      surveyor.end();
+      this.#surveyors.delete(key);
+    }
+    this.discovery.setAddresses(addresses);
+    this.#publish();
+    const surveys = [...byKey].map(([key, address]) => {
+      if (this.#surveyors.has(key)) return undefined;
+      const surveyor = new AddressSurveyor(address, this.#options, this);
+      this.#surveyors.set(key, surveyor);
+      return surveyor.survey();
+    });
+    await withStartupTimeout(Promise.all(surveys));
+    this.discovery.finishStartup();
+    this.#publish();
+  }
+
+  /** Applies what the discovery has concluded. A name may move when a server is gone or has been promoted. */
+  #publish(): void {
+    const [previous, topology] = [this.#topology, this.discovery.topology];
+    this.#topology = topology;
+    const { writableCount } = this.discovery;
+    let needsSurveys = previous.term > 0 && (topology.term !== previous.term || writableCount !== this.#writableCount);
+    if (writableCount > Math.max(1, this.#writableCount))
+      this.#onSeveralPrimaries(this.describeServers().alarms.find(({ code }) => code === 'several-primaries')!.message);
+    this.#writableCount = writableCount;
+    if (needsSurveys) this.unsettledAtMs = performance.now();
+    for (const [run, poller] of this.#pollers) {
+      const server = this.discovery.findServer(run);
+      if (server !== null) poller.setRoute(server);
+      else {
+        poller.end();
+        this.#pollers.delete(run);
+        needsSurveys = true;
+      }
+    }
+    if (needsSurveys) for (const surveyor of this.#surveyors.values()) surveyor.request();
+    if (topology !== previous) for (const listener of this.#listeners) listener(topology);
   }
 }
+
+const withStartupTimeout = (work: Promise<unknown>): Promise<unknown> =>
+  Promise.race([work, new Promise(resolve => setTimeout(resolve, STARTUP_TIMEOUT_MS).unref())]);

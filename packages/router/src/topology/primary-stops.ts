@@ -1,7 +1,7 @@
 // Notices that the primary has stopped, because it was replaced, restarted or crashed. Sessions that hold no connection
 // to the primary learn of this in no other way.
 
-import type { Address, Topology } from '@understudy/core/routing';
+import { getServerKey, type Topology } from '@understudy/core/routing';
 import { subscribeToServerCrashes } from '../backend/crash-detection.ts';
 
 export interface PrimaryStopListener {
@@ -18,15 +18,15 @@ export class PrimaryStopDetector {
   /** The last values that a topology reported. */
   #term = 0;
   #startedAtMs: number | undefined;
-  #address: Address | undefined;
+  #serverKey: string | undefined;
   #isDraining = false;
 
   constructor(topology: Topology, listeners: Iterable<PrimaryStopListener>) {
     this.#listeners = listeners;
     this.#record(topology);
     // The topology does not show the crash recovery of a server that Understudy does not manage.
-    this.#unsubscribe = subscribeToServerCrashes(({ host, port }) => {
-      if (host === this.#address?.host && port === this.#address.port) this.#reportStop('unplanned');
+    this.#unsubscribe = subscribeToServerCrashes(server => {
+      if (getServerKey(server) === this.#serverKey) this.#reportStop('unplanned');
     });
   }
 
@@ -52,7 +52,7 @@ export class PrimaryStopDetector {
     this.#startedAtMs = startedAtMs ?? (term === this.#term ? this.#startedAtMs : undefined);
     this.#term = term;
     if (primary.kind === 'absent') return;
-    this.#address = primary.server;
+    this.#serverKey = getServerKey(primary.server);
     this.#isDraining = primary.kind === 'draining';
   }
 }

@@ -1,15 +1,18 @@
-// Polls one server of an unmanaged cluster for its role, timeline and system identifier.
+// Polls one server of an unmanaged cluster for its role, position and timeline.
 
+import { performance } from 'node:perf_hooks';
 import {
-  type Address,
-  formatAddress,
+  buildServerRoleQuery,
+  FUNCTION_CHECKS,
+  isSameRoute,
+  type OptionalFunction,
   parseServerRole,
-  SERVER_ROLE_QUERY,
-  type ServerRoleReport,
-  SYSTEM_IDENTIFIER_QUERY,
+  type RoutableServer,
+  type TimedReport,
 } from '@understudy/core/routing';
 import { BackendMessageType } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
+import { StatementRefused } from '../backend/errors.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
 
@@ -17,124 +20,155 @@ import { connectAsRouterRole } from '../pool/internal-connection.ts';
  * The polling interval while a primary is known. While there is no primary, the shorter interval below applies, so that
  * a promotion is noticed quickly.
  */
-const POLL_INTERVAL_MS = 250;
-const NO_PRIMARY_POLL_INTERVAL_MS = 50;
+export const POLL_INTERVAL_MS = 250;
+export const NO_PRIMARY_POLL_INTERVAL_MS = 50;
+/** The functions are checked again this often, because their privileges may have changed. */
+const FUNCTION_CHECK_INTERVAL_MS = 60_000;
+/** The SQLSTATE classes of a cancelled query and of a lack of resources, which say nothing about a function. */
+const TRANSIENT_SQLSTATE = /^(?:40|53|57)/;
 
 export interface RolePollerListener {
   /** True while there is no primary. */
   readonly isPrimaryMissing: boolean;
-  /** Called with the result of each poll, or with null if the server is unreachable. */
-  onReport(id: string, report: ServerRoleReport | null): void;
+  /** Called with the result of each poll. Null means that the server is unreachable, and ends the polling. */
+  onReport(run: string, report: TimedReport | null): void;
 }
 
 /**
- * Polls one server at an interval, on a persistent connection. Two events trigger an immediate poll: the loss of the
- * connection, and a ParameterStatus message, which the server sends on promotion (in_hot_standby).
+ * Asks a server for its role. Unless `refused` is given and still right, first finds out which functions the server
+ * refuses. Destroys the connection and rejects after `timeoutMs`.
+ */
+export async function fetchRoleReport(
+  connection: BackendConnection,
+  refused: readonly OptionalFunction[] | null,
+  timeoutMs: number,
+): Promise<TimedReport> {
+  const ask = async (without: readonly OptionalFunction[]): Promise<TimedReport> => {
+    const askedAtMs = performance.now();
+    const [row = []] = await connection.query(buildServerRoleQuery(without));
+    return { report: parseServerRole(row, without), askedAtMs, answeredAtMs: performance.now() };
+  };
+  const timer = setTimeout(() => connection.destroy(new Error('the server did not answer in time')), timeoutMs);
+  try {
+    const report = refused === null ? null : await ask(refused).catch(ignoreRefusal);
+    return report ?? (await ask(await findRefusedFunctions(connection)));
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+async function findRefusedFunctions(connection: BackendConnection): Promise<OptionalFunction[]> {
+  const results = await Promise.all(FUNCTION_CHECKS.map(([, sql]) => connection.query(sql).catch(ignoreRefusal)));
+  return FUNCTION_CHECKS.flatMap(([name], i) => (results[i] === null ? [name] : []));
+}
+
+function ignoreRefusal(error: unknown): null {
+  if (error instanceof StatementRefused && !TRANSIENT_SQLSTATE.test(error.fields.code)) return null;
+  throw error;
+}
+
+/**
+ * Polls one run of a server at an interval, on a persistent connection. Two events trigger an immediate poll: the loss
+ * of the connection, and a ParameterStatus message, which the server sends on promotion (in_hot_standby).
  */
 export class ServerRolePoller implements BackendConnectionOwner {
-  readonly address: Address;
-  readonly id: string;
   readonly #options: RouterOptions;
   readonly #owner: RolePollerListener;
-  #connection: BackendConnection | null = null;
-  #systemIdentifier: string | null = null;
-  #timeline = 0;
+  #server: RoutableServer;
+  #connection: BackendConnection | null;
+  /** The route on which the connection was opened. */
+  #route: RoutableServer;
+  #refusedFunctions: readonly OptionalFunction[];
+  #checkedAtMs = performance.now();
   #isPolling = false;
   /** True if another poll was requested while the current poll was running. */
   #needsAnotherPoll = false;
   #timer: NodeJS.Timeout | null = null;
   #ended = false;
 
-  constructor(address: Address, options: RouterOptions, owner: RolePollerListener) {
-    this.address = address;
-    this.id = formatAddress(address);
+  /** Takes over the connection on which the server was found, and on which it has made `first`. */
+  constructor(
+    server: RoutableServer,
+    connection: BackendConnection,
+    first: TimedReport,
+    options: RouterOptions,
+    owner: RolePollerListener,
+  ) {
+    this.#server = this.#route = server;
+    this.#connection = connection;
+    this.#refusedFunctions = first.report.refusedFunctions;
     this.#options = options;
     this.#owner = owner;
+    connection.checkOut(this);
+    this.#schedule();
   }
 
-  /** Polls now and schedules the next poll. Resolves when this poll has completed or failed. */
-  async poll(): Promise<void> {
-    if (this.#ended) return;
-    if (this.#isPolling) {
-      this.#needsAnotherPoll = true;
-      return;
-    }
-    if (this.#timer !== null) clearTimeout(this.#timer);
-    this.#timer = null;
-    this.#isPolling = true;
-    this.#needsAnotherPoll = false;
-    let report = await this.#fetchReport().catch(() => null);
-    // A lost connection does not mean that the server is down, so try again on a new connection.
-    if (report === null && this.#needsAnotherPoll) report = await this.#fetchReport().catch(() => null);
-    this.#isPolling = false;
-    if (this.#ended) return;
-    this.#owner.onReport(this.id, report);
-    const waitMs =
-      this.#needsAnotherPoll && report !== null
-        ? 0
-        : this.#owner.isPrimaryMissing
-          ? NO_PRIMARY_POLL_INTERVAL_MS
-          : POLL_INTERVAL_MS;
-    this.#timer = setTimeout(() => void this.poll(), waitMs).unref();
+  get refusedFunctions(): readonly OptionalFunction[] {
+    return this.#refusedFunctions;
+  }
+
+  /** The poller uses the same route as the pools, so that it notices when that route stops working. */
+  setRoute(server: RoutableServer): void {
+    this.#server = server;
   }
 
   end(): void {
     this.#ended = true;
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#connection?.end();
-    this.#connection = null;
   }
 
-  async #fetchReport(): Promise<ServerRoleReport | null> {
-    const connection = (this.#connection ??= await this.#open());
-    const timer = setTimeout(() => this.#onTimeout(connection), this.#options.connectTimeoutMs);
-    try {
-      this.#systemIdentifier ??= await fetchSystemIdentifier(connection);
-      const [row] = await connection.query(SERVER_ROLE_QUERY);
-      const parsed = row === undefined ? null : parseServerRole(row);
-      if (parsed === null) return null;
-      // Keep the highest timeline seen on this connection. A running server only moves to newer timelines, but a
-      // replica that is not streaming may report an older one.
-      this.#timeline = Math.max(this.#timeline, parsed.timeline);
-      const { role, nextXid } = parsed;
-      return { role, nextXid, timeline: this.#timeline, systemIdentifier: this.#systemIdentifier };
-    } finally {
-      clearTimeout(timer);
+  async #poll(): Promise<void> {
+    if (this.#ended) return;
+    if (this.#isPolling) {
+      this.#needsAnotherPoll = true;
+      return;
     }
+    if (this.#timer !== null) clearTimeout(this.#timer);
+    this.#isPolling = true;
+    this.#needsAnotherPoll = false;
+    const startedAtMs = performance.now();
+    let report = await this.#fetchReport().catch(() => null);
+    // A lost connection does not mean that the server is down, so try again on a new one, unless the server hangs.
+    const hasTimedOut = performance.now() - startedAtMs >= this.#options.connectTimeoutMs - POLL_INTERVAL_MS;
+    if (report === null && !hasTimedOut && !this.#ended) report = await this.#fetchReport().catch(() => null);
+    this.#isPolling = false;
+    if (this.#ended) return;
+    this.#owner.onReport(this.#server.identity!.run, report);
+    if (!this.#ended) this.#schedule();
   }
 
-  /**
-   * Destroys the connection to a server that did not respond in time. `#connection` is cleared first, so that `onLost`
-   * does not immediately poll the hung server again.
-   */
-  #onTimeout(connection: BackendConnection): void {
-    if (this.#connection === connection) this.#connection = null;
-    connection.destroy(new Error('the server did not answer in time'));
+  #schedule(): void {
+    const intervalMs = this.#owner.isPrimaryMissing ? NO_PRIMARY_POLL_INTERVAL_MS : POLL_INTERVAL_MS;
+    this.#timer = setTimeout(() => void this.#poll(), this.#needsAnotherPoll ? 0 : intervalMs).unref();
   }
 
-  async #open(): Promise<BackendConnection> {
-    const connection = await connectAsRouterRole(this.address, this.#options, { member: this.id });
-    if (this.#ended) {
-      connection.end();
-      throw new Error('the watch has ended');
+  async #fetchReport(): Promise<TimedReport> {
+    let connection = this.#connection;
+    if (connection === null || connection.isLost || !isSameRoute(this.#route, this.#server)) {
+      this.#connection = null;
+      connection?.end();
+      this.#route = this.#server;
+      connection = this.#connection = await connectAsRouterRole(this.#route, this.#options, { member: this.#route.id });
+      connection.checkOut(this);
+      if (this.#ended) connection.end();
     }
-    connection.checkOut(this);
-    // Another server may have taken over the address.
-    this.#systemIdentifier = null;
-    this.#timeline = 0;
-    return connection;
+    const isCheckDue = performance.now() - this.#checkedAtMs > FUNCTION_CHECK_INTERVAL_MS;
+    const refused = isCheckDue ? null : this.#refusedFunctions;
+    const timed = await fetchRoleReport(connection, refused, this.#options.connectTimeoutMs);
+    if (isCheckDue) this.#checkedAtMs = timed.answeredAtMs;
+    this.#refusedFunctions = timed.report.refusedFunctions;
+    return timed;
   }
 
   // ---- Connection events
 
   onAsyncMessage(_connection: BackendConnection, type: number): void {
-    if (type === BackendMessageType.parameterStatus) void this.poll();
+    if (type === BackendMessageType.parameterStatus) void this.#poll();
   }
 
   onLost(connection: BackendConnection): void {
-    if (this.#connection !== connection) return;
-    this.#connection = null;
-    void this.poll();
+    if (this.#connection === connection) void this.#poll();
   }
 
   onResponse(): void {
@@ -147,18 +181,5 @@ export class ServerRolePoller implements BackendConnectionOwner {
 
   onDrain(): void {
     // There is no output to flush.
-  }
-}
-
-/**
- * Returns the server's system identifier, or null if the router's database role lacks the privilege to read it. Without
- * the identifier, the router cannot detect a server that belongs to another cluster.
- */
-async function fetchSystemIdentifier(connection: BackendConnection): Promise<string | null> {
-  try {
-    return (await connection.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;
-  } catch (error) {
-    if (connection.isLost) throw error;
-    return null;
   }
 }

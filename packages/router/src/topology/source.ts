@@ -1,6 +1,6 @@
 // The interfaces through which the router receives its topology and reports events.
 
-import type { Topology } from '@understudy/core/routing';
+import type { ExternalClusterStatus, Topology } from '@understudy/core/routing';
 
 /**
  * Provides the current topology: which server is the primary and which are replicas. Each change replaces the whole
@@ -29,6 +29,8 @@ export interface ProxyTopologySource extends TopologySource {
   start(): Promise<void>;
   /** Records that all updates up to `atMs` (on this process's clock) have been received. */
   confirmUpToDate(atMs: number): void;
+  /** Present only for servers that Understudy does not manage. */
+  describeServers?(): ExternalClusterStatus;
   stop(): void;
 }
 

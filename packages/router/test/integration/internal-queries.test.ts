@@ -1,4 +1,3 @@
-import type { ServerRoleReport } from '@understudy/core/routing';
 import { connectAsRouterRole, StatementRefused } from '@understudy/router';
 import { afterAll, beforeAll, expect, test, vi } from 'vitest';
 import {
@@ -15,7 +14,7 @@ import { initializeDataDirectory } from '../../../server/src/postgres/index.ts';
 import { BackendConnection } from '../../src/backend/connection.ts';
 import { PreparedInternalQuery } from '../../src/backend/internal-query.ts';
 import { WalPositionMonitor } from '../../src/freshness/position-monitor.ts';
-import { ServerRolePoller } from '../../src/topology/role-poller.ts';
+import { createPolledTopology } from '../../src/topology/polled-topology.ts';
 
 let sandbox: Sandbox;
 let primary: TestMember;
@@ -116,20 +115,22 @@ test('a query that is pending when its monitor ends is rejected', async () => {
   await expect(pending).rejects.toThrow('the connection was ended');
 });
 
-test('the role poller notices that another cluster has taken over the address', async () => {
-  let latest: ServerRoleReport | null = null;
-  const onReport = (_id: string, report: ServerRoleReport | null): void => void (latest = report);
+test('a connection for one server is not opened to another that has taken over its address', async () => {
   const router = { user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' };
   const options = { ...testProxyOptions({}), router };
-  const poller = new ServerRolePoller({ host: '127.0.0.1', port }, options, { isPrimaryMissing: true, onReport });
-  const awaitReport = () => eventually(async () => latest, 'a report');
-  await poller.poll();
-  const { systemIdentifier } = await awaitReport();
+  const topology = createPolledTopology(options, { kind: 'addresses', addresses: [{ host: '127.0.0.1', port }] });
+  onTestFinished(() => topology.stop());
+  const awaitPrimary = (term: number) =>
+    eventually(async () => {
+      const { primary: state, term: current } = topology.current();
+      return current === term && state.kind === 'open' ? state.server : null;
+    }, `the primary of term ${term}`);
+  await topology.start();
+  const first = await awaitPrimary(1);
   await primary.server.fence();
-  await eventually(async () => latest === null, 'the loss of the server');
   const other = await sandbox.member('other', 30, { port });
   await initializeDataDirectory(other.spec);
   await other.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
-  const report = await awaitReport().finally(() => poller.end());
-  expect(report.systemIdentifier).not.toBe(systemIdentifier);
+  (await connectAsRouterRole(await awaitPrimary(2), options)).end();
+  await expect(connectAsRouterRole(first, options)).rejects.toThrow('its address leads to another server');
 });

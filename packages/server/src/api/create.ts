@@ -91,7 +91,7 @@ export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
  * Load balancers and in-process clients have no token, so the health checks and the topology stay open. By default the
  * metrics do too, because the token would let a monitoring system change the cluster.
  */
-function listGuardedReadPaths({ reads = 'auto', host }: ApiOptions): readonly string[] {
+export function listGuardedReadPaths({ reads = 'auto', host }: Pick<ApiOptions, 'reads' | 'host'>): readonly string[] {
   if (reads === 'open' || (reads === 'auto' && isLoopback(host))) return [];
   const paths = ['/status', '/samples', '/load', '/history', '/events', '/plan', '/tour'];
   return reads === 'token' ? [...paths, '/metrics'] : paths;

@@ -37,7 +37,7 @@ const LOCK_TIMEOUT_MS = 30_000;
 const LOCK_POLL_MS = 10;
 
 /** The location follows the XDG Base Directory Specification. */
-function registryDirectory(): string {
+export function registryDirectory(): string {
   return join(process.env['XDG_STATE_HOME'] || join(homedir(), '.local', 'state'), 'understudy', 'clusters');
 }
 

@@ -12,7 +12,12 @@ export const ROUTER_SETUP_SQL: string = `-- The role with which the proxy asks t
 CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD 'choose-a-password';
 -- To see how far replicas are, also right after a failover.
 GRANT pg_monitor TO ${ROUTER_ROLE};
--- The SCRAM verifier of whoever logs in to the proxy, for the proxy alone. Not needed where --users lists the roles.
+-- The SCRAM verifier of whoever logs in to the proxy, for the proxy alone. It works only if a superuser creates it.
+DO $$ BEGIN
+  IF NOT pg_catalog.has_column_privilege('pg_catalog.pg_authid', 'rolpassword', 'SELECT') THEN
+    RAISE WARNING 'You may not read passwords, so the proxy cannot either. List the roles that log in with --users.';
+  END IF;
+END $$;
 CREATE SCHEMA understudy;
 REVOKE ALL ON SCHEMA understudy FROM PUBLIC;
 CREATE FUNCTION understudy.user_secret(user_name pg_catalog.name, OUT verifier pg_catalog.text, OUT valid_until pg_catalog.timestamptz, OUT can_login pg_catalog.bool)

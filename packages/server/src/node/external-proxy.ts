@@ -9,7 +9,7 @@ import type { ClientTlsOptions } from '@understudy/proxy';
 import { createSingleWorkerContext } from '@understudy/proxy';
 import { type ProxyOptions, resolveWorkerCount, type VerifierSource } from '@understudy/proxy/options';
 import type { ServerDiscoveryConfig } from '@understudy/router';
-import { fetchPatroniMembers } from '@understudy/router';
+import { createPolledTopology, fetchPatroniMembers } from '@understudy/router';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../proxy/messages.ts';
@@ -19,9 +19,11 @@ import { runProxyWorker } from '../proxy/workers/serve.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import { openChannel } from '../store/link.ts';
 import { SerialQueue, sleep } from '../waiting.ts';
+import { ExternalProxyMonitor } from './external-proxy-monitor.ts';
 import type { ServiceContext } from './member-service.ts';
 import { buildProxyOptions } from './proxy-options.ts';
-import { checkExternalServer, decideProxyReadiness } from './server-check.ts';
+import { checkExternalServer, chooseConnectionLimit, decideProxyReadiness } from './server-check.ts';
+import { describeFindings, type Findings } from './server-findings.ts';
 
 const RETRY_MS = 500;
 /**
@@ -35,12 +37,18 @@ export interface ExternalProxyConfig {
   /** How the servers are found: from a list of addresses, or through Patroni. */
   readonly source: ServerDiscoveryConfig;
   readonly router: ProxyOptions['router'];
+  readonly serverTls: ProxyOptions['serverTls'];
+  /** True if the user has set `proxy.maxServerConnections`. Otherwise the servers' own limits may lower it. */
+  readonly hasConnectionLimit: boolean;
+  /** The token of the HTTP API, or null to generate one. */
+  readonly token: string | null;
+  readonly cwd: string;
   /**
    * The roles that may log in, with their passwords. If null, clients are authenticated against the roles defined on
    * the servers.
    */
   readonly passwords: Readonly<Record<string, string>> | null;
-  /** Only the `routing`, `proxy` and `tls` settings and the listen address are used. */
+  /** Only the `routing`, `proxy` and `tls` settings and the listen addresses are used. */
   readonly settings: Settings;
   /** The descriptor of an already bound socket to listen on, or null to bind the port. */
   readonly listenFd: number | null;
@@ -51,24 +59,46 @@ export interface ExternalProxyConfig {
 /**
  * Runs the proxy until it is stopped. The proxy discovers the primary and the replicas by querying the servers. The
  * proxy stores no state and changes nothing on the servers. If the servers are unsuitable, throws `router-refused`,
- * `no-user-secrets`, `different-clusters` or `server-too-old`.
+ * `server-unusable`, `no-user-secrets`, `different-clusters` or `server-too-old`.
  */
 export async function runProxyForExternalServers(
   config: ExternalProxyConfig,
-  { stopSignal, info }: Pick<ServiceContext, 'stopSignal' | 'info'>,
+  context: ServiceContext,
   readConfig: () => Promise<ExternalProxyConfig>,
 ): Promise<void> {
   const tls = await loadTls(config);
-  const secrets = await waitForServers(config, stopSignal, info);
-  if (secrets === null) return;
+  // The API comes first, so that a liveness probe passes while the proxy waits for its servers.
+  const monitor = await ExternalProxyMonitor.start(config, tls !== null, context);
+  try {
+    const decisions = await waitForServers(config, context.stopSignal, context.info);
+    if (decisions !== null) await serveClients(config, tls, decisions, monitor, context, readConfig);
+  } finally {
+    await monitor.stop();
+  }
+}
+
+/** What the startup checks have decided. A reload keeps it. */
+interface StartupDecisions {
+  readonly secrets: Findings['secrets'];
+  readonly connectionLimit: number;
+}
+
+async function serveClients(
+  config: ExternalProxyConfig,
+  tls: ClientTlsOptions | null,
+  decisions: StartupDecisions,
+  monitor: ExternalProxyMonitor,
+  { stopSignal, info }: ServiceContext,
+  readConfig: () => Promise<ExternalProxyConfig>,
+): Promise<void> {
   const { port1, port2 } = new MessageChannel();
   const control = openChannel(createMessagePortLink(port1), 'control');
   const send = (message: MessageToProxy): void => control.send(message);
   const proxyExited = new Promise<void>((resolve, reject) => {
-    control.onMessage(message => handleProxyMessage(message as MessageFromProxy, info, reject));
+    control.onMessage(message => handleProxyMessage(message as MessageFromProxy, monitor, info, reject));
     const startMessage: ProxyStartMessage = {
       kind: 'begin-polling',
-      options: toProxyOptions(config, tls, secrets),
+      options: toProxyOptions(config, tls, decisions),
       listenFd: config.listenFd,
       source: config.source,
     };
@@ -79,7 +109,7 @@ export async function runProxyForExternalServers(
   const reloads = new SerialQueue();
   reloadOnSignalOrFileChange(config.file, stopSignal, () => {
     void reloads
-      .run(() => readUpdatedProxyOptions(config, readConfig, secrets))
+      .run(() => readUpdatedProxyOptions(readConfig, decisions))
       .then(
         options => send({ kind: 'reload', options }),
         (error: Error) => info(`The proxy keeps its current settings: ${error.message}`),
@@ -92,6 +122,7 @@ export async function runProxyForExternalServers(
     await Promise.race([proxyExited, stopRequested]);
     if (!stopSignal.aborted) return;
     info('Stopping…');
+    monitor.onListening(null);
     const { drainTimeoutMs: drainMs } = config.settings.proxy;
     send({ kind: 'stop', drainMs });
     await Promise.race([
@@ -124,12 +155,16 @@ function startWorkers(
 
 function handleProxyMessage(
   message: MessageFromProxy,
+  monitor: ExternalProxyMonitor,
   info: (message: string) => void,
   fail: (error: Error) => void,
 ): void {
   switch (message.kind) {
     case 'listening':
+      monitor.onListening(message);
       return info(`The proxy listens on ${formatAddress(message)}.`);
+    case 'stats':
+      return monitor.onStats(message.stats);
     case 'event':
       return info(message.event.message);
     case 'reload-failed':
@@ -137,7 +172,6 @@ function handleProxyMessage(
     case 'failed':
       return fail(new UnderstudyError('internal-error', { why: message.message }));
     case 'pong':
-    case 'stats':
     case 'clients':
     case 'statements':
     case 'drained':
@@ -148,11 +182,17 @@ function handleProxyMessage(
 }
 
 function toProxyOptions(
-  { settings, router }: ExternalProxyConfig,
+  { settings, router, serverTls, passwords, hasConnectionLimit }: ExternalProxyConfig,
   tls: ClientTlsOptions | null,
-  secrets: VerifierSource,
+  decisions: StartupDecisions,
 ): ProxyOptions {
-  return { ...buildProxyOptions(settings, settings.port, router.password, tls, null), router, secrets };
+  const options = buildProxyOptions(settings, settings.port, router.password, tls, null);
+  const secrets: VerifierSource =
+    decisions.secrets === 'users' || decisions.secrets === 'own-role'
+      ? { kind: 'users', passwords: passwords ?? { [router.user]: router.password } }
+      : { kind: decisions.secrets };
+  const maxServerConnections = hasConnectionLimit ? options.maxServerConnections : decisions.connectionLimit;
+  return { ...options, router, serverTls, secrets, maxServerConnections };
 }
 
 function loadTls({ settings }: ExternalProxyConfig): Promise<ClientTlsOptions | null> {
@@ -160,39 +200,44 @@ function loadTls({ settings }: ExternalProxyConfig): Promise<ClientTlsOptions | 
 }
 
 async function readUpdatedProxyOptions(
-  initialConfig: ExternalProxyConfig,
   readConfig: () => Promise<ExternalProxyConfig>,
-  secrets: VerifierSource,
+  decisions: StartupDecisions,
 ): Promise<ProxyOptions> {
   const config = await readConfig();
-  const { passwords } = config;
-  const nextSecrets: VerifierSource =
-    passwords === null || initialConfig.passwords === null ? secrets : { kind: 'users', passwords };
-  return toProxyOptions(config, await loadTls(config), nextSecrets);
+  return toProxyOptions(config, await loadTls(config), decisions);
 }
 
 /**
- * Polls the servers until one responds, then returns where the proxy should look up password verifiers. Returns null if
+ * Checks the servers until one responds, reports the findings, and returns what follows from them. Returns null if
  * `stop` is aborted first.
  */
 async function waitForServers(
   config: ExternalProxyConfig,
   stop: AbortSignal,
   info: (message: string) => void,
-): Promise<VerifierSource | null> {
-  const options = toProxyOptions(config, null, { kind: 'function' });
+): Promise<StartupDecisions | null> {
+  const ceiling = config.settings.proxy.maxServerConnections;
+  const options = toProxyOptions(config, null, { secrets: 'function', connectionLimit: ceiling });
   let lastMessage = '';
   while (!stop.aborted) {
-    const servers = await discoverServerAddresses(config.source);
-    if (typeof servers !== 'string') {
-      const checks = await Promise.all(servers.map(address => checkExternalServer(address, options)));
-      const result = decideProxyReadiness(checks, config.router.user, config.passwords);
+    const addresses = await discoverServerAddresses(config.source);
+    if (typeof addresses !== 'string') {
+      const checks = await Promise.all(addresses.map(address => checkExternalServer(address, options)));
+      const result = decideProxyReadiness(checks, config.router, config.passwords !== null);
       if (result.kind === 'ready') {
-        for (const reason of result.unreachable) info(`No answer yet from ${reason}`);
-        return result.secrets;
+        const { secrets } = result;
+        const servers = checks.filter(check => check.kind === 'connected');
+        const decisions = { secrets, connectionLimit: chooseConnectionLimit(servers, secrets === 'own-role', ceiling) };
+        const topology = createPolledTopology(options, { kind: 'addresses', addresses });
+        await topology.start();
+        const findings = { servers, secrets, cluster: topology.describeServers() };
+        topology.stop();
+        for (const line of describeFindings({ ...findings, options: toProxyOptions(config, null, decisions) }))
+          info(line);
+        return decisions;
       }
       lastMessage = logIfChanged(`Waiting for a server (${result.reason})`, lastMessage, info);
-    } else lastMessage = logIfChanged(`Waiting for Patroni (${servers})`, lastMessage, info);
+    } else lastMessage = logIfChanged(`Waiting for Patroni (${addresses})`, lastMessage, info);
     await sleep(RETRY_MS, stop);
   }
   return null;

@@ -55,7 +55,9 @@ export class RouterSettingsReloader {
   }
 
   /** Reads the certificate files. Throws if a certificate and its key do not match, as during their renewal. */
-  async readCertificates(settings: Settings = this.#settings): Promise<Pick<ProxyOptions, 'tls' | 'serverTls'>> {
+  async readCertificates(
+    settings: Settings = this.#settings,
+  ): Promise<Pick<ProxyOptions, 'tls'> & { readonly serverTls: BackendTlsCredentials | null }> {
     const tls = await loadRouterTls(settings, this.#options.tlsDirectory, Date.now());
     const serverTls = await this.#options.serverTls();
     return { tls, serverTls };

@@ -1,44 +1,70 @@
 // Startup checks for a proxy in front of external servers, which Understudy does not manage. The checks determine
-// whether the router's role can log in, whether the servers belong to one cluster, and how client passwords can be
-// verified.
+// whether the router's role can log in, whether the servers belong to one cluster, how client passwords can be
+// verified, and how many connections the servers have room for.
 
-import { UnderstudyError } from '@understudy/core/cluster';
-import { type Address, formatAddress, SYSTEM_IDENTIFIER_QUERY } from '@understudy/core/routing';
+import { TLSSocket } from 'node:tls';
+import { ROUTER_ROLE, UnderstudyError } from '@understudy/core/cluster';
+import { type Address, formatAddress, SERVER_RUN_QUERY, type ServerRoleReport } from '@understudy/core/routing';
 import type { ProxyOptions, VerifierSource } from '@understudy/proxy/options';
 import type { BackendConnection } from '@understudy/router';
-import { connectAsRouterRole, LoginRefused, StatementRefused } from '@understudy/router';
+import {
+  connectAsRouterRole,
+  fetchRoleReport,
+  getSslMode,
+  LoginRefused,
+  StatementRefused,
+  TlsRefused,
+} from '@understudy/router';
 import { ProtocolError } from '@understudy/wire';
 
 const MIN_MAJOR_VERSION = 14;
 /** SQLSTATEs of a server that is starting, stopping or out of resources, and may accept the login soon. */
 const TRANSIENT_SQLSTATE = /^(?:57P0\d|53\w{3})$/;
 
-/** Checks whether the role may call understudy.user_secret, and whether it may read pg_authid. */
-const SECRET_PRIVILEGES_SQL = `SELECT
-  (SELECT bool_or(pg_catalog.has_function_privilege(p.oid, 'EXECUTE') AND pg_catalog.has_schema_privilege(n.oid, 'USAGE'))
-     FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'understudy' AND p.proname = 'user_secret'),
-  pg_catalog.has_table_privilege('pg_catalog.pg_authid', 'SELECT')`;
+/** The lookups are tried, because the function may exist although its owner may not read pg_authid either. */
+const VERIFIER_LOOKUPS = [
+  ['function', 'SELECT count(*) FROM understudy.user_secret(current_user)'],
+  ['catalog', 'SELECT count(rolpassword) FROM pg_catalog.pg_authid'],
+] as const;
+
+/** Returns the connections that ordinary roles may have, the limits of this role and database, and those in use. */
+const CONNECTIONS_SQL = `SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+    - coalesce(current_setting('reserved_connections', true)::int, 0),
+  (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = current_user AND NOT rolsuper),
+  (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()),
+  (SELECT count(*) FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL
+    AND application_name NOT LIKE 'understudy router%')`;
+
+/** The details of a server that has admitted the router's role. */
+export interface ConnectedServer {
+  readonly server: string;
+  readonly kind: 'connected';
+  readonly version: string;
+  readonly report: ServerRoleReport;
+  /** How the connection is secured, in words. */
+  readonly tls: string;
+  /**
+   * How the role can look up password verifiers: by calling understudy.user_secret (`function`) or by reading
+   * pg_authid (`catalog`). Null if it can do neither.
+   */
+  readonly verifierSource: 'function' | 'catalog' | null;
+  /** `allowed` is the limit for all ordinary roles, and `forLogin` the lowest that applies to the router's own. */
+  readonly connections: { readonly allowed: number; readonly forLogin: number; readonly inUse: number };
+}
 
 /**
- * The result of connecting to one server as the router's role: no response, a rejected login, or the server's details.
+ * The result of connecting to one address as the router's role: no response, a rejected login, another lasting
+ * obstacle, or the server's details. The `reason` of `too-old` is the version.
  */
 export type ExternalServerCheckResult =
-  | { readonly server: string; readonly kind: 'unreachable'; readonly reason: string }
-  | { readonly server: string; readonly kind: 'rejected'; readonly reason: string }
   | {
       readonly server: string;
-      readonly kind: 'connected';
-      readonly version: string;
-      /** The server's system identifier, or null if the server refused the query for it. */
-      readonly systemIdentifier: string | null;
-      /**
-       * How the role can look up password verifiers: by calling understudy.user_secret (`function`) or by reading
-       * pg_authid (`catalog`). Null if it can do neither.
-       */
-      readonly verifierSource: 'function' | 'catalog' | null;
-    };
+      readonly kind: 'unreachable' | 'rejected' | 'unusable' | 'too-old';
+      readonly reason: string;
+    }
+  | ConnectedServer;
 
-/** Connects to one server as the router's role and checks it. Never rejects. */
+/** Connects to one address as the router's role and checks the server there. Never rejects. */
 export async function checkExternalServer(
   address: Address,
   { router, serverTls, connectTimeoutMs }: Pick<ProxyOptions, 'router' | 'serverTls' | 'connectTimeoutMs'>,
@@ -48,79 +74,118 @@ export async function checkExternalServer(
     const connection = await connectAsRouterRole(address, { router, serverTls, connectTimeoutMs }, { member: server });
     const timer = setTimeout(() => connection.destroy(new Error('it did not answer in time')), connectTimeoutMs);
     try {
-      const [privileges] = await connection.query(SECRET_PRIVILEGES_SQL);
+      const version = connection.parameters.get('server_version')?.split(' ')[0] ?? '';
+      if (Number.parseInt(version, 10) < MIN_MAJOR_VERSION) return { server, kind: 'too-old', reason: version };
+      await connection.query(SERVER_RUN_QUERY);
+      const [allowed, roleLimit, databaseLimit, inUse] = (await connection.query(CONNECTIONS_SQL))[0]!;
+      const forLogin = Math.min(...[allowed, roleLimit, databaseLimit].map(limit => Number(limit ?? allowed)));
       return {
         server,
         kind: 'connected',
-        version: connection.parameters.get('server_version') ?? '',
-        systemIdentifier: await querySystemIdentifier(connection),
-        verifierSource: privileges?.[0] === 't' ? 'function' : privileges?.[1] === 't' ? 'catalog' : null,
+        version,
+        report: (await fetchRoleReport(connection, null, connectTimeoutMs)).report,
+        tls: describeTls(connection, getSslMode(serverTls, address)),
+        verifierSource: await findVerifierSource(connection),
+        connections: { allowed: Number(allowed), forLogin, inUse: Number(inUse) },
       };
     } finally {
       clearTimeout(timer);
       connection.end();
     }
   } catch (error) {
-    const refused =
-      error instanceof ProtocolError || (error instanceof LoginRefused && !TRANSIENT_SQLSTATE.test(error.fields.code));
-    return {
-      server,
-      kind: refused ? 'rejected' : 'unreachable',
-      reason: (error as Error).message || String((error as NodeJS.ErrnoException).code),
-    };
+    const reason = (error as Error).message || String((error as NodeJS.ErrnoException).code);
+    return { server, kind: classifyFailure(error), reason };
   }
 }
 
-async function querySystemIdentifier(connection: BackendConnection): Promise<string | null> {
-  try {
-    return (await connection.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;
-  } catch (error) {
-    if (error instanceof StatementRefused) return null;
-    throw error;
+function classifyFailure(error: unknown): 'unreachable' | 'rejected' | 'unusable' {
+  if (error instanceof TlsRefused) return 'unusable';
+  if (error instanceof ProtocolError) return 'rejected';
+  if (!(error instanceof LoginRefused || error instanceof StatementRefused)) return 'unreachable';
+  if (TRANSIENT_SQLSTATE.test(error.fields.code)) return 'unreachable';
+  return error instanceof LoginRefused ? 'rejected' : 'unusable';
+}
+
+function describeTls({ socket }: BackendConnection, mode: string): string {
+  if (!(socket instanceof TLSSocket)) return `no TLS (sslmode=${mode})`;
+  const verified =
+    mode === 'verify-full'
+      ? 'certificate and name verified'
+      : socket.authorized && mode !== 'prefer'
+        ? 'certificate verified'
+        : 'certificate not verified';
+  return `${socket.getProtocol()}, ${verified} (sslmode=${mode})`;
+}
+
+async function findVerifierSource(connection: BackendConnection): Promise<ConnectedServer['verifierSource']> {
+  for (const [source, sql] of VERIFIER_LOOKUPS) {
+    try {
+      await connection.query(sql);
+      return source;
+    } catch (error) {
+      if (!(error instanceof StatementRefused)) throw error;
+    }
   }
+  return null;
 }
 
 /**
- * Whether the proxy can start or must wait. `secrets` is the source of password verifiers, and `unreachable` has one
- * message for each server that did not respond.
+ * Whether the proxy can start or must wait. `secrets` is the source of password verifiers. `own-role` means that only
+ * the router's own role can log in, with the password that the proxy has for it.
  */
 export type ProxyReadiness =
-  | { readonly kind: 'ready'; readonly secrets: VerifierSource; readonly unreachable: readonly string[] }
+  | { readonly kind: 'ready'; readonly secrets: VerifierSource['kind'] | 'own-role' }
   | { readonly kind: 'wait'; readonly reason: string };
 
 /**
  * Decides from the checks whether the proxy can start. One responding server is enough, provided that no server
- * rejected the login. `passwords` is the content of the --users file, or null. Throws `router-refused`,
- * `no-user-secrets`, `different-clusters` or `server-too-old`.
+ * rejected the login. Throws `router-refused`, `server-unusable`, `server-too-old`, `no-user-secrets` or
+ * `different-clusters`.
  */
 export function decideProxyReadiness(
   checks: readonly ExternalServerCheckResult[],
-  role: string,
-  passwords: Readonly<Record<string, string>> | null,
+  { user, password }: ProxyOptions['router'],
+  hasUsersFile: boolean,
 ): ProxyReadiness {
-  const describeFailures = (kind: 'unreachable' | 'rejected'): string[] =>
-    checks.flatMap(check => (check.kind === kind ? [`${check.server}: ${check.reason}`] : []));
+  const describeFailures = (kind: 'unreachable' | 'rejected' | 'unusable'): string =>
+    checks.flatMap(check => (check.kind === kind ? [`${check.server}: ${check.reason}`] : [])).join('; ');
   const responding = checks.filter(check => check.kind === 'connected');
-  const refusals = describeFailures('rejected');
-  if (refusals.length > 0) throw new UnderstudyError('router-refused', { role, why: refusals.join('; ') });
-  if (responding.length === 0) return { kind: 'wait', reason: describeFailures('unreachable').join('; ') };
-  for (const { server, version } of responding) {
-    if (Number.parseInt(version, 10) < MIN_MAJOR_VERSION)
-      throw new UnderstudyError('server-too-old', { server, version });
+  for (const check of checks)
+    if (check.kind === 'too-old')
+      throw new UnderstudyError('server-too-old', { server: check.server, version: check.reason });
+  if (describeFailures('unusable')) throw new UnderstudyError('server-unusable', { why: describeFailures('unusable') });
+  if (describeFailures('rejected')) {
+    const why = describeFailures('rejected') + (password === '' ? '; the proxy was given no password' : '');
+    throw new UnderstudyError('router-refused', { role: user, why });
   }
-  const identified = responding.filter(({ systemIdentifier }) => systemIdentifier !== null);
-  if (new Set(identified.map(({ systemIdentifier }) => systemIdentifier)).size > 1) {
+  if (responding.length === 0) return { kind: 'wait', reason: describeFailures('unreachable') };
+  const identified = responding.filter(({ report }) => report.systemIdentifier !== null);
+  if (new Set(identified.map(({ report }) => report.systemIdentifier)).size > 1) {
     throw new UnderstudyError('different-clusters', {
-      servers: identified.map(check => `${check.server} ${check.systemIdentifier}`).join(', '),
+      servers: identified.map(({ server, report }) => `${server} ${report.systemIdentifier}`).join(', '),
     });
   }
-  const unreachable = describeFailures('unreachable');
-  if (passwords !== null) return { kind: 'ready', secrets: { kind: 'users', passwords }, unreachable };
-  const verifierSources = responding.map(({ verifierSource }) => verifierSource);
+  if (hasUsersFile) return { kind: 'ready', secrets: 'users' };
   // It is enough that one server has understudy.user_secret, because the replicas will soon replay the creation of that
   // function.
-  const kind =
-    verifierSources.find(secrets => secrets === 'function') ?? verifierSources.find(secrets => secrets === 'catalog');
-  if (!kind) throw new UnderstudyError('no-user-secrets', { role });
-  return { kind: 'ready', secrets: { kind }, unreachable };
+  const [source] = VERIFIER_LOOKUPS.find(([kind]) => responding.some(each => each.verifierSource === kind)) ?? [];
+  if (source !== undefined) return { kind: 'ready', secrets: source };
+  if (user === ROUTER_ROLE || password === '') throw new UnderstudyError('no-user-secrets', { role: user });
+  return { kind: 'ready', secrets: 'own-role' };
+}
+
+/** The share of a server's connections that the proxies take by default. The rest is for migrations and monitoring. */
+const CONNECTION_SHARE = 0.75;
+
+/**
+ * Returns the default of `proxy.maxServerConnections` for these servers, which is at most `ceiling`. The connections in
+ * use do not count: proxies share the limit only if they all choose the same.
+ */
+export function chooseConnectionLimit(
+  servers: readonly ConnectedServer[],
+  isOnlyLogin: boolean,
+  ceiling: number,
+): number {
+  const limits = servers.map(({ connections }) => (isOnlyLogin ? connections.forLogin : connections.allowed));
+  return Math.max(1, Math.min(ceiling, Math.floor(Math.min(...limits) * CONNECTION_SHARE)));
 }

@@ -1,17 +1,26 @@
 import { UnderstudyError } from '@understudy/core/cluster';
+import { parseServerRole } from '@understudy/core/routing';
 import { describe, expect, it } from 'vitest';
-import { decideProxyReadiness, type ExternalServerCheckResult } from '../../src/node/server-check.ts';
+import {
+  type ConnectedServer,
+  chooseConnectionLimit,
+  decideProxyReadiness,
+  type ExternalServerCheckResult,
+} from '../../src/node/server-check.ts';
 import { parseUsersFile } from '../../src/settings/users-file.ts';
 
 const answer = (
   server: string,
-  part: Partial<Extract<ExternalServerCheckResult, { kind: 'connected' }>> = {},
-): ExternalServerCheckResult => ({
+  part: Partial<ConnectedServer> = {},
+  systemIdentifier: string | null = '7',
+): ConnectedServer => ({
   server,
   kind: 'connected',
   version: '16.4',
-  systemIdentifier: '7',
+  report: { ...parseServerRole(['f'], []), systemIdentifier },
+  tls: '',
   verifierSource: 'function',
+  connections: { allowed: 97, forLogin: 20, inUse: 0 },
   ...part,
 });
 const unreachable: ExternalServerCheckResult = {
@@ -20,9 +29,12 @@ const unreachable: ExternalServerCheckResult = {
   reason: 'connect ECONNREFUSED',
 };
 
+const decide = (checks: readonly ExternalServerCheckResult[], user = 'understudy_router') =>
+  decideProxyReadiness(checks, { user, password: 'pw', database: 'postgres' }, false);
+
 function refusalOf(checks: readonly ExternalServerCheckResult[]): string {
   try {
-    decideProxyReadiness(checks, 'r', null);
+    decide(checks);
   } catch (error) {
     if (error instanceof UnderstudyError) return `${error.code}: ${error.message}`;
   }
@@ -30,41 +42,42 @@ function refusalOf(checks: readonly ExternalServerCheckResult[]): string {
 }
 
 describe('the startup check of external servers', () => {
-  it('one responding server is enough, and unresponsive ones are named', () => {
-    const ready = { kind: 'ready', secrets: { kind: 'function' }, unreachable: ['c:5432: connect ECONNREFUSED'] };
-    expect(decideProxyReadiness([unreachable, answer('a:5432')], 'r', null)).toEqual(ready);
-    expect(decideProxyReadiness([unreachable], 'r', null)).toEqual({
-      kind: 'wait',
-      reason: 'c:5432: connect ECONNREFUSED',
-    });
+  it('one responding server is enough', () => {
+    expect(decide([unreachable, answer('a:5432')])).toEqual({ kind: 'ready', secrets: 'function' });
+    expect(decide([unreachable])).toEqual({ kind: 'wait', reason: 'c:5432: connect ECONNREFUSED' });
   });
 
   it('a replica that has not replayed the function yet does not delay the start', () => {
-    expect(
-      decideProxyReadiness([answer('a:5432', { verifierSource: null }), answer('b:5432')], 'r', null),
-    ).toMatchObject({
-      secrets: { kind: 'function' },
+    expect(decide([answer('a:5432', { verifierSource: null }), answer('b:5432')])).toMatchObject({
+      secrets: 'function',
     });
   });
 
+  it("an application's role needs no access to passwords", () => {
+    expect(decide([answer('a:5432', { verifierSource: null })], 'app')).toMatchObject({ secrets: 'own-role' });
+  });
+
   it('a server that refuses to report its system identifier is accepted', () => {
-    expect(decideProxyReadiness([answer('a:5432', { systemIdentifier: null }), answer('b:5432')], 'r', null).kind).toBe(
-      'ready',
-    );
+    expect(decide([answer('a:5432', {}, null), answer('b:5432')]).kind).toBe('ready');
+  });
+
+  it("leaves a quarter of the connections to others, also of the only role's own limit", () => {
+    const limit = (isOnlyLogin: boolean, ceiling: number) => chooseConnectionLimit([answer('a')], isOnlyLogin, ceiling);
+    expect([limit(false, 150), limit(true, 150), limit(false, 50)]).toEqual([72, 15, 50]);
   });
 
   it.each<[string, ExternalServerCheckResult[]]>([
     [
-      'router-refused: The servers rejected the login of the role r: b:5432: no.',
+      'router-refused: The servers rejected the login of the role understudy_router: b:5432: no.',
       [answer('a:5432'), { server: 'b:5432', kind: 'rejected', reason: 'no' }],
     ],
     [
       'different-clusters: The servers belong to different clusters: a:5432 7, b:5432 8.',
-      [answer('a:5432'), answer('b:5432', { systemIdentifier: '8' })],
+      [answer('a:5432'), answer('b:5432', {}, '8')],
     ],
-    ['server-too-old: a:5432 runs PostgreSQL 13.9.', [answer('a:5432', { version: '13.9' })]],
+    ['server-too-old: a:5432 runs PostgreSQL 13.9.', [{ server: 'a:5432', kind: 'too-old', reason: '13.9' }]],
     [
-      'no-user-secrets: The role r may not read the password verifiers of the other roles.',
+      'no-user-secrets: The role understudy_router may not read the password verifiers of the other roles.',
       [answer('a:5432', { verifierSource: null })],
     ],
   ])('%s', (refusal, checks) => {

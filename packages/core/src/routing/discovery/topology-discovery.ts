@@ -1,57 +1,380 @@
-// Maintains the topology of an externally managed cluster as reports from its servers arrive.
+// Maintains the topology of an externally managed cluster as reports from its servers arrive. A server is known by its
+// run (`SERVER_RUN_QUERY`), because an address may lead to several servers, or to another one than a moment ago.
 
+import { lagBytes } from '../../cluster/lsn.ts';
 import { type Address, formatAddress } from '../address.ts';
-import type { Topology } from '../topology.ts';
-import { inferTopology, type ServerRoleReport, TOPOLOGY_BEFORE_DISCOVERY } from './infer-topology.ts';
+import type { PrimaryState, RoutableServer, Topology } from '../topology.ts';
+import {
+  choosePrimary,
+  type DiscoveredServer,
+  describeOlderTimeline,
+  findReplicaObstacle,
+  type Incumbent,
+  type PrimaryChoice,
+} from './choose-roles.ts';
+import { listMissingFunctions, type ServerRoleReport } from './role-query.ts';
+
+/** A report, with the times (monotonic clock) between which the server has made it. */
+export interface TimedReport {
+  readonly report: ServerRoleReport;
+  readonly askedAtMs: number;
+  readonly answeredAtMs: number;
+}
+
+/** The runs that new connections to an address have reached, each with the IP address that the name resolved to. */
+export type ReachedServers = ReadonlyMap<string, string | null>;
+
+/** What the router knows about the servers, for `status`. It is plain JSON. */
+export interface ExternalClusterStatus {
+  readonly term: number;
+  /** The ID of the server that gets the writes, or null. */
+  readonly primary: string | null;
+  readonly servers: readonly ExternalServerStatus[];
+  /** Sentences about what an operator must look at. */
+  readonly alarms: readonly { readonly code: ExternalAlarmCode; readonly member: string; readonly message: string }[];
+}
+
+export type ExternalAlarmCode = 'no-primary' | 'several-primaries' | 'address-unreachable' | 'replica-unused';
+
+export interface ExternalServerStatus {
+  readonly id: string;
+  readonly addresses: readonly string[];
+  /** `none` for a server that accepts writes, but gets none from the router. */
+  readonly role: 'primary' | 'replica' | 'none';
+  readonly timeline: number;
+  /** Null unless the server is a replica whose position can be compared with the primary's. */
+  readonly lagBytes: number | null;
+  readonly servesReads: boolean;
+  readonly hasFeedback: boolean;
+}
+
+interface KnownServer extends TimedReport {
+  readonly id: string;
+  /** By configured address, the IP address at which the server was reached. */
+  readonly routes: Map<string, string | null>;
+  readonly aheadOf: Set<string>;
+  /** When the server was first seen to accept writes, or Infinity. */
+  readonly writableSinceMs: number;
+  /** The next transaction ID when it was last seen as a replica. After a promotion it assigns none below. */
+  readonly nextXidAsReplica: string | undefined;
+}
+
+interface KnownAddress {
+  readonly address: Address;
+  /** The most servers that the address has led to at once. */
+  maxServers: number;
+  /** The timeline of the last rival at the address. A rival that restarts is recognized by this. */
+  rivalTimeline: number | null;
+  /** Why the last connection has failed, or null. */
+  failure: string | null;
+}
+
+const NO_ANSWER_YET = 'no server has answered yet';
+
+/** The topology before any server has been queried. */
+export const TOPOLOGY_BEFORE_DISCOVERY: Topology = {
+  term: 0,
+  primary: { kind: 'absent', reason: NO_ANSWER_YET },
+  replicas: [],
+  history: [],
+};
+
+/** The number of runs that are remembered as rivals, as former primaries, or by one replica. */
+const MAX_REMEMBERED_RUNS = 100;
 
 /**
- * Holds the latest report of each server in an externally managed cluster, and the topology inferred from them. The
- * caller polls the servers and passes in the results.
+ * Holds what is known about the servers and addresses, and the topology inferred from that. The caller polls the
+ * servers, opens new connections to see where each address leads, and passes in the results. Each change that matters
+ * to routing replaces `topology`. No primary is chosen before {@link finishStartup}.
  */
 export class TopologyDiscovery {
-  readonly #reports: Map<string, ServerRoleReport | null> = new Map();
-  /** Each server's next transaction ID when it was last seen as a replica. After a promotion it assigns none below. */
-  readonly #nextXidAsReplica: Map<string, string> = new Map();
-  #addresses: readonly Address[];
+  readonly #servers: Map<string, KnownServer> = new Map();
+  #addresses: Map<string, KnownAddress> = new Map();
+  readonly #rivalRuns: Set<string> = new Set();
+  readonly #retiredRuns: Set<string> = new Set();
+  #incumbent: (Incumbent & { readonly writerAddresses: Set<string>; readonly server: RoutableServer }) | null = null;
+  #isStarting = true;
   #topology: Topology = TOPOLOGY_BEFORE_DISCOVERY;
-
-  constructor(addresses: readonly Address[]) {
-    this.#addresses = addresses;
-  }
 
   get topology(): Topology {
     return this.#topology;
   }
 
-  /** Records a server's report, or null if the server is unreachable. Returns true if the topology changed. */
-  recordReport(id: string, report: ServerRoleReport | null): boolean {
-    this.#reports.set(id, report);
-    if (report?.role === 'replica' && report.nextXid !== undefined) this.#nextXidAsReplica.set(id, report.nextXid);
-    return this.#updateTopology();
+  /** The number of known servers that accept writes. */
+  get writableCount(): number {
+    return [...this.#servers.values()].filter(({ report }) => report.role === 'primary').length;
   }
 
-  /** Replaces the list of servers. Returns true if the topology changed. */
-  setAddresses(addresses: readonly Address[]): boolean {
-    this.#addresses = addresses;
-    const ids = new Set(addresses.map(formatAddress));
-    for (const byId of [this.#reports, this.#nextXidAsReplica])
-      for (const id of byId.keys()) if (!ids.has(id)) byId.delete(id);
-    return this.#updateTopology();
+  /** Returns how to connect to a server, or null if it is unreachable or no address leads to it. */
+  findServer(run: string): RoutableServer | null {
+    return this.#servers.has(run) ? this.#toRoutableServer(run) : null;
   }
 
-  #updateTopology(): boolean {
-    const servers = this.#addresses.map(address => {
-      const id = formatAddress(address);
-      return { id, ...address, report: this.#reports.get(id) ?? null };
+  /** Returns the runs that an address is known to lead to. */
+  listRunsAt(address: string): readonly string[] {
+    return [...this.#servers].flatMap(([run, { routes }]) => (routes.has(address) ? [run] : []));
+  }
+
+  /**
+   * Returns the known servers that further connections to the address should reach. A name may resolve to each of
+   * several replicas for a while, so a replica is expected only at its own IP address.
+   */
+  listUnreached(address: string, reached: ReachedServers): readonly string[] {
+    const ips = new Set(reached.values());
+    return this.listRunsAt(address).filter(run => {
+      const { report, routes } = this.#servers.get(run)!;
+      return (
+        !reached.has(run) && (report.role === 'primary' || routes.size > 1 || ips.has(routes.get(address) ?? null))
+      );
     });
-    const inferred = inferTopology(servers, this.#topology);
-    const { primary } = inferred;
-    const firstOpenXid = primary.kind === 'open' ? this.#nextXidAsReplica.get(primary.server.id) : undefined;
-    const topology = firstOpenXid === undefined ? inferred : { ...inferred, firstOpenXid };
-    if (getTopologyComparisonKey(topology) === getTopologyComparisonKey(this.#topology)) return false;
-    this.#topology = topology;
-    return true;
   }
+
+  /** Replaces the list of addresses. */
+  setAddresses(addresses: readonly Address[]): void {
+    const previous = this.#addresses;
+    this.#addresses = new Map(
+      addresses.map(address => {
+        const key = formatAddress(address);
+        return [key, previous.get(key) ?? { address, maxServers: 1, rivalTimeline: null, failure: null }];
+      }),
+    );
+    for (const key of previous.keys())
+      if (!this.#addresses.has(key)) for (const run of this.listRunsAt(key)) this.#removeRoute(run, key);
+    this.#update();
+  }
+
+  /** Call this when every address has had its chance to answer, so that a second writable server is known. */
+  finishStartup(): void {
+    this.#isStarting = false;
+    this.#update();
+  }
+
+  /** Records that a new connection to `address` has reached a server. */
+  recordSighting(address: string, run: string, ip: string | null, timed: TimedReport): void {
+    const known = this.#addresses.get(address);
+    if (known === undefined) return;
+    known.failure = null;
+    const server = this.#servers.get(run) ?? {
+      ...timed,
+      id: this.#chooseId(address, run),
+      routes: new Map(),
+      aheadOf: new Set(),
+      writableSinceMs: Number.POSITIVE_INFINITY,
+      nextXidAsReplica: undefined,
+    };
+    if (!server.routes.has(address)) server.routes.set(address, ip);
+    this.#servers.set(run, server);
+    this.recordReport(run, timed);
+  }
+
+  /** Records that a new connection to `address` has failed. */
+  recordFailure(address: string, reason: string): void {
+    const known = this.#addresses.get(address);
+    if (known !== undefined) known.failure = reason;
+    this.#update();
+  }
+
+  /** Records that enough new connections were made to conclude that the address leads to no other servers. */
+  recordSurvey(address: string, reached: ReachedServers): void {
+    const known = this.#addresses.get(address);
+    if (known === undefined) return;
+    for (const run of this.listUnreached(address, reached)) this.#removeRoute(run, address);
+    known.maxServers = Math.max(known.maxServers, reached.size);
+    const runs = this.listRunsAt(address);
+    if (runs.length > 0 && runs.every(run => this.#servers.get(run)!.report.role === 'replica'))
+      known.rivalTimeline = null;
+    if (this.#incumbent !== null && reached.has(this.#incumbent.run)) {
+      if (this.#isWriterAddress(address, this.#incumbent.run)) this.#incumbent.writerAddresses.add(address);
+      else this.#incumbent.writerAddresses.delete(address);
+    }
+    this.#update();
+  }
+
+  /** Records a known server's report, or null if the server is unreachable. */
+  recordReport(run: string, timed: TimedReport | null): void {
+    const server = this.#servers.get(run);
+    if (server === undefined || (timed !== null && timed.askedAtMs < server.askedAtMs)) return;
+    if (timed === null) this.#servers.delete(run);
+    else {
+      // A running server only moves to newer timelines, but a replica that is not streaming may report an older one.
+      const report = { ...timed.report, timeline: Math.max(timed.report.timeline, server.report.timeline) };
+      const isWritable = report.role === 'primary';
+      this.#servers.set(run, {
+        ...server,
+        ...timed,
+        report,
+        writableSinceMs: isWritable ? Math.min(server.writableSinceMs, timed.answeredAtMs) : server.writableSinceMs,
+        nextXidAsReplica: isWritable ? server.nextXidAsReplica : report.nextXid,
+      });
+      if (isWritable) this.#compareWithEarlierReports(run, report, timed.askedAtMs);
+    }
+    this.#update();
+  }
+
+  /** Draws the conclusions from a server that still accepted writes after the other servers had reported. */
+  #compareWithEarlierReports(run: string, report: ServerRoleReport, askedAtMs: number): void {
+    const incumbent = this.#incumbent;
+    const isIncumbent = run === incumbent?.run;
+    for (const [otherRun, other] of this.#servers) {
+      if (otherRun === run) continue;
+      if (other.writableSinceMs < askedAtMs && (isIncumbent || this.#topology.primary.kind === 'absent')) {
+        remember(this.#rivalRuns, otherRun);
+        if (otherRun !== incumbent?.run)
+          for (const address of other.routes.keys())
+            this.#addresses.get(address)!.rivalTimeline = other.report.timeline;
+      }
+      if (other.report.role !== 'replica' || other.answeredAtMs >= askedAtMs) continue;
+      if (other.report.timeline === report.timeline && report.lsn !== null && (other.report.lsn ?? 0n) > report.lsn)
+        remember(other.aheadOf, run);
+      if (isIncumbent) for (const address of other.routes.keys()) incumbent.writerAddresses.delete(address);
+    }
+  }
+
+  #isWriterAddress(address: string, primaryRun: string): boolean {
+    const { maxServers, rivalTimeline } = this.#addresses.get(address)!;
+    const hasRival = rivalTimeline !== null && rivalTimeline >= this.#servers.get(primaryRun)!.report.timeline;
+    return maxServers === 1 && !hasRival && this.listRunsAt(address).every(run => run === primaryRun);
+  }
+
+  #removeRoute(run: string, address: string): void {
+    const { routes } = this.#servers.get(run)!;
+    routes.delete(address);
+    if (routes.size === 0) this.#servers.delete(run);
+  }
+
+  /** A server is named after the address at which it was found. Further servers there get `#2`, `#3` and so on. */
+  #chooseId(address: string, run: string): string {
+    const taken = new Set([...this.#servers.values()].map(({ id }) => id));
+    if (run === this.#incumbent?.run && !taken.has(this.#incumbent.id)) return this.#incumbent.id;
+    let id = address;
+    for (let n = 2; taken.has(id); n++) id = `${address}#${n}`;
+    return id;
+  }
+
+  #listServers(): DiscoveredServer[] {
+    const order = [...this.#addresses.keys()];
+    const servers = [...this.#servers].map(([run, { id, routes, report, aheadOf }]) => {
+      const addresses = order.filter(address => routes.has(address));
+      const isRival =
+        this.#rivalRuns.has(run) ||
+        addresses.some(each => this.#addresses.get(each)!.rivalTimeline === report.timeline);
+      return { run, id, addresses, report, aheadOf, isRival, isRetired: this.#retiredRuns.has(run) };
+    });
+    return servers.sort((a, b) => order.indexOf(a.addresses[0]!) - order.indexOf(b.addresses[0]!));
+  }
+
+  #toRoutableServer(run: string): RoutableServer {
+    const { id, routes, report } = this.#servers.get(run)!;
+    // The address with the fewest servers needs the fewest attempts.
+    const [{ address, maxServers }, ip] = [...routes]
+      .map(([key, each]) => [this.#addresses.get(key)!, each] as const)
+      .reduce((best, next) => (next[0].maxServers < best[0].maxServers ? next : best));
+    return {
+      id,
+      host: address.host,
+      port: address.port,
+      identity: { run, ip, serversAtAddress: maxServers },
+      timeline: report.timeline,
+      weight: 100,
+      zone: null,
+      ...(listMissingFunctions(report).length > 0 ? { refusesPositions: true } : {}),
+    };
+  }
+
+  #update(): void {
+    const choice: PrimaryChoice = this.#isStarting
+      ? { server: null, reason: NO_ANSWER_YET }
+      : choosePrimary(this.#listServers(), this.#incumbent);
+    const isNewTerm = choice.server !== null && choice.server.run !== this.#incumbent?.run;
+    if (choice.server !== null) this.#makeIncumbent(choice.server);
+    const servers = this.#listServers();
+    const replicas = servers.filter(
+      server => server.report.role === 'replica' && findReplicaObstacle(server, servers, this.#incumbent) === null,
+    );
+    const firstOpenXid = choice.server === null ? undefined : this.#servers.get(choice.server.run)!.nextXidAsReplica;
+    const topology: Topology = {
+      term: this.#topology.term + Number(isNewTerm),
+      primary: this.#toPrimaryState(choice),
+      replicas: replicas.map(({ run }) => this.#toRoutableServer(run)),
+      history: [],
+      ...(firstOpenXid === undefined ? {} : { firstOpenXid }),
+      ...(replicas.some(({ report }) => !report.hasFeedback) ? { exportObstacle: 'no-standby-feedback' } : {}),
+    };
+    if (getTopologyComparisonKey(topology) !== getTopologyComparisonKey(this.#topology)) this.#topology = topology;
+  }
+
+  #makeIncumbent({ run, id, report, addresses }: DiscoveredServer): void {
+    let writerAddresses = this.#incumbent?.writerAddresses;
+    if (writerAddresses === undefined || run !== this.#incumbent?.run) {
+      if (this.#incumbent !== null) remember(this.#retiredRuns, this.#incumbent.run);
+      for (const address of addresses) this.#addresses.get(address)!.rivalTimeline = null;
+      writerAddresses = new Set(addresses.filter(address => this.#isWriterAddress(address, run)));
+    }
+    this.#incumbent = { run, id, report, writerAddresses, server: this.#toRoutableServer(run) };
+  }
+
+  #toPrimaryState(choice: PrimaryChoice): PrimaryState {
+    if (choice.server !== null) return { kind: 'open', server: this.#incumbent!.server };
+    const unreachable = this.#listUnreachable().map(([address]) => address);
+    const reason = choice.reason + (unreachable.length > 0 ? ` (${unreachable.join(', ')} cannot be reached)` : '');
+    return { kind: 'absent', reason, ...(this.#incumbent === null ? {} : { last: this.#incumbent.server }) };
+  }
+
+  #listUnreachable(): (readonly [address: string, reason: string])[] {
+    return [...this.#addresses].flatMap(([address, { failure }]) =>
+      failure !== null && this.listRunsAt(address).length === 0 ? [[address, failure] as const] : [],
+    );
+  }
+
+  describe(): ExternalClusterStatus {
+    const { term, primary } = this.#topology;
+    const incumbent = this.#incumbent;
+    const primaryRun = primary.kind === 'open' ? incumbent!.run : null;
+    const servers = this.#listServers();
+    const alarms: ExternalClusterStatus['alarms'][number][] = [];
+    if (primary.kind === 'absent')
+      alarms.push({ code: 'no-primary', member: '', message: `There is no primary: ${primary.reason}.` });
+    const writable = servers.filter(({ report }) => report.role === 'primary');
+    if (writable.length > 1) {
+      const ids = writable.map(({ id }) => id).join(' and ');
+      const outcome = primaryRun === null ? 'Writes wait' : `Writes stay on ${incumbent!.id}`;
+      const message = `${ids} accept writes at the same time. ${outcome}. Stop the wrong one, or restart the router without its address.`;
+      alarms.push({ code: 'several-primaries', member: '', message });
+    }
+    for (const [address, reason] of this.#listUnreachable())
+      alarms.push({
+        code: 'address-unreachable',
+        member: address,
+        message: `${address} cannot be reached: ${reason}.`,
+      });
+    const statuses = servers.map((server): ExternalServerStatus => {
+      const { run, id, addresses, report } = server;
+      const isReplica = report.role === 'replica';
+      const obstacle = isReplica
+        ? (findReplicaObstacle(server, servers, incumbent) ??
+          (incumbent && describeOlderTimeline(report, incumbent.report)))
+        : null;
+      if (obstacle !== null)
+        alarms.push({ code: 'replica-unused', member: id, message: `${id} gets no reads: ${obstacle}` });
+      const servesReads = isReplica && obstacle === null;
+      const primaryLsn = primaryRun === null ? null : incumbent!.report.lsn;
+      return {
+        id,
+        addresses,
+        role: isReplica ? 'replica' : run === primaryRun ? 'primary' : 'none',
+        timeline: report.timeline,
+        lagBytes: servesReads && primaryLsn !== null && report.lsn !== null ? lagBytes(primaryLsn, report.lsn) : null,
+        servesReads,
+        hasFeedback: report.hasFeedback,
+      };
+    });
+    return { term, primary: primaryRun === null ? null : incumbent!.id, servers: statuses, alarms };
+  }
+}
+
+function remember(runs: Set<string>, run: string): void {
+  runs.add(run);
+  if (runs.size > MAX_REMEMBERED_RUNS) runs.delete(runs.values().next().value!);
 }
 
 /** Serializes a topology so that two topologies can be compared for equality. */

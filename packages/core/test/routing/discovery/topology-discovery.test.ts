@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest';
 import {
   formatAddress,
-  type PrimaryState,
+  listMissingFunctions,
   parseAddress,
   parseAddresses,
   parsePatroniMembers,
@@ -10,92 +10,289 @@ import {
   TopologyDiscovery,
 } from '../../../src/routing/index.ts';
 
-const SERVERS = [parseAddress('a'), parseAddress('b'), parseAddress('c:5433')];
-const [A, B, C] = SERVERS.map(formatAddress) as [string, string, string];
+const report = (
+  role: ServerRoleReport['role'],
+  timeline: number,
+  change: Partial<ServerRoleReport>,
+): ServerRoleReport => ({
+  role,
+  timeline,
+  lsn: 100n,
+  isTimelineExact: true,
+  systemIdentifier: '7',
+  nextXid: '800',
+  hasFeedback: true,
+  refusedFunctions: [],
+  ...change,
+});
+const primary = (timeline: number, change: Partial<ServerRoleReport> = {}) => report('primary', timeline, change);
+const replica = (timeline: number, change: Partial<ServerRoleReport> = {}) => report('replica', timeline, change);
 
-const primary = (timeline: number, systemIdentifier: string | null = '7'): ServerRoleReport => ({
-  role: 'primary',
-  timeline,
-  systemIdentifier,
-});
-const replica = (timeline: number, systemIdentifier: string | null = '7'): ServerRoleReport => ({
-  role: 'replica',
-  timeline,
-  systemIdentifier,
-});
-const describePrimary = (state: PrimaryState): string =>
-  state.kind === 'absent' ? `none: ${state.reason}` : state.server.id;
+/** Feeds a discovery. Addresses are host names, and runs are capital letters. */
+class Scene {
+  readonly discovery = new TopologyDiscovery();
+  #nowMs = 0;
+
+  constructor(addresses: Record<string, Record<string, ServerRoleReport>>) {
+    this.discovery.setAddresses(Object.keys(addresses).map(host => parseAddress(host)));
+    for (const [host, servers] of Object.entries(addresses)) this.survey(host, servers);
+    this.discovery.finishStartup();
+  }
+
+  #time(each: ServerRoleReport) {
+    return { report: each, askedAtMs: ++this.#nowMs, answeredAtMs: ++this.#nowMs };
+  }
+
+  survey(host: string, servers: Record<string, ServerRoleReport>, ip = '10.0.0.1'): this {
+    for (const [run, each] of Object.entries(servers))
+      this.discovery.recordSighting(`${host}:5432`, run, ip, this.#time(each));
+    this.discovery.recordSurvey(`${host}:5432`, new Map(Object.keys(servers).map(run => [run, ip])));
+    return this;
+  }
+
+  poll(run: string, each: ServerRoleReport | null): this {
+    this.discovery.recordReport(run, each && this.#time(each));
+    return this;
+  }
+
+  /** The run of the primary or a dash, then those of the replicas. */
+  get roles(): string {
+    const { primary: state, replicas } = this.discovery.topology;
+    return [
+      state.kind === 'open' ? state.server.identity!.run : '-',
+      ...replicas.map(({ identity }) => identity!.run),
+    ].join(' ');
+  }
+
+  get alarms(): string[] {
+    return this.discovery.describe().alarms.map(({ code }) => code);
+  }
+}
+
+const direct = (): Scene => new Scene({ a: { A: primary(1) }, b: { B: replica(1) }, c: { C: replica(1) } });
+const hosted = (): Scene => new Scene({ writer: { A: primary(1) }, reader: { B: replica(1), C: replica(1) } });
+const detachC = (scene: Scene): Scene => scene.poll('C', primary(2)).poll('A', primary(1));
 
 describe('topology discovery', () => {
-  it('lists the primary and the replicas that have reported, and omits unreachable servers', () => {
-    const discovery = new TopologyDiscovery(SERVERS);
-    expect(describePrimary(discovery.topology.primary)).toBe('none: no server has answered yet');
-    discovery.recordReport(A, primary(1));
-    discovery.recordReport(B, replica(1));
-    discovery.recordReport(C, null);
-    expect(describePrimary(discovery.topology.primary)).toBe(A);
-    expect(discovery.topology.replicas.map(({ id }) => id)).toEqual([B]);
-    expect(discovery.topology.term).toBe(1);
+  it('knows each server behind a balancer by itself, and one server at two addresses as one', () => {
+    const { discovery } = new Scene({
+      writer: { A: primary(1) },
+      all: { A: primary(1), B: replica(1), C: replica(1) },
+    });
+    expect(discovery.topology.primary).toMatchObject({ server: { host: 'writer', identity: { serversAtAddress: 1 } } });
+    expect(discovery.topology.replicas.map(({ id, identity }) => [id, identity?.serversAtAddress])).toEqual([
+      ['all:5432', 3],
+      ['all:5432#2', 3],
+    ]);
+    expect(discovery.describe().alarms).toEqual([]);
   });
 
-  it('returns false for a report that changes nothing', () => {
-    const discovery = new TopologyDiscovery(SERVERS);
-    expect(discovery.recordReport(A, primary(1))).toBe(true);
-    expect(discovery.recordReport(A, primary(1))).toBe(false);
-    expect(discovery.setAddresses(SERVERS)).toBe(false);
+  it('keeps the topology object if a report changes nothing for routing', () => {
+    const scene = direct();
+    const { topology } = scene.discovery;
+    expect(scene.poll('A', primary(1, { lsn: 200n })).discovery.topology).toBe(topology);
   });
 
-  it('starts a new term on promotion, and rejects the old primary when it returns', () => {
-    const discovery = new TopologyDiscovery(SERVERS);
-    discovery.recordReport(A, primary(1));
-    discovery.recordReport(B, replica(1));
-    // The old primary has not been reported unreachable yet.
-    discovery.recordReport(B, primary(2));
-    expect(describePrimary(discovery.topology.primary)).toBe(B);
-    expect(discovery.topology.term).toBe(2);
-    discovery.recordReport(A, null);
-    discovery.recordReport(B, null);
-    discovery.recordReport(A, primary(1));
-    expect(describePrimary(discovery.topology.primary)).toMatch(
-      /^none: a:5432 says that it is one, on timeline 1, but timeline 2/,
+  it.each<[string, () => Scene, string]>([
+    ['follows a failover', () => direct().poll('A', null).poll('B', primary(2)), 'B C'],
+    ['waits until the old primary is known to be gone', () => direct().poll('B', primary(2)), 'A C'],
+    ['follows it then', () => direct().poll('B', primary(2)).poll('A', null), 'B C'],
+    [
+      'follows a restart',
+      () =>
+        direct()
+          .poll('A', null)
+          .survey('a', { X: primary(1) }),
+      'X B C',
+    ],
+    [
+      'never returns to an older timeline',
+      () =>
+        direct()
+          .poll('A', null)
+          .poll('B', primary(2))
+          .poll('B', null)
+          .survey('a', { X: primary(1) }),
+      '-',
+    ],
+    [
+      'never returns to a replaced server',
+      () =>
+        hosted()
+          .survey('writer', { X: primary(1) })
+          .poll('X', null)
+          .survey('writer', { A: primary(1) }),
+      '-',
+    ],
+    ['stays on a healthy primary', () => detachC(direct()), 'A B'],
+    ['does not take a detached replica when the primary stops', () => detachC(direct()).poll('A', null), '- B'],
+    [
+      'nor after its restart',
+      () =>
+        detachC(direct())
+          .poll('A', null)
+          .poll('C', null)
+          .survey('c', { X: primary(2) }),
+      '- B',
+    ],
+    [
+      'nor behind a balancer',
+      () =>
+        detachC(hosted())
+          .poll('A', null)
+          .survey('reader', { B: replica(1), C: primary(2) }),
+      '- B',
+    ],
+    [
+      'takes the restarted primary instead',
+      () =>
+        detachC(direct())
+          .poll('A', null)
+          .survey('a', { X: primary(1) }),
+      'X B',
+    ],
+    [
+      'or the replica that is promoted next',
+      () =>
+        detachC(hosted())
+          .poll('A', null)
+          .poll('B', primary(2))
+          .survey('writer', { B: primary(2) }),
+      'B',
+    ],
+    ['takes a rival that the writer name leads to', () => detachC(hosted()).survey('writer', { C: primary(2) }), 'C B'],
+    [
+      'or that the old primary has joined',
+      () =>
+        detachC(direct())
+          .poll('A', null)
+          .survey('a', { X: replica(2) }),
+      'C X B',
+    ],
+    [
+      'takes neither if the name has moved, and both are writable',
+      () =>
+        detachC(hosted())
+          .survey('reader', { A: primary(1) })
+          .survey('writer', { C: primary(2) }),
+      '-',
+    ],
+    [
+      'takes neither of two promoted replicas',
+      () => direct().poll('B', primary(2)).poll('C', primary(2)).poll('A', null),
+      '-',
+    ],
+    ['takes neither of two at startup', () => new Scene({ a: { A: primary(1) }, b: { B: primary(2) } }), '-'],
+    [
+      'nor the one that is left',
+      () => new Scene({ a: { A: primary(1) }, b: { B: primary(2) } }).poll('A', primary(1)).poll('A', null),
+      '-',
+    ],
+    [
+      'does not take another cluster',
+      () =>
+        direct()
+          .poll('A', null)
+          .survey('b', { X: primary(3, { systemIdentifier: '8' }) }),
+      '- C',
+    ],
+    [
+      'leaves out a replica of another cluster',
+      () => direct().survey('b', { X: replica(1, { systemIdentifier: '8' }) }),
+      'A C',
+    ],
+    ['leaves out a replica on a newer timeline', () => direct().poll('B', replica(2)), 'A C'],
+    [
+      'leaves out a replica that was ahead of the primary',
+      () =>
+        direct()
+          .poll('B', replica(1, { lsn: 101n }))
+          .poll('A', primary(1))
+          .poll('A', primary(1, { lsn: 200n })),
+      'A C',
+    ],
+    [
+      'keeps a replica that has only reported later',
+      () =>
+        direct()
+          .poll('B', replica(1, { lsn: 101n }))
+          .poll('A', primary(1, { lsn: 101n })),
+      'A B C',
+    ],
+    [
+      'leaves out a replica that may follow a rival',
+      () => detachC(direct()).poll('B', replica(1, { isTimelineExact: false })),
+      'A',
+    ],
+    [
+      'leaves out a replica without a position',
+      () => direct().poll('B', replica(1, { refusedFunctions: ['pg_last_wal_replay_lsn'] })),
+      'A C',
+    ],
+    [
+      'uses no replica if the primary has no position',
+      () => direct().poll('A', primary(1, { refusedFunctions: ['pg_walfile_name'] })),
+      'A',
+    ],
+    ['drops a replica that has left a balancer', () => hosted().survey('reader', { B: replica(1) }), 'A B'],
+    [
+      'keeps replicas to which a name resolves in turn',
+      () => hosted().survey('reader', { X: replica(1) }, '10.0.0.2'),
+      'A B C X',
+    ],
+  ])('%s', (_, play, roles) => expect(play().roles).toBe(roles));
+
+  it('keeps the roles and the term when two names swap', () => {
+    const scene = new Scene({ writer: { A: primary(1) }, reader: { B: replica(1) } });
+    scene
+      .poll('A', null)
+      .poll('B', primary(2))
+      .survey('writer', { X: replica(2) });
+    scene.survey('writer', { B: primary(2) }).survey('reader', { X: replica(2) });
+    expect(scene.discovery.topology).toMatchObject({
+      term: 2,
+      firstOpenXid: '800',
+      primary: { server: { host: 'writer', identity: { run: 'B' } } },
+      replicas: [{ host: 'reader', identity: { run: 'X' } }],
+    });
+  });
+
+  it('raises an alarm while two servers accept writes', () => {
+    const scene = detachC(direct());
+    expect(scene.alarms).toEqual(['several-primaries']);
+    expect(scene.poll('C', null).alarms).toEqual([]);
+    scene.discovery.recordFailure('c:5432', 'refused');
+    expect(scene.poll('A', null).alarms).toEqual(['no-primary', 'address-unreachable']);
+  });
+
+  it('keeps exports off replicas without feedback', () => {
+    expect(direct().discovery.topology.exportObstacle).toBeUndefined();
+    expect(direct().poll('B', replica(1, { hasFeedback: false })).discovery.topology.exportObstacle).toBe(
+      'no-standby-feedback',
     );
-    discovery.recordReport(B, primary(2));
-    expect(describePrimary(discovery.topology.primary)).toBe(B);
-    expect(discovery.topology.term).toBe(2);
   });
 
-  it('keeps the current primary when another server claims the same timeline', () => {
-    const discovery = new TopologyDiscovery(SERVERS);
-    discovery.recordReport(B, primary(3));
-    discovery.recordReport(A, primary(3));
-    expect(describePrimary(discovery.topology.primary)).toBe(B);
-  });
-
-  it('leaves out replicas of another cluster', () => {
-    const discovery = new TopologyDiscovery(SERVERS);
-    discovery.recordReport(A, primary(1));
-    discovery.recordReport(B, replica(1, '8'));
-    discovery.recordReport(C, replica(1, null));
-    expect(discovery.topology.replicas.map(({ id }) => id)).toEqual([C]);
-  });
-
-  it('forgets a server that is removed from the address list', () => {
-    const discovery = new TopologyDiscovery(SERVERS);
-    discovery.recordReport(A, primary(1));
-    discovery.recordReport(B, replica(1));
-    discovery.setAddresses([SERVERS[0] as never]);
-    expect(discovery.topology.replicas).toEqual([]);
-    discovery.setAddresses(SERVERS);
-    expect(discovery.topology.replicas).toEqual([]);
+  it('forgets a server whose address is removed', () => {
+    const scene = direct();
+    scene.discovery.setAddresses([parseAddress('a'), parseAddress('c')]);
+    expect(scene.roles).toBe('A C');
   });
 });
 
 describe('parseServerRole', () => {
-  it('returns the role, position and timeline', () => {
-    expect(parseServerRole(['t', '0/3000060', '2'])).toEqual({ role: 'replica', lsn: 0x3000060n, timeline: 2 });
-    expect(parseServerRole(['f', '1/0', '3'])).toEqual({ role: 'primary', lsn: 0x1_0000_0000n, timeline: 3 });
-    expect(parseServerRole(['t', '0/3000060', null])).toMatchObject({ timeline: 0 });
-    expect(parseServerRole(['t', null, null])).toBeNull();
+  it('prefers the exact timeline to the stored one', () => {
+    expect(parseServerRole(['t', '0/3000060', '2', '1'], [])).toMatchObject({
+      role: 'replica',
+      lsn: 0x3000060n,
+      timeline: 2,
+      isTimelineExact: true,
+    });
+    expect(parseServerRole(['t', '0/3000060', null, '1'], [])).toMatchObject({ timeline: 1, isTimelineExact: false });
+  });
+
+  it("counts only the refused functions that the server's role needs", () => {
+    const refused = ['pg_last_wal_replay_lsn', 'pg_control_system', 'pg_walfile_name'] as const;
+    expect(listMissingFunctions(parseServerRole(['f'], refused))).toEqual(['pg_walfile_name']);
   });
 });
 

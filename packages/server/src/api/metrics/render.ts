@@ -5,6 +5,7 @@ import type { ArchiveStatus } from '@understudy/core/archive';
 import { computeFailoverTiming, lagBytes, parseLsn, type TermRecord } from '@understudy/core/cluster';
 import type { RouterTraffic } from '@understudy/core/routing';
 import { Registry } from 'prom-client';
+import type { ExternalProxyStatus } from '../external-proxy-status.ts';
 import type { ClusterResourceUsage } from '../facade.ts';
 import type { MemberStatus, StatusDocument } from '../types.ts';
 import { MetricsExposition } from './exposition.ts';
@@ -71,17 +72,38 @@ export async function renderMetrics({
   return await exposition.text();
 }
 
+/** Returns the metrics that apply to a proxy for external servers, under the same names as a cluster's. */
+export async function renderExternalProxyMetrics(status: ExternalProxyStatus, version: string): Promise<string> {
+  const exposition = new MetricsExposition();
+  exposition.setGauge('info', { cluster: 'external', version }, 1);
+  addVerdictMetrics(exposition, status);
+  for (const { id: member, role, timeline, lagBytes } of status.members) {
+    exposition.setGauge('member_up', { member }, 1);
+    for (const each of ROLES) exposition.setGauge('member_role', { member, role: each }, Number(each === role));
+    exposition.setGauge('member_timeline', { member }, timeline);
+    if (lagBytes !== null) exposition.setGauge('member_replay_lag_bytes', { member }, lagBytes);
+  }
+  for (const { code, member } of status.alarms)
+    if (code === 'address-unreachable') exposition.setGauge('member_up', { member }, 0);
+  addRouterMetrics(exposition, status);
+  return await exposition.text();
+}
+
+function addVerdictMetrics(exposition: MetricsExposition, status: StatusDocument | ExternalProxyStatus): void {
+  for (const verdict of HEALTH_STATES) exposition.setGauge('verdict', { verdict }, Number(verdict === status.verdict));
+  exposition.setGauge('term', {}, status.term);
+  exposition.setGauge('alarms', {}, status.alarms.length);
+  for (const { code, member } of status.alarms) exposition.setGauge('alarm_active', { code, member }, 1);
+}
+
 export const METRICS_CONTENT_TYPE: string = Registry.PROMETHEUS_CONTENT_TYPE;
 
 function addClusterMetrics(exposition: MetricsExposition, status: StatusDocument, version: string): void {
   exposition.setGauge('info', { cluster: status.cluster, version }, 1);
-  for (const verdict of HEALTH_STATES) exposition.setGauge('verdict', { verdict }, Number(verdict === status.verdict));
-  exposition.setGauge('term', {}, status.term);
+  addVerdictMetrics(exposition, status);
   exposition.setGauge('paused', {}, Number(status.paused));
   exposition.setGauge('protected', {}, Number(status.durability.protected));
   exposition.setGauge('acks', {}, status.durability.acks);
-  exposition.setGauge('alarms', {}, status.alarms.length);
-  for (const { code, member } of status.alarms) exposition.setGauge('alarm_active', { code, member }, 1);
   addStandbyMetrics(exposition, status);
   if (status.archive) addArchiveMetrics(exposition, status.archive);
 }
@@ -200,7 +222,10 @@ function addFailoverMetrics(
     exposition.addHistogram('failover_phase_seconds', { phase }, histogram);
 }
 
-function addRouterMetrics(exposition: MetricsExposition, { router, reads }: StatusDocument): void {
+function addRouterMetrics(
+  exposition: MetricsExposition,
+  { router, reads }: Pick<StatusDocument, 'router' | 'reads'>,
+): void {
   // A router on another machine has no local PID, so it counts as up once it has reported traffic.
   exposition.setGauge('router_up', {}, Number(router.pid !== null || router.traffic !== undefined));
   exposition.setGauge('router_clients', {}, router.clients);

@@ -2,6 +2,7 @@
 
 import { type ClusterEvent, ERROR_CATALOG, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
 import { type EventSourceMessage, EventSourceParserStream } from 'eventsource-parser/stream';
+import type { ExternalProxyStatus } from '../../api/external-proxy-status.ts';
 import type { OperationResult } from '../../api/facade.ts';
 import type {
   ActivityResponse,
@@ -57,7 +58,15 @@ export class ApiClient {
   }
 
   async status(): Promise<StatusDocument> {
-    return (await this.#getJson('/status')) as StatusDocument;
+    const status = await this.clusterOrProxyStatus();
+    if (!('kind' in status)) return status;
+    const why = `${this.url} is a proxy for external servers, which offers only status and explain`;
+    throw new UnderstudyError('bad-usage', { why, help: 'understudy proxy --help' });
+  }
+
+  /** Like `status`, for the commands that also work with a proxy for external servers. */
+  async clusterOrProxyStatus(): Promise<StatusDocument | ExternalProxyStatus> {
+    return (await this.#getJson('/status')) as StatusDocument | ExternalProxyStatus;
   }
 
   async connectionUrl(role: SqlConnectionTarget | 'agent'): Promise<string> {

@@ -6,6 +6,7 @@ import { type SourceTlsSettings, UnderstudyError } from '@understudy/core/cluste
 import { findLockHolderPid } from '../../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
 import { listRegisteredClusters } from '../../cluster-dir/registry.ts';
+import { listRunningProxies } from '../../cluster-dir/running-proxies.ts';
 import { type RuntimeFileContents, readRuntimeFile } from '../../cluster-dir/runtime-file.ts';
 import { settingsFromEnvironment } from '../../settings/environment.ts';
 import { type LoadedSettings, loadSettings, readSettingsFile, type SettingsInput } from '../../settings/load.ts';
@@ -126,6 +127,25 @@ export async function connectToApi(
   }
   const cluster = await findLocalCluster(context, options, command);
   return createLocalClient(cluster);
+}
+
+/** Like `connectToApi`, but also finds a proxy for external servers: by its URL, or by the working directory. */
+export async function connectToClusterOrProxy(
+  context: CommandContext,
+  options: CommonCliOptions,
+  command: string,
+): Promise<ApiClient> {
+  const url = findRemoteUrl(context, options)?.replace(/\/+$/, '');
+  const proxies = options.data === undefined ? await listRunningProxies() : [];
+  const [proxy, other] = proxies.filter(each => (url === undefined ? each.cwd === context.cwd : each.url === url));
+  if (proxy === undefined) return await connectToApi(context, options, command);
+  if (url === undefined) {
+    const cluster = await findLocalCluster(context, options, command);
+    if (cluster.supervisorPid !== null) return createLocalClient(cluster);
+  }
+  if (other === undefined) return new ApiClient(proxy.url, proxy.token);
+  const why = `several proxies run here, such as ${proxy.url} and ${other.url}; name one`;
+  throw new UnderstudyError('bad-option', { option: '--url', why, command });
 }
 
 /** Returns a client for a local cluster's API. Throws `no-cluster`, `not-running` or `still-following`. */

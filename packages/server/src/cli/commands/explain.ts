@@ -4,7 +4,7 @@ import { EXIT_CODES, type ExitCode, type MemberId, UnderstudyError } from '@unde
 import { describeClassificationReason, type QueryDestination, SqlClassifier } from '@understudy/core/sql';
 import { loadSqlParser } from '@understudy/router';
 import pg from 'pg';
-import { connectToApi } from '../client/target.ts';
+import { connectToClusterOrProxy } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { errorMessage } from '../output/failure.ts';
 
@@ -72,8 +72,8 @@ function toUsageError(error: unknown, { role }: ExplainOptions): UnderstudyError
 }
 
 async function askRouter(context: CommandContext, options: ExplainOptions): Promise<RouteExplanation> {
-  const api = await connectToApi(context, options, 'explain');
-  const [{ standby }, connectionUrl] = await Promise.all([api.status(), api.connectionUrl('router')]);
+  const api = await connectToClusterOrProxy(context, options, 'explain');
+  const [status, connectionUrl] = await Promise.all([api.clusterOrProxyStatus(), api.connectionUrl('router')]);
   const url = new URL(connectionUrl);
   if (options.database !== undefined) url.pathname = `/${encodeURIComponent(options.database)}`;
   const client = new pg.Client({
@@ -92,7 +92,7 @@ async function askRouter(context: CommandContext, options: ExplainOptions): Prom
       textOnly: null,
       inTransaction: toRoute(transaction),
       unknownFunctions: JSON.parse(autocommit.unknown_functions) as string[],
-      elsewhere: standby?.source ?? null,
+      elsewhere: 'kind' in status ? null : (status.standby?.source ?? null),
     };
   } finally {
     await client.end();

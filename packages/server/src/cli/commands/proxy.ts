@@ -2,7 +2,6 @@
 // Understudy does not manage).
 
 import { EXIT_CODES, type ExitCode, type Settings, UnderstudyError } from '@understudy/core/cluster';
-import type { ServerDiscoveryConfig } from '@understudy/router';
 import { choosePort } from '../../cluster-dir/ports.ts';
 import { ROUTER_SETUP_SQL } from '../../machine/setup-sql.ts';
 import { type ExternalProxyConfig, runProxyForExternalServers } from '../../node/external-proxy.ts';
@@ -10,7 +9,12 @@ import { runProxy } from '../../node/proxy-service.ts';
 import { type ActivatedSocket, takeActivatedSocket } from '../../node/socket-activation.ts';
 import { type ServiceSettings } from '../../settings/service.ts';
 import type { CommandContext } from '../context/command-context.ts';
-import { loadExternalProxyConfig, type ProxyCommandOptions, parseExternalServers } from '../options/external-proxy.ts';
+import {
+  type ExternalServers,
+  loadExternalProxyConfig,
+  type ProxyCommandOptions,
+  parseExternalServers,
+} from '../options/external-proxy.ts';
 import { createServiceContext, loadServiceConfig } from '../options/service.ts';
 
 /**
@@ -22,8 +26,8 @@ export async function run(context: CommandContext, options: ProxyCommandOptions)
     context.terminal.out(ROUTER_SETUP_SQL);
     return EXIT_CODES.ok;
   }
-  const discovery = parseExternalServers(context, options);
-  if (discovery !== null) return await runForExternalServers(discovery, context, options);
+  const servers = parseExternalServers(context, options);
+  if (servers !== null) return await runForExternalServers(servers, context, options);
   const {
     config: _config,
     data: _data,
@@ -48,20 +52,29 @@ export async function run(context: CommandContext, options: ProxyCommandOptions)
 }
 
 async function runForExternalServers(
-  discovery: ServerDiscoveryConfig,
+  servers: ExternalServers,
   context: CommandContext,
   options: ProxyCommandOptions,
 ): Promise<ExitCode> {
-  const { config, loadedSettings } = await loadExternalProxyConfig(context, options, discovery);
+  // Every account on the machine can read a process's arguments.
+  if (
+    options.servers !== undefined &&
+    servers.entries.some(({ parameters }) => parameters?.password ?? parameters?.sslpassword)
+  )
+    process.title = 'understudy proxy';
+  const { config, loadedSettings } = await loadExternalProxyConfig(context, options, servers);
   const socket = takeActivatedSocket(process.env, process.pid);
   const { host, port } = await chooseListenAddress(socket, config.settings, loadedSettings.sources.has('port'));
+  const { httpHost, httpPort: wantedPort } = config.settings;
+  const explicit = loadedSettings.sources.has('httpPort');
+  const httpPort = await choosePort(httpHost, { port: wantedPort, explicit, flag: '--http-port' }, new Set([port]));
   const withAddress = (proxyConfig: ExternalProxyConfig): ExternalProxyConfig => ({
     ...proxyConfig,
     listenFd: socket?.fd ?? null,
-    settings: { ...proxyConfig.settings, host, port },
+    settings: { ...proxyConfig.settings, host, port, httpPort },
   });
   const reload = async (): Promise<ExternalProxyConfig> =>
-    withAddress((await loadExternalProxyConfig(context, options, discovery)).config);
+    withAddress((await loadExternalProxyConfig(context, options, servers)).config);
   await runProxyForExternalServers(
     withAddress(config),
     createServiceContext(context, { settings: config.settings, name: `${host}:${port}` }, 'proxy'),

@@ -1,13 +1,15 @@
 // `understudy status`: prints the state of the cluster, once or continuously.
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import type { ExternalProxyStatus } from '../../api/external-proxy-status.ts';
 import type { ResourceWarning, StatusDocument } from '../../api/types.ts';
 import { findResourceWarnings } from '../../api/warnings.ts';
 import { sleep } from '../../waiting.ts';
 import type { ApiClient } from '../client/api-client.ts';
-import { connectToApi } from '../client/target.ts';
+import { connectToClusterOrProxy } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { rewriteCommandHints } from '../context/command-hints.ts';
+import { renderProxyStatus } from '../output/proxy-status-view.ts';
 import { exitCodeForHealth, renderStatus } from '../output/status-view.ts';
 
 export interface StatusOptions extends CommonCliOptions {
@@ -17,7 +19,7 @@ export interface StatusOptions extends CommonCliOptions {
 const WATCH_INTERVAL_MS = 1000;
 
 export async function run(context: CommandContext, options: StatusOptions): Promise<ExitCode> {
-  const client = await connectToApi(context, options, 'status');
+  const client = await connectToClusterOrProxy(context, options, 'status');
   if (options.watch) return await watch(client, context, options.json ?? false);
   const status = await fetchStatus(client);
   context.terminal.out(options.json ? `${JSON.stringify(status, null, 2)}\n` : render(status, context));
@@ -30,14 +32,16 @@ interface StatusWithWarnings extends StatusDocument {
   readonly isUsageUnknown?: true;
 }
 
-async function fetchStatus(client: ApiClient): Promise<StatusWithWarnings> {
-  const [status, resourceUsage] = await Promise.all([client.status(), client.resourceUsage()]);
+async function fetchStatus(client: ApiClient): Promise<StatusWithWarnings | ExternalProxyStatus> {
+  const [status, resourceUsage] = await Promise.all([client.clusterOrProxyStatus(), client.resourceUsage()]);
+  if ('kind' in status) return status;
   if (resourceUsage !== null) return { ...status, warnings: resourceUsage.warnings };
   const noUsage = { members: new Map(), disk: null, certificates: [], etcd: [] };
   return { ...status, warnings: findResourceWarnings(noUsage, status, Date.now()), isUsageUnknown: true };
 }
 
-function render(status: StatusWithWarnings, { terminal, invocation }: CommandContext): string {
+function render(status: StatusWithWarnings | ExternalProxyStatus, { terminal, invocation }: CommandContext): string {
+  if ('kind' in status) return renderProxyStatus(status, terminal.columns(), terminal.outColors);
   const text = renderStatus(status, {
     warnings: status.warnings,
     columns: terminal.columns(),

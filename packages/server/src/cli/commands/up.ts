@@ -2,6 +2,7 @@
 
 import { formatRecoveryTarget } from '@understudy/core/archive';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { isConnectionUrl, parseConnectionUrl } from '@understudy/core/routing';
 import { removeUrlPassword } from '../../api/redact.ts';
 import { hasClusterData } from '../../cluster-dir/directory.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
@@ -11,7 +12,6 @@ import { inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { chooseNewClusterDirectory } from '../options/data-dir.ts';
 import { parseRecoveryTargetOption, resolveArchiveUrlOrPath } from '../options/recovery-target.ts';
-import { isServerUrl, parseServerUrl } from '../options/server-url.ts';
 import { loadUpSettings, type UpOptions } from '../options/up.ts';
 import { listInitialDatabaseNotices } from '../up/initial-database-notices.ts';
 
@@ -35,7 +35,7 @@ export async function run(
   if (fallbackReason !== null && !options.background)
     context.terminal.err(`The data goes to ${path}, because ${fallbackReason}.\n`);
   const json = options.json ?? false;
-  let origin = parseDataOrigin(context, options);
+  let origin = await parseDataOrigin(context, options);
   if (origin !== null && (await hasClusterData(clusterPaths(path)))) {
     if (!options.background) throw new UnderstudyError('restore-into-existing', { path });
     // This process is a detached supervisor that was killed and then restarted with its original arguments. The data
@@ -113,10 +113,10 @@ function buildSupervisorArgs(
  * Every account on the machine can read the arguments of the long-running supervisor.
  */
 function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions): readonly string[] {
-  if (from === undefined || !isServerUrl(from)) return args;
-  const { password } = parseServerUrl(from, process.env['PGPASSWORD']);
-  if (password !== '') process.env['PGPASSWORD'] = password;
-  return args.map(arg => arg.replace(from, removeUrlPassword(from)));
+  if (from === undefined || !isConnectionUrl(from)) return args;
+  const { password } = parseConnectionUrl(from);
+  if (password !== undefined) process.env['PGPASSWORD'] = password;
+  return args.map(arg => arg.replace(from, removeUrlPassword(from).replace(/([?&])password=[^&]*&?/, '$1')));
 }
 
 /** Does the same for --password, with UNDERSTUDY_PASSWORD. */
@@ -130,23 +130,25 @@ function movePasswordFlagToEnvironment(args: readonly string[], { password }: Up
  * Returns where a new cluster gets its initial data: an archive or a running server. Returns null if the cluster
  * starts empty. Throws `bad-option`.
  */
-function parseDataOrigin(
-  { cwd, env }: CommandContext,
+async function parseDataOrigin(
+  { cwd, env, terminal }: CommandContext,
   { from, at, backup, follow, forkOf }: UpOptions,
-): DataOrigin | null {
+): Promise<DataOrigin | null> {
   const badOptionError = (option: string, why: string): UnderstudyError =>
     new UnderstudyError('bad-option', { option, why, command: 'up' });
-  if (follow && !isServerUrl(from ?? ''))
+  if (follow && !isConnectionUrl(from ?? ''))
     throw badOptionError('--follow', 'needs --from with the URL of a running server');
-  if (backup !== undefined && (from === undefined || isServerUrl(from)))
+  if (backup !== undefined && (from === undefined || isConnectionUrl(from)))
     throw badOptionError('--backup', 'needs --from with an archive');
   if (from === undefined) {
     if (at !== undefined) throw badOptionError('--at', 'needs --from, which names the archive');
     return null;
   }
-  if (isServerUrl(from)) {
+  if (isConnectionUrl(from)) {
     if (at !== undefined) throw badOptionError('--at', 'needs an archive: a server can only be copied as it is now');
-    return { kind: 'server', endpoint: parseServerUrl(from, env['PGPASSWORD'], cwd), followsSource: follow ?? false };
+    const { resolveServerUrl } = await import('../options/server-url.ts');
+    const endpoint = await resolveServerUrl(from, { env, cwd }, message => terminal.err(`${message}\n`));
+    return { kind: 'server', endpoint, followsSource: follow ?? false };
   }
   return {
     kind: 'archive',

@@ -2,13 +2,14 @@
 // manage (--servers, --patroni).
 
 import { resolve } from 'node:path';
-import { ROUTER_ROLE, UnderstudyError } from '@understudy/core/cluster';
-import { PATRONI_PORT, parseAddresses } from '@understudy/core/routing';
+import { UnderstudyError } from '@understudy/core/cluster';
+import { formatAddress, PATRONI_PORT, parseAddresses } from '@understudy/core/routing';
 import type { ServerDiscoveryConfig } from '@understudy/router';
 import { type ExternalProxyConfig } from '../../node/external-proxy.ts';
 import { type LoadedSettings, loadSettings } from '../../settings/load.ts';
 import { readUsersFile } from '../../settings/users-file.ts';
 import type { CommandContext } from '../context/command-context.ts';
+import { parseServerList, resolveServerLogin, type ServerListEntry } from './server-list.ts';
 import type { ServiceOptions } from './service.ts';
 
 /** Flags of `understudy proxy`. The flags declared here apply only to external servers. */
@@ -20,6 +21,8 @@ export interface ProxyCommandOptions extends ServiceOptions {
   readonly users?: string;
   readonly port?: string;
   readonly host?: string;
+  readonly httpPort?: string;
+  readonly httpHost?: string;
   readonly consistency?: string;
   readonly tlsMode?: string;
   readonly tlsCert?: string;
@@ -28,41 +31,42 @@ export interface ProxyCommandOptions extends ServiceOptions {
   readonly setupSql?: boolean;
 }
 
+/** The external servers, and the flag or variable that names them. */
+export interface ExternalServers {
+  readonly option: string;
+  readonly source: ServerDiscoveryConfig;
+  readonly entries: readonly ServerListEntry[];
+}
+
 /**
  * Returns the external servers named by the flags or the environment, or null if there are none. Throws `bad-option` or
  * `bad-usage`.
  */
-export function parseExternalServers(
-  { env }: CommandContext,
-  options: ProxyCommandOptions,
-): ServerDiscoveryConfig | null {
+export function parseExternalServers({ env }: CommandContext, options: ProxyCommandOptions): ExternalServers | null {
   const { servers, patroni, config } = options;
   if (servers !== undefined && patroni !== undefined)
     throw new UnderstudyError('bad-usage', {
       why: '--servers and --patroni cannot be used together',
       help: 'understudy proxy --help',
     });
-  if (patroni !== undefined) return { kind: 'patroni', apis: parseAddressesOption('--patroni', patroni, PATRONI_PORT) };
-  if (servers !== undefined) return { kind: 'addresses', addresses: parseAddressesOption('--servers', servers) };
+  const option = patroni !== undefined ? '--patroni' : servers !== undefined ? '--servers' : 'UNDERSTUDY_SERVERS';
   // UNDERSTUDY_SERVERS is ignored if --config is given, because the configuration file may be for a cluster that
   // Understudy manages.
-  const serversFromEnv = config === undefined ? env['UNDERSTUDY_SERVERS'] : undefined;
-  return serversFromEnv
-    ? { kind: 'addresses', addresses: parseAddressesOption('UNDERSTUDY_SERVERS', serversFromEnv) }
-    : null;
-}
-
-function parseAddressesOption(option: string, text: string, defaultPort?: number): ReturnType<typeof parseAddresses> {
+  const list = servers ?? (config === undefined ? env['UNDERSTUDY_SERVERS'] || undefined : undefined);
   try {
-    return parseAddresses(text, defaultPort);
+    if (patroni !== undefined)
+      return { option, source: { kind: 'patroni', apis: parseAddresses(patroni, PATRONI_PORT) }, entries: [] };
+    if (list === undefined) return null;
+    const entries = parseServerList(list, env);
+    const unique = new Map(entries.flatMap(({ addresses }) => addresses).map(each => [formatAddress(each), each]));
+    return { option, source: { kind: 'addresses', addresses: [...unique.values()] }, entries };
   } catch (error) {
-    throw new UnderstudyError(
-      'bad-option',
-      { option, why: (error as Error).message, command: 'proxy' },
-      { cause: error },
-    );
+    throw toBadOption(option, error);
   }
 }
+
+const toBadOption = (option: string, cause: unknown): UnderstudyError =>
+  new UnderstudyError('bad-option', { option, why: (cause as Error).message, command: 'proxy' }, { cause });
 
 /**
  * Loads the configuration of a proxy for external servers. Throws `bad-option`, `bad-config`, `unknown-key` or
@@ -71,13 +75,15 @@ function parseAddressesOption(option: string, text: string, defaultPort?: number
 export async function loadExternalProxyConfig(
   context: CommandContext,
   options: ProxyCommandOptions,
-  source: ServerDiscoveryConfig,
+  { option, source, entries }: ExternalServers,
 ): Promise<{ readonly config: ExternalProxyConfig; readonly loadedSettings: LoadedSettings }> {
-  const { port, host, consistency, tlsMode, tlsCert, tlsKey, tlsClientCa } = options;
+  const { port, host, httpPort, httpHost, consistency, tlsMode, tlsCert, tlsKey, tlsClientCa } = options;
   const loadedSettings = await loadSettings({
     flags: {
       port,
       host,
+      httpPort,
+      httpHost,
       consistency,
       'tls.mode': tlsMode,
       'tls.cert': tlsCert,
@@ -89,14 +95,15 @@ export async function loadExternalProxyConfig(
     command: 'proxy',
     configPath: options.config ?? null,
   });
-  const password = context.env['UNDERSTUDY_ROUTER_PASSWORD'];
-  if (!password) {
-    const why = 'UNDERSTUDY_ROUTER_PASSWORD is not set: the proxy needs the password of its own role';
-    throw new UnderstudyError('bad-usage', { why, help: 'understudy proxy --help' });
-  }
+  const login = await resolveServerLogin(entries, options, context).catch((error: unknown) => {
+    throw toBadOption(option, error);
+  });
   const config = {
     source,
-    router: { user: options.routerUser ?? ROUTER_ROLE, password, database: options.routerDatabase ?? 'postgres' },
+    ...login,
+    hasConnectionLimit: loadedSettings.sources.has('proxy.maxServerConnections'),
+    token: context.env['UNDERSTUDY_TOKEN'] || null,
+    cwd: context.cwd,
     passwords: options.users === undefined ? null : await readUsersFile(resolve(context.cwd, options.users)),
     settings: { ...loadedSettings.settings, data: resolve(context.cwd, loadedSettings.settings.data) },
     listenFd: null,

@@ -1,52 +1,64 @@
-// Parses the postgresql:// URL that `up --from` accepts for importing a running server.
+// Resolves the postgresql:// URL that `up --from` accepts for importing a running server.
 
-import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { type Address, listAddresses, parseConnectionUrl, withEnvironmentDefaults } from '@understudy/core/routing';
+import {
+  connectAsRouterRole,
+  type LibpqTls,
+  loadLibpqTls,
+  type RouterOptions,
+  readPasswordFile,
+  tryBothTransports,
+} from '@understudy/router';
 import type { Endpoint } from '../../postgres/client/connection.ts';
+import type { CommandContext } from '../context/command-context.ts';
 
-const TLS_MODES = ['disable', 'require', 'verify-ca', 'verify-full'] as const;
-
-/** Returns true if the value of `--from` names a running server rather than an archive. */
-export function isServerUrl(text: string): boolean {
-  return /^postgres(ql)?:\/\//.test(text);
-}
+const PROBE_TIMEOUT_MS = 5_000;
 
 /**
- * Parses a single-host URL such as `postgresql://user@host:port/database?sslmode=require`. `password` is used if the
- * URL has none. Certificate paths are resolved against `cwd`. Throws `bad-option`.
+ * Resolves a single-host URL such as `postgresql://user@host:port/database?sslmode=require`, with libpq's variables,
+ * password file and certificates. Only the role and the database have another default, `postgres`. Where `sslmode`
+ * leaves the choice to the server, connects once to find out. Throws `bad-option`.
  */
-export function parseServerUrl(url: string, password: string = '', cwd: string = process.cwd()): Endpoint {
-  const badOptionError = (why: string): UnderstudyError =>
-    new UnderstudyError('bad-option', { option: '--from', why, command: 'up' });
-  const parsed = URL.canParse(url) ? new URL(url) : null;
-  if (parsed === null || /^$|,/.test(parsed.hostname))
-    throw badOptionError('must name one server, as in postgresql://postgres@127.0.0.1:5432/postgres');
-  const { hostname, pathname, port, searchParams, username } = parsed;
-  const sslmode = searchParams.get('sslmode');
-  const mode = TLS_MODES.find(candidate => candidate === sslmode);
-  if (sslmode !== null && mode === undefined)
-    throw badOptionError(`may set sslmode to ${TLS_MODES.join(', ')}, not to ${sslmode}`);
-  if (mode?.startsWith('verify') && !searchParams.has('sslrootcert'))
-    throw badOptionError(`needs sslrootcert=FILE for sslmode=${mode}`);
-  const resolveFileParameter = (name: string): string | null => {
-    const path = searchParams.get(name);
-    return path === null ? null : resolve(cwd, path);
-  };
-  const database = decodeURIComponent(pathname.slice(1));
-  return {
-    host: decodeURIComponent(hostname.replace(/^\[|\]$/g, '')),
-    port: Number(port || 5432),
-    user: decodeURIComponent(username) || 'postgres',
-    password: decodeURIComponent(parsed.password) || password,
-    database: database || 'postgres',
-    tls:
-      mode === undefined
-        ? null
-        : {
-            mode,
-            rootCert: resolveFileParameter('sslrootcert'),
-            cert: resolveFileParameter('sslcert'),
-            key: resolveFileParameter('sslkey'),
-          },
-  };
+export async function resolveServerUrl(
+  url: string,
+  { env, cwd }: Pick<CommandContext, 'env' | 'cwd'>,
+  warn: (message: string) => void,
+): Promise<Endpoint> {
+  try {
+    const parameters = withEnvironmentDefaults(parseConnectionUrl(url), env);
+    const [address, other] = listAddresses(parameters) as [Address, ...Address[]];
+    if (parameters.host === undefined || other !== undefined)
+      throw new TypeError('must name one server, as in postgresql://postgres@127.0.0.1:5432/postgres');
+    const { user = 'postgres', dbname: database = 'postgres' } = parameters;
+    const locations = { cwd, home: env['HOME'] };
+    const { tls, paths } = await loadLibpqTls(parameters, locations);
+    const password =
+      parameters.password ??
+      (await readPasswordFile(parameters, { ...address, database, user }, locations, warn)) ??
+      '';
+    const mode = await chooseMode(address, { user, password, database }, tls);
+    const { ca: rootCert = null, cert = null, key = null } = paths;
+    return { ...address, user, password, database, tls: mode === 'disable' ? null : { mode, rootCert, cert, key } };
+  } catch (error) {
+    if (!(error instanceof TypeError)) throw error;
+    throw new UnderstudyError('bad-option', { option: '--from', why: error.message, command: 'up' });
+  }
+}
+
+/** Replaces `allow` and `prefer` with the mode that the server accepts. A failure to log in is reported later. */
+async function chooseMode(
+  address: Address,
+  router: RouterOptions['router'],
+  tls: LibpqTls,
+): Promise<Exclude<LibpqTls['mode'], 'allow' | 'prefer'>> {
+  if (address.host.startsWith('/')) return 'disable';
+  if (tls.mode !== 'allow' && tls.mode !== 'prefer') return tls.mode;
+  let mode: 'require' | 'disable' = 'require';
+  await tryBothTransports(tls.mode, async usesTls => {
+    mode = usesTls ? 'require' : 'disable';
+    const serverTls = { byAddress: {}, otherwise: { ...tls, mode } };
+    (await connectAsRouterRole(address, { router, serverTls, connectTimeoutMs: PROBE_TIMEOUT_MS })).end();
+  }).catch(() => undefined);
+  return mode;
 }

@@ -39,22 +39,27 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
     'Run a proxy for a cluster on several machines, or for PostgreSQL servers that Understudy does not manage.',
     () => import('../commands/proxy.ts'),
   )
-    .option('--servers <addresses>', 'comma-separated addresses of a primary and its replicas, in any order')
+    .option(
+      '--servers <urls>',
+      'comma-separated postgresql:// URLs or HOST:PORT addresses of a primary and its replicas, in any order (or UNDERSTUDY_SERVERS)',
+    )
     .option(
       '--patroni <addresses>',
       'comma-separated addresses of the REST API of a Patroni cluster, instead of --servers',
     )
     .option(
       '--router-user <role>',
-      'role that the proxy itself uses on the servers (default: understudy_router); its password goes into UNDERSTUDY_ROUTER_PASSWORD',
+      'role that the proxy itself uses on the servers (default: that of the URLs, or understudy_router); its password may go into UNDERSTUDY_ROUTER_PASSWORD',
     )
-    .option('--router-database <name>', 'database that this role connects to (default: postgres)')
+    .option('--router-database <name>', 'database that this role connects to (default: that of the URLs, or postgres)')
     .option(
       '--users <file>',
-      'file with the roles that may log in, one on each line: "role" "password" (default: the roles of the servers)',
+      'file with the roles that may log in, one on each line: "role" "password" (default: all roles if the proxy may read their passwords, else its own)',
     )
     .option('--port <port>', 'port to listen on (default: 5432, or the next free one)')
     .option('--host <address>', 'address to listen on (default: 127.0.0.1)')
+    .option('--http-port <port>', 'port for health checks, metrics and status (default: 8008, or the next free one)')
+    .option('--http-host <address>', 'address for those (default: 127.0.0.1)')
     .option('--consistency <level>', `${CONSISTENCY_LEVELS.join(', ')} (default: strong)`)
     .option('--tls-mode <mode>', `${TLS_MODES.join(', ')} (default: auto, TLS where clients come from other machines)`)
     .option('--tls-cert <file>', 'certificate of the proxy in PEM format')

@@ -138,7 +138,9 @@ export class ProxyProcess {
 
   #checkCertificates(): void {
     const { tls, serverTls } = this.#proxyOptions;
-    const why = (tls && describeExpiry(tls, Date.now())) ?? (serverTls && describeExpiry(serverTls, Date.now()));
+    const why =
+      (tls && describeExpiry(tls, Date.now())) ??
+      (serverTls && 'cert' in serverTls ? describeExpiry(serverTls, Date.now()) : null);
     if (why !== null && why !== this.#expiringCertificate)
       this.#options.onEvent(createUnsavedEvent('router-warning', null, formatAlarm('certificate-expires', { why })));
     this.#expiringCertificate = why;

@@ -215,7 +215,7 @@ export function memberTlsConnectionOptions(directory: string | null): Record<str
  * replicates from.
  */
 export function sourceTlsConnectionOptions({ mode, rootCert, cert, key }: SourceTlsSettings): Record<string, string> {
-  const files = { sslrootcert: rootCert, sslcert: cert, sslkey: key };
+  const files = { sslrootcert: rootCert ?? (mode === 'verify-full' ? 'system' : null), sslcert: cert, sslkey: key };
   const presentFiles = Object.entries(files).filter((entry): entry is [string, string] => entry[1] !== null);
   return { sslmode: mode, ...Object.fromEntries(presentFiles) };
 }

@@ -20,7 +20,7 @@ export class WorkerStatsAggregator {
     const last = this.#statsByWorker.get(workerIndex);
     this.#statsByWorker.delete(workerIndex);
     if (last === undefined) return;
-    const exited = { ...last, ...withTrafficGaugesCleared(last), clients: 0, held: 0 };
+    const exited = { ...last, ...withTrafficGaugesCleared(last), clients: 0, held: 0, externalCluster: undefined };
     // Fold all exited workers into one entry.
     this.#exitedWorkerStats.splice(0, this.#exitedWorkerStats.length, this.#exitedWorkerStats.reduce(addStats, exited));
   }
@@ -33,7 +33,11 @@ export class WorkerStatsAggregator {
 }
 
 function addStats(a: ProxyStats, b: ProxyStats): ProxyStats {
+  // Each worker watches external servers by itself, and the one with the most alarms has the most to report.
+  const countAlarms = ({ externalCluster }: ProxyStats): number => externalCluster?.alarms.length ?? -1;
+  const { externalCluster } = countAlarms(b) > countAlarms(a) ? b : a;
   return {
+    ...(externalCluster && { externalCluster }),
     clients: a.clients + b.clients,
     held: a.held + b.held,
     writes: a.writes + b.writes,

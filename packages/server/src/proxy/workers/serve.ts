@@ -140,10 +140,16 @@ interface SamplingControl {
 }
 
 /** Sends statistics only when they have changed, so that an idle proxy does not wake its supervisor. */
-function startStatsReports(server: ProxyServer, send: (message: MessageFromProxy) => void): NodeJS.Timeout {
+function startStatsReports(
+  server: ProxyServer,
+  topology: ProxyTopologySource,
+  send: (message: MessageFromProxy) => void,
+): NodeJS.Timeout {
   let lastSent = '';
   return setInterval(() => {
-    const stats = server.stats();
+    const stats = topology.describeServers
+      ? { ...server.stats(), externalCluster: topology.describeServers() }
+      : server.stats();
     const text = JSON.stringify(stats);
     if (text !== lastSent) send({ kind: 'stats', stats });
     lastSent = text;
@@ -163,7 +169,7 @@ async function startProxy(
   await topology.start();
   const address = await server.start();
   send({ kind: 'listening', ...address, task: findCurrentTask() });
-  const statsTimer = startStatsReports(server, send);
+  const statsTimer = startStatsReports(server, topology, send);
   const stopDrainReports = startDrainReports(topology, server, send);
   const stopStatementReports = startStatementReports(server.statements, sampling, send);
   return {

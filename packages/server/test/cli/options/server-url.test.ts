@@ -1,9 +1,12 @@
 import { describe, expect, it } from 'vitest';
-import { parseServerUrl } from '../../../src/cli/options/server-url.ts';
+import { resolveServerUrl } from '../../../src/cli/options/server-url.ts';
+
+const resolve = (url: string, env: Record<string, string> = {}) =>
+  resolveServerUrl(url, { env: { HOME: '/nonexistent', ...env }, cwd: '/' }, () => undefined);
 
 describe('the URL of a server to copy', () => {
-  it("uses PostgreSQL's defaults, and the environment's password if it has none", () => {
-    expect(parseServerUrl('postgres://db.example', 'secret')).toEqual({
+  it('takes missing parts from the environment', async () => {
+    expect(await resolve('postgres://db.example', { PGPASSWORD: 'secret', PGSSLMODE: 'disable' })).toEqual({
       host: 'db.example',
       port: 5432,
       user: 'postgres',
@@ -13,27 +16,24 @@ describe('the URL of a server to copy', () => {
     });
   });
 
-  it('is parsed with all its parts', () => {
+  it('is parsed with all its parts', async () => {
     expect(
-      parseServerUrl(
-        'postgresql://cop%40y:p%2Fw@[::1]:6000/shop?sslmode=verify-full&sslrootcert=ca.crt',
-        'other',
-        '/etc',
-      ),
+      await resolve('postgresql://cop%40y:p%2Fw@[::1]:6000/shop?sslrootcert=system', { PGPASSWORD: 'other' }),
     ).toEqual({
       host: '::1',
       port: 6000,
       user: 'cop@y',
       password: 'p/w',
       database: 'shop',
-      tls: { mode: 'verify-full', rootCert: '/etc/ca.crt', cert: null, key: null },
+      tls: { mode: 'verify-full', rootCert: null, cert: null, key: null },
     });
   });
 
   it.each([
     ['postgres:///shop', 'must name one server'],
     ['postgres://a,b/shop', 'must name one server'],
-    ['postgres://a/shop?sslmode=sometimes', 'may set sslmode to'],
+    ['postgres://a/shop?sslmode=sometimes', 'sslmode may be'],
     ['postgres://a/shop?sslmode=verify-full', 'needs sslrootcert'],
-  ])('is refused: %s', (url, why) => expect(() => parseServerUrl(url)).toThrow(why));
+    ['postgres://a/shop?sslmode=require&sslrootcert=missing.crt', 'sslrootcert /missing.crt cannot be read'],
+  ])('is refused: %s', (url, why) => expect(resolve(url)).rejects.toThrow(why));
 });

@@ -1,0 +1,152 @@
+// Decides which server of an externally managed cluster gets the writes, and which replicas may serve reads. Such a
+// cluster has no stored state that names the primary, and a promotion looks the same whether it replaces the primary or
+// makes a separate database.
+//
+// The incumbent is the server that was last chosen as the primary. A rival is a server that has accepted writes at the
+// same time as another. The writer addresses are those that led only to the incumbent, as a service's writer name does.
+
+import { listMissingFunctions, type ServerRoleReport } from './role-query.ts';
+
+/** One run of a server that answers. */
+export interface DiscoveredServer {
+  /** The result of `SERVER_RUN_QUERY`. */
+  readonly run: string;
+  /** The name in logs, metrics and settings. */
+  readonly id: string;
+  /** The configured addresses (`host:port`) that lead to the server. */
+  readonly addresses: readonly string[];
+  readonly report: ServerRoleReport;
+  readonly isRival: boolean;
+  /** True if the server was the primary, and another has replaced it. */
+  readonly isRetired: boolean;
+  /** The runs of the writable servers whose WAL was shorter than this replica's, on a timeline with the same number. */
+  readonly aheadOf: ReadonlySet<string>;
+}
+
+export interface Incumbent {
+  readonly run: string;
+  readonly id: string;
+  readonly report: ServerRoleReport;
+  readonly writerAddresses: ReadonlySet<string>;
+}
+
+/** The primary, or why there is none. */
+export type PrimaryChoice = { readonly server: DiscoveredServer } | { readonly server: null; readonly reason: string };
+
+const isWritable = ({ report }: DiscoveredServer): boolean => report.role === 'primary';
+const listIds = (servers: readonly DiscoveredServer[]): string => servers.map(({ id }) => id).join(' and ');
+
+/** Returns true unless both system identifiers are known, and differ. */
+export function isSameCluster(
+  { systemIdentifier: a }: ServerRoleReport,
+  { systemIdentifier: b }: ServerRoleReport,
+): boolean {
+  return a === null || b === null || a === b;
+}
+
+/**
+ * Chooses the primary. The incumbent stays while it accepts writes. When it is gone, the only other writable server
+ * succeeds it, unless that is a rival, belongs to another cluster, or is from the past. A writer address that has moved
+ * names the successor, even a rival; if the incumbent then still accepts writes, neither is chosen.
+ */
+export function choosePrimary(servers: readonly DiscoveredServer[], incumbent: Incumbent | null): PrimaryChoice {
+  const writable = servers.filter(isWritable);
+  if (writable.length === 0) return { server: null, reason: 'no server says that it is one' };
+  if (incumbent === null) return chooseFirstPrimary(writable, servers);
+  const current = writable.find(({ run }) => run === incumbent.run);
+  const others = writable.filter(server => server !== current && !isFromThePast(server, incumbent));
+  const movedAddresses = [...incumbent.writerAddresses].filter(address => !current?.addresses.includes(address));
+  const named = others.filter(other =>
+    movedAddresses.some(address => namesSuccessor(address, other, servers, incumbent)),
+  );
+  if (current !== undefined)
+    return named.length === 0
+      ? { server: current }
+      : { server: null, reason: `the address of ${current.id} now leads to another primary, but both accept writes` };
+  const successors =
+    named.length > 0
+      ? named
+      : others.filter(({ isRival, report }) => !isRival && isSameCluster(report, incumbent.report));
+  if (successors.length === 1) return { server: successors[0]! };
+  if (successors.length > 1) return { server: null, reason: `${listIds(successors)} accept writes at the same time` };
+  const [other] = others;
+  const why =
+    other === undefined
+      ? `${writable[0]!.id} accepts writes, but is a former primary`
+      : `${other.id} accepts writes, but may be a separate database`;
+  return { server: null, reason: `${incumbent.id} is gone; ${why}` };
+}
+
+function chooseFirstPrimary(
+  writable: readonly DiscoveredServer[],
+  servers: readonly DiscoveredServer[],
+): PrimaryChoice {
+  if (writable.length > 1) return { server: null, reason: `${listIds(writable)} accept writes at the same time` };
+  const server = writable[0]!;
+  const replicas = servers.filter(each => !isWritable(each));
+  const isFollowed = replicas.length > 0 && replicas.every(({ report }) => report.timeline === server.report.timeline);
+  return !server.isRival || isFollowed
+    ? { server }
+    : { server: null, reason: `${server.id} accepts writes, but may be a separate database` };
+}
+
+function isFromThePast({ isRetired, report }: DiscoveredServer, incumbent: Incumbent): boolean {
+  const isOlder = report.timeline !== 0 && report.timeline < incumbent.report.timeline;
+  return isRetired || (isOlder && isSameCluster(report, incumbent.report));
+}
+
+/** Returns true if a former address of the incumbent leads to `successor`, or to a replica that has joined it. */
+function namesSuccessor(
+  address: string,
+  successor: DiscoveredServer,
+  servers: readonly DiscoveredServer[],
+  incumbent: Incumbent,
+): boolean {
+  const { timeline } = successor.report;
+  const hasJoined = (server: DiscoveredServer): boolean =>
+    !isWritable(server) &&
+    server.report.timeline === timeline &&
+    timeline > incumbent.report.timeline &&
+    isSameCluster(server.report, successor.report);
+  return servers.some(server => server.addresses.includes(address) && (server === successor || hasJoined(server)));
+}
+
+/**
+ * Returns why a replica must not serve reads, with the remedy, or null if it may. The router compares LSNs, which
+ * proves freshness only if the replica replays the primary's own WAL.
+ *
+ * @param primary The primary, or the last one while there is none.
+ */
+export function findReplicaObstacle(
+  { report, aheadOf }: DiscoveredServer,
+  servers: readonly DiscoveredServer[],
+  primary: Incumbent | null,
+): string | null {
+  const missing = listMissingFunctions(report);
+  if (missing.length > 0) return `it refuses ${missing.join(', ')}. ${GRANT_EXECUTE}`;
+  if (report.timeline === 0) return `it refuses pg_control_checkpoint, so its timeline is unknown. ${GRANT_STATS}`;
+  if (primary === null) return null;
+  if (!isSameCluster(report, primary.report)) return 'it belongs to another cluster. Remove its address.';
+  const missingOnPrimary = listMissingFunctions(primary.report);
+  if (missingOnPrimary.length > 0) return `the primary refuses ${missingOnPrimary.join(', ')}. ${GRANT_EXECUTE}`;
+  if (report.timeline > primary.report.timeline || aheadOf.has(primary.run))
+    return 'it has WAL that the primary has not written. Make it a replica of the primary again.';
+  const mayFollow = ({ report: other }: DiscoveredServer): boolean =>
+    isSameCluster(report, other) &&
+    (other.timeline === 0 ||
+      (report.isTimelineExact ? other.timeline === report.timeline : other.timeline >= report.timeline));
+  const rivals = servers.filter(server => isWritable(server) && server.run !== primary.run && mayFollow(server));
+  if (rivals.length === 0) return null;
+  return `it may follow ${listIds(rivals)} instead of the primary. ${report.isTimelineExact ? 'Stop the other primary.' : GRANT_STATS}`;
+}
+
+/** Returns why a usable replica cannot be shown to be fresh at present, with the remedy, or null. */
+export function describeOlderTimeline(replica: ServerRoleReport, primary: ServerRoleReport): string | null {
+  if (replica.timeline >= primary.timeline) return null;
+  return replica.isTimelineExact
+    ? `it is still on timeline ${replica.timeline}. Make it follow the primary.`
+    : `it does not stream, or shows timeline ${primary.timeline} only at its next restartpoint. ${GRANT_STATS}`;
+}
+
+const GRANT_EXECUTE = "Grant EXECUTE to the router's role, if the service allows that.";
+const GRANT_STATS = "Grant pg_read_all_stats to the router's role.";

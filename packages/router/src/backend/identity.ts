@@ -1,0 +1,45 @@
+// Checks that a new connection has reached the server that the topology means. The address of an external server may be
+// a load balancer, or a name that has moved.
+
+import { type Address, SERVER_RUN_QUERY } from '@understudy/core/routing';
+
+/** The methods of a `BackendConnection` that the check needs. */
+interface QueryableConnection {
+  query(sql: string): Promise<readonly (readonly (string | null)[])[]>;
+  destroy(reason: Error): void;
+}
+
+/** A balancer that picks at random misses a given server in this many attempts per server less than once in 2,900. */
+export const ATTEMPTS_PER_SERVER = 8;
+
+/** Thrown when the connections to a server's address reach only other servers. */
+export class WrongServerError extends Error {
+  override readonly name = 'WrongServerError';
+
+  constructor() {
+    super('its address leads to another server');
+  }
+}
+
+/** Returns the result of `SERVER_RUN_QUERY`. After an error or `timeoutMs`, destroys the connection and rejects. */
+export async function fetchServerRun(
+  connection: QueryableConnection,
+  timeoutMs: number,
+  signal?: AbortSignal,
+): Promise<string> {
+  const abort = (): void => connection.destroy(new Error('the server did not answer in time'));
+  const timer = setTimeout(abort, timeoutMs);
+  signal?.addEventListener('abort', abort);
+  try {
+    return (await connection.query(SERVER_RUN_QUERY))[0]![0]!;
+  } catch (error) {
+    connection.destroy(error as Error);
+    throw error;
+  } finally {
+    clearTimeout(timer);
+    signal?.removeEventListener('abort', abort);
+  }
+}
+
+/** Each listener is called with the address whenever a {@link WrongServerError} is thrown. */
+export const wrongServerListeners: Set<(address: Address) => void> = new Set();

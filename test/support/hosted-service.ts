@@ -1,0 +1,148 @@
+// Imitates a hosted PostgreSQL service with real servers: TLS only, no superuser for the customer, replicas without
+// hot_standby_feedback, a writer endpoint that moves after a failover, and a reader endpoint that balances.
+
+import { chown, readFile, writeFile } from 'node:fs/promises';
+import { type AddressInfo, connect, createServer, type Server, type Socket } from 'node:net';
+import { join } from 'node:path';
+import {
+  createCertificateAuthority,
+  issueRouterCertificate,
+} from '../../packages/server/src/certificates/authority.ts';
+import { waitForReplicaCatchUp } from './manual-failover.ts';
+import { eventually, type Sandbox, sql, type TestMember } from './postgres-fixture.ts';
+import { startTestCluster } from './proxy-fixture.ts';
+
+/** The customer's role. The password needs escaping in a URL and in a password file. */
+export const CUSTOMER = { user: 'app', password: 'p@ss:w/rd,', database: 'postgres' } as const;
+
+/** An address that gives each new connection to the next of its targets. Open connections stay where they are. */
+class Endpoint {
+  targets: readonly TestMember[] = [];
+  readonly #sockets = new Set<Socket>();
+  readonly #server: Server = createServer({ noDelay: true }, client => this.#relay(client));
+  #count = 0;
+
+  async listen(): Promise<this> {
+    await new Promise<void>(resolve => this.#server.listen(0, '127.0.0.1', resolve));
+    return this;
+  }
+
+  get address(): string {
+    return `127.0.0.1:${(this.#server.address() as AddressInfo).port}`;
+  }
+
+  #relay(client: Socket): void {
+    const { port } = this.targets[this.#count++ % this.targets.length]!.spec.settings;
+    const server = connect({ host: '127.0.0.1', port, noDelay: true });
+    for (const [from, to] of [
+      [client, server],
+      [server, client],
+    ] as const) {
+      this.#sockets.add(from);
+      from.on('error', () => to.destroy()).on('close', () => this.#sockets.delete(from));
+      from.pipe(to);
+    }
+  }
+
+  close(): void {
+    this.#server.close();
+    for (const socket of this.#sockets) socket.destroy();
+  }
+}
+
+export class HostedService {
+  readonly writer: Endpoint;
+  readonly reader: Endpoint;
+  /** The certificate of the authority that has signed the servers' certificates, which name only 127.0.0.1. */
+  readonly caFile: string;
+  readonly #sandbox: Sandbox;
+  primary: TestMember;
+  replicas: readonly TestMember[];
+
+  private constructor(
+    sandbox: Sandbox,
+    primary: TestMember,
+    replicas: readonly TestMember[],
+    endpoints: readonly Endpoint[],
+  ) {
+    this.#sandbox = sandbox;
+    this.primary = primary;
+    this.replicas = replicas;
+    [this.writer, this.reader] = endpoints as [Endpoint, Endpoint];
+    this.caFile = join(sandbox.directory, 'ca.crt');
+    this.moveNames();
+  }
+
+  /** Each commit waits for one replica, so that a failover loses none. */
+  static async start(replicaCount: number): Promise<HostedService> {
+    const { sandbox, primary, replicas } = await startTestCluster(replicaCount);
+    const endpoints = await Promise.all([new Endpoint().listen(), new Endpoint().listen()]);
+    const service = new HostedService(sandbox, primary, replicas, endpoints);
+    const authority = await createCertificateAuthority('hosted', Date.now());
+    const { cert, key } = await issueRouterCertificate(authority, ['127.0.0.1'], Date.now());
+    await writeFile(service.caFile, authority.cert);
+    const pem = join(sandbox.directory, 'server.pem');
+    await writeFile(pem, `${cert}\n${key}`, { mode: 0o600 });
+    if (sandbox.account) await chown(pem, sandbox.account.uid, sandbox.account.gid);
+    await sql(primary, `create role app login password '${CUSTOMER.password}'; grant create on schema public to app`);
+    for (const member of [primary, ...replicas]) {
+      const { hbaFile } = member.spec.paths;
+      await writeFile(hbaFile, `hostnossl all app all reject\n${await readFile(hbaFile, 'utf8')}`);
+      await configure(member, { ssl_cert_file: pem, ssl_key_file: pem, ssl: 'on', hot_standby_feedback: 'off' });
+    }
+    await configure(primary, { synchronous_standby_names: '*' });
+    await waitForReplicaCatchUp(service);
+    return service;
+  }
+
+  /** Returns the URL that the service's console would show. */
+  url({ address }: { readonly address: string }, query = `sslmode=verify-full&sslrootcert=${this.caFile}`): string {
+    return `postgresql://app:${encodeURIComponent(CUSTOMER.password)}@${address}/postgres?${query}`;
+  }
+
+  /** Points the endpoints at the present primary and replicas. A service does this some time after a failover. */
+  moveNames(): void {
+    this.writer.targets = [this.primary];
+    this.reader.targets = this.replicas;
+  }
+
+  /** Kills the primary, promotes the replica with the most WAL, and makes the others follow. No name moves yet. */
+  async failOver(): Promise<void> {
+    await this.primary.server.fence();
+    const ends = new Map<TestMember, bigint>();
+    for (const replica of this.replicas) {
+      await replica.server.stopReceivingWal(20_000);
+      const [row] = await sql(replica, "select (pg_last_wal_receive_lsn() - '0/0')::text as lsn");
+      ends.set(replica, BigInt(String(row!['lsn'])));
+    }
+    const next = this.replicas.reduce((a, b) => (ends.get(b)! > ends.get(a)! ? b : a));
+    await this.detach(next);
+    this.primary = next;
+    for (const { id, server } of this.replicas) {
+      const upstream = { host: '127.0.0.1', port: next.spec.settings.port, slotName: `slot_${id}` };
+      await next.server.ensureSlot(upstream.slotName, 20_000);
+      await server.streamFrom({ ...upstream, applicationName: `${id}_t2` }, 20_000);
+    }
+  }
+
+  /** Promotes a replica for separate use. It stays behind the reader endpoint until the names move. */
+  async detach(replica: TestMember): Promise<void> {
+    this.replicas = this.replicas.filter(each => each !== replica);
+    await replica.server.setSynchronousNames({ kind: 'none' }, 20_000);
+    await sql(replica, 'select pg_promote()');
+  }
+
+  async close(): Promise<void> {
+    this.writer.close();
+    this.reader.close();
+    await this.#sandbox.close();
+  }
+}
+
+/** Changes settings as the provider would, and waits until the last of them applies to new sessions. */
+export async function configure(member: TestMember, settings: Readonly<Record<string, string>>): Promise<void> {
+  for (const [name, value] of Object.entries(settings)) await sql(member, `alter system set ${name} = '${value}'`);
+  await sql(member, 'select pg_reload_conf()');
+  const [name, value] = Object.entries(settings).at(-1)!;
+  await eventually(async () => (await sql(member, `show ${name}`))[0]![name] === value, `${name} applies`);
+}
