@@ -1,5 +1,5 @@
 import { connectAsRouterRole, StatementRefused } from '@understudy/router';
-import { afterAll, beforeAll, expect, test, vi } from 'vitest';
+import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
 import {
   CREDENTIALS,
   createSandbox,
