@@ -136,7 +136,7 @@ describe('a hosted service', () => {
     const connectionString = service.url({ address: `${service.writer.address},${service.reader.address}` });
     const workloads = [
       await startWorkload(service, 'proxy', proxy.newClient),
-      await startWorkload(service, 'client', () => new Client({ connectionString })),
+      await startWorkload(service, 'client', () => new Client({ connectionString, connectionTimeoutMillis: 60_000 })),
     ];
     const [copy, kept] = service.replicas as [TestMember, TestMember];
     for (const workload of workloads) await waitForProgress(workload, copy);
