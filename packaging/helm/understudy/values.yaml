@@ -7,6 +7,13 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
+# With a Secret, the chart runs only proxies, in front of the servers whose URLs are in the Secret's key `servers`.
+# See docs/operating/hosted.md.
+proxyOnly:
+  secret: ""
+  # Whether the Secret has a key `users`, with the roles that may log in.
+  users: false
+
 # The role and the database that a new cluster gets. The Secret RELEASE-app has their URL.
 application:
   user: app

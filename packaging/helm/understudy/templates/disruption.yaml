@@ -1,5 +1,6 @@
 {{- if .Values.podDisruptionBudget }}
-{{- range list "member" "replica" "proxy" (empty .Values.etcd.endpoints | ternary "etcd" "") | compact }}
+{{- $all := list "member" "replica" "proxy" (empty .Values.etcd.endpoints | ternary "etcd" "") | compact }}
+{{- range empty .Values.proxyOnly.secret | ternary $all (list "proxy") }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

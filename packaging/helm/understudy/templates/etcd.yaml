@@ -1,3 +1,4 @@
+{{- if not .Values.proxyOnly.secret }}
 {{- if not .Values.etcd.endpoints }}
 {{- $values := .Values.etcd }}
 {{- $peers := list }}
@@ -70,4 +71,5 @@ spec:
               - secret: { name: {{ include "understudy.tlsSecret" (list . "etcd") }} }
               - secret: { name: {{ .Release.Name }}-etcd }
   {{- include "understudy.claim" $values.storage | nindent 2 }}
+{{- end }}
 {{- end }}

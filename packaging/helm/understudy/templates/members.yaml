@@ -1,3 +1,4 @@
+{{- if not .Values.proxyOnly.secret }}
 {{- $values := .Values.member }}
 {{- $autoscaling := .Values.readReplica.autoscaling }}
 {{- if gt (add $values.replicas (ternary $autoscaling.maxReplicas .Values.readReplica.replicas $autoscaling.enabled)) 16 }}
@@ -129,4 +130,5 @@ spec:
   metrics:
     - type: Resource
       resource: { name: cpu, target: { type: Utilization, averageUtilization: {{ $autoscaling.targetCpuPercent }} } }
+{{- end }}
 {{- end }}

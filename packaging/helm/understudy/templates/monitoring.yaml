@@ -9,10 +9,12 @@ spec:
     matchLabels: {{- include "understudy.labels" . | nindent 6 }}
   podMetricsEndpoints:
     - port: api
+      {{- if not .Values.proxyOnly.secret }}
       scheme: https
       tlsConfig:
         serverName: {{ .Release.Name }}-members
         ca: { secret: { name: {{ include "understudy.tlsSecret" (list . "member") }}, key: ca.crt } }
+      {{- end }}
       relabelings: [{ sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance }]
 ---
 apiVersion: monitoring.coreos.com/v1

@@ -1,3 +1,4 @@
+{{- if not .Values.proxyOnly.secret }}
 {{- $values := .Values.proxy }}
 {{- $tls := dict "cert" "/etc/understudy/server.crt" "key" "/etc/understudy/server.key" }}
 {{- /* Without the members' settings, a change of those replaces no proxy. */}}
@@ -74,3 +75,4 @@ spec:
                   items: [{ key: tls.crt, path: server.crt }, { key: tls.key, path: server.key }]
               {{- include "understudy.files" (list . "proxy") | nindent 14 }}
         {{- with $values.volumes }}{{ toYaml . | nindent 8 }}{{ end }}
+{{- end }}

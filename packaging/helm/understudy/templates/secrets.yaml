@@ -1,3 +1,4 @@
+{{- if not .Values.proxyOnly.secret }}
 {{- /* A Job creates the Secrets, and a CronJob renews the certificates. Only their pods can read the CA's key. */ -}}
 {{- $name := .Release.Name }}
 {{- $host := include "understudy.host" . }}
@@ -45,3 +46,4 @@ spec:
   successfulJobsHistoryLimit: 1
   jobTemplate:
     spec: {{- $template | nindent 6 }}
+{{- end }}

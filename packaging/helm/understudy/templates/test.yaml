@@ -1,3 +1,4 @@
+{{- if not .Values.proxyOnly.secret }}
 {{- /* `helm test`: connects as an application does, and commits a transaction. */ -}}
 apiVersion: v1
 kind: Pod
@@ -19,3 +20,4 @@ spec:
         - { name: PGCONNECT_TIMEOUT, value: "30" }
       volumeMounts: [{ name: db, mountPath: /etc/db }]
   volumes: [{ name: db, secret: { secretName: {{ .Release.Name }}-app } }]
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if not .Values.proxyOnly.secret }}
 {{- /* Applies a new member.storage.size before an upgrade. */ -}}
 {{- $sets := list (print .Release.Name "-member") (print .Release.Name "-replica") }}
 {{- $claims := list }}
@@ -16,3 +17,4 @@ metadata:
 spec:
   backoffLimit: 1
   {{- include "understudy.task" (list . (dict "kind" "volumes" "statefulSets" $sets "size" .Values.member.storage.size)) | nindent 2 }}
+{{- end }}
