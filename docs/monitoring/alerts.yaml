@@ -99,6 +99,14 @@ groups:
           summary: The router has not run for 15 s.
           description: Clients cannot connect. See `understudy events` and log/proxy.log in the data directory.
           runbook: docs/runbook.md#understudyrouterdown
+      - alert: UnderstudyRouterBusy
+        expr: avg_over_time(understudy_router_event_loop_utilization_ratio[2m]) > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A worker of the routers is almost never idle.
+          description: Statements wait in the router. Raise `proxy.workers` where cores are idle, or add proxies.
+          runbook: docs/runbook.md#understudyrouterbusy
       - alert: UnderstudyPoolShort
         expr: sum by (instance, member, role) (understudy_router_pool_waiting) > 0
         for: 1m

@@ -12,11 +12,14 @@ RUN micromamba create --yes --quiet --prefix /opt/postgresql --override-channels
 
 FROM node:24-bookworm-slim
 # The account and its directories are those of the postgres image. etcd is for clusters on several machines.
+# Dumps from that image name the locale en_US.UTF-8.
 RUN groupadd --gid 999 postgres \
  && useradd --uid 999 --gid postgres --home-dir /var/lib/postgresql postgres \
  && install -d -o postgres -g postgres /var/lib/postgresql /var/lib/postgresql/data /var/lib/understudy \
  && apt-get update \
- && apt-get install --yes --no-install-recommends tini etcd-server \
+ && apt-get install --yes --no-install-recommends tini etcd-server locales \
+ && echo 'en_US.UTF-8 UTF-8' >/etc/locale.gen \
+ && locale-gen \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt/*
 COPY --from=postgresql /opt/postgresql/ /opt/postgresql/
 ENV PATH=$PATH:/opt/postgresql/bin \

@@ -86,6 +86,7 @@ metadata:
     app.kubernetes.io/instance: understudy
 data:
   member.yaml: |
+    accessRules: false
     cluster: understudy
     etcd:
       ca: ca.crt
@@ -109,7 +110,7 @@ data:
       m: understudy-member
       r: understudy-replica
     initialMembers: 3
-    application: {"database":"app","passwordFile":"application-password","user":"app"}
+    application: {"database":"app","extensions":[],"passwordFile":"application-password","user":"app"}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -318,7 +319,7 @@ metadata:
     app.kubernetes.io/name: understudy
     app.kubernetes.io/instance: understudy
 spec:
-  sessionAffinity: ClientIP
+  sessionAffinity: None
   type: ClusterIP
   selector:
     app.kubernetes.io/name: understudy
@@ -558,7 +559,7 @@ spec:
         app.kubernetes.io/instance: understudy
         app.kubernetes.io/component: member
       annotations:
-        checksum/config: af06bbf90a989914e7cc0a542a7be0a0b965322c1733de8166a010e4a9d34c49
+        checksum/config: 63f24d4da2698d9f7d3ab44dab3dfc316afa5c9f56d96ea99e47a88269862e54
     spec:
       enableServiceLinks: false
       securityContext:

@@ -1,7 +1,7 @@
 // The command-line entry point of the long chaos runs.
 //
 //     npm run check -- chaos [--minutes 10] [--seed 1] [--replicas 2] [--acts ordinary|starving] [--report DIR]
-//     npm run check -- chaos [--faults 100] [--only FAULT,…] [--against CHECKOUT] [--one-machine]
+//     npm run check -- chaos [--faults 100] [--only FAULT,…] [--against CHECKOUT] [--one-machine | --proxies 2]
 //     npm run check -- chaos --workload orms [--driver prisma] [--minutes 10] [--seed 1] [--replicas 2]
 //     npm run check -- chaos --workload pgbench [--mode simple|extended|prepared] [--minutes 10]
 //       [--seed 1] [--replicas 2]
@@ -31,6 +31,8 @@ const { values } = parseArgs({
     against: { type: 'string' },
     /** Runs `understudy up` even where member services with etcd are possible. */
     'one-machine': { type: 'boolean', default: false },
+    /** Runs this many proxies of two workers each behind HAProxy. */
+    proxies: { type: 'string' },
     seed: { type: 'string', default: '1' },
     replicas: { type: 'string', default: '2' },
     /** Instead of crashes and hangs, `ordinary` performs DBA actions, and `starving` overloads the machine. */
@@ -57,11 +59,14 @@ const acts = new Map([
 ]).get(values.acts);
 const faultOptions = {
   ...(values.faults && { maxFaults: Number(values.faults) }),
+  ...(values.proxies && { proxies: Number(values.proxies) }),
   ...(values.only && { only: values.only.split(',').map(parseFault) }),
   ...(values.against && { bin: join(resolve(values.against), 'packages/server/bin/understudy.mjs') }),
 };
 if (Object.keys(faultOptions).length > 0 && (acts !== undefined || values.workload !== 'lists'))
-  throw new Error('--faults, --only and --against cannot be combined with --acts or --workload');
+  throw new Error('--faults, --only, --proxies and --against cannot be combined with --acts or --workload');
+if (values.proxies && (values['one-machine'] || !ServiceCluster.isSupported()))
+  throw new Error('--proxies needs member services');
 mkdirSync(values.report, { recursive: true });
 if (values.workload === 'pgbench') {
   const report = await runPgbench({ ...options, modes: PGBENCH_MODES.filter(mode => mode === (values.mode ?? mode)) });

@@ -48,6 +48,8 @@ export interface ChaosOptions {
    * `machines` runs a `ServiceCluster` instead of `understudy up`, and adds `MACHINE_FAULTS`.
    */
   readonly scope: 'simple' | 'one-machine' | 'machines';
+  /** For the scope `machines`; see `ServiceClusterOptions`. */
+  readonly proxies?: number;
   /** Restricts the run to these faults, one at a time. */
   readonly only?: readonly Fault[];
   /** Path of the `understudy` command, if it is not the one of this checkout. */
@@ -95,7 +97,9 @@ export interface ChaosReport {
  */
 export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
   if (options.scope === 'machines') {
-    const services = await ServiceCluster.start(options.replicas, options.bin ?? UNDERSTUDY_BIN);
+    const services = await ServiceCluster.start(options.replicas, options.bin ?? UNDERSTUDY_BIN, {
+      proxies: options.proxies,
+    });
     return runOnCluster(services, options, []).finally(() => services.destroy());
   }
   const cluster = await TestCluster.prepare();

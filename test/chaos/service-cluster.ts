@@ -1,9 +1,9 @@
-// A cluster as it runs on several machines, here on one: etcd, a proxy, and member services that each have their own
+// A cluster as it runs on several machines, here on one: etcd, proxies, and member services that each have their own
 // disk. All processes of a member work in that member's directory, which is how they are found.
 
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { closeSync, mkdtempSync, openSync, readFileSync, writeFileSync } from 'node:fs';
+import { closeSync, mkdirSync, mkdtempSync, openSync, readFileSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { parse, stringify } from 'yaml';
@@ -28,6 +28,13 @@ for signal in STOP KILL; do
   for p in /proc/[0-9]*; do cd -P "$p/cwd" && case "$PWD/" in "$1"/*) [ "$p" = /proc/$$ ] || kill -$signal "\${p#/proc/}";; esac; done
 done
 cd /; umount --lazy "$1"/*/disk "$1"; rm -rf "$1"`;
+
+export interface ServiceClusterOptions {
+  /** With more than one, each proxy has two workers, and clients connect through HAProxy. */
+  readonly proxies?: number | undefined;
+  /** Returns further settings for the member or proxy with this name. */
+  readonly settings?: (name: string) => object;
+}
 
 export class ServiceCluster {
   readonly parent: string = mkdtempSync(join(tmpdir(), 'understudy-chaos-'));
@@ -54,10 +61,10 @@ export class ServiceCluster {
   }
 
   /** Resolves when the cluster is healthy. `bin` is the path of the `understudy` command. */
-  static async start(replicas: number, bin: string): Promise<ServiceCluster> {
+  static async start(replicas: number, bin: string, options: ServiceClusterOptions = {}): Promise<ServiceCluster> {
     const cluster = new ServiceCluster(await EtcdCluster.start(1), bin);
     try {
-      await cluster.#start(replicas + 1);
+      await cluster.#start(replicas + 1, options);
       return cluster;
     } catch (error) {
       await cluster.destroy();
@@ -144,7 +151,7 @@ export class ServiceCluster {
     this.#removeSharedMemory();
   }
 
-  async #start(size: number): Promise<void> {
+  async #start(size: number, { proxies = 1, settings = () => ({}) }: ServiceClusterOptions): Promise<void> {
     // With their images in memory, the disks are independent of each other, as those of several machines are.
     expectSuccess(await run('mount', ['-t', 'tmpfs', '-o', 'size=75%,mode=755', 'understudy-chaos', this.parent]));
     const factory = await MemberServiceFactory.create(
@@ -155,20 +162,43 @@ export class ServiceCluster {
     );
     for (let i = 1; i <= size; i++) {
       const id = `n${i}`;
-      this.#members.push(await factory.write(id, null, { initialMembers: size, data: this.#data(id) }));
+      this.#members.push(
+        await factory.write(id, null, { initialMembers: size, data: this.#data(id), ...settings(id) }),
+      );
       await this.disk(id).create();
       this.#spawn('member', join(this.parent, id));
     }
     const first = this.#members[0]!;
     const { cluster, secrets, etcd } = parse(readFileSync(first.file, 'utf8'));
-    const own = { name: 'proxy', host: '127.0.0.1', port: await freePort(), data: join(this.parent, 'proxy') };
-    writeFileSync(join(this.parent, 'proxy.yaml'), stringify({ cluster, secrets, etcd, ...own }));
-    this.#spawn('proxy', this.parent);
-    this.#url = `postgres://postgres:${first.secrets.superuser}@${own.host}:${own.port}/postgres`;
+    const workers = Math.min(proxies, 2);
+    const ports: number[] = [];
+    for (let i = 1; i <= proxies; i++) {
+      const [name, port, home] = [`p${i}`, await freePort(), join(this.parent, `p${i}`)];
+      const own = { name, port, host: '127.0.0.1', data: join(home, 'data'), proxy: { workers } };
+      mkdirSync(home);
+      writeFileSync(join(home, 'proxy.yaml'), stringify({ cluster, secrets, etcd, ...own, ...settings(name) }));
+      this.#spawn('proxy', home);
+      ports.push(port);
+    }
+    const port = proxies === 1 ? ports[0]! : await this.#startBalancer(ports);
+    this.#url = `postgres://postgres:${first.secrets.superuser}@127.0.0.1:${port}/postgres`;
     await this.waitForStatus(
-      'a healthy cluster with its proxy',
-      s => isSettled(s) && s.members.length === size && s.endpoints.router.includes(`:${own.port}`),
+      'a healthy cluster with its proxies',
+      s => isSettled(s) && s.members.length === size && s.router.traffic?.load?.workers === proxies * workers,
+      300_000,
     );
+  }
+
+  /** Returns the port of an HAProxy that sends each connection to the next of these ports. */
+  async #startBalancer(ports: readonly number[]): Promise<number> {
+    const port = await freePort();
+    const servers = ports.map(each => `  server p${each} 127.0.0.1:${each}`);
+    const timeouts = ['connect 5s', 'client 1h', 'server 1h'].map(timeout => `  timeout ${timeout}`);
+    const lines = ['global', '  maxconn 2000', 'listen postgresql', `  bind 127.0.0.1:${port}`, '  balance roundrobin'];
+    writeFileSync(join(this.parent, 'haproxy.cfg'), [...lines, ...timeouts, ...servers, ''].join('\n'));
+    if (!has('haproxy')) throw new Error('several proxies need haproxy');
+    spawn('haproxy', ['-db', '-f', 'haproxy.cfg'], { cwd: this.parent, stdio: 'ignore', detached: true });
+    return port;
   }
 
   #data(member: string): string {

@@ -9,17 +9,25 @@ export const DISTURBANCES = ['pause-replay', 'stop-replica', 'conflict', 'kill-p
 export type Disturbance = (typeof DISTURBANCES)[number];
 
 /** The apply delay of the delayed replica. */
-const DELAY_MS = 2000;
+export const DELAY_MS = 2000;
 const PAUSED_MS = 4000;
 /** Shorter than the hang timeout, so the replica only lags and is not removed. */
 const STOPPED_MS = 800;
 
+export interface ConsistencyCluster extends Pick<TestCluster, 'url' | 'httpPort' | 'status' | 'waitUntilHealthy'> {
+  client(): pg.Client;
+  setLag(delayMs: number, member: string): Promise<unknown>;
+  killPrimary(): Promise<unknown>;
+  switchover(): Promise<unknown>;
+  destroy(): Promise<unknown>;
+}
+
 /** Applies disturbances to a cluster, one at a time, while clients read and write. */
 export class Disturber {
-  readonly #cluster: TestCluster;
+  readonly #cluster: ConsistencyCluster;
   #conflicts = 0;
 
-  constructor(cluster: TestCluster) {
+  constructor(cluster: ConsistencyCluster) {
     this.#cluster = cluster;
   }
 

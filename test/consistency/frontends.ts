@@ -2,8 +2,8 @@
 
 import { Client } from '@understudy/client';
 import pg from 'pg';
-import type { TestCluster } from '../support/cluster.ts';
 import type { Anomalies, AnomalyCounts, CheckedLevel } from './checker.ts';
+import type { ConsistencyCluster } from './disturb.ts';
 import { Visitors } from './visitors.ts';
 import { Workload } from './workload.ts';
 
@@ -43,7 +43,7 @@ export interface LevelReport extends Anomalies {
  * Creates the workload for a frontend. Each has its own tables, because `strong` covers only commits acknowledged by
  * the same router.
  */
-export function createTraffic(frontend: FrontendName, cluster: TestCluster): Traffic {
+export function createTraffic(frontend: FrontendName, cluster: ConsistencyCluster): Traffic {
   const { url, httpPort } = cluster;
   const { username, password, pathname } = new URL(url);
   const clientUrl = `understudy://${username}:${password}@127.0.0.1:${httpPort}${pathname}`;

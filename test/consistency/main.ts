@@ -3,6 +3,7 @@
 //     npm run check -- consistency [--minutes 10] [--seed 1] [--replicas 3] [--frontend proxy|client|processes]...
 //
 // `--delay-ms 1-5` delays each direction between routers and servers by a random time in that range.
+// `--proxies 2` runs that many proxies of two workers each behind HAProxy.
 
 import { parseArgs } from 'node:util';
 import { delayRouters } from '../network/delay.ts';
@@ -15,6 +16,7 @@ const { values } = parseArgs({
     minutes: { type: 'string', default: '10' },
     seed: { type: 'string', default: '1' },
     replicas: { type: 'string', default: '3' },
+    proxies: { type: 'string', default: '1' },
     frontend: { type: 'string', multiple: true },
     'delay-ms': { type: 'string' },
   },
@@ -29,6 +31,7 @@ const report = await runConsistency({
   seed: Number(values.seed),
   durationMs: Number(values.minutes) * 60_000,
   replicas: Number(values.replicas),
+  proxies: Number(values.proxies),
   frontends,
   onLine: line => process.stderr.write(`${line}\n`),
 });

@@ -2,8 +2,9 @@
 
 import { TestCluster } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
+import { startBalancedCluster } from './balanced-cluster.ts';
 import { CHECKED_LEVELS, type CheckedLevel } from './checker.ts';
-import { type Disturbance, Disturber, scheduleDisturbances } from './disturb.ts';
+import { type ConsistencyCluster, type Disturbance, Disturber, scheduleDisturbances } from './disturb.ts';
 import { createTraffic, type FrontendName, type LevelReport, type Traffic } from './frontends.ts';
 
 export interface ConsistencyOptions {
@@ -11,6 +12,8 @@ export interface ConsistencyOptions {
   /** No new disturbance starts after this time. */
   readonly durationMs: number;
   readonly replicas: number;
+  /** If above 1, this many proxies of two workers each run behind HAProxy. */
+  readonly proxies?: number;
   readonly frontends: readonly FrontendName[];
   readonly onLine?: (line: string) => void;
 }
@@ -44,14 +47,15 @@ export async function runConsistency({
   seed,
   durationMs,
   replicas,
+  proxies = 1,
   frontends,
   onLine = () => undefined,
 }: ConsistencyOptions): Promise<ConsistencyReport> {
-  const cluster = await TestCluster.prepare();
+  const cluster = proxies > 1 ? await startBalancedCluster(replicas, proxies) : await TestCluster.prepare();
   const running = new Map<FrontendName, Traffic>();
   try {
-    const up = await cluster.up('--replicas', String(replicas));
-    if (up.code !== 0) throw new Error(`up ended with ${up.code}: ${up.stderr}`);
+    const up = cluster instanceof TestCluster ? await cluster.up('--replicas', String(replicas)) : null;
+    if (up !== null && up.code !== 0) throw new Error(`up ended with ${up.code}: ${up.stderr}`);
     const disturber = new Disturber(cluster);
     await disturber.delayOneReplica(await cluster.waitUntilHealthy(120_000));
     for (const frontend of frontends) running.set(frontend, createTraffic(frontend, cluster));
@@ -118,7 +122,7 @@ async function buildFrontendReport(traffic: Traffic, nameOf: (port: number) => s
 }
 
 async function disturbAll(
-  cluster: TestCluster,
+  cluster: ConsistencyCluster,
   disturber: Disturber,
   seed: number,
   durationMs: number,

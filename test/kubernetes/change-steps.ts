@@ -1,6 +1,7 @@
 // Steps that change a running release.
 
 import assert from 'node:assert/strict';
+import pg from 'pg';
 import {
   applicationLogin,
   eventually,
@@ -45,30 +46,72 @@ async function requireOnlyOriginalSlots(): Promise<void> {
 
 async function scale(): Promise<void> {
   const scaleUp = async (): Promise<void> => {
-    await followPage('--replicas 5');
+    await followPage('member.replicas=5');
     await awaitReadsOn('m4');
     assert.match(await sh('kubectl logs db-member-4'), /has warmed its cache with [\d.]+ Mi?B/);
   };
   await observe('Scaling from 3 to 5 members', 'planned', scaleUp, 5);
   await switchOverTo('m4', 5);
-  await observe('Scaling from 5 to 3, which removes the primary', 'planned', () =>
-    followPage('statefulset db-member --replicas 3'),
-  );
+  await observe('Scaling from 5 to 3, which removes the primary', 'planned', () => followPage('member.replicas=3'));
   await requireOnlyOriginalSlots();
+}
+
+async function rollBack(): Promise<void> {
+  const login = await applicationLogin();
+  await sh(`${UPGRADE} --wait --set member.replicas=4 --set 'accessRules=hostssl all postgres all scram-sha-256'`);
+  await settle(4);
+  await assert.rejects(query(login, 'select'), { code: '28000' });
+  await sh('helm rollback db --wait; kubectl rollout status sts/db-member');
+  await settle();
+  await query(login, 'select');
+}
+
+async function changeApplication(): Promise<void> {
+  const [before, oldLogin] = [await listPodIds(), await applicationLogin()];
+  await followPage('application.extensions');
+  await followPage('create job new-url', { PASSWORD: 'a new/password' });
+  await eventually(async () => {
+    assert.match((await readSecret('db-app'))['url']!, /a%20new%2Fpassword/);
+    assert.deepEqual(await query(await applicationLogin(), "select similarity('a', 'a')"), [{ similarity: 1 }]);
+  });
+  await assert.rejects(query(oldLogin, 'select'), { code: '28P01' });
+  assert.equal(await listPodIds(), before);
+}
+
+/** The Service sends each connection to any proxy, so about half of the cancels have to be passed on. */
+async function cancelThroughService(): Promise<void> {
+  const login = await applicationLogin();
+  const target = new pg.Client(login);
+  await target.connect();
+  const cancel = `select pg_cancel_backend(${(target as unknown as { processID: number }).processID}) as done`;
+  for (let i = 0; i < 10; i++) assert.deepEqual(await query(login, cancel), [{ done: true }]);
+  await target.end();
 }
 
 async function autoscale(): Promise<void> {
   let cpu = '1';
+  const atOnce = { stabilizationWindowSeconds: 0, policies: [{ type: 'Pods', value: 1, periodSeconds: 1 }] };
   const stopMetrics = await serveMetrics(() => cpu);
   await observe('The autoscaler adds and removes a read replica', 'planned', async () => {
-    const atOnce = { stabilizationWindowSeconds: 0, policies: [{ type: 'Pods', value: 1, periodSeconds: 1 }] };
     const autoscaling = { maxReplicas: 2, behavior: { scaleUp: atOnce, scaleDown: atOnce } };
     await sh(`${UPGRADE} --values - <<<'${JSON.stringify({ readReplica: { autoscaling } })}'`);
-    await followPage('autoscaling.enabled');
+    await followPage('readReplica.autoscaling.enabled');
     await awaitReadsOn('r1');
     cpu = '1m';
     await settle(4);
     await sh(`${UPGRADE} --force-conflicts --set readReplica.autoscaling.enabled=false`);
+  });
+  await observe('The autoscaler adds and removes a proxy', 'planned', async () => {
+    const awaitProxies = (count: string): Promise<void> =>
+      eventually(async () => assert.equal(await get('deploy/db-proxy', '.status.readyReplicas'), count));
+    const autoscaling = { maxReplicas: 3, behavior: { scaleDown: atOnce } };
+    cpu = '1';
+    await sh(`${UPGRADE} --values - <<<'${JSON.stringify({ proxy: { autoscaling } })}'`);
+    await followPage('proxy.autoscaling.enabled');
+    await awaitProxies('3');
+    cpu = '1m';
+    await awaitProxies('2');
+    await sh(`${UPGRADE} --force-conflicts --set proxy.autoscaling.enabled=false`);
   });
   await stopMetrics();
   await requireOnlyOriginalSlots();
@@ -135,7 +178,10 @@ async function renewCertificates(): Promise<void> {
 }
 
 export const CHANGE_STEPS: Readonly<Record<string, () => Promise<void>>> = {
+  application: changeApplication,
+  cancel: cancelThroughService,
   scale,
+  rollback: rollBack,
   autoscale,
   configure,
   'lower-limit': lowerLimit,

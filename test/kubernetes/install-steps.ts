@@ -26,6 +26,7 @@ export async function install(): Promise<void> {
   await understudy('extension add vector --database app');
   const facts = "select current_setting('shared_buffers') a, current_setting('is_superuser') b, '[1]'::vector c";
   assert.deepEqual(await query(login, facts), [{ a: '512MB', b: 'off', c: '[1]' }]);
+  await understudy(`psql -c "create database english template template0 locale_provider libc locale 'en_US.UTF-8'"`);
   assert.match(await understudy('url'), /@db\.default\.svc:5432/);
 
   const readFiles = (pod: string): Promise<string> => sh(`kubectl exec ${pod} -- sh -c 'cat /etc/understudy/*; env'`);

@@ -3,7 +3,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:https';
 import { join } from 'node:path';
-import { CONTROL_ADDRESS, create, eventually, STATE_DIR, sh } from './kubectl.ts';
+import { CONTROL_ADDRESS, create, eventually, get, STATE_DIR, sh } from './kubectl.ts';
 
 /** Starts SeaweedFS with the bucket `backups`, and writes s3.env. The server ends with the cluster. */
 export async function startBucket(): Promise<void> {
@@ -20,16 +20,20 @@ export async function startBucket(): Promise<void> {
   );
 }
 
-/** Serves the metrics API, which reports `cpu()` for each read replica. Returns a function that stops it. */
+/** Serves the metrics API, which reports `cpu()` for each read replica and proxy. Returns a function that stops it. */
 export async function serveMetrics(cpu: () => string): Promise<() => Promise<void>> {
   const [group, version, port] = ['metrics.k8s.io', 'v1beta1', 4443];
   const [cert, key] = ['api.crt', 'api.key'].map(name => readFileSync(join(STATE_DIR, name)));
-  const server = createServer({ cert, key }, ({ url = '' }, response) => {
-    const items = [0, 1].map(ordinal => ({
-      metadata: { name: `db-replica-${ordinal}`, namespace: 'default' },
+  const server = createServer({ cert, key }, async ({ url = '' }, response) => {
+    const isForProxies = url.includes('proxy');
+    const names = isForProxies
+      ? (await get('pods -l app.kubernetes.io/component=proxy', '.items[*].metadata.name')).split(' ')
+      : ['db-replica-0', 'db-replica-1'];
+    const items = names.map(name => ({
+      metadata: { name, namespace: 'default' },
       timestamp: new Date().toISOString(),
       window: '1s',
-      containers: [{ name: 'member', usage: { cpu: cpu() } }],
+      containers: [{ name: isForProxies ? 'proxy' : 'member', usage: { cpu: cpu() } }],
     }));
     const resources = [{ name: 'pods', namespaced: true, kind: 'PodMetrics', verbs: ['list'] }];
     const body = url.includes('/pods')

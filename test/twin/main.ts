@@ -13,6 +13,7 @@
 // - `--against primary` bypasses the router, so any difference is a bug in the tester.
 // - `--tables N` adds N tables, some with policies, views and triggers, to the database of every batch.
 // - `--delay-ms 1-5` delays each direction between routers and servers by a random time in that range.
+// - `--proxies 2` runs that many proxies of two workers each behind HAProxy.
 // - `--data DIR --keep` leaves the servers running for the next run.
 
 import { mkdirSync, writeFileSync } from 'node:fs';
@@ -42,6 +43,7 @@ const { values } = parseArgs({
     named: { type: 'string', default: '' },
     against: { type: 'string', default: 'router' },
     tables: { type: 'string', default: '0' },
+    proxies: { type: 'string', default: '1' },
     data: { type: 'string', default: '/tmp/understudy-twin' },
     keep: { type: 'boolean', default: false },
     'delay-ms': { type: 'string' },
@@ -116,8 +118,9 @@ async function runScripts(twin: Twin, files: readonly string[]): Promise<void> {
   }
 }
 
+if (values.keep && values.proxies !== '1') throw new Error('--keep cannot be combined with --proxies');
 if (values['delay-ms'] !== undefined) delayRouters(values['delay-ms']);
-const servers = await TwinServers.start(values.data, Number(values.tables));
+const servers = await TwinServers.start(values.data, Number(values.tables), Number(values.proxies));
 try {
   const twin = new Twin(servers, values.against === 'primary' ? 'primary' : 'router');
   if (values.scripts) {

@@ -285,7 +285,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Process ID and cancel key',
-    how: "The router assigns its own. `pg_cancel_backend` and `pg_terminate_backend` accept it as the only call of a SELECT on the same proxy. Another query with that ID gets 0A000, and another proxy's ID gets 42704. In a function, a DO block or an EXECUTE, the call only warns and returns false.",
+    how: "The router assigns its own. `pg_cancel_backend` and `pg_terminate_backend` accept it as the only call of a SELECT, through any proxy. Another query with that ID gets 0A000, and another proxy's ID gets 42704. In a function, a DO block or an EXECUTE, the call only warns and returns false.",
     why: 'A cancel request must reach its statement on any server, and must never affect another client.',
     allows: null,
   },

@@ -15,6 +15,7 @@ import {
   type ServerSpec,
 } from '../../packages/server/src/postgres/index.ts';
 import { listServerProcesses } from '../../packages/server/src/postgres/os/processes.ts';
+import { ServiceCluster } from '../chaos/service-cluster.ts';
 import { UNDERSTUDY_BIN } from '../support/cluster.ts';
 import { freePort } from '../support/free-port.ts';
 import { signalAll } from '../support/freeze.ts';
@@ -58,7 +59,9 @@ interface Ports {
  */
 export class TwinServers {
   readonly #directory: string;
-  readonly #ports: Ports;
+  #ports: Ports;
+  /** Replaces `understudy up` if there are several proxies. */
+  #services: ServiceCluster | null = null;
   #plain: PostgresServer | null = null;
   #password = '';
   /** The current test database. It is replaced periodically, because objects would otherwise accumulate. */
@@ -81,13 +84,13 @@ export class TwinServers {
   }
 
   /** @param tables The minimum number of tables that each test database starts with. */
-  static async start(directory: string, tables = 0): Promise<TwinServers> {
+  static async start(directory: string, tables = 0, proxies = 1): Promise<TwinServers> {
     mkdirSync(directory, { recursive: true });
     // The account that runs PostgreSQL needs to traverse this directory.
     chmodSync(directory, 0o755);
     const servers = new TwinServers(directory, await loadPorts(directory));
     try {
-      await Promise.all([servers.#startPlain(), servers.#startCluster()]);
+      await Promise.all([servers.#startPlain(), servers.#startCluster(proxies)]);
       await servers.#connectAdminClients();
       if (tables > 0) await servers.#createTemplate(tables);
       await servers.recreateDatabase();
@@ -184,7 +187,7 @@ export class TwinServers {
   async stop(): Promise<void> {
     await this.detach();
     await this.#plain?.stop(10_000);
-    await this.#command('down');
+    await (this.#services?.destroy() ?? this.#command('down'));
   }
 
   /** Creates a template with a large catalog on both sides, unless an earlier run has left one. */
@@ -225,25 +228,36 @@ export class TwinServers {
     await this.#plain.waitUntilReady(30_000);
   }
 
-  async #startCluster(): Promise<void> {
+  async #startCluster(proxies: number): Promise<void> {
     // Reads often find no fresh replica in this test, so fall back to the primary quickly.
     // `all` adds whole transactions on replicas to the paths that the default takes.
     const routing = { freshWaitMs: 2, readsInTransactions: process.env['TEST_READS_IN_TRANSACTIONS'] ?? 'all' };
     // Long timeouts prevent a spurious failover on a busy machine during a run of several hours.
     const failover = { leaseMs: 10_000, hangTimeoutMs: 30_000, streamVetoMs: 10_000 };
     const settings = { postgres: POSTGRES, routing, failover };
-    writeFileSync(join(this.#directory, 'understudy.yaml'), stringify(settings));
-    const { router, http } = this.#ports;
-    // The plain server runs the npm build, and the two sides must report the same version.
-    const options = ['--provider', 'embedded', '--port', String(router), '--http-port', String(http)];
-    if ((await this.#healthy()) === null) expectSuccess(await this.#command('up', '--detach', '--json', ...options));
-    this.#password = decodeURIComponent(new URL((await this.#command('url')).stdout.trim()).password);
+    await (proxies > 1 ? this.#startServices(settings, proxies) : this.#startOnOneMachine(settings));
     const status = await until('a healthy cluster', () => this.#healthy(), 60_000);
     for (const member of status.members) {
       this.#memberPorts.push(member.port);
       if (member.role === 'primary') this.#primaryPort = member.port;
       else this.#startupPids.push(await this.#startupProcess(member.id));
     }
+  }
+
+  async #startServices(settings: object, proxies: number): Promise<void> {
+    this.#services = await ServiceCluster.start(2, UNDERSTUDY_BIN, { proxies, settings: () => settings });
+    const { port, password } = new URL(this.#services.url);
+    this.#ports = { ...this.#ports, router: Number(port), http: this.#services.apis[0]!.httpPort };
+    this.#password = password;
+  }
+
+  async #startOnOneMachine(settings: object): Promise<void> {
+    writeFileSync(join(this.#directory, 'understudy.yaml'), stringify(settings));
+    const { router, http } = this.#ports;
+    // The plain server runs the npm build, and the two sides must report the same version.
+    const options = ['--provider', 'embedded', '--port', String(router), '--http-port', String(http)];
+    if ((await this.#healthy()) === null) expectSuccess(await this.#command('up', '--detach', '--json', ...options));
+    this.#password = decodeURIComponent(new URL((await this.#command('url')).stdout.trim()).password);
   }
 
   async #connectAdminClients(): Promise<void> {
@@ -259,7 +273,8 @@ export class TwinServers {
   }
 
   async #startupProcess(member: string): Promise<number> {
-    const processes = await listServerProcesses(join(this.#directory, 'data', 'members', member, 'data'));
+    const directory = this.#services?.memberDirectory(member) ?? join(this.#directory, 'data', 'members', member);
+    const processes = await listServerProcesses(join(directory, 'data'));
     const found = processes.find(({ pid }) =>
       readFileSync(`/proc/${pid}/cmdline`, 'latin1').startsWith('postgres: startup'),
     );

@@ -120,11 +120,15 @@ export class ClientRegistry {
     return { processId, secret: randomBytes(protocolMinorVersion >= 2 ? 32 : 4) };
   }
 
-  /** Cancels the running statement of the client with this key, on whichever worker serves it. */
-  async cancel(key: BackendCancelKey): Promise<void> {
+  /**
+   * Cancels the running statement of the client with this key, on whichever worker serves it. Resolves to the client's
+   * role, or to null if there is no such client.
+   */
+  async cancel(key: BackendCancelKey): Promise<string | null> {
     const ownerIndex = key.processId % this.#worker.workerCount;
     if (ownerIndex === this.#worker.workerIndex) return this.cancelLocal(key);
-    await this.#worker.request({ kind: 'cancel', key }, ownerIndex);
+    const [response] = await this.#worker.request({ kind: 'cancel', key }, ownerIndex);
+    return response?.kind === 'cancel' ? response.user : null;
   }
 
   /** Implements `SignalClient`, on whichever worker serves the client. */
@@ -140,10 +144,12 @@ export class ClientRegistry {
     return client?.user ?? null;
   }
 
-  async cancelLocal({ processId, secret }: BackendCancelKey): Promise<void> {
+  async cancelLocal({ processId, secret }: BackendCancelKey): Promise<string | null> {
     const client = this.#clients.get(processId);
-    if (client === undefined || client.cancelKey.secret.length !== secret.length) return;
-    if (timingSafeEqual(client.cancelKey.secret, secret)) await client.session?.cancel();
+    if (client === undefined || client.cancelKey.secret.length !== secret.length) return null;
+    if (!timingSafeEqual(client.cancelKey.secret, secret)) return null;
+    await client.session?.cancel();
+    return client.user;
   }
 
   /** Counts this worker's clients by activity. A replication connection counts as active. */

@@ -1,6 +1,7 @@
 // The proxy's options and their defaults.
 
 import { randomBytes } from 'node:crypto';
+import type { Address } from '@understudy/core/routing';
 import type { ConsistencyLevelName } from '@understudy/core/sql';
 // The supervisor imports this file, and the router's main entry point would make it load the whole router.
 import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router/options';
@@ -25,7 +26,7 @@ export interface ProxyOptions extends RouterOptions {
   readonly port: number;
   /** The directory of an additional Unix socket, or null for none. */
   readonly socketDirectory: string | null;
-  /** Number of threads that serve clients, or null for the default (see {@link resolveWorkerCount}). */
+  /** Number of threads that serve clients, or null if no number has been chosen. */
   readonly workers: number | null;
   /** Where the SCRAM verifiers for client logins come from. */
   readonly secrets: VerifierSource;
@@ -38,6 +39,10 @@ export interface ProxyOptions extends RouterOptions {
   };
   /** Addresses or networks whose connections begin with a PROXY protocol header. */
   readonly trustedProxies: readonly string[];
+  /** The other proxies, as `host` or `host:port`. They get the cancel requests that match no client of this proxy. */
+  readonly peers: readonly string[];
+  /** Further such proxies, which report to the cluster's store. */
+  readonly discoveredPeers: readonly Address[];
   /** Seeds the salts that are shown for roles that do not exist. All workers get the same value. */
   readonly mockSaltSecret: string;
   /** The time limit for a client's login, from the start of the handshake to the end of authentication. */
@@ -63,6 +68,8 @@ export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
   tls: null,
   levels: { roles: {}, databases: {} },
   trustedProxies: [],
+  peers: [],
+  discoveredPeers: [],
   mockSaltSecret: randomBytes(32).toString('hex'),
   loginTimeoutMs: 60_000,
   failureDelayMs: 250,
@@ -70,10 +77,7 @@ export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
   maxSecrets: 10_000,
 };
 
-/**
- * Returns the number of workers. The default is one, because on a machine with few cores another thread would take CPU
- * time from the servers.
- */
+/** Returns the number of workers, which is one unless the process that starts the proxy has chosen another. */
 export function resolveWorkerCount({ workers }: Pick<ProxyOptions, 'workers'>): number {
   return workers ?? 1;
 }

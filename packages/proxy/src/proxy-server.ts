@@ -32,6 +32,8 @@ import { ScramVerifierStore } from './auth/verifier-store.ts';
 import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
 import { drainClients } from './drain.ts';
 import type { ProxyOptions } from './options.ts';
+import { ProxyPeers } from './peers/proxy-peers.ts';
+import { authenticatePeer, servePeer } from './peers/serve-peer.ts';
 import type { ProxyStats } from './proxy-stats.ts';
 import { listenOnUnixSocket } from './unix-listener.ts';
 import { WorkerPeerHandler } from './workers/peer-handler.ts';
@@ -55,6 +57,9 @@ export class ProxyServer {
   readonly #worker: WorkerContext;
   readonly #clients: ClientRegistry;
   readonly #sockets = new Set<Socket>();
+  readonly #peers: ProxyPeers;
+  /** The authenticated connections from other proxies. A drain does not wait for them. */
+  readonly #peerSockets = new Set<Socket>();
   readonly #pendingSockets: PendingSockets;
   readonly #failedLogins: FailedLoginLog;
   #unixServer: Server | null = null;
@@ -77,6 +82,7 @@ export class ProxyServer {
     this.#onEvent = onEvent;
     this.#worker = workerContext;
     this.#clients = new ClientRegistry(workerContext);
+    this.#peers = new ProxyPeers(this.#options, message => onEvent({ kind: 'warning', message }));
     this.#pendingSockets = new PendingSockets(this.#options);
     this.#failedLogins = new FailedLoginLog(log);
   }
@@ -100,8 +106,10 @@ export class ProxyServer {
       statements: this.statements,
       commitCounter: new SharedCommitCounter(this.#worker.commitCounterMemory),
       sharedProbes: this.#worker.sharedProbes,
+      sharedReplays: this.#worker.sharedReplays,
       peers: this.#worker,
-      signalClient: (processId, signal) => this.#clients.signal(processId, signal),
+      signalClient: async (processId, signal) =>
+        (await this.#clients.signal(processId, signal)) ?? this.#peers.ask({ kind: 'signal', processId, signal }),
       tables: {
         show: (table, role) => adminConsole.show(table, role),
         explain: request =>
@@ -161,6 +169,7 @@ export class ProxyServer {
     const components = this.#components;
     if (components === null) return;
     components.acceptor.replaceTls(tls);
+    this.#peers.forgetAddresses();
     components.router.onOptionsChanged();
   }
 
@@ -185,6 +194,8 @@ export class ProxyServer {
     this.#clients.endIdle(shutdownError());
     this.#clients.endAll(shutdownDuringRequestError());
     for (const socket of this.#sockets) socket.destroySoon();
+    for (const socket of this.#peerSockets) socket.destroy();
+    this.#peers.stop();
     this.#failedLogins.endWindow();
     components.verifiers.end();
     components.router.stop();
@@ -293,9 +304,11 @@ export class ProxyServer {
         case 'refused':
           return this.#refuse(result.socket, result.attempt, result.error);
         case 'cancel':
-          await this.#clients.cancel(result.key);
+          await this.#cancel(result.key);
           // Like PostgreSQL, close the connection without a response once the cancel has been sent.
           return result.socket.destroySoon();
+        case 'peer':
+          return await this.#admitPeer(socket);
         case 'closed':
           return void socket.destroy();
         default:
@@ -305,6 +318,24 @@ export class ProxyServer {
       this.#onEvent({ kind: 'warning', message: `a client could not be served: ${(error as Error).message}` });
       socket.destroy();
     }
+  }
+
+  async #cancel(key: BackendCancelKey): Promise<void> {
+    if ((await this.#clients.cancel(key)) !== null) return;
+    const secret = Buffer.from(key.secret).toString('base64');
+    await this.#peers.ask({ kind: 'cancel', processId: key.processId, secret });
+  }
+
+  async #admitPeer(plainSocket: Socket): Promise<void> {
+    const socket = await authenticatePeer(plainSocket, this.#options.router);
+    if (socket === null || socket.destroyed || this.#components === null) return void plainSocket.destroy();
+    // Beyond this number, a connection stays pending, and so ends like an unfinished login.
+    if (this.#peerSockets.size < this.#options.maxClients) {
+      this.#pendingSockets.remove(plainSocket);
+      this.#sockets.delete(plainSocket);
+      this.#peerSockets.add(socket.once('close', () => this.#peerSockets.delete(socket)));
+    }
+    servePeer(socket, this.#clients);
   }
 
   /** Like PostgreSQL, closes the connection without waiting for the peer. */

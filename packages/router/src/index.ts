@@ -74,4 +74,5 @@ export { StatementSampler } from './stats/statement-sampler.ts';
 export { fetchPatroniMembers } from './topology/patroni-poller.ts';
 export { createPolledTopology, type ServerDiscoveryConfig } from './topology/polled-topology.ts';
 export { fetchRoleReport } from './topology/role-poller.ts';
+export { SharedReplays } from './topology/shared-replays.ts';
 export { type ProxyTopologySource, type RouterEvent, type TopologySource } from './topology/source.ts';

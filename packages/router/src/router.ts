@@ -31,6 +31,7 @@ import { InterruptedWorkReporter } from './stats/interrupted-work.ts';
 import type { StatementSampler } from './stats/statement-sampler.ts';
 import { PrimaryStopDetector } from './topology/primary-stops.ts';
 import { ReplayGate } from './topology/replay-gate.ts';
+import type { SharedReplays } from './topology/shared-replays.ts';
 import type { RouterEvent, TopologySource } from './topology/source.ts';
 import { TopologyTracker } from './topology/topology-tracker.ts';
 
@@ -55,6 +56,7 @@ export interface RouterDependencies {
   readonly commitCounter: SharedCommitCounter;
   /** Absent if the router has no other workers beside it. */
   readonly sharedProbes?: SharedProbes | null;
+  readonly sharedReplays?: SharedReplays | null;
   /** Sends messages to the other worker threads of the proxy. */
   readonly peers: SessionContext['peers'];
   /** Produces the results of `SHOW understudy.<table>`. */
@@ -86,6 +88,7 @@ export class Router {
     statements,
     commitCounter,
     sharedProbes = null,
+    sharedReplays = null,
     peers,
     tables,
   }: RouterDependencies) {
@@ -105,7 +108,7 @@ export class Router {
         onEvent(event);
       },
     );
-    const replayGate = new ReplayGate(topologyTracker, options, onEvent);
+    const replayGate = new ReplayGate(topologyTracker, options, onEvent, sharedReplays);
     // A flush takes a transaction ID, which the check after a replay would take for a client's write.
     positions.mayFlushWal = () => replayGate.opened === null;
     const pools = new PoolManager(

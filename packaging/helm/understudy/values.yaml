@@ -18,13 +18,15 @@ proxyOnly:
 application:
   user: app
   database: app
+  # Extensions for that database, such as [vector, pg_trgm]. Those added later are created too, and none is dropped.
+  extensions: []
 
 # Understudy's settings, for members and proxies. See docs/reference/configuration.md.
 settings: {}
 #  postgres: { max_connections: 300 }
 #  backups: { to: s3://bucket/prefix }
 
-# Access rules in the format of pg_hba.conf. "" removes the cluster's rules, and null leaves them as they are.
+# Access rules in the format of pg_hba.conf. "" means no rules. With null, those of `understudy config access` apply.
 accessRules: null
 
 # A new release starts with the data of this archive. Ignored once the cluster exists.
@@ -80,12 +82,24 @@ readReplica:
 
 proxy:
   replicas: 2
+  autoscaling:
+    enabled: false
+    minReplicas: 2
+    maxReplicas: 10
+    # Of proxy.resources.requests.cpu. A worker uses at most one core, so request no more cores than there are workers.
+    targetCpuPercent: 70
+    # Removing a proxy makes its clients reconnect.
+    behavior:
+      scaleDown:
+        stabilizationWindowSeconds: 900
+        policies: [{ type: Pods, value: 1, periodSeconds: 300 }]
   # How long a stopping proxy serves its clients after it has left the Service.
   shutdownDelaySeconds: 10
   service:
     type: ClusterIP
-    # A request to cancel a statement is a new connection, and has an effect only on the proxy that runs the statement.
-    sessionAffinity: ClientIP
+    # With ClientIP, an added proxy gets no connections from the application's running pods.
+    # If empty, None, but ClientIP with proxyOnly, whose proxies need settings.proxy.peers to pass cancels on.
+    sessionAffinity: ""
     annotations: {}
   resources:
     requests: { cpu: 250m, memory: 256Mi }

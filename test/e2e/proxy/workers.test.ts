@@ -151,6 +151,53 @@ describe('several workers act as one proxy', () => {
     }
   });
 
+  it('G10: a cancel by process ID reaches the client of another worker', async () => {
+    const sleeping = a.query('/* understudy:primary */ SELECT pg_sleep(60)').catch(({ code }) => code);
+    await until('the query is sleeping', async () => {
+      const { rowCount } = await b.query("SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
+      return rowCount || null;
+    });
+    await b.query('SELECT pg_cancel_backend($1)', [(a as unknown as { processID: number }).processID]);
+    expect(await sleeping).toBe('57014');
+  });
+
+  it('G6: transactions continue on the next primary, although both workers have waiting writes', {
+    tags: 'slow',
+  }, async () => {
+    await a.query('CREATE TABLE orders (id serial PRIMARY KEY, worker text)');
+    const insert = 'INSERT INTO orders (worker) VALUES ($1) RETURNING id';
+    const workers = ['1', '2', '2', '2', '2'];
+    const holders = await Promise.all(workers.map(connectToWorker));
+    try {
+      for (let round = 0; round < 3; round++) {
+        await cluster.waitForStatus('a healthy cluster', ({ verdict }) => verdict === 'healthy');
+        for (const [i, holder] of holders.entries()) {
+          // In the second round, the first worker has nothing to replay.
+          if (round === 1 && i === 0) continue;
+          await holder.query('BEGIN');
+          await holder.query(insert, [workers[i]]);
+          // A replay of this takes long enough for a write of the other worker to come first.
+          if (i > 0)
+            await holder.query(
+              'UPDATE orders SET worker = worker WHERE id < (SELECT -count(*) FROM generate_series(1, 200000))',
+            );
+        }
+        const { members } = await cluster.status();
+        const primary = members.find(({ role }) => role === 'primary')!;
+        process.kill(primary.postmasterPid!, 'SIGKILL');
+        await cluster.waitForStatus(
+          'the loss',
+          s => s.members.every(m => m.postmasterPid !== primary.postmasterPid) || s.primary !== primary.id,
+        );
+        await Promise.all([a, b].map(writer => writer.query('INSERT INTO notes VALUES (0)')));
+        for (const holder of holders) await holder.query('COMMIT');
+      }
+      expect((await a.query('SELECT count(*)::int FROM orders')).rows).toEqual([{ count: 14 }]);
+    } finally {
+      await Promise.all(holders.map(holder => holder.end()));
+    }
+  });
+
   it('activity names the clients of all workers and what they block, and cancels a statement', async () => {
     await a.query('BEGIN; LOCK notes');
     const insert = b.query("INSERT INTO notes VALUES (length('secret'))").catch((error: unknown) => error);

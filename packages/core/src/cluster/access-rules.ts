@@ -10,6 +10,8 @@ export interface ClusterAccess {
   readonly version: number;
   /** The file that the operator gave, with its comments. Null after `understudy config access reset`. */
   readonly text: string | null;
+  /** Present while `text` is from a member's configuration file: the rules that the first such text replaced. */
+  readonly textBeforeFile?: string | null | undefined;
 }
 
 /** An entry of a rule's list of databases or roles. `group` is a role with its direct and indirect members. */
@@ -80,4 +82,20 @@ function matchesRole(entry: AccessName, { user, groups }: LoginAttempt): boolean
 export interface ClientFilter {
   readonly role?: string | undefined;
   readonly database?: string | undefined;
+}
+
+export type AccessChange = Omit<ClusterAccess, 'version'>;
+
+/**
+ * Returns the change that the `accessRules` of a starting member cause, or null. A text replaces the rules, and an
+ * empty one removes them. False takes back what such a text did, unless an operator has set rules since.
+ */
+export function decideConfiguredAccess(
+  current: ClusterAccess | undefined,
+  configured: string | false | null,
+): AccessChange | null {
+  const { text = null, textBeforeFile } = current ?? {};
+  if (configured === false) return textBeforeFile === undefined ? null : { text: textBeforeFile };
+  if (configured === null || configured === (text ?? '')) return null;
+  return { text: configured || null, textBeforeFile: textBeforeFile === undefined ? text : textBeforeFile };
 }

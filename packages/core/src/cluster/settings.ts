@@ -103,6 +103,8 @@ export interface ExternalBackupRepositorySettings {
 export interface ProxySettings {
   /** Addresses or networks of load balancers, whose connections begin with a PROXY header. */
   readonly trustedProxies: readonly string[];
+  /** The other proxies behind the same load balancer, as `host` or `host:port`. */
+  readonly peers: readonly string[];
   readonly loginTimeoutMs: number;
   readonly idleTimeoutMs: number;
   readonly idleInTransactionTimeoutMs: number;

@@ -162,6 +162,8 @@ export interface ClusterState {
   readonly postgres?: ClusterSettings | undefined;
   /** Absent until the first `understudy config access set`. */
   readonly access?: ClusterAccess | undefined;
+  /** A SCRAM verifier of the password that was last taken from a member's `application.passwordFile`. */
+  readonly applicationVerifier?: string | undefined;
   /** A member or proxy that lacks one of these features refuses to start. See software.ts. */
   readonly requiredFeatures?: readonly string[] | undefined;
   /** Absent if the cluster has never had an archive. */
@@ -259,6 +261,8 @@ export interface MemberReport {
   readonly noProgressMs?: number;
   /** Set while the agent often has to wait for a CPU. */
   readonly isOverloaded?: true;
+  /** How many of the server's processes have recently waited for a CPU or a disk, on average. Absent if few have. */
+  readonly waitingProcesses?: number;
   readonly postmasterPid: number | null;
   /** server_version_num of the running server, or null if it is unknown. */
   readonly serverVersion: number | null;

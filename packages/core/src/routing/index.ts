@@ -32,6 +32,7 @@ export * from './route-reasons.ts';
 export * from './router-view.ts';
 export * from './server-clock.ts';
 export * from './speculation.ts';
+export * from './stats/capacity-limit.ts';
 export * from './stats/histogram.ts';
 export * from './stats/read-routes.ts';
 export type * from './stats/statement-sample.ts';

@@ -34,6 +34,11 @@ function integerBetween(min: number, max: number): z.ZodType<number> {
   );
 }
 
+function isAddress(text: string): boolean {
+  const [address, port = '1'] = /^(?:\[[\da-fA-F:.]+\]|[\w.-]+)(?::(\d+))?$/.exec(text) ?? [];
+  return address !== undefined && Number(port) >= 1 && Number(port) <= 65_535;
+}
+
 const byteSize: z.ZodType<number> = z.preprocess(
   value => (typeof value === 'string' ? (parseBytes(value) ?? value) : value),
   z.number('must be a size such as 16MB').int('must be a size such as 16MB').min(0, 'must not be negative'),
@@ -239,7 +244,9 @@ const proxy = z.strictObject({
   workers: integerBetween(1, 64)
     .nullable()
     .default(null)
-    .describe('Number of threads that serve clients; one by default. They share the limits below.'),
+    .describe(
+      'Number of threads that serve clients. They share the limits below. null: one for each core that the proxy may use, or for every four if a server runs on the same machine, as far as memory and those limits allow.',
+    ),
   maxClients: integerBetween(1, 100_000).default(10_000).describe('Maximum number of client connections.'),
   maxHeld: integerBetween(1, 100_000).default(10_000).describe('Maximum number of statements that wait for a primary.'),
   holdTimeoutMs: milliseconds
@@ -280,6 +287,15 @@ const proxy = z.strictObject({
   serverLifetimeMs: integerBetween(1_000, 604_800_000)
     .default(3_600_000)
     .describe('A server connection that is older than this is closed as soon as it is free.'),
+  peers: z
+    .preprocess(
+      value => (typeof value === 'string' ? splitList(value) : value),
+      z.array(z.string().refine(isAddress, 'must be host or host:port')),
+    )
+    .default([])
+    .describe(
+      'The other proxies behind the same load balancer, as host or host:port, to which requests to cancel a statement are passed on. A name stands for all its addresses, and the list may include this proxy. Proxies that use etcd find each other without it.',
+    ),
   trustedProxies: z
     .preprocess(
       value => (typeof value === 'string' ? splitList(value) : value),

@@ -177,7 +177,14 @@ const schema = z.looseObject({
   postgres: z
     .looseObject({ version: z.number().int().positive(), values: z.record(z.string(), z.string().nullable()) })
     .optional(),
-  access: z.looseObject({ version: z.number().int().positive(), text: z.string().nullable() }).optional(),
+  access: z
+    .looseObject({
+      version: z.number().int().positive(),
+      text: z.string().nullable(),
+      textBeforeFile: z.string().nullable().optional(),
+    })
+    .optional(),
+  applicationVerifier: z.string().optional(),
   archive: z
     .looseObject({
       id: z.string().min(1),

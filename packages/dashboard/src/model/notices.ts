@@ -49,6 +49,7 @@ export function buildHealthNotices(
   return [
     first ?? { severity: 'good', title: 'Healthy', text: status.summary },
     ...rest,
+    ...(status.limit ? [{ severity: 'warning', title: 'At capacity', text: status.limit.message } as const] : []),
     ...logicalSlotNotices(status),
     ...warnings.map(resourceWarningNotice),
   ];

@@ -54,6 +54,7 @@ export type AcceptResult =
   | ({ readonly kind: 'session' } & AuthenticatedClient)
   | ({ readonly kind: 'replication' } & AuthenticatedClient)
   | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendCancelKey }
+  | { readonly kind: 'peer' }
   | { readonly kind: 'refused'; readonly socket: Socket; readonly attempt: LoginAttempt; readonly error: Error }
   | { readonly kind: 'closed' };
 
@@ -117,6 +118,7 @@ export class ClientAcceptor {
         case 'startup':
           return await this.#login(handshake, address);
         case 'cancel':
+        case 'peer':
           return handshake;
         case 'refused':
           return refuseUnnamed(handshake.socket, address, handshake.failure);

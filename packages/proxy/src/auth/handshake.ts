@@ -17,6 +17,7 @@ import {
   TLS_HANDSHAKE_BYTE,
   UnsupportedProtocolError,
 } from '@understudy/wire';
+import { PEER_PREAMBLE } from '../peers/peer-protocol.ts';
 import type { ClientTls } from './client-tls.ts';
 
 /** The client's first request after TLS negotiation. */
@@ -30,6 +31,8 @@ export type HandshakeResult =
       readonly unreadBytes: Buffer;
     }
   | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendCancelKey }
+  /** Another proxy wants to connect. It is not authenticated yet. */
+  | { readonly kind: 'peer' }
   /** The client violated the protocol or the TLS requirement. */
   | { readonly kind: 'refused'; readonly socket: Socket; readonly failure: RouterFailure }
   /** The client disconnected, timed out, or sent bytes that are not a startup packet. */
@@ -52,6 +55,7 @@ export async function performHandshake(
   /** Each kind of encryption request is allowed only once, so that a client cannot loop forever. */
   const seenRequests = new Set<string>();
   for (;;) {
+    if (socket === plainSocket && data.equals(PEER_PREAMBLE)) return { kind: 'peer' };
     if (socket === plainSocket && tls !== null && data[0] === TLS_HANDSHAKE_BYTE && seenRequests.size === 0) {
       // Direct TLS (PostgreSQL 17): there is no SSLRequest, and ALPN identifies the protocol.
       const tlsSocket = await tls.upgrade(plainSocket, data, 'alpn-required');

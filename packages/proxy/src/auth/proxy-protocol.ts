@@ -4,6 +4,7 @@
 import { isIP, type Socket } from 'node:net';
 import { readNextSocketChunk } from '@understudy/router';
 import { ProtocolError } from '@understudy/wire';
+import { PEER_PREAMBLE } from '../peers/peer-protocol.ts';
 import { normalizeAddress } from './addresses.ts';
 
 export interface ClientAddress {
@@ -43,6 +44,8 @@ export function parseProxyHeader(data: Buffer): ProxyHeader | null {
     data.subarray(0, signature.length).equals(signature.subarray(0, data.length));
   if (mayBeginWith(V1_SIGNATURE)) return parseVersion1(data);
   if (mayBeginWith(V2_SIGNATURE)) return parseVersion2(data);
+  // Another proxy may run on the load balancer's machine. It sends its preamble in one piece.
+  if (data.equals(PEER_PREAMBLE)) return { source: null, unreadBytes: data };
   throw new ProtocolError('a connection from an address in proxy.trustedProxies must begin with a PROXY header');
 }
 

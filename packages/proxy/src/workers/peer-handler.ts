@@ -43,8 +43,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
       case 'signal':
         return { kind: 'signal', user: await this.#clients.signal(request.processId, request.signal) };
       case 'cancel':
-        await this.#clients.cancelLocal(request.key);
-        return { kind: 'cancel' };
+        return { kind: 'cancel', user: await this.#clients.cancelLocal(request.key) };
       default:
         return request satisfies never;
     }

@@ -3,7 +3,7 @@
 import type { ClientFilter } from '@understudy/core/cluster';
 import type { RouterTableName } from '@understudy/core/sql';
 import type { ClientSignal, RouterPeerMessage } from '@understudy/router';
-import { SharedCommitCounter, type SharedProbes } from '@understudy/router';
+import { SharedCommitCounter, type SharedProbes, type SharedReplays } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
 import type { AdminRowByTable, BackendClient } from '../admin/tables.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
@@ -22,12 +22,11 @@ export type WorkerPeerRequest =
   | { readonly kind: 'signal'; readonly processId: number; readonly signal: ClientSignal | null };
 
 export type WorkerPeerResponse =
-  | { readonly kind: 'signal'; readonly user: string | null }
+  | { readonly kind: 'signal' | 'cancel'; readonly user: string | null }
   | { readonly kind: 'table'; readonly rows: readonly AdminRowByTable[RouterTableName][] }
   | { readonly kind: 'backend-clients'; readonly clients: readonly BackendClient[] }
   | { readonly kind: 'role'; readonly clients: number }
-  | { readonly kind: 'terminate'; readonly clients: number }
-  | { readonly kind: 'cancel' };
+  | { readonly kind: 'terminate'; readonly clients: number };
 
 /** A one-way message from one worker to all others. */
 export type WorkerPeerNotification =
@@ -56,6 +55,7 @@ export interface WorkerContext {
   readonly clientCounts: PerWorkerCounter;
   /** Null for a single worker. */
   readonly sharedProbes: SharedProbes | null;
+  readonly sharedReplays: SharedReplays | null;
   setPeerHandler(handler: PeerMessageHandler): void;
   /**
    * Sends a request to all other workers, or only to the one at `workerIndex`, and resolves with their responses.
@@ -74,6 +74,7 @@ export function createSingleWorkerContext(listenFd: number | null = null): Worke
     commitCounterMemory: SharedCommitCounter.allocateMemory(),
     clientCounts: new PerWorkerCounter(PerWorkerCounter.allocateMemory(1)),
     sharedProbes: null,
+    sharedReplays: null,
     setPeerHandler: () => undefined,
     request: () => Promise.resolve([]),
     broadcast: () => undefined,

@@ -90,5 +90,5 @@ export interface SessionContext {
 
 export type ClientSignal = 'cancel' | 'terminate';
 
-/** Sends the signal, if any, to a client of this proxy. Resolves to the client's role, or null if there is none. */
+/** Sends the signal, if any, to a client of any proxy. Resolves to the client's role, or null if there is none. */
 export type SignalClient = (processId: number, signal: ClientSignal | null) => Promise<string | null>;

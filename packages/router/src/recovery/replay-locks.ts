@@ -27,7 +27,7 @@ export async function readLocksAfterReplay(
   return {
     locks: rows.flatMap(([holder, type, mode]) => (Number(holder) === pid ? [[type ?? '', mode ?? ''] as const] : [])),
     xmax: rows[0]?.[3] ?? '0',
-    hasOtherWriters: rows.some(([holder]) => holder !== null && !replayGate.replays.has(Number(holder))),
+    hasOtherWriters: rows.some(([holder]) => holder !== null && !replayGate.hasReplay(Number(holder))),
     hasReusedSequenceValues: transaction.hasReusedSequenceValues,
     firstXidAfterLoss: await findFirstXidAfterLoss(context, transaction, connection),
   };

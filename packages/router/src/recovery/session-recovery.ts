@@ -201,7 +201,7 @@ export class SessionRecovery {
       request.statements[0] === first &&
       isEndOfTransaction(first);
     if (mustRetakeLocks(state))
-      context.replayGate.replays.set(connection.cancelKey?.processId ?? 0, () => this.#giveUp(transaction, connection));
+      context.replayGate.addReplay(connection.cancelKey?.processId ?? 0, () => this.#giveUp(transaction, connection));
     const purpose = onlyEndsTransaction ? 'end' : 'continue';
     const outcome = await this.#waiter.awaitOrInterruptOnCancel(
       replayTransaction(

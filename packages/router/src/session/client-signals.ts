@@ -49,7 +49,7 @@ export async function prepareClientSignal(
   if (signal === undefined && roles.every(each => each === null)) return FOR_CLIENT;
   const [role = null] = roles;
   if (signal !== undefined && role === null)
-    throw refuse('42704', `process ${processId} is not a client of this proxy`);
+    throw refuse('42704', `process ${processId} is not a client of any proxy that answers`);
   if (signal === undefined || executions.length > 1 || !request.complete || state.transaction?.mayHaveChangedSettings)
     throw refuse('0A000', "a client's process ID needs a statement of its own, such as SELECT pg_cancel_backend($1)");
   const allowed = await connection.query(`SELECT FROM pg_catalog.pg_roles caller, pg_catalog.pg_roles target

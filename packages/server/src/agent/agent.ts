@@ -54,6 +54,7 @@ import { IdleModeDetector } from './monitoring/idle-mode.ts';
 import { OverloadDetector } from './monitoring/overload.ts';
 import { PeerReachabilityProbe } from './monitoring/peer-probe.ts';
 import { RemoteApplyMonitor } from './monitoring/remote-apply-monitor.ts';
+import { SaturationMonitor } from './monitoring/saturation.ts';
 import { ServerMonitor } from './monitoring/server-monitor.ts';
 import { SettingsMonitor } from './monitoring/settings-monitor.ts';
 import { SourceClusterMonitor } from './monitoring/source-monitor.ts';
@@ -138,6 +139,7 @@ export class Agent {
   /** Signalled when something has changed, so that the loop decides now instead of at the next tick. */
   readonly #wakeup = new WakeSignal();
   readonly #overload = new OverloadDetector(() => readCpuWaitMs('self'));
+  readonly #saturation = new SaturationMonitor();
   readonly #idleMode: IdleModeDetector;
   #lastActionStartedAtMs = Number.NEGATIVE_INFINITY;
   #syncedAtMs = 0;
@@ -617,6 +619,7 @@ export class Agent {
       operation: this.#executor.operation ?? (this.#isObservationCurrent() ? null : { kind: 'reconfiguring' }),
       ...(noProgressMs === null ? {} : { noProgressMs }),
       ...(this.#overload.update(monotonicMs()) && { isOverloaded: true }),
+      ...this.#saturation.update(this.#deps.server.pid, monotonicMs()),
       postmasterPid: this.#deps.server.pid,
       serverVersion: this.#monitor.observation?.serverVersion ?? null,
       startedAtMs: this.#monitor.observation?.startedAtMs ?? null,

@@ -13,7 +13,7 @@ import type {
 } from '@understudy/core/cluster';
 import type { LogicalSlotRisk } from '@understudy/core/failover';
 
-import type { ReadSummary, RouterTraffic, Topology } from '@understudy/core/routing';
+import type { CapacityLimit, ReadSummary, RouterTraffic, Topology } from '@understudy/core/routing';
 
 export type { ArchiveStatus } from '@understudy/core/archive';
 export type { PrimaryReadReason, RoutedStatement, StatementSample } from '@understudy/core/routing';
@@ -86,6 +86,8 @@ export interface StatusDocument {
   readonly router: RouterStatus;
   /** Where the recent reads of all routers ran. Absent until a router has reported. */
   readonly reads?: ReadStatus | undefined;
+  /** The resource that has limited the throughput in the last few seconds. Absent if none is saturated. */
+  readonly limit?: CapacityLimit | undefined;
   /** Present only in a standby cluster. */
   readonly standby?: StandbyStatus | undefined;
   /** Present only if WAL and base backups are archived. */

@@ -20,7 +20,7 @@ import {
   HEARTBEAT_INTERVAL_MS,
   type MessageFromArchiver,
 } from './messages.ts';
-import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
+import { ArchiveError, type ArchiveStorage, isOutageError } from './storage/storage.ts';
 import { verifyRestore } from './verify-restore.ts';
 import { abortableSleep, archiveWal, queryIdentityAndWalPosition } from './wal-session.ts';
 
@@ -31,10 +31,12 @@ const SLOTS_INTERVAL_MS = 10_000;
  * archive is known to be complete.
  */
 const IDLE_POSITION_INTERVAL_MS = 5000;
-/** The position is read at each `SLOTS_INTERVAL_MS`. After this many reads without a change, archiving has stopped. */
-const MAX_STALE_READS = 3;
+/** After this long without a change of the position, the archiver on the primary's machine has stopped. */
+const MAX_UNCHANGED_MS = 25_000;
 const MIN_BACKOFF_MS = 250;
 const MAX_BACKOFF_MS = 10_000;
+/** How often storage that cannot be reached is tried, so that the alarm ends as soon as it is back. */
+const OUTAGE_RETRY_MS = 1000;
 /**
  * How long a failure must last before it raises an alarm. A failure of the PostgreSQL server gets more time than a
  * storage failure, because the agent already reports server failures.
@@ -65,8 +67,8 @@ export class Archiver {
   /** The position that this archiver last read or wrote while it was archiving. */
   #expectedPosition: ArchivedPosition | null = null;
   #positionSavedAtMs = Number.NEGATIVE_INFINITY;
-  /** How many times in a row the position was found unchanged while the primary was on another machine. */
-  #staleReads = 0;
+  /** Since when the position has been found unchanged while the primary was on another machine. */
+  #unchangedSinceMs = performance.now();
   #lastSavedClusterState: ArchiverTopology['state'];
   /** How long the local primary's WAL has not been flushed to the archive, counted in heartbeats. */
   #stalledMs = 0;
@@ -141,8 +143,13 @@ export class Archiver {
         if (!signal.aborted) this.#recordFailure(error as Error);
       }
       if (performance.now() - startMs > MAX_BACKOFF_MS || this.#attemptController.signal.aborted) retries = 0;
-      await abortableSleep(backoffMs(retries, MIN_BACKOFF_MS, MAX_BACKOFF_MS), signal).catch(() => undefined);
+      const maxBackoffMs = this.#isStorageUnreachable ? OUTAGE_RETRY_MS : MAX_BACKOFF_MS;
+      await abortableSleep(backoffMs(retries, MIN_BACKOFF_MS, maxBackoffMs), signal).catch(() => undefined);
     }
+  }
+
+  get #isStorageUnreachable(): boolean {
+    return isOutageError(this.#failure?.error);
   }
 
   /**
@@ -233,6 +240,7 @@ export class Archiver {
     const signed = sequenceFile === null ? position : { ...position, writer: await countArchiveWrite(sequenceFile) };
     await archive.writePosition(signed);
     this.#position = signed;
+    this.#unchangedSinceMs = performance.now();
     this.#expectedPosition = signed;
   }
 
@@ -282,7 +290,9 @@ export class Archiver {
    */
   async #advanceSlotsLoop(): Promise<void> {
     while (!this.#stopController.signal.aborted) {
-      await abortableSleep(SLOTS_INTERVAL_MS, this.#stopController.signal).catch(() => undefined);
+      const intervalMs =
+        this.#localPrimary === null && this.#isStorageUnreachable ? OUTAGE_RETRY_MS : SLOTS_INTERVAL_MS;
+      await abortableSleep(intervalMs, this.#stopController.signal).catch(() => undefined);
       if (this.#stopController.signal.aborted) return;
       if (this.#localPrimary === null) await this.#refreshFromArchive();
       if (this.#position !== null) await this.#advanceSlots(this.#position);
@@ -298,10 +308,10 @@ export class Archiver {
       const archive = await Archive.openIfExists(this.#storage);
       const position = (await archive?.readPosition()) ?? null;
       const hasChanged = !isDeepStrictEqual(position, this.#position);
-      this.#staleReads = hasChanged || this.#topology.primary === null ? 0 : this.#staleReads + 1;
+      if (hasChanged || this.#topology.primary === null) this.#unchangedSinceMs = performance.now();
       this.#position = position;
       if (archive) await this.#backupScheduler.refresh(archive);
-      if (this.#staleReads >= MAX_STALE_READS)
+      if (performance.now() - this.#unchangedSinceMs >= MAX_UNCHANGED_MS)
         throw new ArchiveError('archive-unreachable', "the primary's machine archives nothing; its status says why");
       // Without a primary, nothing shows that the cause of a failure is gone.
       if (this.#topology.primary !== null) this.#recordSuccess();
@@ -356,6 +366,7 @@ export class Archiver {
       this.#emit('archive-recovered', null, `WAL is archived to ${this.#storage.displayName} again.${outcome}`);
       this.#backupScheduler.markDue();
     }
+    if (this.#isStorageUnreachable) this.#backupScheduler.forgetOutage();
     this.#failure = null;
     this.#hasLostWal = false;
   }

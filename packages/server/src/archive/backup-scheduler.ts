@@ -19,7 +19,7 @@ import { type BackupOptions, takeBackupToArchive } from './base-backup.ts';
 import { checkArchive } from './check-archive.ts';
 import { type ArchiveInventory, assessInventory, EMPTY_INVENTORY, readInventory } from './inventory.ts';
 import type { ArchiverTopology, ClusterServerAddress } from './messages.ts';
-import { ArchiveError, isDamageError } from './storage/storage.ts';
+import { isDamageError, isOutageError } from './storage/storage.ts';
 import { TestRestoreSkipped } from './verify-restore.ts';
 
 /** How often the schedule is checked, and thus how soon a failed backup is retried. */
@@ -72,6 +72,8 @@ export class BackupScheduler {
   #latestPosition: ArchivedPosition | null = null;
   #testRestoreSkipped: string | undefined;
   #testRestoreError: string | null = null;
+  /** The error message of the last test restore or backup that could not reach the storage. */
+  #outageError: string | null = null;
   #lastFailure = { message: '', atMs: 0 };
 
   constructor(options: BackupSchedulerOptions) {
@@ -117,6 +119,13 @@ export class BackupScheduler {
     this.#checkedAtMs = Number.NEGATIVE_INFINITY;
   }
 
+  /** Call this when the storage is back. A task that failed for lack of it says nothing about the archive. */
+  forgetOutage(): void {
+    if (this.#testRestoreError === this.#outageError) this.#testRestoreError = null;
+    if (this.#backupFailure?.message === this.#outageError) this.#backupFailure = null;
+    this.markDue();
+  }
+
   /** Starts any due tasks. They run in the background, one at a time. Must be called periodically. */
   runIfDue(archive: Archive, position: ArchivedPosition, topology: ArchiverTopology): void {
     this.#latestPosition = position;
@@ -129,6 +138,7 @@ export class BackupScheduler {
     this.#checkedAtWallMs = Date.now();
     this.#running = this.#runDueTasks(archive, position, topology)
       .catch((error: Error) => {
+        if (isOutageError(error)) this.#outageError = error.message;
         this.#backupFailure = { message: error.message, count: (this.#backupFailure?.count ?? 0) + 1 };
         this.#reportFailure(`The base backup for the archive failed, and is retried every minute: ${error.message}.`);
       })
@@ -225,7 +235,8 @@ export class BackupScheduler {
       const failure = formatErrorWithDetail(error as Error);
       // A test restore copies all data, so a failure that is likely to recur is not retried at every check. An outage
       // can also look like missing files, so the first failure of a series gets an early retry.
-      const isOutage = error instanceof ArchiveError && error.code === 'archive-unreachable';
+      const isOutage = isOutageError(error);
+      if (isOutage) this.#outageError = failure;
       const mayBeTransient = isOutage || this.#testRestoreError === null;
       this.#nextTestRestoreAtMs = performance.now() + (mayBeTransient ? 0 : TEST_RESTORE_RETRY_MS);
       this.#testRestoreError = failure;

@@ -24,6 +24,7 @@ import type { ServiceContext } from './member-service.ts';
 import { buildProxyOptions } from './proxy-options.ts';
 import { checkExternalServer, chooseConnectionLimit, decideProxyReadiness } from './server-check.ts';
 import { describeFindings, type Findings } from './server-findings.ts';
+import { withWorkerCount } from './worker-count.ts';
 
 const RETRY_MS = 500;
 /**
@@ -91,6 +92,9 @@ async function serveClients(
   { stopSignal, info }: ServiceContext,
   readConfig: () => Promise<ExternalProxyConfig>,
 ): Promise<void> {
+  const servers = await discoverServerAddresses(config.source);
+  const hosts = typeof servers === 'string' ? [] : servers.map(({ host }) => host);
+  const options = await withWorkerCount(toProxyOptions(config, tls, decisions), hosts);
   const { port1, port2 } = new MessageChannel();
   const control = openChannel(createMessagePortLink(port1), 'control');
   const send = (message: MessageToProxy): void => control.send(message);
@@ -98,7 +102,7 @@ async function serveClients(
     control.onMessage(message => handleProxyMessage(message as MessageFromProxy, monitor, info, reject));
     const startMessage: ProxyStartMessage = {
       kind: 'begin-polling',
-      options: toProxyOptions(config, tls, decisions),
+      options,
       listenFd: config.listenFd,
       source: config.source,
     };

@@ -21,6 +21,7 @@ import { EventLog } from '../status/event-log.ts';
 import { LocalRoleCheck, localEndpoint } from '../status/local-role-check.ts';
 import { fetchEtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
+import { runApplicationSync } from './application-sync.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { parseRemoteEvent } from './proxy-messages.ts';
@@ -162,6 +163,18 @@ export async function superviseMember(
   );
   void scaleDown?.run(ended.signal);
   void runSecretRotation({ memberId: name, store, secrets, routers, onEvent }, ended.signal);
+  if (config.application)
+    void runApplicationSync(
+      {
+        member: name,
+        store,
+        facade: supervisor.operator,
+        read: async () => (await resources.readConfig()).application,
+        endpoint: () => localEndpoint(settings, buildAgentOptionsForAllSecrets(config, resources).credentials),
+        onEvent,
+      },
+      ended.signal,
+    );
   reloadOnSignalOrFileChange(
     config.configPath,
     stopSignal,
@@ -170,7 +183,11 @@ export async function superviseMember(
   info(`Member ${name} runs; its API listens on port ${settings.httpPort}.`);
   if (stopSignal.aborted) void supervisor.stop();
   else stopSignal.addEventListener('abort', () => void supervisor.stop(), { signal: ended.signal });
-  const rulesError = await applyAccessRules(supervisor, config);
+  // A member that cannot store its rules must fail, or the operator would take the rules to be in force.
+  const rulesError = await supervisor.operator.access.applyConfigured(config.accessRules, ACCESS_RULES_TIMEOUT_MS).then(
+    () => null,
+    (error: Error) => error,
+  );
   if (rulesError !== null) void supervisor.stop();
   const exitCode = await supervisor.whenStopped;
   ended.abort();
@@ -205,22 +222,6 @@ async function join(
   if (change === null) return;
   const cause = { by: name, atMs: Date.now(), reason: `${name} has started and is joining.`, inputs: {} };
   for (const event of deriveStateChangeEvents(change.before, change.after, cause)) events.append(event);
-}
-
-/**
- * Gives the file's access rules to the cluster. Returns the error if they could not be stored. The member must then
- * fail, or the operator would take the rules to be in force.
- */
-async function applyAccessRules(
-  { operator: { access } }: Supervisor,
-  { accessRules }: ServiceSettings,
-): Promise<Error | null> {
-  const isStored = (): boolean => (access.read() ?? '') === accessRules;
-  if (accessRules === null || isStored()) return null;
-  return await access.replace(accessRules || null, false, ACCESS_RULES_TIMEOUT_MS).then(
-    () => null,
-    (error: Error) => (isStored() ? null : error),
-  );
 }
 
 /** Builds the agent's options, with the passwords that servers may still or already have during a rotation. */

@@ -27,6 +27,18 @@ const trafficSchema = z.looseObject({
   holdFailures: counts,
   unreadableCatalogs: count.optional(),
   stallingReplicas: z.array(text).optional(),
+  load: z
+    .looseObject({
+      workers: count,
+      saturatedWorkers: count,
+      maxUtilization: count,
+      maxDelayMs: count,
+      running: counts,
+      waiting: counts,
+      readsPerSecond: counts,
+      writesPerSecond: count,
+    })
+    .optional(),
   readRoutes: z.object({ total: counts, recent: counts, examples: z.record(text, z.looseObject({})).optional() }),
 });
 
@@ -39,12 +51,15 @@ const statusSchema = z.looseObject({
   traffic: trafficSchema.optional(),
 });
 
+const hostSchema = text.regex(/^[\w.:-]+$/);
+
 /** The address becomes part of a URL, to which it must not add parameters. */
 const addressSchema = z
-  .object({ host: text.regex(/^[\w.:-]+$/), port: z.int() })
+  .object({ host: hostSchema, port: z.int() })
   .refine(({ host, port }) => URL.canParse(`postgres://${formatHostPort(host, port)}`));
 
 const progressSchema = z.object({
+  ownHost: hostSchema.optional().catch(undefined),
   drained: text.nullable().catch(null),
   software: z
     .object({ version: text, features: z.array(text) })
@@ -66,6 +81,7 @@ const eventSchema = z.object({
 export interface CheckedRouterReport {
   /** Null if the report has no valid one. */
   readonly address: { readonly host: string; readonly port: number } | null;
+  readonly ownHost?: string | undefined;
   readonly drained: string | null;
   readonly status: RouterStatus;
   readonly software?: Software | undefined;

@@ -66,6 +66,7 @@ export function buildProxyOptions(
     serverIdleMs: settings.proxy.serverIdleMs,
     serverLifetimeMs: settings.proxy.serverLifetimeMs,
     trustedProxies: settings.proxy.trustedProxies,
+    peers: settings.proxy.peers,
     loginTimeoutMs: settings.proxy.loginTimeoutMs,
     idleTimeoutMs: settings.proxy.idleTimeoutMs,
     idleInTransactionTimeoutMs: settings.proxy.idleInTransactionTimeoutMs,

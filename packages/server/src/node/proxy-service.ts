@@ -2,6 +2,7 @@
 // publishes the router's status through etcd.
 
 import { FEATURES, requireFeatures, type UnsavedEvent } from '@understudy/core/cluster';
+import { parseAddress } from '@understudy/core/routing';
 import type { BackendTlsCredentials } from '@understudy/router';
 import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
@@ -23,9 +24,10 @@ import type { ServiceContext } from './member-service.ts';
 import { ProxyProcess } from './processes/proxy-process.ts';
 import { buildProxyOptions } from './proxy-options.ts';
 import { serveRouterClients } from './router-clients.ts';
-import { ROUTERS_TOPIC, type RouterReport } from './router-registry.ts';
+import { ROUTERS_TOPIC, RouterRegistry, type RouterReport } from './router-registry.ts';
 import { RouterSettingsReloader } from './router-reloader.ts';
 import { type ActivatedSocket, withActivatedSocketAddress } from './socket-activation.ts';
+import { withWorkerCount } from './worker-count.ts';
 
 /**
  * How often the router publishes its report. Each response from the store also confirms that the router's copy of the
@@ -84,7 +86,7 @@ export async function runProxy(
 }
 
 async function superviseProxy(
-  { name, configPath, settings: configuredSettings, viewTtlMs, machineTls, advertiseHost }: ServiceSettings,
+  { name, configPath, settings: configuredSettings, viewTtlMs, machineTls, advertiseHost, etcd }: ServiceSettings,
   { stopSignal, info, log, socket, version }: ProxyServiceContext,
   store: EtcdStore,
   secrets: MachineSecrets<ProxySecrets>,
@@ -96,7 +98,7 @@ async function superviseProxy(
   const requireKnownFeatures = (): void =>
     requireFeatures(store.current.state.requiredFeatures ?? [], [[name, software]]);
   requireKnownFeatures();
-  const host = advertiseHost ?? findReachableHost(settings.host);
+  const ownHost = findReachableHost(settings.host);
   const tls = await loadRouterTls(settings, paths.tls, Date.now());
   const serverTls = async (): Promise<BackendTlsCredentials | null> =>
     machineTls ? await readTlsFiles(machineTls) : null;
@@ -107,11 +109,13 @@ async function superviseProxy(
     log.event(event);
     store.broadcast(name, event);
   };
+  const options = buildProxyOptions(settings, settings.port, routerPassword, tls, certificates.serverTls);
+  const serverHosts = [
+    ...Object.values(store.current.state.members).map(({ host }) => host),
+    ...etcd.endpoints.map(endpoint => parseAddress(endpoint).host),
+  ];
   const proxy = new ProxyProcess({
-    proxy: {
-      ...buildProxyOptions(settings, settings.port, routerPassword, tls, certificates.serverTls),
-      host: await resolveListenAddress(settings.host),
-    },
+    proxy: { ...(await withWorkerCount(options, serverHosts)), host: await resolveListenAddress(settings.host) },
     failover: settings.failover,
     membersDirectory: null,
     viewTtlMs,
@@ -127,7 +131,8 @@ async function superviseProxy(
   let lastProblem: string | null = null;
   const publishReport = async (): Promise<void> => {
     const report: RouterReport = {
-      host,
+      host: advertiseHost ?? ownHost,
+      ...(advertiseHost !== null && { ownHost }),
       software,
       port: settings.port,
       drained: drainedSwitchoverId,
@@ -171,6 +176,12 @@ async function superviseProxy(
     ),
   );
   const stopServingClients = serveRouterClients(store, name, request => proxy.askClients(request));
+  const routers = new RouterRegistry();
+  const stopWatchingPeers = store.watchTopicMessages(message => {
+    if (message.topic !== ROUTERS_TOPIC) return;
+    routers.onTopicMessage(message);
+    proxy.setPeers(routers.listPeers(name));
+  });
   try {
     await proxy.listening;
     info(`Proxy ${name} listens on port ${settings.port}${socket === null ? '' : ', which systemd holds open'}.`);
@@ -189,5 +200,6 @@ async function superviseProxy(
     const reportTimer = setInterval(() => void publishReport(), REPORT_INTERVAL_MS);
     await proxy.stop(settings.proxy.drainTimeoutMs).finally(() => clearInterval(reportTimer));
     stopServingClients();
+    stopWatchingPeers();
   }
 }

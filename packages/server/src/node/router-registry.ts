@@ -2,7 +2,7 @@
 // that the store delivers to all machines.
 
 import type { Software, SoftwareList } from '@understudy/core/cluster';
-import { type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
+import { type Address, formatAddress, type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
 import type { RouterStatus } from '../api/types.ts';
 import type { TopicMessage } from '../store/etcd/key-cache.ts';
 import { type CheckedRouterReport, parseRouterReport } from './proxy-messages.ts';
@@ -19,6 +19,8 @@ export const EVENTS_TOPIC = 'news';
 export interface RouterReport {
   readonly host: string;
   readonly port: number;
+  /** The router's own address, if `host` is an advertised name, which may be that of a load balancer. */
+  readonly ownHost?: string | undefined;
   /**
    * The ID of the last switchover for which this router has drained, or null if there was none. A router has drained
    * once none of its clients has an open transaction on the primary.
@@ -63,6 +65,16 @@ export class RouterRegistry {
   chooseAddress(ownHost: string): { readonly host: string; readonly port: number } | null {
     const addresses = [...this.#reports.keys()].toSorted().flatMap(name => this.#reports.get(name)!.address ?? []);
     return addresses.find(({ host }) => host === ownHost) ?? addresses[0] ?? null;
+  }
+
+  /** Returns the addresses at which the router `name` reaches each other router. */
+  listPeers(name: string): readonly Address[] {
+    const advertised = [...this.#reports.values()].map(({ address }) => address && formatAddress(address));
+    return [...this.#reports].flatMap(([other, { address, ownHost }]) => {
+      if (other === name || address === null) return [];
+      const isShared = advertised.filter(each => each === formatAddress(address)).length > 1;
+      return { host: (isShared && ownHost) || address.host, port: address.port };
+    });
   }
 
   /** The statistics of all routers, summed. */

@@ -15,6 +15,7 @@ import {
   UnderstudyError,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
+import { isLoopback } from '@understudy/core/routing';
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { StatusDocument } from '../api/types.ts';
@@ -60,6 +61,7 @@ import { buildProxyOptions } from './proxy-options.ts';
 import type { RouterRegistry } from './router-registry.ts';
 import { RouterSettingsReloader } from './router-reloader.ts';
 import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from './stall-timeout.ts';
+import { withWorkerCount } from './worker-count.ts';
 
 /** How long PostgreSQL gets to shut down cleanly when the cluster stops. */
 const SHUTDOWN_TIMEOUT_MS = 20_000;
@@ -565,8 +567,10 @@ export class Supervisor {
   async #startProxy(): Promise<void> {
     const { store, paths, secrets, ports, settings } = this.#options;
     const tls = await loadRouterTls(settings, paths.tls, Date.now());
+    const options = buildProxyOptions(settings, ports.router, secrets().router, tls, null);
     this.#proxy = new ProxyProcess({
-      proxy: buildProxyOptions(settings, ports.router, secrets().router, tls, null),
+      // A cluster that only this machine can reach is usually for development or tests.
+      proxy: isLoopback(settings.host) ? options : await withWorkerCount(options, ['localhost']),
       failover: settings.failover,
       viewTtlMs: null,
       // With an adopted server the router connects by TCP. The user's pg_hba.conf usually requires `peer`

@@ -1,7 +1,9 @@
 // Reads and replaces the cluster's access rules, for `understudy config access`.
 
 import {
+  type AccessChange,
   type AccessRule,
+  decideConfiguredAccess,
   findAccessRule,
   rejectsEverywhere,
   requireFeatures,
@@ -33,7 +35,22 @@ export class ClusterAccessController implements AccessController {
     return this.#context.state.access?.text ?? null;
   }
 
-  async replace(text: string | null, isDryRun: boolean, timeoutMs: number): Promise<OperationResult> {
+  replace(text: string | null, isDryRun: boolean, timeoutMs: number): Promise<OperationResult> {
+    return this.#store({ text }, isDryRun, timeoutMs);
+  }
+
+  /** Applies the `accessRules` of a member's configuration. Throws unless the cluster then has the wanted rules. */
+  async applyConfigured(configured: string | false | null, timeoutMs: number): Promise<void> {
+    const findChange = (): AccessChange | null => decideConfiguredAccess(this.#context.state.access, configured);
+    const change = findChange();
+    if (change === null) return;
+    await this.#store(change, false, timeoutMs).catch((error: unknown) => {
+      if (findChange() !== null) throw error;
+    });
+  }
+
+  async #store(change: AccessChange, isDryRun: boolean, timeoutMs: number): Promise<OperationResult> {
+    const { text } = change;
     const context = this.#context;
     const warning = text === null ? '' : this.#check(parseAccessRules(text));
     if (text !== null) requireFeatures(['access-rules'], this.#deps.software());
@@ -41,7 +58,7 @@ export class ClusterAccessController implements AccessController {
     await context.updateState(
       state => ({
         ...state,
-        access: { version: (state.access?.version ?? 0) + 1, text },
+        access: { version: (state.access?.version ?? 0) + 1, ...change },
         requiredFeatures: updateRequiredFeatures(state.requiredFeatures, 'access-rules', text !== null),
       }),
       `An operator ${text === null ? 'removed' : 'replaced'} the access rules (pg_hba.conf) of the cluster.`,

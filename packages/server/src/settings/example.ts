@@ -65,9 +65,9 @@ initialMembers: 3
 # readWeight: 100
 # A new cluster starts with the data of an archive, which one member fetches: { from: /mnt/backups/shop, at: latest, by: n1 }. The same for all members.
 # restore: null
-# A new cluster gets this role, which is no superuser, and a database that it owns: { user: app, database: app, passwordFile: app-password }.
+# A new cluster gets this role, which is no superuser, and a database that it owns: { user: app, database: app, passwordFile: app-password, extensions: [] }. A changed password and further extensions take effect later too.
 # application: null
-# The text of the access rules that the member gives to the cluster whenever it starts; "" removes them. The same for all members.
+# The text of the access rules that the member gives to the cluster whenever it starts; "" removes them, and false restores those from before the first such text. The same for all members.
 # accessRules: null
 `;
 

@@ -28,7 +28,11 @@ import { readConfigFile, readReferencedFile } from './file.ts';
  */
 const ATTEMPTS_PER_LEASE = 2;
 
+/** `extensions` are created in the application's database if they are missing. */
+export type ApplicationSettings = ApplicationLogin & { readonly extensions: readonly string[] };
+
 const path = z.string('must be a path').min(1, 'must not be empty');
+const extensionName = z.string().regex(/^[A-Za-z][\w-]{0,62}$/, 'is not the name of an extension');
 const sqlName = z.string().regex(UNQUOTED_ROLE_NAME_PATTERN, 'must be lower-case letters, digits and underscores');
 const endpoint = z.url({ protocol: /^https?$/, error: 'must be a URL such as https://10.0.0.1:2379' });
 const recoveryTarget = z.string('must be a time').transform((text, context): RecoveryTarget => {
@@ -61,8 +65,19 @@ const serviceKeysSchema = z.strictObject({
   machineTls: z.strictObject({ ca: path, cert: path, key: path }).optional(),
   httpTls: z.enum(['off', 'machine'], 'must be off or machine').default('off'),
   advertiseHost: z.string().min(1).nullable().default(null),
-  application: z.strictObject({ user: sqlName, database: sqlName, passwordFile: path }).nullable().default(null),
-  accessRules: z.string().nullable().default(null),
+  application: z
+    .strictObject({
+      user: sqlName,
+      database: sqlName,
+      passwordFile: path,
+      extensions: z.array(extensionName).max(100).default([]),
+    })
+    .nullable()
+    .default(null),
+  accessRules: z
+    .union([z.string(), z.literal(false)], 'must be a text or false')
+    .nullable()
+    .default(null),
   statefulSets: z.record(z.string().regex(/^[a-z]+$/), z.string().min(1)).optional(),
   viewTtlMs: z.number().int().min(100).max(3_600_000).default(2000),
   priority: z.number().int().min(0).max(1000).default(100),
@@ -129,10 +144,10 @@ export interface ServiceSettings {
   readonly viewTtlMs: number;
   /** The host by which applications reach a proxy, such as that of a load balancer. */
   readonly advertiseHost: string | null;
-  /** The role and its database that a new cluster gets. In restored data, the role gets this password. */
-  readonly application?: ApplicationLogin | null;
-  /** The access rules that a member gives to the cluster when it starts. An empty text removes them. */
-  readonly accessRules: string | null;
+  /** The role and its database that a new cluster gets. The role gets the password whenever that changes. */
+  readonly application?: ApplicationSettings | null;
+  /** The access rules that a member gives to the cluster when it starts. See `decideConfiguredAccess`. */
+  readonly accessRules: string | false | null;
   /** On Kubernetes, the name of the StatefulSet for each prefix of the members' names. */
   readonly statefulSets?: Readonly<Record<string, string>> | undefined;
   /** Breaks ties between election candidates with the same WAL position. The higher value wins. */
@@ -216,6 +231,7 @@ export async function loadServiceSettings(
     application: application && {
       user: application.user,
       database: application.database,
+      extensions: application.extensions,
       password: (await readReferencedFile(resolvePath(application.passwordFile))).replace(/\n$/, ''),
     },
     configPath: file,

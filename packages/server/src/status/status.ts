@@ -33,7 +33,7 @@ import {
   shouldBeSyncStandby,
   toMajorVersion,
 } from '@understudy/core/failover';
-import { summarizeReads } from '@understudy/core/routing';
+import { findCapacityLimit, summarizeReads } from '@understudy/core/routing';
 import type { MemberStatus, ReplicationLagByStage, ReplicationStageLag, StatusDocument } from '../api/types.ts';
 import type { EtcdProblem } from '../store/etcd/condition.ts';
 import { buildStandbyStatus, computeStandbyHealth, latestSourceClusterPosition } from './standby-status.ts';
@@ -92,6 +92,7 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
     endpoints: inputs.endpoints,
     members,
     ...buildRouterStatus(inputs),
+    ...buildLimit(inputs, members),
     ...(state.standby ? { standby: buildStandbyStatus(inputs, state.standby) } : {}),
     ...(inputs.archive ? { archive: inputs.archive } : {}),
     ...buildLogicalSlotStatus(inputs),
@@ -117,6 +118,17 @@ function buildRouterStatus({
     router: { ...router, traffic: { ...traffic, readRoutes: { total, recent } } },
     reads: { ...summarizeReads(traffic.readRoutes), ...(warning === undefined ? {} : { warning }) },
   };
+}
+
+function buildLimit(
+  { router, reports }: StatusInputs,
+  members: readonly MemberStatus[],
+): Pick<StatusDocument, 'limit'> {
+  const servers = members.flatMap(({ id, role }) =>
+    role === 'none' ? [] : { id, role, waitingProcesses: reports.get(id)?.report.waitingProcesses ?? 0 },
+  );
+  const limit = router.traffic?.load && findCapacityLimit(router.traffic.load, servers);
+  return limit ? { limit } : {};
 }
 
 function buildLogicalSlotStatus({ state, reports }: StatusInputs): Pick<StatusDocument, 'logicalSlots'> {
@@ -283,7 +295,7 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
     latest.hasAgentExited ||
     isSilentSinceReplaced(inputs, latest.report) ||
     latest.ageMs > inputs.unreachableAfterMs + (latest.report.idleExtensionMs ?? 0);
-  const lag = isUnknown ? null : computeLag(inputs, spec.id, server);
+  const lag = isUnreachable ? null : computeLag(inputs, spec.id, server);
   const simulatedLagMs = getSimulatedLagMs(inputs.state, spec.id);
   const stages =
     isUnreachable || hasLostStoreContact(inputs) || server?.kind !== 'replica'

@@ -89,7 +89,7 @@ export const CHAPTER_TEXTS: readonly ChapterText[] = [
     title: 'A post goes viral',
     idea: 'With about 100 reads for every write, reads usually overload a single server first. Replicas take those reads off the primary. To size a cluster, divide the peak read rate by what one server can answer, and add one replica in case a server fails.',
     doing:
-      'Several clients read one post. Read throughput is measured in ten alternating rounds, with all reads on the primary and with the replicas in use.',
+      'Several clients read one post. Read throughput is measured in ten alternating rounds, with all reads on the primary and with the replicas in use. Then more clients read, and the status says what limits them.',
     question:
       'One machine can answer 5,000 reads a second. A viral post brings 15,000 reads and 150 writes a second. What do you run?',
     choices: [

@@ -17,6 +17,9 @@ const READS_PER_WRITE = 100;
  */
 const WARM_UP_READS = 30;
 const ROUND_MS = 500;
+const PEAK_READER_COUNT = 32;
+/** The status averages the load over about four seconds. */
+const PEAK_MS = 5000;
 
 /**
  * The parameter differs between the clients. The router would run identical reads only once, and the chapter would then
@@ -39,7 +42,29 @@ export async function runViralPostChapter(context: ChapterContext): Promise<stri
   report('with replicas', formatRates(rates.changed, 'reads'));
   const reads: Record<string, number> = {};
   for (const member of rounds.changed.flat()) reads[member] = (reads[member] ?? 0) + 1;
+  report('limit', await findLimitUnderLoad(context));
   return concludeViralPost(rates, reportReadShares(context, reads), availableParallelism());
+}
+
+/** Reads with more clients until the status names a limit, and returns that sentence. */
+async function findLimitUnderLoad({ facade }: ChapterContext): Promise<string> {
+  let limit: string | undefined;
+  let endMs = performance.now() + PEAK_MS;
+  const runClient = async (client: pg.Client, reader: number): Promise<void> => {
+    while (limit === undefined && performance.now() < endMs) await client.query(READ_SQL, [reader]);
+  };
+  const timer = setInterval(() => (limit ??= facade.status().limit?.message), ROUND_MS);
+  const url = facade.url('router');
+  const clients = Array.from({ length: PEAK_READER_COUNT }, (_, i) => withClient(url, client => runClient(client, i)));
+  await Promise.all(clients).finally(() => {
+    endMs = 0;
+    clearInterval(timer);
+    return Promise.allSettled(clients);
+  });
+  return (
+    limit ??
+    'No part of the cluster is the limit: these clients cannot send more. `understudy status` names one when it is.'
+  );
 }
 
 /**

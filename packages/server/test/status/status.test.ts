@@ -189,6 +189,18 @@ describe('a healthy cluster', () => {
     expect(['b', 'without-router'].map(ownHost => routers.chooseAddress(ownHost)?.host)).toEqual(['b', 'a']);
   });
 
+  test('routers reach each other by their own addresses if they advertise the same one', () => {
+    const routers = new RouterRegistry();
+    for (const [from, host] of Object.entries({ a: 'balancer', b: 'balancer', c: 'public-c' }))
+      routers.onTopicMessage({ topic: 'routers', from, content: { host, ownHost: `own-${from}`, port: 5432 } });
+    expect(routers.listPeers('a').map(({ host }) => host)).toEqual(['own-b', 'public-c']);
+  });
+
+  test('G14: an unreachable member has no lag, although its last report was up to date', () => {
+    for (const member of statusOf({ ages: { n1: 60_000, n3: 60_000 } }).members.filter(({ id }) => id !== 'n2'))
+      expect(member).toMatchObject({ state: 'unreachable', lagBytes: null, lagMs: null });
+  });
+
   const idleRouter = { clients: 1, reads: {}, writes: 0, held: 0, pid: 5 };
   test.each<unknown>([
     {},

@@ -189,3 +189,16 @@ template:
         resources: { requests: { cpu: 100m, memory: 128Mi }, limits: { memory: 256Mi } }
         args: [machine, chart-task, --task, {{ last . | toJson | squote }}]
 {{- end -}}
+
+{{- /* Scales one kind of pod by its CPU use. Takes (list ROOT COMPONENT KIND VALUES), with the values of `autoscaling`. */ -}}
+{{- define "understudy.autoscaler" -}}
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata: {{- include "understudy.metadata" (slice . 0 2) | nindent 2 }}
+spec:
+  scaleTargetRef: { apiVersion: apps/v1, kind: {{ index . 2 }}, name: {{ (first .).Release.Name }}-{{ index . 1 }} }
+  {{- pick (last .) "minReplicas" "maxReplicas" "behavior" | toYaml | nindent 2 }}
+  metrics:
+    - type: Resource
+      resource: { name: cpu, target: { type: Utilization, averageUtilization: {{ (last .).targetCpuPercent }} } }
+{{- end -}}

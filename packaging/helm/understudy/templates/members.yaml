@@ -33,8 +33,9 @@ spec:
 {{- $config = merge $config (include "understudy.etcdLoginConfig" (list $ "member") | fromYaml) }}
 {{- if not $isMember }}
 {{- $config = merge (dict "nofailover" true "nosync" true) $config }}
-{{- else if kindIs "string" $.Values.accessRules }}
-{{- $_ := set $config "accessRules" $.Values.accessRules }}
+{{- else }}
+{{- /* False takes back the rules of a later revision, as `helm rollback` must. */}}
+{{- $_ := set $config "accessRules" (kindIs "string" $.Values.accessRules | ternary $.Values.accessRules false) }}
 {{- end }}
 ---
 apiVersion: v1
@@ -43,7 +44,7 @@ metadata: {{- include "understudy.metadata" (list $ $component) | nindent 2 }}
 data:
   member.yaml: |
     {{- toYaml $config | nindent 4 }}
-    {{- /* The following keys concern only a new cluster, so a change of them replaces no pod. */}}
+    {{- /* The following keys concern only a new cluster, or are read again, so a change of them replaces no pod. */}}
     {{- if $isMember }}
     initialMembers: {{ max 1 $values.replicas }}
     application: {{ merge (dict "passwordFile" "application-password") $.Values.application | toJson }}
@@ -121,14 +122,6 @@ spec:
 
 {{- if $autoscaling.enabled }}
 ---
-apiVersion: autoscaling/v2
-kind: HorizontalPodAutoscaler
-metadata: {{- include "understudy.metadata" (list . "replica") | nindent 2 }}
-spec:
-  scaleTargetRef: { apiVersion: apps/v1, kind: StatefulSet, name: {{ $sets.r }} }
-  {{- pick $autoscaling "minReplicas" "maxReplicas" "behavior" | toYaml | nindent 2 }}
-  metrics:
-    - type: Resource
-      resource: { name: cpu, target: { type: Utilization, averageUtilization: {{ $autoscaling.targetCpuPercent }} } }
+{{ include "understudy.autoscaler" (list . "replica" "StatefulSet" $autoscaling) }}
 {{- end }}
 {{- end }}

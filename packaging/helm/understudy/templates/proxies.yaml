@@ -14,7 +14,8 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  {{- pick $values.service "type" "sessionAffinity" | toYaml | nindent 2 }}
+  sessionAffinity: {{ $values.service.sessionAffinity | default "None" }}
+  type: {{ $values.service.type }}
   selector: {{- include "understudy.selector" (list . "proxy") | nindent 4 }}
   ports: [{ name: postgresql, port: 5432 }]
 ---
@@ -29,7 +30,9 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {{- include "understudy.metadata" (list . "proxy") | nindent 2 }}
 spec:
+  {{- if not $values.autoscaling.enabled }}
   replicas: {{ $values.replicas }}
+  {{- end }}
   strategy: { rollingUpdate: { maxUnavailable: 0, maxSurge: 100% } }
   selector:
     matchLabels: {{- include "understudy.selector" (list . "proxy") | nindent 6 }}
@@ -75,4 +78,9 @@ spec:
                   items: [{ key: tls.crt, path: server.crt }, { key: tls.key, path: server.key }]
               {{- include "understudy.files" (list . "proxy") | nindent 14 }}
         {{- with $values.volumes }}{{ toYaml . | nindent 8 }}{{ end }}
+
+{{- if $values.autoscaling.enabled }}
+---
+{{ include "understudy.autoscaler" (list . "proxy" "Deployment" $values.autoscaling) }}
+{{- end }}
 {{- end }}

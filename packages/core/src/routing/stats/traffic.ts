@@ -1,5 +1,6 @@
 // A router's traffic metrics, and the functions that sum them over workers and routers.
 
+import type { RouterLoad } from './capacity-limit.ts';
 import { addHistograms, type Histogram } from './histogram.ts';
 import type { ReadRouteStats } from './read-routes.ts';
 
@@ -86,6 +87,8 @@ export interface RouterTraffic {
   /** The replicas that are ejected, or were recently, because their reads stall. Absent if there are none. */
   readonly stallingReplicas?: readonly string[] | undefined;
   readonly readRoutes: ReadRouteStats;
+  /** Absent for a router that does not measure it. */
+  readonly load?: RouterLoad | undefined;
 }
 
 /** Sums the metrics of two routers. */
@@ -115,6 +118,20 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
       ...new Set([...(a.stallingReplicas ?? []), ...(b.stallingReplicas ?? [])]),
     ],
     readRoutes: sumReadRoutes(a.readRoutes, b.readRoutes),
+    load: a.load && b.load ? sumLoads(a.load, b.load) : (a.load ?? b.load),
+  };
+}
+
+function sumLoads(a: RouterLoad, b: RouterLoad): RouterLoad {
+  return {
+    workers: a.workers + b.workers,
+    saturatedWorkers: a.saturatedWorkers + b.saturatedWorkers,
+    maxUtilization: Math.max(a.maxUtilization, b.maxUtilization),
+    maxDelayMs: Math.max(a.maxDelayMs, b.maxDelayMs),
+    running: sumCountsByName(a.running, b.running),
+    waiting: sumCountsByName(a.waiting, b.waiting),
+    readsPerSecond: sumCountsByName(a.readsPerSecond, b.readsPerSecond),
+    writesPerSecond: a.writesPerSecond + b.writesPerSecond,
   };
 }
 
@@ -176,6 +193,7 @@ export function withTrafficGaugesCleared(traffic: RouterTraffic): RouterTraffic 
   const { unreadableCatalogs: _, stallingReplicas: __, readRoutes, ...rest } = traffic;
   return {
     ...rest,
+    load: undefined,
     readRoutes: readRoutes && { total: readRoutes.total, recent: {} },
     lanes: 0,
     pools: [],

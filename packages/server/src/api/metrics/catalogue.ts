@@ -250,6 +250,17 @@ export const METRICS = {
     labels: [],
     help: 'Reads that got the response of an identical read of another client. No server ran them, so the other read counters leave them out.',
   },
+  router_workers: { type: 'gauge', labels: [], help: 'Threads that serve clients, in all proxies.' },
+  router_event_loop_utilization_ratio: {
+    type: 'gauge',
+    labels: [],
+    help: 'The share of the last four seconds in which the busiest worker was not idle. Near 1, the routers are the limit.',
+  },
+  router_event_loop_delay_seconds: {
+    type: 'gauge',
+    labels: [],
+    help: "The longest delay of a worker's timer in the last four seconds, sampled twice a second, in steps of 5 ms.",
+  },
   router_lanes: { type: 'gauge', labels: [], help: 'Connections that several clients share at the same time.' },
   router_pool_connections: {
     type: 'gauge',

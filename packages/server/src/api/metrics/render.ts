@@ -239,7 +239,12 @@ function addRouterMetrics(
 }
 
 function addTrafficMetrics(exposition: MetricsExposition, traffic: RouterTraffic): void {
-  const { sessions, prepared } = traffic;
+  const { sessions, prepared, load } = traffic;
+  if (load) {
+    exposition.setGauge('router_workers', {}, load.workers);
+    exposition.setGauge('router_event_loop_utilization_ratio', {}, load.maxUtilization);
+    exposition.setGauge('router_event_loop_delay_seconds', {}, load.maxDelayMs / 1000);
+  }
   exposition.setGauge('router_sessions', { state: 'active' }, sessions.active);
   exposition.setGauge('router_sessions', { state: 'idle' }, sessions.idle);
   exposition.setGauge('router_sessions', { state: 'in-transaction' }, sessions.inTransaction);

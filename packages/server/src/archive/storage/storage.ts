@@ -76,3 +76,8 @@ export function nullIfDamaged(error: unknown): null {
   if (isDamageError(error)) return null;
   throw error;
 }
+
+/** Returns true if the error says that the storage could not be used, and nothing about its content. */
+export function isOutageError(error: unknown): boolean {
+  return error instanceof ArchiveError && error.code === 'archive-unreachable';
+}

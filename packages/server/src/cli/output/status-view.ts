@@ -78,6 +78,7 @@ export function renderStatus(
     colors.dim(titles),
     ...rows,
     '',
+    ...(status.limit ? [...wrapText(status.limit.message, columns).map(line => colors.yellow(line)), ''] : []),
     ...(status.members.length > 1 ? renderReads(status.reads, columns, colors) : []),
     ...renderWaitingTenants(status.router.traffic?.tenants ?? [], columns),
     ...durabilityAndTrafficLines(status, columns),

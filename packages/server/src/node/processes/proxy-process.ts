@@ -4,9 +4,10 @@
 import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import { join } from 'node:path';
+import { isDeepStrictEqual } from 'node:util';
 import { type FailoverConfig, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
 import { formatAlarm } from '@understudy/core/failover';
-import type { StatementSample } from '@understudy/core/routing';
+import type { Address, StatementSample } from '@understudy/core/routing';
 import type { ProxyStats } from '@understudy/proxy';
 import type { ProxyOptions } from '@understudy/proxy/options';
 import type { RouterStatus } from '../../api/types.ts';
@@ -163,6 +164,7 @@ export class ProxyProcess {
       port: this.#proxyOptions.port,
       workers: this.#proxyOptions.workers,
       router: this.#proxyOptions.router,
+      discoveredPeers: this.#proxyOptions.discoveredPeers,
     };
     this.#controlChannel?.send({ kind: 'reload', options: this.#proxyOptions } satisfies MessageToProxy);
     void this.#warnOfUnknownRoleReplicas();
@@ -187,6 +189,13 @@ export class ProxyProcess {
   setPasswords(password: string, otherPasswords: readonly string[]): void {
     this.#proxyOptions = { ...this.#proxyOptions, router: { ...this.#proxyOptions.router, password, otherPasswords } };
     this.reload(this.#proxyOptions);
+  }
+
+  /** Sets the addresses of the cluster's other proxies. */
+  setPeers(discoveredPeers: readonly Address[]): void {
+    if (isDeepStrictEqual(discoveredPeers, this.#proxyOptions.discoveredPeers)) return;
+    this.#proxyOptions = { ...this.#proxyOptions, discoveredPeers };
+    this.#controlChannel?.send({ kind: 'reload', options: this.#proxyOptions } satisfies MessageToProxy);
   }
 
   /**

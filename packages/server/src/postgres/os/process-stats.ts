@@ -39,6 +39,22 @@ export function readServerProcessStats(postmasterPid: number): ServerProcessStat
 }
 
 /**
+ * Returns the total time that each child of the postmaster has waited for a CPU, and how many now wait for a disk. The
+ * newest children are examined, because old connections are the likeliest to be idle. Empty outside Linux.
+ */
+export function readProcessWaits(postmasterPid: number): {
+  readonly cpuWaitMsByPid: ReadonlyMap<number, number>;
+  readonly diskWaiters: number;
+} {
+  const children = tryRead(`/proc/${postmasterPid}/task/${postmasterPid}/children`) ?? '';
+  const pids = children.split(' ').filter(Boolean).slice(-MAX_CHILDREN).map(Number);
+  return {
+    cpuWaitMsByPid: new Map(pids.map(pid => [pid, readCpuWaitMs(String(pid)) ?? 0])),
+    diskWaiters: pids.filter(pid => parseProcessState(tryRead(`/proc/${pid}/stat`) ?? '') === 'D').length,
+  };
+}
+
+/**
  * Returns the WAL file that a starting server is replaying, read from the title of the startup process. Returns null if
  * no file is being replayed, or if /proc is unavailable.
  */

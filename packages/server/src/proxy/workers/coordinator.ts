@@ -5,7 +5,7 @@ import { Worker } from 'node:worker_threads';
 import { backoffMs } from '@understudy/core/cluster';
 import { PerWorkerCounter } from '@understudy/proxy';
 import { divideLimitsAmongWorkers, type ProxyOptions } from '@understudy/proxy/options';
-import { SharedCommitCounter, SharedProbes } from '@understudy/router';
+import { SharedCommitCounter, SharedProbes, SharedReplays } from '@understudy/router';
 import { findCurrentTask } from '../../postgres/os/process-stats.ts';
 import { programUrl } from '../../program-url.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
@@ -65,6 +65,7 @@ export class WorkerCoordinator {
   readonly #commitCounterMemory: SharedArrayBuffer = SharedCommitCounter.allocateMemory();
   readonly #clientCountMemory: SharedArrayBuffer;
   readonly #probeMemory: SharedArrayBuffer;
+  readonly #replayMemory: SharedArrayBuffer;
   readonly #workers = new Map<number, RunningWorker>();
   readonly #stats = new WorkerStatsAggregator();
   readonly #eventDeduplicator = new WorkerEventDeduplicator();
@@ -85,6 +86,7 @@ export class WorkerCoordinator {
     this.#threadModuleUrl = threadModuleUrl;
     this.#exit = exit;
     this.#probeMemory = SharedProbes.allocateMemory(workerCount);
+    this.#replayMemory = SharedReplays.allocateMemory(workerCount);
     this.#clientCountMemory = PerWorkerCounter.allocateMemory(workerCount);
     this.#controlChannel = openChannel(link, 'control');
     this.#store = new RemoteStore(openChannel(link, 'store'));
@@ -199,6 +201,7 @@ export class WorkerCoordinator {
       commitCounterMemory: this.#commitCounterMemory,
       clientCountMemory: this.#clientCountMemory,
       probeMemory: this.#probeMemory,
+      replayMemory: this.#replayMemory,
     };
     const thread = new Worker(this.#threadModuleUrl, { workerData: threadData, name: `worker ${workerIndex + 1}` });
     const link = createMessagePortLink(thread);
@@ -240,6 +243,7 @@ export class WorkerCoordinator {
 
   #onWorkerExit(workerIndex: number, { startedAtMs, failure }: RunningWorker): void {
     new PerWorkerCounter(this.#clientCountMemory).set(workerIndex, 0);
+    new SharedReplays(this.#replayMemory, workerIndex).reset();
     this.#stats.onWorkerExit(workerIndex);
     this.#eventDeduplicator.onWorkerExit(workerIndex);
     this.#peerRequests.onWorkerExit(workerIndex);

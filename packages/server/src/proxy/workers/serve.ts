@@ -2,6 +2,7 @@
 // to the parent's control channel. The parent is either the supervisor or, in a proxy with several workers, the
 // coordinator (the main thread).
 
+import { performance } from 'node:perf_hooks';
 import { formatMeasuredDuration, type UnsavedEvent } from '@understudy/core/cluster';
 import type { WorkerContext } from '@understudy/proxy';
 import { ProxyServer } from '@understudy/proxy';
@@ -21,6 +22,7 @@ import type {
 } from '../messages.ts';
 import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
 import { StoreTopologySource } from '../topology/store-topology.ts';
+import { LoadSampler } from './load-sampler.ts';
 
 const STATS_INTERVAL_MS = 500;
 /** How often sampled statements are sent. The interval is short enough for a live display. */
@@ -146,10 +148,19 @@ function startStatsReports(
   send: (message: MessageFromProxy) => void,
 ): NodeJS.Timeout {
   let lastSent = '';
+  const sampler = new LoadSampler(STATS_INTERVAL_MS);
   return setInterval(() => {
-    const stats = topology.describeServers
-      ? { ...server.stats(), externalCluster: topology.describeServers() }
-      : server.stats();
+    const counters = server.stats();
+    const load = sampler.add({
+      atMs: monotonicMs(),
+      busyMs: performance.eventLoopUtilization().active,
+      stats: counters,
+    });
+    const stats = {
+      ...counters,
+      load,
+      ...(topology.describeServers && { externalCluster: topology.describeServers() }),
+    };
     const text = JSON.stringify(stats);
     if (text !== lastSent) send({ kind: 'stats', stats });
     lastSent = text;

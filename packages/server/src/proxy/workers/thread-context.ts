@@ -9,7 +9,7 @@ import type {
   WorkerPeerResponse,
 } from '@understudy/proxy';
 import { PerWorkerCounter } from '@understudy/proxy';
-import { SharedProbes } from '@understudy/router';
+import { SharedProbes, SharedReplays } from '@understudy/router';
 import type { IpcLink } from '../../store/link.ts';
 import type { ProxyStartMessage } from '../messages.ts';
 
@@ -22,6 +22,7 @@ export interface WorkerThreadData {
   readonly commitCounterMemory: SharedArrayBuffer;
   readonly clientCountMemory: SharedArrayBuffer;
   readonly probeMemory: SharedArrayBuffer;
+  readonly replayMemory: SharedArrayBuffer;
 }
 
 /** A message from a worker to the coordinator. */
@@ -49,6 +50,7 @@ export class ThreadWorkerContext implements WorkerContext {
   readonly commitCounterMemory: SharedArrayBuffer;
   readonly clientCounts: PerWorkerCounter;
   readonly sharedProbes: SharedProbes;
+  readonly sharedReplays: SharedReplays;
   readonly #coordinator: IpcLink;
   readonly #pendingRequests = new Map<number, (responses: readonly WorkerPeerResponse[]) => void>();
   #handler: PeerMessageHandler | null = null;
@@ -62,6 +64,7 @@ export class ThreadWorkerContext implements WorkerContext {
       commitCounterMemory,
       clientCountMemory,
       probeMemory,
+      replayMemory,
     }: Omit<WorkerThreadData, 'startMessage'>,
     coordinator: IpcLink,
   ) {
@@ -71,6 +74,7 @@ export class ThreadWorkerContext implements WorkerContext {
     this.commitCounterMemory = commitCounterMemory;
     this.clientCounts = new PerWorkerCounter(clientCountMemory);
     this.sharedProbes = new SharedProbes(probeMemory, workerIndex);
+    this.sharedReplays = new SharedReplays(replayMemory, workerIndex);
     this.#coordinator = coordinator;
     coordinator.onMessage(message => this.#onMessage(message as MessageFromCoordinator));
   }

@@ -1,0 +1,61 @@
+// The protocol between the proxies of one cluster, which are called peers. It uses the port for clients.
+//
+// The caller sends a preamble, and the other side answers `S`. Both then start TLS with a pre-shared key, derived from
+// the router's password, which authenticates each to the other. After that, each line is a message in JSON.
+
+import { createHash, pbkdf2Sync } from 'node:crypto';
+import type { Socket } from 'node:net';
+import type { ClientSignal } from '@understudy/router';
+
+/** Has the form of an SSLRequest, with a code that PostgreSQL does not use. */
+export const PEER_PREAMBLE: Buffer = Buffer.from('0000000804d27573', 'hex');
+export const PEER_ACCEPTED: Buffer = Buffer.from('S');
+export const PEER_TLS_OPTIONS = { minVersion: 'TLSv1.3' } as const;
+/** The most requests that may be unanswered on one connection. */
+export const MAX_PENDING_REQUESTS = 1000;
+const MAX_LINE_LENGTH = 4096;
+
+/** Concerns only the clients of the proxy that receives it, and is never passed on again. */
+export type PeerRequest =
+  /** `secret` is in base64. */
+  | { readonly kind: 'cancel'; readonly processId: number; readonly secret: string }
+  | { readonly kind: 'signal'; readonly processId: number; readonly signal: ClientSignal | null };
+
+export interface PeerKey {
+  /** Tells the other side which key to use, because the password may be changing. */
+  readonly identity: string;
+  readonly psk: Buffer;
+}
+
+const MAX_CACHED_KEYS = 16;
+const keysByPassword = new Map<string, PeerKey>();
+
+/** Guessing the password from a handshake costs as much as it does with PostgreSQL's SCRAM. */
+export function derivePeerKey(password: string): PeerKey {
+  const cached = keysByPassword.get(password);
+  if (cached) return cached;
+  const psk = pbkdf2Sync(password, 'understudy proxy peers', 4096, 32, 'sha256');
+  const key = { psk, identity: createHash('sha256').update(psk).digest('hex').slice(0, 16) };
+  if (keysByPassword.size >= MAX_CACHED_KEYS) keysByPassword.clear();
+  keysByPassword.set(password, key);
+  return key;
+}
+
+export function sendMessage(socket: Socket, message: object): void {
+  if (socket.writable) socket.write(`${JSON.stringify(message)}\n`);
+}
+
+/** Destroys the socket if a line is too long or is not JSON, or if `onMessage` throws. */
+export function receiveMessages<Message>(socket: Socket, onMessage: (message: Message) => void): void {
+  let rest = '';
+  socket.setEncoding('utf8').on('data', (text: string) => {
+    const lines = (rest + text).split('\n');
+    rest = lines.pop()!;
+    try {
+      if (rest.length > MAX_LINE_LENGTH) throw new Error('a message is too long');
+      for (const line of lines) onMessage(JSON.parse(line));
+    } catch (error) {
+      socket.destroy(error as Error);
+    }
+  });
+}

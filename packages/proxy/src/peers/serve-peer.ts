@@ -1,0 +1,59 @@
+// Authenticates a connection from another proxy, and answers its requests.
+
+import type { Socket } from 'node:net';
+import { createSecureContext, TLSSocket, type TlsOptions } from 'node:tls';
+import type { ClientRegistry } from '../client-registry.ts';
+import type { ProxyOptions } from '../options.ts';
+import {
+  derivePeerKey,
+  MAX_PENDING_REQUESTS,
+  PEER_ACCEPTED,
+  PEER_TLS_OPTIONS,
+  type PeerRequest,
+  receiveMessages,
+  sendMessage,
+} from './peer-protocol.ts';
+
+/** The caller closes an idle connection much earlier, unless its machine is lost. */
+const IDLE_TIMEOUT_MS = 30_000;
+
+/**
+ * Call this after the preamble. Resolves to null if the peer does not know the router's password. The caller is
+ * responsible for the timeout.
+ */
+export function authenticatePeer(plainSocket: Socket, router: ProxyOptions['router']): Promise<Socket | null> {
+  // Anybody could derive the key of an empty password.
+  const keys = [router.password, ...(router.otherPasswords ?? [])].filter(Boolean).map(derivePeerKey);
+  if (plainSocket.destroyed) return Promise.resolve(null);
+  plainSocket.write(PEER_ACCEPTED);
+  const options: TlsOptions = { pskCallback: (_, name) => keys.find(({ identity }) => identity === name)?.psk ?? null };
+  // Without a certificate, no handshake can succeed except with one of the keys.
+  const secureContext = createSecureContext(PEER_TLS_OPTIONS);
+  const socket = new TLSSocket(plainSocket, { ...options, isServer: true, secureContext });
+  return new Promise(resolve => {
+    socket.on('error', () => socket.destroy());
+    socket.once('close', () => resolve(null));
+    socket.once('secure', () => resolve(socket));
+  });
+}
+
+/** Answers each request with the role of the client that it names, or with null if this proxy has no such client. */
+export function servePeer(socket: Socket, clients: Pick<ClientRegistry, 'cancel' | 'signal'>): void {
+  let pendingCount = 0;
+  const answer = (request: PeerRequest): Promise<string | null> =>
+    request.kind === 'cancel'
+      ? clients.cancel({ processId: request.processId, secret: Buffer.from(request.secret, 'base64') })
+      : clients.signal(request.processId, request.signal);
+  socket.setTimeout(IDLE_TIMEOUT_MS, () => socket.destroy());
+  receiveMessages<PeerRequest & { readonly id: number }>(socket, request => {
+    if (++pendingCount > MAX_PENDING_REQUESTS || socket.writableLength > MAX_PENDING_REQUESTS * 1024)
+      throw new Error('the peer has sent too many requests');
+    answer(request).then(
+      user => {
+        pendingCount -= 1;
+        sendMessage(socket, { id: request.id, user });
+      },
+      () => socket.destroy(),
+    );
+  });
+}

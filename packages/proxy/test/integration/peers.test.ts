@@ -1,0 +1,102 @@
+import { once } from 'node:events';
+import { connect } from 'node:net';
+import type { ProxyOptions } from '@understudy/proxy/options';
+import { encodeCancelRequest } from '@understudy/wire';
+import type pg from 'pg';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { freePort } from '../../../../test/support/free-port.ts';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
+import {
+  connectClient,
+  type ProxyFixture,
+  startExtraProxy,
+  startProxyFixture,
+  testProxyOptions,
+} from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
+import { MAX_PENDING_REQUESTS } from '../../src/peers/peer-protocol.ts';
+import { ProxyPeers } from '../../src/peers/proxy-peers.ts';
+
+describe('G10: two proxies behind one load balancer', () => {
+  let first: ProxyFixture;
+  let second: ProxyFixture;
+  const keyOf = (client: pg.Client): { processID: number; secretKey: number } => client as never;
+
+  beforeAll(async () => {
+    first = await startProxyFixture(0);
+    await sql(first.primary, "CREATE TABLE t (i int); CREATE ROLE other LOGIN PASSWORD 'secret'");
+    // The list has a proxy that is gone, and the proxy itself.
+    const port = await freePort();
+    second = await startExtraProxy(first, {
+      port,
+      peers: [`127.0.0.1:${await freePort()}`, '127.0.0.1', `localhost:${first.port}`],
+    });
+  });
+  afterAll(() => first.close());
+
+  async function startWrite(): Promise<{ client: pg.Client; outcome: Promise<unknown> }> {
+    const [client, observer] = [await connectClient(first), await connectClient(first)];
+    const outcome = client.query('INSERT INTO t SELECT 1 FROM pg_sleep(600)').catch(({ code }) => code);
+    const isSleeping = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    await until('the write is running', async () => (await observer.query(isSleeping)).rowCount || null);
+    return { client, outcome };
+  }
+
+  async function sendCancel(processId: number, secretKey: number): Promise<void> {
+    const secret = Buffer.alloc(4);
+    secret.writeInt32BE(secretKey);
+    const socket = connect(second.port, '127.0.0.1').resume();
+    socket.write(encodeCancelRequest({ processId, secret }));
+    await once(socket, 'close');
+  }
+
+  function createPeers(change: Partial<ProxyOptions>): { peers: ProxyPeers; warnings: string[] } {
+    const warnings: string[] = [];
+    const options = testProxyOptions({ discoveredPeers: [{ host: '127.0.0.1', port: first.port }], ...change });
+    return { peers: new ProxyPeers(options, message => warnings.push(message)), warnings };
+  }
+
+  test('trap 22: a cancel request is passed on, and needs the right secret there too', async () => {
+    const { client, outcome } = await startWrite();
+    const { processID, secretKey } = keyOf(client);
+    await sendCancel(processID, secretKey ^ 1);
+    expect(first.proxy.stats().cancels).toBe(0);
+    await sendCancel(processID, secretKey);
+    expect(await outcome).toBe('57014');
+  });
+
+  test('a signal by process ID is passed on if the caller has the right', async () => {
+    const { client, outcome } = await startWrite();
+    const cancel = `SELECT pg_cancel_backend(${keyOf(client).processID}) AS done`;
+    const other = await connectClient(second, { user: 'other', password: 'secret' });
+    await expect(other.query(cancel)).rejects.toMatchObject({ code: '42501' });
+    expect((await (await connectClient(second)).query(cancel)).rows).toEqual([{ done: true }]);
+    expect(await outcome).toBe('57014');
+  });
+
+  test("G16: a peer needs the router's password, of any generation that the other proxy knows", async () => {
+    const client = await connectClient(first);
+    const request = { kind: 'signal', processId: keyOf(client).processID, signal: null } as const;
+    const { router } = testProxyOptions({});
+    const { peers, warnings } = createPeers({ router: { ...router, password: 'next' } });
+    expect(await peers.ask({ ...request, signal: 'terminate' })).toBeNull();
+    expect(warnings).toHaveLength(1);
+    await client.query('SELECT');
+    const rotating = { ...router, password: CREDENTIALS.router, otherPasswords: ['next'] };
+    // A proxy on the load balancer's machine sends no PROXY header.
+    await first.proxy.reload(testProxyOptions({ router: rotating, trustedProxies: ['127.0.0.1'] }));
+    expect(await peers.ask(request)).toBe('postgres');
+    await first.proxy.reload(testProxyOptions({}));
+    peers.stop();
+  });
+
+  test('the requests that wait for one peer are limited, with one warning', async () => {
+    const client = await connectClient(first);
+    const { peers, warnings } = createPeers({});
+    const request = { kind: 'signal', processId: keyOf(client).processID, signal: null } as const;
+    const roles = await Promise.all(Array.from({ length: MAX_PENDING_REQUESTS + 5 }, () => peers.ask(request)));
+    expect(roles.filter(role => role === null)).toHaveLength(5);
+    expect(warnings).toEqual([expect.stringContaining('too many requests are waiting')]);
+    peers.stop();
+  });
+});

@@ -1,0 +1,31 @@
+// Measures how many of the server's processes wait for a CPU or a disk, from which the status tells that the server
+// limits the throughput. Unlike the machine's CPU use, this figure also shows the limit of a container.
+
+import type { MemberReport } from '@understudy/core/cluster';
+import { SATURATED_WAITING_PROCESSES } from '@understudy/core/routing';
+import { readProcessWaits } from '../../postgres/os/process-stats.ts';
+
+const SAMPLE_INTERVAL_MS = 1500;
+/** The result is the average over this many intervals. */
+const WINDOW_INTERVALS = 3;
+
+export class SaturationMonitor {
+  #last: { readonly atMs: number; readonly cpuWaitMsByPid: ReadonlyMap<number, number> } | null = null;
+  readonly #counts: number[] = [];
+
+  /** Takes a sample if one is due, and returns the fields for the member's report. */
+  update(postmasterPid: number | null, nowMs: number): Pick<MemberReport, 'waitingProcesses'> {
+    const last = this.#last;
+    if (postmasterPid === null) return {};
+    if (last === null || nowMs - last.atMs >= SAMPLE_INTERVAL_MS) {
+      const { cpuWaitMsByPid, diskWaiters } = readProcessWaits(postmasterPid);
+      let waitedMs = 0;
+      for (const [pid, ms] of cpuWaitMsByPid) waitedMs += Math.max(0, ms - (last?.cpuWaitMsByPid.get(pid) ?? ms));
+      const cpuWaiters = last === null ? 0 : waitedMs / (nowMs - last.atMs);
+      if (this.#counts.push(cpuWaiters + diskWaiters) > WINDOW_INTERVALS) this.#counts.shift();
+      this.#last = { atMs: nowMs, cpuWaitMsByPid };
+    }
+    const average = this.#counts.reduce((sum, count) => sum + count, 0) / WINDOW_INTERVALS;
+    return average < SATURATED_WAITING_PROCESSES ? {} : { waitingProcesses: Math.round(average * 10) / 10 };
+  }
+}

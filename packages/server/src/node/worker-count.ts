@@ -1,0 +1,75 @@
+// Finds out how many worker threads a proxy starts if `proxy.workers` is not set.
+
+import { lookup } from 'node:dns/promises';
+import { readFile } from 'node:fs/promises';
+import { availableParallelism, networkInterfaces, totalmem } from 'node:os';
+import { dirname, join } from 'node:path';
+import { isLoopback } from '@understudy/core/routing';
+import type { ProxyOptions } from '@understudy/proxy/options';
+
+const MAX_WORKERS = 16;
+const MEMORY_PER_WORKER_BYTES = 256 * 2 ** 20;
+/** Workers split the pools' limits. With a smaller share, a few long transactions could fill one worker's pool. */
+const MIN_CONNECTIONS_PER_WORKER = 10;
+/** Beside a server, the proxy takes one core of this many. */
+const CORES_PER_WORKER_IF_SHARED = 4;
+
+export interface ProxyMachine {
+  /** May be fractional in a container. */
+  readonly cores: number;
+  readonly memoryBytes: number;
+  /** True if a PostgreSQL server or etcd runs on the same machine. */
+  readonly isShared: boolean;
+}
+
+type PoolLimits = Pick<ProxyOptions, 'poolMode' | 'poolSize' | 'roleConnections' | 'databaseConnections'>;
+
+export function decideWorkerCount({ cores, memoryBytes, isShared }: ProxyMachine, pools: PoolLimits): number {
+  // Each client then holds a connection, and would be refused by a full worker while others have room.
+  if (pools.poolMode === 'session') return 1;
+  const limits = [pools.poolSize, ...Object.values(pools.roleConnections), ...Object.values(pools.databaseConnections)];
+  const count = Math.min(
+    isShared ? cores / CORES_PER_WORKER_IF_SHARED : Math.ceil(cores),
+    memoryBytes / MEMORY_PER_WORKER_BYTES,
+    Math.min(...limits) / MIN_CONNECTIONS_PER_WORKER,
+    MAX_WORKERS,
+  );
+  return Math.max(1, Math.floor(count));
+}
+
+/** Returns the options with a number of workers. `serverHosts` are the hosts of the servers and of etcd. */
+export async function withWorkerCount(options: ProxyOptions, serverHosts: readonly string[]): Promise<ProxyOptions> {
+  // Windows cannot share a port among threads.
+  if (options.workers !== null || process.platform === 'win32') return options;
+  const machine = {
+    cores: Math.min(availableParallelism(), await readCpuLimit()),
+    memoryBytes: Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY),
+    isShared: (await Promise.all(serverHosts.map(isThisMachine))).includes(true),
+  };
+  return { ...options, workers: decideWorkerCount(machine, options) };
+}
+
+async function isThisMachine(host: string): Promise<boolean> {
+  const own = new Set(Object.values(networkInterfaces()).flatMap(list => (list ?? []).map(({ address }) => address)));
+  const found = await lookup(host, { all: true }).catch(() => []);
+  return host.startsWith('/') || found.some(({ address }) => isLoopback(address) || own.has(address));
+}
+
+/**
+ * Returns the lowest CPU limit, in cores, of this process's cgroup and its ancestors, or infinity. Older versions of
+ * Node.js ignore that limit. Source: cgroups(7), and sched-bwc.rst in the kernel's documentation.
+ */
+export async function readCpuLimit(root = '/'): Promise<number> {
+  const read = (...path: string[]): Promise<string> => readFile(join(root, ...path), 'utf8').catch(() => '');
+  const groups = await read('proc/self/cgroup');
+  const version1 = /^\d+:(?:[^:\n]*,)?cpu(?:,[^:\n]*)?:(.*)$/m.exec(groups)?.[1];
+  let cores = Number.POSITIVE_INFINITY;
+  for (let group = join('/', version1 ?? /^0::(.*)$/m.exec(groups)?.[1] ?? ''); ; group = dirname(group)) {
+    const [quota = '', period = ''] =
+      version1 === undefined
+        ? (await read('sys/fs/cgroup', group, 'cpu.max')).split(' ')
+        : await Promise.all(['quota', 'period'].map(name => read('sys/fs/cgroup/cpu', group, `cpu.cfs_${name}_us`)));
+    if (Number(quota) > 0) cores = Math.min(cores, Number(quota) / Number(period));
+    if (group === '/') return cores;
+  }
+}

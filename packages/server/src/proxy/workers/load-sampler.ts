@@ -1,0 +1,69 @@
+// Measures the load of one worker over the last few seconds, from its event loop and its statistics.
+
+import { type PoolUsage, type RouterLoad, SATURATED_UTILIZATION } from '@understudy/core/routing';
+import type { ProxyStats } from '@understudy/proxy';
+
+/** The load is averaged over this many intervals. */
+const WINDOW_INTERVALS = 8;
+/** Timers are late by a few milliseconds even on an idle machine. */
+const DELAY_STEP_MS = 5;
+
+export interface LoadSample {
+  readonly atMs: number;
+  /** The total time for which the event loop has been busy. */
+  readonly busyMs: number;
+  readonly stats: Pick<ProxyStats, 'answers' | 'pools' | 'reads' | 'writes'>;
+}
+
+/** Values are rounded, so that the statistics of an idle worker do not change and need not be sent. */
+export class LoadSampler {
+  readonly #intervalMs: number;
+  readonly #samples: LoadSample[] = [];
+
+  /** @param intervalMs The period of the timer that calls `add`. */
+  constructor(intervalMs: number) {
+    this.#intervalMs = intervalMs;
+  }
+
+  add(last: LoadSample): RouterLoad {
+    const samples = this.#samples;
+    if (samples.push(last) > WINDOW_INTERVALS + 1) samples.shift();
+    const first = samples[0]!;
+    // A worker that has just started counts as idle before that, so that loading its code does not look like load.
+    const spanMs = Math.max(last.atMs - first.atMs, WINDOW_INTERVALS * this.#intervalMs);
+    const utilization = Math.round(((last.busyMs - first.busyMs) / spanMs) * 50) / 50;
+    const delaysMs = samples.slice(1).map(({ atMs }, i) => atMs - samples[i]!.atMs - this.#intervalMs);
+    const { answers, reads, writes } = last.stats;
+    const perSecond = (count: number): number => Math.round((count * 1000) / spanMs);
+    const averageOfPools = (count: (pool: PoolUsage) => number): Record<string, number> =>
+      sumByMember(
+        samples.slice(1).flatMap(({ stats }) => stats.pools.map(pool => [pool.member, count(pool) / WINDOW_INTERVALS])),
+      );
+    // By Little's law, the total response time per unit of time is the average number of statements under way. That
+    // misses statements that have not ended yet, and the busy connections miss reads that share one.
+    const completed = sumByMember(
+      Object.entries(answers).map(([id, { sumMs }]) => [id, (sumMs - (first.stats.answers[id]?.sumMs ?? 0)) / spanMs]),
+    );
+    const busy = averageOfPools(({ connections, idle }) => connections - idle);
+    return {
+      workers: 1,
+      saturatedWorkers: Number(utilization >= SATURATED_UTILIZATION),
+      maxUtilization: utilization,
+      maxDelayMs: Math.floor(Math.max(0, ...delaysMs) / DELAY_STEP_MS) * DELAY_STEP_MS,
+      running: Object.fromEntries(
+        Object.keys({ ...completed, ...busy }).map(id => [id, Math.max(completed[id] ?? 0, busy[id] ?? 0)]),
+      ),
+      waiting: averageOfPools(({ waiting }) => waiting),
+      readsPerSecond: sumByMember(
+        Object.entries(reads).map(([id, count]) => [id, perSecond(count - (first.stats.reads[id] ?? 0))]),
+      ),
+      writesPerSecond: perSecond(writes - first.stats.writes),
+    };
+  }
+}
+
+function sumByMember(entries: readonly (readonly [string, number])[]): Record<string, number> {
+  const sums = new Map<string, number>();
+  for (const [id, value] of entries) if (value > 0) sums.set(id, (sums.get(id) ?? 0) + value);
+  return Object.fromEntries([...sums].map(([id, sum]) => [id, Math.round(sum * 100) / 100]));
+}

@@ -1,0 +1,85 @@
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import pg from 'pg';
+import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { CpuCap } from '../../../bench/lib/cpu-cap.ts';
+import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
+import { TestCluster } from '../../support/cluster.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { until } from '../../support/wait.ts';
+
+useRelaxedTimeouts();
+
+const CLIENTS = 12;
+/** Takes some milliseconds of a server's CPU. */
+const WORK = 'SELECT count(*) + $1::int FROM generate_series(1, 40000)';
+
+function canCapCpu(): boolean {
+  try {
+    void CpuCap.create('probe', 1).remove();
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+describe.runIf(canCapCpu())('G14: status names the resource that is capped', () => {
+  let cluster: TestCluster;
+
+  beforeAll(async () => {
+    cluster = await TestCluster.prepare();
+    writeFileSync(join(cluster.parent, 'understudy.yaml'), JSON.stringify({ proxy: { roleConnections: { few: 1 } } }));
+    expect(await cluster.up('--replicas', '1')).toMatchObject({ code: 0 });
+    const client = cluster.client();
+    await client.connect();
+    await client.query("CREATE TABLE t (i bigint); CREATE ROLE few LOGIN PASSWORD 'few'; GRANT ALL ON t TO few");
+    await client.end();
+  });
+  afterAll(() => cluster.destroy());
+
+  const postmasterOf = (role: string) => (status: StatusDocument) =>
+    status.members.find(member => member.role === role)!.postmasterPid;
+
+  it.each([
+    ['routers', ({ router }: StatusDocument) => router.pid, "SELECT $1::int, repeat('x', 200000)", 'add proxies'],
+    ['replicas', postmasterOf('replica'), WORK, 'add a replica'],
+    ['primary-writes', postmasterOf('primary'), `INSERT INTO t ${WORK}`, 'replicas will not help'],
+    ['pool', () => null, 'INSERT INTO t SELECT $1::int FROM pg_sleep(0.2)', 'raise proxy.poolSize'],
+  ])('%s', async (resource, findPid, sql, advice) => {
+    const pid = findPid(await cluster.waitForStatus('no limit', ({ limit }) => limit === undefined));
+    const url = new URL(cluster.url);
+    if (resource === 'pool') [url.username, url.password] = ['few', 'few'];
+    const clients = Array.from({ length: CLIENTS }, () => new pg.Client({ connectionString: url.href }));
+    await Promise.all(clients.map(client => client.connect()));
+    const cap = CpuCap.create(resource, 0.05);
+    let isRunning = true;
+    // The parameter keeps the router from sharing one execution among the clients.
+    const load = Promise.all(
+      clients.map(async (client, i) => {
+        while (isRunning) await client.query(sql, [i]);
+      }),
+    );
+    try {
+      if (pid !== null) cap.addProcess(pid);
+      // The first seconds show the start of the load, which on a busy machine can be slow anywhere.
+      let polls = 0;
+      await cluster.waitForStatus('a steady limit', ({ limit }) => {
+        polls = limit?.resource === resource ? polls + 1 : 0;
+        return polls >= 20;
+      });
+      await until('the sentence', async () => {
+        const { stdout } = await cluster.command('status');
+        return stdout.replaceAll('\n', ' ').includes(advice) || null;
+      });
+      await until('the utilization', async () => {
+        const metrics = await (await fetch(`http://127.0.0.1:${cluster.httpPort}/metrics`)).text();
+        const utilization = Number(/^understudy_router_event_loop_utilization_ratio (.+)/m.exec(metrics)![1]);
+        return utilization >= 0.9 === (resource === 'routers') || null;
+      });
+    } finally {
+      isRunning = false;
+      await cap.remove();
+      await load.finally(() => Promise.all(clients.map(client => client.end())));
+    }
+  });
+});
