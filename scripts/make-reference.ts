@@ -86,24 +86,19 @@ function replaceSection(name: string, marker: string, lines: readonly string[]):
 
 /** Returns the table of differences from plain PostgreSQL that the differential test allows or never exercises. */
 function differences(): readonly string[] {
-  const section = (title: string, entries: typeof MAY_DIFFER): readonly string[] => [
-    `### ${title} (${entries.length})`,
-    '',
-    ...table(
-      ['What', 'Through the router', 'Why'],
-      entries.map(({ what, how, why }) => [what, how, why]),
-    ),
-  ];
+  const silentRows = MAY_DIFFER.flatMap(({ what, how, why, silent }) =>
+    silent ? [[what, how, why, silent.harms, silent.remedy]] : [],
+  );
+  const otherRows = MAY_DIFFER.flatMap(({ what, how, why, silent }) => (silent ? [] : [[what, how, why]]));
+  const columns = ['What', 'Through the router', 'Why'];
   return [
-    ...section(
-      'Another result, setting or lock, without an error',
-      MAY_DIFFER.filter(({ isSilent }) => isSilent),
-    ),
+    `### Another result, setting or lock, without an error (${silentRows.length})`,
     '',
-    ...section(
-      'Errors, diagnostics and limits',
-      MAY_DIFFER.filter(({ isSilent }) => !isSilent),
-    ),
+    ...table([...columns, 'What it could harm', 'The setting that removes it'], silentRows),
+    '',
+    `### Errors, diagnostics and limits (${otherRows.length})`,
+    '',
+    ...table(columns, otherRows),
   ];
 }
 

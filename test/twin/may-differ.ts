@@ -9,8 +9,9 @@ export interface AllowedDifference {
   readonly why: string;
   /**
    * Set if a query's result, a setting or a lock can differ without an error. Diagnostics and statistics do not count.
+   * `harms` is the application pattern at risk, and `remedy` the setting that removes the difference.
    */
-  readonly isSilent?: true;
+  readonly silent?: { readonly harms: string; readonly remedy: string };
   /** Null if the differential test never produces this difference. */
   readonly allows: ((observed: ObservedDifference) => boolean) | null;
 }
@@ -180,9 +181,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: '`ALTER ROLE … SET` and connected clients',
-    how: 'Clients keep the defaults they logged in with, as on a server. For superuser-only settings, they get the new defaults with a new server connection. `pg_settings.source` may show `session` for an old default.',
+    how: 'Clients keep the defaults they logged in with, as on a server. If the router cannot restore one, such as `session_replication_role` or the setting of an extension that is not loaded, the clients share the existing server connections, and are disconnected with 55000 when the last one to the primary is gone. Superuser-only settings for logs, statistics and limits take effect with a new server connection. `pg_settings.source` may show `session` for an old default.',
     why: 'A server connection gets its defaults at login. The router applies the old defaults to connections opened later.',
-    isSilent: true,
     allows: observed => (observed.altered ?? []).length > 0 && isSameExceptSettingSources(observed),
   },
   {
@@ -237,7 +237,11 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: '`RESET` that the router cannot see',
     how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code that is run by a session that holds its connection, the rest of the transaction sees the server's default instead of the client's startup value. The role and custom settings are not affected. After a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
     why: 'Startup parameters are applied to a connection that is already logged in, so the server treats them as changes.',
-    isSilent: true,
+    silent: {
+      harms:
+        "A client that selects its tenant's schema or time zone in the connection string, and calls code that resets it. The rest of the transaction uses the default.",
+      remedy: '`proxy.poolMode: session`, except for `application_name`',
+    },
     allows: null,
   },
   {
@@ -278,9 +282,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Constants in prepared statements',
-    how: "A constant such as `'2020-01-01'::timestamptz` is interpreted with the settings in effect when the statement runs. These may differ from the settings at its first use.",
-    why: 'The statement may be parsed again on another server. PostgreSQL itself does this after a schema change.',
-    isSilent: true,
+    how: "A constant such as `'2020-01-01'::timestamptz` depends on a setting, here `TimeZone`. While that setting differs from its value at the Parse, a named statement fails with 0A000, and must be prepared again. So it does if the setting was changed in the same group as the Parse or the Bind. A string that only looks like a date, an amount or an array counts too. Use a parameter, or a time with an offset.",
+    why: 'The statement may be parsed again on another connection, which would give the constant another value.',
     allows: null,
   },
   {
@@ -320,14 +323,21 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'Locks and reads',
     how: 'A read on a replica does not wait for locks held on the primary, and does not block `ALTER TABLE` there, even while its transaction is open.',
     why: 'A replica knows about locks only through the WAL. The read sees the data from before the locking transaction, as if it had run earlier.',
-    isSilent: true,
+    silent: {
+      harms: "Code that uses a plain read to wait for another session's `LOCK` or migration, or to keep one out.",
+      remedy: "`understudy.route = 'primary'`",
+    },
     allows: ({ plain, router }) => hasError(plain, '55P03') && !hasError(router, '55P03'),
   },
   {
     what: 'When a transaction begins',
     how: 'BEGIN is sent to a server with the first statement that needs a transaction there. [Plain reads at `READ COMMITTED`](consistency.md#reads-before-the-first-write) do not. `now()` may return the time of that statement, within [a bound](consistency.md#the-time-of-a-transaction). A client that receives log messages gets none for BEGIN.',
     why: 'Only then does the router know which server the transaction needs. This also saves a round trip.',
-    isSilent: true,
+    silent: {
+      harms:
+        'A job that reads the changed rows and stores `now()` as its mark. It can skip the rows that arrive within the bound.',
+      remedy: "`understudy.route = 'primary'`: `now()` then precedes every statement of the transaction",
+    },
     allows: ({ plain, router }) =>
       router.some(line => ANSWERED_BY_ROUTER.test(line)) &&
       (plain.filter(line => !isLog(line)).join() === router.join() ||
@@ -396,14 +406,23 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'Schema changes that bypass the router, or are made by a function or procedure',
     how: 'They are detected within about a second. If checking the catalogue takes more than 50 ms, they are detected within 20 times the duration of the check. In a [little-used database](pooling.md#many-tenants) whose reads all run on the primary, it can take five minutes. Until then, a read that now causes a write may go to a replica. The replica rejects it, and it runs on the primary. Such a read may also take a lock or change a setting on the replica. If the primary is lost in that time, such a read may run twice if it was in flight together with its commit. Statements that use new relations or functions run on the primary until the router knows them.',
     why: 'The router checks the catalogue periodically, not for every statement.',
-    isSilent: true,
+    silent: {
+      harms:
+        'A deployment that makes a function or view write, lock or set something while clients are reading through it.',
+      remedy: "`understudy.route = 'primary'`, with `proxy.poolMode: session` and `understudy.continuity = 'commits'`",
+    },
     allows: null,
   },
   {
     what: 'Settings changed by dynamic SQL in a function',
     how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection. If `set_config` with a computed name sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
     why: 'PostgreSQL does not list custom settings anywhere.',
-    isSilent: true,
+    silent: {
+      harms:
+        'A helper that runs its argument as SQL and so sets a tenant, or a policy that tests `current_setting(…, true) IS NULL`.',
+      remedy:
+        "`proxy.poolMode: session` with `understudy.route = 'primary'`. For NULL and '', give the name the default '' with `ALTER DATABASE … SET`",
+    },
     allows: ({ plain, router, step, setup, altered = [] }) =>
       step.includes('current_setting(') &&
       (/set_config\('\w+¤\.\w+', '\w*', true\)/.test(setup) || altered.some(name => name.includes('.'))) &&
@@ -516,9 +535,13 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Locks of a transaction that continues after a failover',
-    how: "Its locks are free from the loss until the replay. It gets 40001 if another transaction may have used them, with these exceptions, which give no error: DDL on a table that it has only read; a table lock that a client of another router takes and releases without writing; a row lock passed on while the old primary's processes exit. With `understudy.continuity = 'commits'`, no transaction continues.",
+    how: "Its locks are free from the loss until the replay. It gets 40001 if another transaction may have used them, with these exceptions, which give no error: DDL on a table that it has only read; a table lock that a client of another router takes and releases without writing; a row lock passed on while the old primary's processes exit.",
     why: 'PostgreSQL keeps no record of a lock whose transaction has written nothing, or of the order in which backends exited.',
-    isSilent: true,
+    silent: {
+      harms:
+        'A transaction that relies on a read lock to keep out a migration, or workers that act outside the database while they hold a row or table lock.',
+      remedy: "`understudy.continuity = 'commits'`",
+    },
     allows: null,
   },
   {

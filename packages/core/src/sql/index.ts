@@ -33,6 +33,7 @@ export * from './statement/router-commands.ts';
 export * from './statement/session-setup.ts';
 export * from './statement/set-statement.ts';
 export type { SideEffectLevel } from './statement/side-effects.ts';
+export { findSettingsOfConstants } from './syntax/constant-settings.ts';
 export * from './syntax/encodings.ts';
 export * from './syntax/parser.ts';
 export * from './transaction/modes.ts';

@@ -47,10 +47,18 @@ export interface ClientPreparedStatement {
   readonly parsedFromCache: boolean;
   /** The client_encoding of the text. */
   readonly encoding?: string | undefined;
+  /** Set for a named statement whose constants depend on settings. */
+  readonly constants?: StatementConstants | undefined;
   /** The answer to the client's own Parse. That of `backendStatement` may name the tables of another client. */
   readonly description?: StatementDescription | undefined;
   /** The number of Binds that were sent for the statement, to any backend. */
   readonly runCount?: number;
+}
+
+/** The router may have to parse a statement again, and its constants must not get other values from that. */
+export interface StatementConstants {
+  /** Call this with the request of the Parse and of each use. Returns a setting that has changed since, if any. */
+  findChangedSetting(request: object): string | undefined;
 }
 
 type WritableStatement = { -readonly [Field in keyof ClientPreparedStatement]: ClientPreparedStatement[Field] };

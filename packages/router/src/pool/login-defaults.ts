@@ -1,5 +1,5 @@
 // Keeps a client's default settings stable when ALTER ROLE … SET or ALTER DATABASE … SET changes them while the client
-// is connected.
+// is connected. If SET cannot restore a default that may change a result, the client gets no new connection.
 
 import type { BackendConnection } from '../backend/connection.ts';
 import { queryInBackground } from '../backend/internal-query.ts';
@@ -48,6 +48,15 @@ const DEFAULT_VALUES_SQL = `SELECT pg_catalog.json_object_agg(name, pg_catalog.j
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_extension AS e WHERE e.extname OPERATOR(pg_catalog.=) pg_catalog.split_part(n, '.', 1))
   ) AS found (name, value, is_given, is_custom, is_from_client, of_role, of_database)`;
 
+/** Selects the login's ALTER ROLE … SET and ALTER DATABASE … SET values by name. The last entry of a name wins. */
+const GIVEN_VALUES_SQL = `SELECT pg_catalog.json_object_agg(n, pg_catalog.substr(c, pg_catalog.length(n) OPERATOR(pg_catalog.+) 2)
+    ORDER BY s.setrole OPERATOR(pg_catalog.<>) 0, s.setdatabase OPERATOR(pg_catalog.<>) 0)
+  FROM (${ROLE_SETTINGS_SQL}) AS s, pg_catalog.unnest(s.setconfig) AS c, pg_catalog.lower(pg_catalog.split_part(c, '=', 1) COLLATE pg_catalog."C") AS n`;
+
+/** The router's own settings, and those for superusers that concern only logs, statistics, speed and limits. */
+const WITHOUT_EFFECT_ON_RESULTS =
+  /^(?:(?:log|track|debug|trace|wal)_|(?:understudy|auto_explain|pg_stat_statements|pgaudit)\.|(?:backtrace_functions|commit_delay|compute_query_id|deadlock_timeout|lc_messages|max_stack_depth|temp_file_limit|update_process_title)$)/;
+
 /** Thrown when the database name that a client logged in to now refers to a different database. */
 export class DatabaseReplacedError extends LoginRefused {
   constructor() {
@@ -73,10 +82,16 @@ export interface ConfiguredSettings {
   readonly readAtMs: number;
 }
 
-interface VersionedDefaults {
+interface Defaults {
+  /** The settings that the router can restore with SET. */
+  readonly values: DefaultValues;
+  /** All values of ALTER ROLE … SET and ALTER DATABASE … SET. */
+  readonly given: Readonly<Record<string, string>>;
+}
+
+interface VersionedDefaults extends Defaults {
   readonly readAtMs: number;
   readonly version: string | null;
-  readonly values: DefaultValues;
 }
 
 /**
@@ -91,8 +106,8 @@ export class LoginDefaults {
   #overrides: SettingValueMap = SettingValueMap.EMPTY;
   #latest: VersionedDefaults | null = null;
   readonly #parent: LoginDefaults | null;
-  /** True if a connection of a derived pool (see the constructor) had defaults that differ from the original ones. */
-  #changedInDerivedPool = false;
+  /** True if a refused connection, or one of a derived pool (see the constructor), had other defaults. */
+  #hasFoundChange = false;
   #hasCachedSequences = false;
 
   /**
@@ -124,7 +139,7 @@ export class LoginDefaults {
    * every such difference.
    */
   get haveChanged(): boolean {
-    return this.#changedInDerivedPool || this.#latest?.version !== this.#original?.version;
+    return this.#hasFoundChange || this.#latest?.version !== this.#original?.version;
   }
 
   /**
@@ -143,7 +158,8 @@ export class LoginDefaults {
    * settings that come from ALTER ROLE or ALTER DATABASE to the connection's `loginSettingNames`.
    *
    * @param expectedDatabaseOid OID of the database that the pool's clients logged in to, or '' if unknown.
-   * @throws DatabaseReplacedError, the server's error, or the error that closed the connection.
+   * @throws DatabaseReplacedError, LoginRefused with 55000 if a default cannot be restored, the server's error, or the
+   *   error that closed the connection.
    */
   async readFromConnection(connection: BackendConnection, expectedDatabaseOid: string): Promise<void> {
     void queryInBackground(connection, LOAD_PGVECTOR_SQL);
@@ -160,10 +176,12 @@ export class LoginDefaults {
   }
 
   async #loadDefaults(connection: BackendConnection, version: string | null): Promise<VersionedDefaults> {
-    const values = JSON.parse(
-      decodeHexText((await connection.query(`SELECT ${hexEncodeSqlExpression(DEFAULT_VALUES_SQL)}`))[0]?.[0]) ?? '{}',
-    ) as DefaultValues;
-    this.#latest = { version, values, readAtMs: connection.openedAtMs };
+    const [row] = await connection.query(
+      `SELECT ${[DEFAULT_VALUES_SQL, GIVEN_VALUES_SQL].map(sql => hexEncodeSqlExpression(sql))}`,
+    );
+    const [values, given] = [0, 1].map(column => JSON.parse(decodeHexText(row?.[column]) ?? '{}'));
+    (this.#parent ?? this).#requireRestorable({ values, given });
+    this.#latest = { version, values, given, readAtMs: connection.openedAtMs };
     this.#original ??= this.#latest;
     // Keep the earlier overrides, because connections opened between two changes may still exist.
     this.#overrides = this.#overrides.with(diffLoginDefaults(this.#original.values, values));
@@ -171,15 +189,33 @@ export class LoginDefaults {
     return this.#latest;
   }
 
+  /** The code makes the pool treat the login as revoked: its clients go on with the connections that it has. */
+  #requireRestorable(current: Defaults): void {
+    const name = this.#original && findUnrestorableDefault(this.#original, current);
+    if (!name) return;
+    this.#hasFoundChange = true;
+    const message = `terminating connection because the default of "${name}" has changed since its login`;
+    throw new LoginRefused({ severity: 'FATAL', code: '55000', message });
+  }
+
   #onDerivedPoolDefaults({ version, values }: VersionedDefaults): void {
     if (this.#original === null || this.#original.version === version) return;
-    this.#changedInDerivedPool = true;
+    this.#hasFoundChange = true;
     // Always treat DateStyle as given by ALTER ROLE or ALTER DATABASE. DateStyle has two components, the output format
     // and the field order, and the client may have specified only one. The other then comes from the role's or
     // database's default, although pg_settings.source does not show that.
     const current: DefaultValues = { ...values, datestyle: [values['datestyle']?.[0] ?? null, true] };
     this.#overrides = this.#overrides.with(diffLoginDefaults(this.#original.values, current));
   }
+}
+
+/** Returns a setting whose default has changed, may change a result, and is not covered by `diffLoginDefaults`. */
+export function findUnrestorableDefault(original: Defaults, current: Defaults): string | undefined {
+  const canRestore = (name: string): boolean =>
+    name !== 'local_preload_libraries' && (name in original.values || current.values[name]?.[2] === true);
+  return Object.keys({ ...original.given, ...current.given }).find(
+    name => original.given[name] !== current.given[name] && !canRestore(name) && !WITHOUT_EFFECT_ON_RESULTS.test(name),
+  );
 }
 
 /** Returns the settings that restore the `original` defaults on a connection whose defaults are `current`. */

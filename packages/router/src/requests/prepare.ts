@@ -103,6 +103,7 @@ export function sendParse(
   if (isKeyLookup && target.isLane && canUseSharedCache && sendKeyLookupParse(message, request, connection, textCache))
     return;
   textCache.counts.sent += 1;
+  statement.constants?.findChangedSetting(request);
   beginParse(statement, connection.parameters.get('client_encoding'), 'backend');
   parseOnBackend(statement, handler, target, canUseSharedCache ? connection.nameResolutionKey : null);
 }
@@ -203,6 +204,11 @@ export function findRefusal(
     !isAscii(text.textAndParameterTypes.subarray(0, text.textBytes))
   )
     return [cannotPrepareError('client_encoding has changed').toErrorResponse()];
+  const changed = message.type === FrontendMessageType.bind && statement.constants?.findChangedSetting(request);
+  if (changed && text.classification.parsed.statements.some(needsParseAnalysis)) {
+    const { fields } = cannotPrepareError(`${changed} has changed, on which one of its constants may depend`);
+    return [encodeErrorResponse({ ...RESULT_TYPE_CHANGED_ERROR, message: fields.message })];
+  }
   if (isOnBackend || !text.classification.parsed.statements.some(needsParseAnalysis)) return null;
   const previous = messages
     .slice(0, messages.indexOf(message))

@@ -21,11 +21,15 @@ import type { CheckoutCriteria } from '../pool/pool.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
-import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
+import {
+  hasSharedStartupSetting,
+  mayLackPrivilegeToRestoreSettings,
+  mayResetStartupSettingsIndirectly,
+} from '../state/resets.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import { getSetTransactionBeforeFirstQuery } from './plan/transaction-modes.ts';
 
-type Components = SessionComponents<'catalog' | 'state' | 'responder' | 'backends'>;
+type Components = SessionComponents<'context' | 'catalog' | 'state' | 'responder' | 'backends'>;
 
 /** A connection that this many transactions had to leave is closed, because few clients use its setting names. */
 const MAX_RESTARTS = 200;
@@ -188,7 +192,7 @@ export class SessionCheckout {
    * Switches the session to connections that log in with the client's startup settings, so that RESET returns to those
    * settings. On a shared connection, RESET returns to the server's defaults, and the router must restore the startup
    * settings (see resets.ts). The switch happens only if the request may run a RESET after which the router could not
-   * restore them.
+   * restore them, or if the session keeps its connection anyway.
    */
   switchLoginSettingsIfRequestMayReset(request: ClientRequest): void {
     const { backends, state } = this.#components;
@@ -196,10 +200,11 @@ export class SessionCheckout {
   }
 
   #needsLoginSettings(request: ClientRequest): boolean {
-    const { catalog, backends, state } = this.#components;
+    const { context, catalog, backends, state } = this.#components;
     const { startupSettings } = state.settings;
+    const isSessionMode = context.options.poolMode === 'session';
     const { onlyReads, callsStatefulCode } = describeRequest(request);
-    if (state.status === 'I' && request.complete && onlyReads && !callsStatefulCode) return false;
+    if (!isSessionMode && state.status === 'I' && request.complete && onlyReads && !callsStatefulCode) return false;
     if (
       backends.usesLoginSettings(startupSettings) ||
       state.hasBackendTransaction ||
@@ -208,6 +213,7 @@ export class SessionCheckout {
     )
       return false;
     return (
+      (isSessionMode && hasSharedStartupSetting(startupSettings)) ||
       mayLackPrivilegeToRestoreSettings(request, state.settings) ||
       mayResetStartupSettingsIndirectly(
         request,

@@ -161,6 +161,10 @@ const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
  */
 const PER_PROCESS_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
 
+/** Returns true if a startup setting is not one of `PER_PROCESS_SETTINGS`. */
+export const hasSharedStartupSetting = ({ values }: SettingValueMap): boolean =>
+  [...values.keys()].some(name => !PER_PROCESS_SETTINGS.has(name));
+
 /**
  * Returns a function that takes a statement and, if it is a RESET, returns the SET commands that restore the client's
  * startup settings. The caller uses the function as {@link ClientRequest.progress.internalCommands}. `statusAfter` is

@@ -37,6 +37,7 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
     getStanding: () => 'other',
     onTerminate: () => undefined,
     canScanSql: () => true,
+    getKnownSettings: () => expect.unreachable(),
     resume: () => undefined,
     nowMs: () => 0,
   };

@@ -91,6 +91,7 @@ test.each([
       leavesReplica: () => false,
       getStanding: () => 'other',
       canScanSql: () => true,
+      getKnownSettings: () => expect.unreachable(),
       nowMs: () => 0,
     },
     classifier,

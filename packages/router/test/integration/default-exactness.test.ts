@@ -217,3 +217,62 @@ test('G13: reads return to the replicas after COMMIT and BEGIN in one string', a
   }
   expect(await value(c, 'SELECT count(*) FROM t WHERE i = 6')).toBe('1');
 });
+
+test('G10: a client is closed rather than given a later default that the router cannot undo', async () => {
+  await sql(fixture.primary, "CREATE ROLE loader LOGIN PASSWORD 'secret'");
+  const c = await connect('loader');
+  const show = "/* understudy:primary */ SELECT current_setting('session_replication_role')";
+  const replaceBackends = (change: string) =>
+    sql(fixture.primary, `ALTER ROLE loader SET ${change}`).then(() =>
+      sql(fixture.primary, "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'loader'"),
+    );
+  await replaceBackends('log_statement = ddl');
+  expect(await value(c, show)).toBe('origin');
+  const closed = once(c, 'error').then(([error]) => error);
+  await replaceBackends('session_replication_role = replica');
+  const outcome = await value(c, show).catch(error => (error.code ? error : closed));
+  expect(outcome).toMatchObject({ code: '55000', message: expect.stringContaining('session_replication_role') });
+  expect(await value(await connect('loader'), show)).toBe('replica');
+});
+
+describe('G10: a constant of a prepared statement never gets another value', () => {
+  const EPOCH = "SELECT extract(epoch FROM '1970-01-02'::timestamptz)::int";
+  const execute = (c: pg.Client, name: string, text = EPOCH): Promise<unknown> =>
+    c.query({ name, text, rowMode: 'array' }).then(
+      ({ rows }) => rows[0]![0],
+      ({ code, routine }) => `${code} ${routine}`,
+    );
+  const PREPARE_AGAIN = '0A000 RevalidateCachedQuery';
+
+  test.each([
+    ['', "SET timezone = 'Asia/Tokyo'", "SET timezone = 'UTC'"],
+    ['BEGIN', "SET LOCAL timezone = 'Asia/Tokyo'", 'ROLLBACK'],
+    ['BEGIN', "SELECT set_config(lower('TimeZone'), 'Asia/Tokyo', true)", 'ROLLBACK'],
+  ])('after %s %s', async (begin, change, undo) => {
+    const c = await run(await connect(), "SET timezone = 'UTC'");
+    const withOffset = EPOCH.replace('02', '02 00:00+00');
+    expect([await execute(c, 'early'), await execute(c, 'fixed', withOffset)]).toEqual([86_400, 86_400]);
+    await run(c, begin, change);
+    expect([await execute(c, 'fixed', withOffset), await execute(c, 'late')]).toEqual([86_400, 54_000]);
+    expect(await execute(c, 'early')).toBe(PREPARE_AGAIN);
+    await run(c, undo);
+    expect([await execute(c, 'early'), await execute(c, 'late')]).toEqual([86_400, PREPARE_AGAIN]);
+  });
+
+  test('after a change of a setting that the server does not report', async () => {
+    const [c, text] = [await connect(), "SELECT ('{NULL}'::text[])[1]"];
+    expect(await execute(c, 'array', text)).toBeNull();
+    expect(await execute(await run(c, 'BEGIN', 'SET LOCAL array_nulls = off'), 'array', text)).toBe(PREPARE_AGAIN);
+    expect(await execute(await run(c, 'ROLLBACK'), 'array', text)).toBeNull();
+    expect(await execute(await run(c, 'SET array_nulls = off'), 'array', text)).toBe(PREPARE_AGAIN);
+  });
+});
+
+test('G10: in session mode, even a RESET that the router cannot see returns to the startup value', async () => {
+  const c = await connectClient(await startExtraProxy(fixture, { poolMode: 'session' }), {
+    options: '-c work_mem=7MB',
+  });
+  onTestFinished(() => c.end());
+  await run(c, 'BEGIN', "SET work_mem = '8MB'", "SELECT set_config('work_mem', NULL, false)");
+  expect(await value(c, 'SHOW work_mem')).toBe('7MB');
+});

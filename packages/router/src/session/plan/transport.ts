@@ -79,7 +79,7 @@ export function mayShareExecution(request: ClientRequest, state: SessionState, c
     // A read would wait for the timeout of the identical read, and then for its own.
     !state.settings.hasTimeout &&
     isShareableRead(request) &&
-    (statement === null || context.sendContext.textCache.isReusable(statement.text))
+    (statement === null || (!statement.constants && context.sendContext.textCache.isReusable(statement.text)))
   );
 }
 
