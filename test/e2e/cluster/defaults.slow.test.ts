@@ -25,6 +25,14 @@ async function query(sql: string): Promise<unknown> {
 const TEXT_SQL = `SELECT to_tsvector('english', 'She said “hello”') @@ to_tsquery('english', 'hello') AS finds,
   'É' ILIKE 'é' AS folds, 'Z' < 'a' AS "byCodePoint"`;
 
+it('doctor names a logical slot whose plugin PostgreSQL would not load', async () => {
+  expectSuccess(await cluster.up('--provider', 'embedded', '--replicas', '0'));
+  await query("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')");
+  expect((await cluster.command('doctor')).stdout).toMatch(/ok +slot plugins/);
+  expectSuccess(await cluster.command('config', 'set', 'output_plugin_libraries', 'test_decoding'));
+  expect((await cluster.command('doctor')).stdout).toMatch(/warn +slot plugins .* pgoutput \(slot feed\)/);
+});
+
 it('a new cluster knows letters beyond ASCII, follows `memory`, and writes JSON logs through a failover', async () => {
   writeFileSync(join(cluster.parent, 'understudy.yaml'), 'postgresLogFormat: jsonlog\nmemory: 2400MB\n');
   expectSuccess(await cluster.up());

@@ -21,6 +21,7 @@ import {
   startProxyFixture,
   testProxyOptions,
   topologyWithPrimary,
+  toRoutableServer,
 } from '../../../../test/support/proxy-fixture.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
 
@@ -237,6 +238,28 @@ describe('logging in through the proxy', () => {
     const row = (await c.untilReady()).find(m => m.type === 'D');
     expect(row && backend.readDataRow(row.frame)[3]).toBe('postgres');
     await c.end();
+  });
+
+  test.each([
+    ['open', '57P01'],
+    ['draining', 'closed'],
+  ] as const)('a logical stream that is terminated while the primary is %s ends with: %s', async (kind, expected) => {
+    const open = topologyWithPrimary(1, fixture.primary, []);
+    const topology = new ManualTopology(open);
+    const { port } = await startExtraProxy({ ...fixture, topology }, {});
+    const parameters = { replication: 'database', application_name: `stream_${kind}` };
+    const c = await WireClient.login(port, 'postgres', CREDENTIALS.superuser, parameters);
+    topology.set({ ...open, primary: { kind, server: toRoutableServer(fixture.primary), drainUntilMs: Infinity } });
+    await sql(
+      fixture.primary,
+      `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'stream_${kind}'`,
+    );
+    expect(
+      await c.next().then(
+        ({ frame }) => readErrorFields(frame).code,
+        () => 'closed',
+      ),
+    ).toBe(expected);
   });
 
   test('a database can be dropped as soon as its last client has left', async () => {

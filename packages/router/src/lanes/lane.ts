@@ -99,7 +99,7 @@ const STALL_THRESHOLD_MS = 100;
  * After this time the first read is stopped as well. It runs again on a connection of its own, where its client or an
  * operator can cancel it, and its snapshot is protected.
  */
-const MAX_READ_MS = 250;
+export const MAX_READ_MS = 250;
 
 /**
  * A backend connection shared by the autocommit reads of many clients. If a response cannot be matched to a read, the

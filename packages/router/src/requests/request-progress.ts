@@ -36,9 +36,9 @@ export type AttemptOutcome =
   /** No lane could take the read, or keep it. */
   | { readonly kind: 'no-lane' }
   /** The read has left a lane because it is slow. It stays on its replica, so that a stall there can be proven. */
-  | { readonly kind: 'slow'; readonly member: string }
+  | { readonly kind: 'slow'; readonly member: string; readonly ranMs: number }
   /** The read has left a replica that gave no response. `waitedMs` is 0 if the cause is known not to be its health. */
-  | { readonly kind: 'moved'; readonly member: string; readonly waitedMs: number }
+  | { readonly kind: 'moved'; readonly member: string; readonly waitedMs: number; readonly ranMs?: number }
   /** The identical read that this one waited for has no response for it. */
   | { readonly kind: 'not-shared'; readonly mayShareAgain: boolean }
   | { readonly kind: 'no-connection' };
@@ -94,6 +94,8 @@ class Progress {
   wasSkipped = false;
   /** The last attempt that has waited too long for its server. */
   lastMove: Extract<AttemptOutcome, { kind: 'moved' }> | null = null;
+  /** The time for which the statement has run in attempts that the router stopped for being slow. */
+  earlierRunMs = 0;
   /** The server that gets the next attempt, if it can serve the read. */
   preferredReplicaId: string | null = null;
   /** True if the last outcome was `stale`. */
@@ -154,11 +156,15 @@ class Progress {
         break;
       }
       case 'slow':
+        this.earlierRunMs += outcome.ranMs;
+        this.preferredReplicaId = outcome.member;
+        return;
       case 'lane-opened':
         this.preferredReplicaId = outcome.member;
         return;
       case 'moved':
         this.lastMove = outcome;
+        this.earlierRunMs += outcome.ranMs ?? 0;
         break;
       case 'no-connection':
         this.#connectFailures += 1;

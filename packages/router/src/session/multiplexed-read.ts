@@ -12,7 +12,12 @@ import type { SpeculativeRead } from '../freshness/speculative-reads.ts';
 import { completeRequest } from '../frontend/completion.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
-import type { MultiplexedLaneRead, MultiplexedReadListener, ReadEvictionReason } from '../lanes/lane.ts';
+import {
+  MAX_READ_MS,
+  type MultiplexedLaneRead,
+  type MultiplexedReadListener,
+  type ReadEvictionReason,
+} from '../lanes/lane.ts';
 import type { LaneProfile } from '../lanes/lane-checkout.ts';
 import { type LaneTarget, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
@@ -174,7 +179,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     this.#components.context.stats.countRetry(`lane-${reason}`);
     if (reason === 'lost')
       return this.#retry(read, from, { kind: 'lost', member: from.member, atMs: performance.now() });
-    if (reason === 'slow') return this.#retry(read, from, { kind: 'slow', member: from.member });
+    if (reason === 'slow') return this.#retry(read, from, { kind: 'slow', member: from.member, ranMs: MAX_READ_MS });
     if (reason === 'too-large') recordStatementRunStats(read.request.texts[0]!, 0, ASSUMED_OVERSIZED_RESPONSE_BYTES);
     this.#retry(read, from, { kind: reason === 'anew' ? 'failed' : 'no-lane' });
   }

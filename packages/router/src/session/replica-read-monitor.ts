@@ -2,7 +2,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { MemberId } from '@understudy/core/cluster';
+import { type MemberId, parseDuration } from '@understudy/core/cluster';
 import { chooseReadsToMove, MIN_OVERDUE_MS, type ReplicaCondition } from '@understudy/core/routing';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
@@ -46,6 +46,7 @@ export class ReplicaReadMonitor {
     const cutoffMs = performance.now() - TICK_MS;
     for (const { components } of this.#sessions) {
       components.earlyBegin.sweep();
+      this.#enforceStatementTimeout(components);
       if (components.inFlight.size > 0 || components.state.status !== 'I') timer.recordActivity();
     }
     if (timer.isIdle) return;
@@ -71,8 +72,25 @@ export class ReplicaReadMonitor {
       if (cause === 'overdue') freshness.onReadOverdue(member, ageMs);
       components.backends.detach(connection);
       connection.abort();
-      components.inFlight.retryAll({ kind: 'moved', member, waitedMs: cause === 'overdue' ? ageMs : 0 }, connection);
+      const waitedMs = cause === 'overdue' ? ageMs : 0;
+      components.inFlight.retryAll({ kind: 'moved', member, waitedMs, ranMs: waitedMs }, connection);
     }
+  }
+
+  /** A server times only its own attempt, so the router cancels a read whose attempts together exceed the timeout. */
+  #enforceStatementTimeout({ state, inFlight }: Components): void {
+    // In a pipeline, a cancel could reach the next statement.
+    if (inFlight.size !== 1) return;
+    const { request, connection, sentAtMs } = inFlight.head!;
+    const { progress, statements } = request;
+    if (progress.earlierRunMs === 0 || progress.isCanceled || statements.length !== 1) return;
+    const setting = state.settings.getEffectiveValue('statement_timeout') ?? '0';
+    const timeoutMs = parseDuration(setting) ?? Number(setting);
+    // After a SET LOCAL, the router does not know the timeout.
+    if (!(timeoutMs > 0) || state.transaction?.mayHaveChangedSettings) return;
+    if (progress.earlierRunMs + performance.now() - sentAtMs < timeoutMs) return;
+    progress.recordCancel();
+    void connection.cancel(this.#context.options.connectTimeoutMs);
   }
 
   /** A replica that does not answer in time counts as having no waits. */

@@ -380,6 +380,21 @@ test('a read that is unusually slow on a healthy replica runs once', async () =>
   expect(fixture.proxy.stats().retries).not.toHaveProperty('overdue');
 });
 
+test('a read that runs again gets only the rest of its statement_timeout', { tags: 'slow' }, async () => {
+  // The client has one replica, so the second run is on the primary.
+  const client = await setUp('', { lanes: 'off', roleReplicas: { analyst: 'n3' } });
+  const read = 'SELECT pg_sleep($1) AS timed FROM other';
+  await client.query("SET statement_timeout = '8s'");
+  for (let i = 0; i < 10; i++) await client.query(read, [0.2]);
+  const idle = "SELECT pid FROM pg_stat_activity WHERE state = 'idle' AND usename = 'postgres'";
+  const frozen = (await sql(cluster.replicas[0]!, idle)).map(({ pid }) => Number(pid));
+  onTestFinished(() => signalAll(frozen, 'SIGCONT'));
+  signalAll(frozen, 'SIGSTOP');
+  // The server's own timeout would come seconds later, with another message.
+  await expect(client.query(read, [600])).rejects.toThrow('canceling statement due to user request');
+  signalAll(frozen, 'SIGCONT');
+});
+
 test('a pinned session does not wait for a second connection to the primary', async () => {
   const client = await setUp('', { roleConnections: { '*': 1 }, queueTimeoutMs: 600_000 });
   await client.query('SELECT pg_advisory_lock(1)');

@@ -43,8 +43,9 @@ function findSettingsOfToken(tokens: readonly SqlToken[], at: number): readonly 
   if (kind === 'word' && text === 'null' && (before === '=' || after === '=')) return ['transform_null_equals'];
   if (kind !== 'string') return NO_NAMES;
   const value = text.slice(0, MAX_STRING_LENGTH);
-  const isTypeLonger = ['with', '('].includes(tokens[at + 3]?.text ?? '');
-  const type = after !== '::' ? before : isTypeLonger ? undefined : tokens[at + 2]?.text;
+  // A cast has two colons, each of which is a token.
+  const isTypeLonger = ['with', '('].includes(tokens[at + 4]?.text ?? '');
+  const type = after !== ':' ? before : isTypeLonger ? undefined : tokens[at + 3]?.text;
   const ignoresZone = TYPES_WITHOUT_ZONE.has(type) || ENDS_WITH_ZONE.test(value);
   return Object.keys(STRING_PATTERNS).filter(
     name => STRING_PATTERNS[name]!.test(value) && !(ignoresZone && name.startsWith('timezone')),

@@ -18,6 +18,7 @@ import {
   checkOpenFileLimit,
   checkSharedMemory,
 } from '../doctor/machine.ts';
+import { checkOutputPlugins } from '../doctor/output-plugins.ts';
 import {
   checkDataDirectory,
   checkHttpPort,
@@ -81,6 +82,7 @@ async function* checkMachine(context: CommandContext, options: CommonCliOptions)
   });
   const doctorContext = { loadedSettings, cluster: await findLocalCluster(context, options, 'doctor') };
   for (const check of CHECKS) yield await check(doctorContext);
+  if (doctorContext.cluster.runtime) yield await checkOutputPlugins(context, options);
 }
 
 function formatResult({ name, result, message, action }: DoctorResult, { outColors }: Terminal): string {
