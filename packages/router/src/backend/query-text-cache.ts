@@ -106,7 +106,7 @@ export interface CachedQueryText {
   classifierGeneration: number;
   /** True if the text has a constant that depends on the time of parsing, such as `'today'::date`. */
   readonly hasTimeLiteral: boolean;
-  /** The settings on which the values of the text's constants depend. Null until `getSettingsOfConstants` needs them. */
+  /** The result of `getSettingsOfConstants`, or null before its first call. */
   settingsOfConstants: readonly string[] | null;
   /**
    * True for FETCH and EXECUTE. Their result columns come from the named cursor or prepared statement, and are fixed at
