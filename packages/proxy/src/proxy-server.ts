@@ -233,7 +233,8 @@ export class ProxyServer {
       pools: mergePoolUsage(context?.pools.getUsage() ?? []),
       tenants: context?.pools.getTopTenants() ?? [],
       prepared: context?.databases.parseCounts ?? { sent: 0, reused: 0 },
-      answers: Object.fromEntries(this.#stats.responseTimes),
+      // Callers compare these with later values.
+      answers: structuredClone(Object.fromEntries(this.#stats.responseTimes)),
       waits: Object.fromEntries(context?.freshness.waitHistograms ?? []),
       holds: this.#stats.holds,
       holdFailures: this.#stats.holdFailures,

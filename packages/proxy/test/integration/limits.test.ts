@@ -127,6 +127,14 @@ describe('limits of the proxy', () => {
     await Promise.all(all.map(c => c.end()));
   });
 
+  test('the response times in the statistics keep their values, so that the load can be computed', async () => {
+    const client = await connectClient(fixture);
+    await client.query('SELECT txid_current()');
+    const earlier = fixture.proxy.stats();
+    await client.query('SELECT txid_current()');
+    expect(fixture.proxy.stats().answers).not.toEqual(earlier.answers);
+  });
+
   test('connections that never log in do not block other clients', async () => {
     const small = await startExtraProxy(fixture, { maxClients: 6, loginTimeoutMs: 3_600_000 });
     const silent: Socket[] = [];
