@@ -366,12 +366,14 @@ describe('logging in through the proxy', () => {
       expect((await old.query('COMMIT')).command).toBe('COMMIT');
     });
 
-    test('keeps its last connection beyond the lifetime after a rotation', async () => {
-      await sql(fixture.primary, "CREATE ROLE aged LOGIN PASSWORD 'old'");
-      const extra = await startExtraProxy(fixture, {});
-      const old = await connectClient(extra, { user: 'aged', password: 'old' });
-      await sql(fixture.primary, "ALTER ROLE aged PASSWORD 'new'");
-      await extra.proxy.reload(testProxyOptions({ serverLifetimeMs: 0 }));
+    // The smaller limit leaves room for one connection of clients.
+    test.each([100, 5])('keeps its last connection beyond the lifetime after a rotation, of %i', async limit => {
+      const [user, options] = [`aged_${limit}`, { maxServerConnections: limit }];
+      await sql(fixture.primary, `CREATE ROLE ${user} LOGIN PASSWORD 'old'`);
+      const extra = await startExtraProxy(fixture, options);
+      const old = await connectClient(extra, { user, password: 'old' });
+      await sql(fixture.primary, `ALTER ROLE ${user} PASSWORD 'new'`);
+      await extra.proxy.reload(testProxyOptions({ ...options, serverLifetimeMs: 0 }));
       for (let i = 0; i < 5; i++) expect((await old.query(WRITE)).rowCount).toBe(1);
     });
 

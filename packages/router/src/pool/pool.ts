@@ -440,7 +440,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
 
   /** Closes an expired connection once the pool has another. */
   #renew(expired: BackendConnection): void {
-    if (this.#isRenewing) return;
+    // Without room on the server, the expired connection would be closed before its successor has logged in.
+    if (this.#isRenewing || this.#budget.limit.used >= this.#budget.limit.max) return;
     this.#isRenewing = true;
     void this.acquire({ accepts: each => each !== expired || this.#hasIrreplaceableConnections })
       .connection.then(
