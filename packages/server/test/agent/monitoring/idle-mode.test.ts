@@ -33,7 +33,7 @@ function setUpIdleCluster(): {
 describe('idle mode', () => {
   it('begins when the cluster has stayed at one LSN for a while, and ends when it moves', () => {
     const { updateAt } = setUpIdleCluster();
-    expect([updateAt(2000, 2n), updateAt(4000, 2n), updateAt(5000, 2n), updateAt(6000, null)]).toEqual([
+    expect([updateAt(2000, 2n), updateAt(2900, 2n), updateAt(3000, 2n), updateAt(6000, null)]).toEqual([
       false,
       false,
       true,
