@@ -36,6 +36,7 @@ import { type BackendNetworkPath, CloseReason, classifyFatalError, isReadBufferD
 import { logIn } from './connect.ts';
 import type { AuthenticatedSocket, BackendConnectOptions } from './connect-options.ts';
 import { recordBackendCrashNotice, recordSilentClose, reportServerCrash } from './crash-detection.ts';
+import { atEndOfTurn } from './end-of-turn.ts';
 import { SessionEnded, toQueryError } from './errors.ts';
 import { ATTEMPTS_PER_SERVER, fetchServerRun, WrongServerError, wrongServerListeners } from './identity.ts';
 import { isCrashNotice, shouldForwardNotice } from './notices.ts';
@@ -444,7 +445,7 @@ class Connection implements FrameHandler {
     const encoding = this.#parametersWhenIdle.get('client_encoding')!;
     if (encoding !== this.parameters.get('client_encoding'))
       this.parameters = updateReportedParameters(this.parameters, [['client_encoding', encoding]]);
-    setImmediate(() => this.flush());
+    atEndOfTurn(() => this.flush());
   }
 
   /**

@@ -1,5 +1,6 @@
 // Socket helpers: connecting to a server, and reading chunks.
 
+import { Buffer } from 'node:buffer';
 import { connect, Socket } from 'node:net';
 import { Readable } from 'node:stream';
 import type { IdentifiedAddress } from '@understudy/core/routing';

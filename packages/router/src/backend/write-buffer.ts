@@ -3,6 +3,7 @@
 
 import { writeSync } from 'node:fs';
 import { Socket } from 'node:net';
+import { atEndOfTurn } from './end-of-turn.ts';
 
 /** The writable side of a socket, or of an in-memory stream that stands in for a socket. */
 export interface WritableSocket {
@@ -27,8 +28,6 @@ const NO_DESCRIPTOR = -1;
 
 /** Holds a small write while it is assembled. */
 const scratch = Buffer.allocUnsafeSlow(MAX_COPY_BYTES);
-/** The buffers to flush at the end of this turn of the event loop. */
-const scheduled: WriteBuffer[] = [];
 
 /**
  * Collects the output for one socket and writes it in one call. Adjacent ranges of the same chunk are merged, and
@@ -43,6 +42,7 @@ export class WriteBuffer {
   #totalBytes = 0;
   #wasFull = false;
   #isScheduled = false;
+  readonly #flushLater = (): void => void this.flush();
   readonly #isKernelSocket: boolean;
   /** The socket's descriptor while nothing is queued in its stream, and otherwise `NO_DESCRIPTOR`. */
   #fd = NO_DESCRIPTOR;
@@ -82,7 +82,7 @@ export class WriteBuffer {
     if (this.#wasFull || this.#totalBytes > MAX_COPY_BYTES || !this.#isKernelSocket) return this.flush();
     if (this.#count === 0 || this.#isScheduled) return true;
     this.#isScheduled = true;
-    if (scheduled.push(this) === 1) setImmediate(flushScheduled);
+    atEndOfTurn(this.#flushLater);
     return true;
   }
 
@@ -152,10 +152,6 @@ export class WriteBuffer {
         ),
       );
   }
-}
-
-function flushScheduled(): void {
-  for (const buffer of scheduled.splice(0)) buffer.flush();
 }
 
 /** Returns a negative number with TLS, behind queued output, or if Node.js does not show the descriptor. */

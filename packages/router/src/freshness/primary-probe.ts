@@ -16,6 +16,7 @@ import {
   type RouterConsistencyState,
   recordProbeSent,
 } from '@understudy/core/routing';
+import { atEndOfTurn } from '../backend/end-of-turn.ts';
 import type { RouterOptions } from '../options.ts';
 import { type ConfiguredSettings } from '../pool/login-defaults.ts';
 import { WalPositionMonitor } from './position-monitor.ts';
@@ -128,7 +129,7 @@ export class PrimaryProber {
     if (this.#isProbeScheduled || (probeId <= this.#lastSentId && this.#inFlightCount > 0)) return;
     if (!this.#hasRoom()) return this.#postpone();
     this.#isProbeScheduled = true;
-    setImmediate(this.#runScheduledProbe);
+    atEndOfTurn(this.#runScheduledProbe);
   }
 
   #hasRoom(): boolean {

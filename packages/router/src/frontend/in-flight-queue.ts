@@ -2,6 +2,7 @@
 // response is withheld while a transparent retry is still possible. Completions, retries and lost connections are
 // reported to an `InFlightObserver`.
 
+import { performance } from 'node:perf_hooks';
 import {
   BackendMessageType,
   backend,

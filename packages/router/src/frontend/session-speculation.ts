@@ -2,6 +2,7 @@
 // input until the read's probe is answered. A fresh response then takes the usual path, whatever its size. A stale one
 // is discarded, and the read is routed again.
 
+import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
 import type { ConsistencyLevel, ReadRoutingOptions } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';

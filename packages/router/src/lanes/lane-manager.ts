@@ -9,6 +9,7 @@ import type { MemberId } from '@understudy/core/cluster';
 import { getServerKey, type RoutableServer, type Topology } from '@understudy/core/routing';
 import type { StatementCacheEntry } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
+import { atEndOfTurn } from '../backend/end-of-turn.ts';
 import { RouterFailure } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
 import { CheckoutSuperseded, type ServerRole } from '../pool/open-connection.ts';
@@ -141,7 +142,7 @@ export class MultiplexedLaneManager {
     const room = best === null ? 0 : READS_IN_FLIGHT_BEFORE_NEW_LANE - best.inFlightCount;
     if (best === null || (room <= 0 && group.lanes.length < PREFERRED_MAX_LANES)) this.#startOpeningLane(group, target);
     if (best === null) return group.opening?.result ?? null;
-    if (batchLane === null && this.#batchGroups.push(group) === 1) setImmediate(this.#flush);
+    if (batchLane === null && this.#batchGroups.push(group) === 1) atEndOfTurn(this.#flush);
     if (best !== batchLane) group.batchRoom = Math.min(room, best.maxBatchSize);
     group.batchLane = best;
     group.batchRoom -= 1;

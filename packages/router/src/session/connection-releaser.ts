@@ -1,5 +1,6 @@
 // Decides when a session gives its connections back, and does so.
 
+import { performance } from 'node:perf_hooks';
 import { type BackendConnection, type ReclaimableSession } from '../backend/connection.ts';
 import { connectionReclaimedError } from '../errors.ts';
 import { RequestWaiter } from '../frontend/request-waiter.ts';

@@ -1,6 +1,7 @@
 // Sends a read to the server that `chooseServer` picks for it: on a lane if the read may share a connection, and on a
 // dedicated connection otherwise.
 
+import { performance } from 'node:perf_hooks';
 import {
   type ConsistencyLevel,
   describeRouteReason,
