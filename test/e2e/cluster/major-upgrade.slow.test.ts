@@ -197,6 +197,18 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     expect(existsSync(join(cluster.data, 'upgrade'))).toBe(false);
   });
 
+  it('restarts a killed supervisor whose arguments name the old version', async () => {
+    await start('--provider', 'conda');
+    expectSuccess(await cluster.command(...UPGRADE));
+    const before = await cluster.waitUntilHealthy();
+    process.kill(before.supervisorPid, 'SIGKILL');
+    await cluster.waitForStatus(
+      'another supervisor',
+      ({ supervisorPid, ready }) => supervisorPid !== before.supervisorPid && ready,
+    );
+    expect(await query(VERSION_AND_ROWS)).toBe('18 1');
+  });
+
   it.each<UpgradeStep[]>([
     ['check', 'hold', 'stop', 'convert'],
     ['swap', 'analyze'],

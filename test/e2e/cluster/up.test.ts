@@ -2,9 +2,12 @@ import { appendFileSync, readFileSync, rmSync, statSync, symlinkSync } from 'nod
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
+import { isProcessAlive } from '../../../packages/server/src/cluster-dir/lock.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
+import { until } from '../../support/wait.ts';
 
 useRelaxedTimeouts();
 
@@ -171,5 +174,19 @@ describe('one command starts a cluster', () => {
     await client.connect();
     expect((await client.query('select count(*)::int as n from posts')).rows).toEqual([{ n: 50 }]);
     await client.end();
+  });
+
+  // Further attempts would start the cluster again after a `down`.
+  it.runIf(process.platform === 'linux')('stops restarting a killed supervisor that `up` has replaced', async () => {
+    const { supervisorPid } = await cluster.status();
+    const loopPid = Number(/^PPid:\s+(\d+)/m.exec(readFileSync(`/proc/${supervisorPid}/status`, 'utf8'))![1]);
+    const countRestarts = (): number =>
+      readFileSync(join(cluster.data, 'log', 'supervisor.log'), 'utf8').split('is started again').length;
+    const restarts = countRestarts();
+    process.kill(loopPid, 'SIGSTOP');
+    process.kill(supervisorPid, 'SIGKILL');
+    expectSuccess(await cluster.up().finally(() => process.kill(loopPid, 'SIGCONT')));
+    await until('the end of the restart loop', async () => !isProcessAlive(loopPid) || null);
+    expect(countRestarts()).toBe(restarts + 1);
   });
 });

@@ -47,6 +47,7 @@ import { writeFileDurably } from '../store/durable-file.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
 import {
+  binarySettingsFromMarker,
   describeBinariesForMarker,
   type FoundInstallation,
   findOrInstallPostgres,
@@ -92,6 +93,8 @@ export interface PrepareClusterOptions {
   readonly progress: ProgressListener;
   /** Aborts the import of a server, which may take hours. */
   readonly signal?: AbortSignal;
+  /** True to use the binaries with which the cluster last ran, because the settings may predate a major upgrade. */
+  readonly keepsBinaries?: boolean;
 }
 
 /**
@@ -116,8 +119,11 @@ export async function prepareNewOrExistingCluster(
   const isNew = content.kind === 'new';
   const inspectedOrigin = origin === null ? null : await resolveDataOrigin(origin);
   const server = inspectedOrigin?.kind === 'server' ? inspectedOrigin.server : null;
-  const baseSettings =
-    content.kind === 'ours' ? withRecordedBinaries(loadedSettings, content.marker) : loadedSettings.settings;
+  let baseSettings = loadedSettings.settings;
+  if (content.kind === 'ours')
+    baseSettings = options.keepsBinaries
+      ? { ...baseSettings, ...binarySettingsFromMarker(content.marker) }
+      : withRecordedBinaries(loadedSettings, content.marker);
   const originMajor = inspectedOrigin?.kind === 'archive' ? inspectedOrigin.major : server?.major;
   const effectiveSettings = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? originMajor ?? null };
   let resolvedOrigin = inspectedOrigin;

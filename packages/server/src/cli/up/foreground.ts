@@ -1,7 +1,7 @@
 // Runs the supervisor in the current process, for plain `up` and for the background process of `up --detach`.
 
 import { resolve } from 'node:path';
-import { EXIT_CODES, type Settings } from '@understudy/core/cluster';
+import { EXIT_CODES, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { removeUrlPassword } from '../../api/redact.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
 import { type ProgressListener } from '../../cluster-dir/progress.ts';
@@ -45,14 +45,23 @@ export async function runForeground(
 ): Promise<void> {
   writeOutputInBackground();
   const interruptSignal = context.trapInterrupts();
-  await runSupervisorOnce({ loadedSettings, directory, context, options, interruptSignal });
+  const run = { loadedSettings, directory, context, options, interruptSignal };
+  // The loop that restarts a killed supervisor gives it no IPC channel.
+  const wasKilled = options.isDetachedChild && process.send === undefined;
+  try {
+    await runSupervisorOnce({ ...run, keepsBinaries: wasKilled });
+  } catch (error) {
+    // After an error the loop would try again, and could start the cluster that its new owner has stopped.
+    if (wasKilled && error instanceof UnderstudyError && error.code === 'already-running')
+      return context.terminal.err(`${error.message}\n`);
+    throw error;
+  }
   while (await waitForRequestedRestart(clusterPaths(directory), interruptSignal))
     await runSupervisorOnce({
-      loadedSettings: withoutBinarySettings(await reloadSettingsOrKeepPrevious(loadedSettings, options)),
-      directory,
-      context,
+      ...run,
+      loadedSettings: await reloadSettingsOrKeepPrevious(loadedSettings, options),
       options: { ...options, origin: null },
-      interruptSignal,
+      keepsBinaries: true,
     });
 }
 
@@ -71,17 +80,13 @@ async function reloadSettingsOrKeepPrevious(
   }
 }
 
-/** Leaves the choice of binaries to the cluster's directory, because a major upgrade may have changed them. */
-function withoutBinarySettings(loaded: LoadedSettings): LoadedSettings {
-  return { ...loaded, settings: { ...loaded.settings, provider: 'auto', binDir: null, postgresMajor: null } };
-}
-
 interface RunContext {
   readonly loadedSettings: LoadedSettings;
   readonly directory: string;
   readonly context: CommandContext;
   readonly options: ForegroundOptions;
   readonly interruptSignal: AbortSignal;
+  readonly keepsBinaries: boolean;
 }
 
 async function runSupervisorOnce({
@@ -90,6 +95,7 @@ async function runSupervisorOnce({
   context,
   options,
   interruptSignal,
+  keepsBinaries,
 }: RunContext): Promise<void> {
   const { terminal } = context;
   const view = createProgressView(terminal);
@@ -97,7 +103,7 @@ async function runSupervisorOnce({
     options.isDetachedChild ? void sendToParent({ kind: 'progress', event }) : view.show(event);
   const runEnded = new AbortController();
   try {
-    const startOptions = { progress, origin: options.origin, signal: interruptSignal };
+    const startOptions = { progress, origin: options.origin, signal: interruptSignal, keepsBinaries };
     const supervisor = await startSupervisor(loadedSettings, directory, packageVersion(), startOptions).catch(
       (error: unknown) => {
         if (interruptSignal.aborted) return null;
