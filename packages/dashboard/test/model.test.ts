@@ -107,6 +107,11 @@ describe('lag', () => {
     ]);
   });
 
+  it('shows no lag from the last positions of an unreachable replica', () => {
+    const replica = makeMember('n2', { lagBytes: null, receiveLsn: '1/00000100', replayLsn: '1/00000100' });
+    expect(bytesOf(primary, replica)).toEqual([null, null, null, null]);
+  });
+
   it('falls back to the positions that the replica reports', () => {
     expect(bytesOf(primary, makeMember('n2', { receiveLsn: '1/00000080', replayLsn: '0/FFFFFFF0' }))).toEqual([
       null,

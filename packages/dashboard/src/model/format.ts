@@ -44,3 +44,6 @@ export function formatList(names: readonly string[]): string {
   if (names.length < 2) return names[0] ?? '';
   return `${names.slice(0, -1).join(', ')} and ${names.at(-1)}`;
 }
+
+/** An unknown lag must not look like none. */
+export const formatLagTime = (ms: number | null): string => (ms === null ? '–' : formatDuration(ms));

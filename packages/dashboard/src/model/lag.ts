@@ -34,8 +34,9 @@ export function computeReplicationStageLags(
   replica: MemberStatus,
 ): readonly ReplicationStageLag[] {
   const { lagStages } = replica;
-  if (lagStages)
-    return STAGES.map(name => ({ name, bytes: lagStages[name]?.bytes ?? null, ms: lagStages[name]?.ms ?? null }));
+  // The positions of an unreachable member are those of its last report.
+  if (lagStages || replica.lagBytes === null)
+    return STAGES.map(name => ({ name, bytes: lagStages?.[name]?.bytes ?? null, ms: lagStages?.[name]?.ms ?? null }));
   const [primaryLsn, received, replayed] = [
     parseOptionalLsn(primary?.receiveLsn ?? null),
     parseOptionalLsn(replica.receiveLsn),

@@ -3,7 +3,7 @@
 import type { GlossaryKey } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
-import { formatBytes, formatDuration, formatList } from '../model/format.ts';
+import { formatBytes, formatDuration, formatLagTime, formatList } from '../model/format.ts';
 import { computeReplicationStageLags, findSlowestStage, isLagging, type ReplicationStageLag } from '../model/lag.ts';
 import { summarizeLogicalSlots } from '../model/logical-slots.ts';
 import { describeApplyDelayAndUpstream, findUpstream } from '../model/replica-config.ts';
@@ -112,7 +112,7 @@ function ReplicaRows({ member }: { readonly member: MemberStatus }): JSX.Element
       </Row>
       {member.detail === null ? (
         <Row name="Lag" glossaryKey="lag" highlight={isLagging(member) ? 'lagging' : undefined}>
-          {member.lagBytes === null ? '–' : `${formatBytes(member.lagBytes)} · ${formatDuration(member.lagMs ?? 0)}`}
+          {member.lagBytes === null ? '–' : `${formatBytes(member.lagBytes)} · ${formatLagTime(member.lagMs)}`}
         </Row>
       ) : (
         <Row name="Status" highlight="lagging">

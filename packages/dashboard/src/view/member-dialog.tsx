@@ -2,7 +2,7 @@
 
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
-import { formatBytes, formatCount, formatDuration } from '../model/format.ts';
+import { formatBytes, formatCount, formatDuration, formatLagTime } from '../model/format.ts';
 import { computeReplicationStageLags } from '../model/lag.ts';
 import { describeLogicalSlot } from '../model/logical-slots.ts';
 import { describeApplyDelayAndUpstream } from '../model/replica-config.ts';
@@ -50,7 +50,7 @@ function Details({ member, status }: { readonly member: MemberStatus; readonly s
       'Lag',
       member.lagBytes === null
         ? null
-        : `${formatBytes(member.lagBytes)} (${formatCount(member.lagBytes)} bytes), ${formatDuration(member.lagMs ?? 0)}`,
+        : `${formatBytes(member.lagBytes)} (${formatCount(member.lagBytes)} bytes), ${formatLagTime(member.lagMs)}`,
     ],
     ...stageLags.map(({ name, bytes, ms }): readonly [string, string | null] => [
       `Not ${name}`,

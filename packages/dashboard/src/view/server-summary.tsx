@@ -1,7 +1,7 @@
 // One row with the role and load of every server. The tour shows it where the topology diagram does not fit beside it.
 
 import type { JSX } from 'preact';
-import { formatDuration, formatRate } from '../model/format.ts';
+import { formatLagTime, formatRate } from '../model/format.ts';
 import { isLagging } from '../model/lag.ts';
 import { clusterStatus, latestChartSample } from '../state/store.ts';
 
@@ -21,9 +21,7 @@ export function ServerSummary(): JSX.Element {
             {member.role === 'primary' ? (
               <p>{formatRate(rates?.writes ?? null)} writes/s</p>
             ) : (
-              <p class={isLagging(member) ? 'lagging' : undefined}>
-                lag {member.lagBytes === null ? '–' : formatDuration(member.lagMs ?? 0)}
-              </p>
+              <p class={isLagging(member) ? 'lagging' : undefined}>lag {formatLagTime(member.lagMs)}</p>
             )}
           </li>
         );

@@ -2,7 +2,7 @@
 
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
-import { formatBytes, formatDuration, formatRate, pluralize } from '../model/format.ts';
+import { formatBytes, formatLagTime, formatRate, pluralize } from '../model/format.ts';
 import { isLagging } from '../model/lag.ts';
 import { findUpstream } from '../model/replica-config.ts';
 import type { StatementRates } from '../model/samples.ts';
@@ -150,7 +150,7 @@ function walLabel(member: MemberStatus): string {
   if (member.detail !== null || member.state !== 'running') return member.detail ?? member.state;
   return member.lagBytes === null
     ? 'lag not known'
-    : `lag ${formatBytes(member.lagBytes)} · ${formatDuration(member.lagMs ?? 0)}`;
+    : `lag ${formatBytes(member.lagBytes)} · ${formatLagTime(member.lagMs)}`;
 }
 
 function Arrows({ layout, flows }: { readonly layout: DiagramLayout; readonly flows: readonly Flow[] }): JSX.Element {

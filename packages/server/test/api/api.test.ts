@@ -416,6 +416,16 @@ describe('metrics', () => {
     expect(text).not.toMatch(/^understudy_archive_\w+ /m);
   });
 
+  it('have no lag for an unreachable member', async () => {
+    const { app, cluster } = setup();
+    const receiveLsn = '0/100';
+    const unreachable = member('n2', { state: 'unreachable', lagBytes: null, lagMs: null, receiveLsn });
+    cluster.document = status({ members: [member('n1', { role: 'primary', receiveLsn }), unreachable] });
+    const text = await (await app.request('/metrics')).text();
+    expect(text).toContain('receive_lag_bytes{member="n1"} 0');
+    expect(text).not.toMatch(/lag_\w+\{member="n2"/);
+  });
+
   it('cover the resource usage of the servers and the disk', async () => {
     const { app, cluster } = setup();
     const load = {

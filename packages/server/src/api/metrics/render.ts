@@ -192,6 +192,8 @@ function addResourceMetrics(
  * unknown.
  */
 function receiveLagBytes(status: StatusDocument, member: MemberStatus): number | null {
+  // The positions of an unreachable member are those of its last report.
+  if (member.lagBytes === null) return null;
   const primaryFlushLsn = status.members.find(({ id }) => id === status.primary)?.receiveLsn;
   return primaryFlushLsn && member.receiveLsn ? lagBytes(parseLsn(primaryFlushLsn), parseLsn(member.receiveLsn)) : null;
 }
