@@ -14,7 +14,7 @@ for (const name of Object.keys(fs).filter(name => name.endsWith('Sync'))) {
     try {
       const path = typeof target === 'number' ? fs.readlinkSync(`/proc/self/fd/${target}`) : String(target);
       // Programs load parts of their own code when they first need them.
-      if (!/^\/(proc|sys)\/|^pipe:|\/(node_modules|dist)\//.test(path) && fs.existsSync(file))
+      if (!/^\/(proc|sys)\/|^(pipe|socket):|\/(node_modules|dist)\//.test(path) && fs.existsSync(file))
         fs.appendFileSync(file, `${name} ${path}\n`);
       return original(target, ...rest);
     } finally {

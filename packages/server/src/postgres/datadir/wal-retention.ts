@@ -9,7 +9,7 @@ const QUERY_TIMEOUT_MS = 60_000;
 
 export interface WalRetention {
   /**
-   * Call this after the backup's checkpoint. That removes the slot if the checkpoint before it lies further back than
+   * Call this after the backup's checkpoint, which removes the slot if the checkpoint before it lies further back than
    * `max_slot_wal_keep_size`, although the copy needs none of that WAL. Throws connection errors.
    */
   renewIfLost(): Promise<void>;
