@@ -26,7 +26,7 @@ describe.runIf(has('chromium'))('the guided tour', () => {
     ],
     [
       'viral-post',
-      /primary only\s*\d+ reads\/s \(5 rounds.*\s*with replicas\s*\d+ reads\/s \(5 rounds[\s\S]*n4: [<>]?\d+ %/,
+      /primary only\s*\d+ reads\/s \(5 rounds.*\s*with replicas\s*\d+ reads\/s \(5 rounds[\s\S]* the limit \([\s\S]*n4: [<>]?\d+ %/,
     ],
     ['lag', /lag of n4/],
     ['stale-read', /directly on n4\s*“Draft”[\s\S]*at strong\s*“Published”/],

@@ -1,6 +1,7 @@
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { connect } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Client } from '@understudy/client';
@@ -52,6 +53,8 @@ async function startProxy(servers: readonly string[], env: NodeJS.ProcessEnv = {
     new pg.Client({ host: '127.0.0.1', port, ...CUSTOMER }).on('error', () => undefined);
   return {
     home,
+    port,
+    stop: () => (child.kill('SIGTERM'), exited),
     get,
     newClient,
     log: () => log,
@@ -140,6 +143,8 @@ describe('a hosted service', () => {
     ];
     const [copy, kept] = service.replicas as [TestMember, TestMember];
     for (const workload of workloads) await waitForProgress(workload, copy);
+    // An automatic ANALYZE would take transaction IDs too.
+    await configure(copy, { autovacuum: 'off' });
     await service.detach(copy);
     const readNextXid = () => sql(copy, 'select pg_snapshot_xmax(pg_current_snapshot())::text');
     const nextXid = await readNextXid();
@@ -192,6 +197,43 @@ describe('a hosted service', () => {
     await proxy.waitForAlarm('no-primary');
     expect((await runCommand(home, 'status')).code).toBe(4);
     expect([(await proxy.get('/primary')).status, (await proxy.get('/readiness')).status]).toEqual([503, 200]);
+  });
+
+  test('a stopping proxy with several workers refuses connections, and gets cancels through its peer', {
+    tags: 'slow',
+  }, async () => {
+    const service = await startService(1);
+    const env = { UNDERSTUDY_PROXY_WORKERS: '2', UNDERSTUDY_PROXY_DRAIN_TIMEOUT_MS: '600000' };
+    const peer = await startProxy([service.url(service.writer)], env);
+    const proxy = await startProxy([service.url(service.writer)], {
+      ...env,
+      UNDERSTUDY_PROXY_PEERS: `127.0.0.1:${peer.port}`,
+    });
+    await sql(service.primary, 'create table t (i int); grant all on t to app');
+    const clients = await Promise.all(Array.from({ length: 8 }, proxy.connect));
+    const writes = clients.map(client => client.query('insert into t select 1 from pg_sleep(600)').catch(e => e.code));
+    const countWrites = async (): Promise<number> =>
+      (await sql(service.primary, "select 1 from pg_stat_activity where wait_event = 'PgSleep'")).length;
+    await until('the writes run', async () => (await countWrites()) === clients.length || null);
+    const stopped = proxy.stop();
+    await until('a refused connection', () => {
+      const socket = connect(proxy.port, '127.0.0.1');
+      return once(socket, 'connect').then(
+        () => (socket.destroy(), null),
+        ({ code }) => code === 'ECONNREFUSED' || null,
+      );
+    });
+    // The caller stays on one worker, whereas the stopping workers may have connected to either.
+    const caller = await peer.connect();
+    for (const { processID } of clients as unknown as { processID: number }[])
+      await until('the peer has found the client', () =>
+        caller.query(`select pg_cancel_backend(${processID})`).then(
+          ({ rows }) => rows[0].pg_cancel_backend || null,
+          error => (error.code === '42704' ? null : Promise.reject(error)),
+        ),
+      );
+    expect(new Set(await Promise.all(writes))).toEqual(new Set(['57014']));
+    await stopped;
   });
 
   test('reads run on the primary while a function is refused, and bad settings stop the start', {

@@ -30,6 +30,8 @@ export interface ConnectedClient {
   readonly connectedAtMs: number;
   /** Null for a replication connection. */
   readonly session: Session | null;
+  /** Cancels the running statement. Resolves when the server has processed the request. */
+  readonly cancel: () => Promise<void>;
   readonly end: (failure: RouterFailure) => void;
 }
 
@@ -134,12 +136,14 @@ export class ClientRegistry {
   /** Implements `SignalClient`, on whichever worker serves the client. */
   async signal(processId: number, signal: ClientSignal | null): Promise<string | null> {
     const ownerIndex = processId % this.#worker.workerCount;
-    if (ownerIndex !== this.#worker.workerIndex) {
-      const [response] = await this.#worker.request({ kind: 'signal', processId, signal }, ownerIndex);
-      return response?.kind === 'signal' ? response.user : null;
-    }
+    if (ownerIndex === this.#worker.workerIndex) return this.signalLocal(processId, signal);
+    const [response] = await this.#worker.request({ kind: 'signal', processId, signal }, ownerIndex);
+    return response?.kind === 'signal' ? response.user : null;
+  }
+
+  signalLocal(processId: number, signal: ClientSignal | null): string | null {
     const client = this.#clients.get(processId);
-    if (signal === 'cancel') void client?.session?.cancel();
+    if (signal === 'cancel') void client?.cancel();
     if (signal === 'terminate' && client) terminateClient(client);
     return client?.user ?? null;
   }
@@ -148,7 +152,7 @@ export class ClientRegistry {
     const client = this.#clients.get(processId);
     if (client === undefined || client.cancelKey.secret.length !== secret.length) return null;
     if (!timingSafeEqual(client.cancelKey.secret, secret)) return null;
-    await client.session?.cancel();
+    await client.cancel();
     return client.user;
   }
 

@@ -4,7 +4,7 @@
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import type { AccessRule, ClientFilter } from '@understudy/core/cluster';
-import { histogramCount, mergePoolUsage, type RoutableServer } from '@understudy/core/routing';
+import { histogramCount, mergePoolUsage, type RoutableServer, type RouterLoad } from '@understudy/core/routing';
 import type { RouterEvent, SessionContext, TopologySource } from '@understudy/router';
 import {
   loadSqlParser,
@@ -33,7 +33,7 @@ import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
 import { drainClients } from './drain.ts';
 import type { ProxyOptions } from './options.ts';
 import { ProxyPeers } from './peers/proxy-peers.ts';
-import { authenticatePeer, servePeer } from './peers/serve-peer.ts';
+import { authenticatePeer } from './peers/serve-peer.ts';
 import type { ProxyStats } from './proxy-stats.ts';
 import { listenOnUnixSocket } from './unix-listener.ts';
 import { WorkerPeerHandler } from './workers/peer-handler.ts';
@@ -82,7 +82,7 @@ export class ProxyServer {
     this.#onEvent = onEvent;
     this.#worker = workerContext;
     this.#clients = new ClientRegistry(workerContext);
-    this.#peers = new ProxyPeers(this.#options, message => onEvent({ kind: 'warning', message }));
+    this.#peers = new ProxyPeers(this.#options, workerContext, message => onEvent({ kind: 'warning', message }));
     this.#pendingSockets = new PendingSockets(this.#options);
     this.#failedLogins = new FailedLoginLog(log);
   }
@@ -139,7 +139,9 @@ export class ProxyServer {
       socket => void this.#serve(socket),
     );
     this.#components = { server, router, verifiers, acceptor };
-    this.#worker.setPeerHandler(new WorkerPeerHandler(this.#clients, router.context, adminConsole, acceptor));
+    this.#worker.setPeerHandler(
+      new WorkerPeerHandler(this.#clients, router.context, adminConsole, acceptor, this.#peers),
+    );
     const { listenFd } = this.#worker;
     const listenTarget = listenFd === null ? { host: this.#options.host, port: this.#options.port } : { fd: listenFd };
     await new Promise<void>((resolve, reject) => {
@@ -180,8 +182,14 @@ export class ProxyServer {
   async drain(timeoutMs: number): Promise<void> {
     this.#components?.server.close();
     this.#unixServer?.close();
+    // Each worker answers only for its own clients, and on one connection, so that no cancel takes effect twice.
+    for (const socket of this.#peerSockets) socket.destroy();
+    const stopServingPeers = this.#peers.serveWhileStopping({
+      cancel: key => this.#clients.cancelLocal(key),
+      signal: async (processId, signal) => this.#clients.signalLocal(processId, signal),
+    });
     // The sockets include those of clients that are still logging in.
-    await drainClients(this.#clients, timeoutMs, () => this.#sockets.size === 0);
+    await drainClients(this.#clients, timeoutMs, () => this.#sockets.size === 0).finally(stopServingPeers);
   }
 
   /** Terminates all sessions and waits for their sockets to close. */
@@ -209,6 +217,13 @@ export class ProxyServer {
     let busy = 0;
     for (const session of this.#clients.sessions()) if (session.isBusyOnPrimary) busy += 1;
     return busy;
+  }
+
+  /** Counts the clients whose statement runs on the primary at this moment. */
+  countWorkOnPrimary(): RouterLoad['onPrimary'] {
+    const counts = { reads: 0, writes: 0 };
+    for (const { workOnPrimary } of this.#clients.sessions()) if (workOnPrimary !== null) counts[workOnPrimary] += 1;
+    return counts;
   }
 
   /**
@@ -329,14 +344,14 @@ export class ProxyServer {
 
   async #admitPeer(plainSocket: Socket): Promise<void> {
     const socket = await authenticatePeer(plainSocket, this.#options.router);
-    if (socket === null || socket.destroyed || this.#components === null) return void plainSocket.destroy();
+    if (socket === null || socket.destroyed || !this.#components?.server.listening) return void plainSocket.destroy();
     // Beyond this number, a connection stays pending, and so ends like an unfinished login.
     if (this.#peerSockets.size < this.#options.maxClients) {
       this.#pendingSockets.remove(plainSocket);
       this.#sockets.delete(plainSocket);
       this.#peerSockets.add(socket.once('close', () => this.#peerSockets.delete(socket)));
     }
-    servePeer(socket, this.#clients);
+    this.#peers.serve(socket, this.#clients);
   }
 
   /** Like PostgreSQL, closes the connection without waiting for the peer. */
@@ -391,7 +406,12 @@ export class ProxyServer {
       token: requestedSettings.token,
       onEnd,
     });
-    this.#clients.add({ ...toClientInfo(authenticated, key), session, end: failure => session.fail(failure) });
+    this.#clients.add({
+      ...toClientInfo(authenticated, key),
+      session,
+      cancel: () => session.cancel(),
+      end: failure => session.fail(failure),
+    });
     await session.begin(backend.encodeBackendKeyData(key), unreadBytes);
   }
 
@@ -403,10 +423,17 @@ export class ProxyServer {
     const { topologyTracker } = components.router.context;
     const { primary } = topologyTracker.topology;
     if (primary.kind !== 'open') throw noServerAvailableError(topologyTracker.noPrimaryReason);
-    this.#clients.add({ ...toClientInfo(authenticated, key), session: null, end: () => socket.destroy() });
+    let cancel = (): Promise<void> => Promise.resolve();
+    this.#clients.add({
+      ...toClientInfo(authenticated, key),
+      session: null,
+      cancel: () => cancel(),
+      end: () => socket.destroy(),
+    });
     socket.once('close', onEnd);
-    await pipeReplicationClientToPrimary({
+    cancel = await pipeReplicationClientToPrimary({
       client: socket,
+      cancelKey: key,
       buffered: unreadBytes,
       isPrimaryStopping: () => this.#topologySource.current().primary.kind !== 'open',
       server: primary.server,
@@ -421,7 +448,7 @@ export class ProxyServer {
 function toClientInfo(
   { socket, address, identity, database, parameters }: AuthenticatedClient,
   cancelKey: ConnectedClient['cancelKey'],
-): Omit<ConnectedClient, 'session' | 'end'> {
+): Omit<ConnectedClient, 'session' | 'cancel' | 'end'> {
   return {
     cancelKey,
     user: identity.user,

@@ -1,5 +1,6 @@
 // The router's public interface. The proxy and the in-process client import the router only through this file.
 
+export { sendCancelRequest } from './backend/cancel.ts';
 export { tryBothTransports } from './backend/connect.ts';
 export { type BackendConnector } from './backend/connect-options.ts';
 export { BackendConnection } from './backend/connection.ts';

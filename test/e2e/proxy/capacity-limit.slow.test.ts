@@ -44,6 +44,13 @@ describe.runIf(canCapCpu())('G14: status names the resource that is capped', () 
     ['routers', ({ router }: StatusDocument) => router.pid, "SELECT $1::int, repeat('x', 200000)", 'add proxies'],
     ['replicas', postmasterOf('replica'), WORK, 'add a replica'],
     ['primary-writes', postmasterOf('primary'), `INSERT INTO t ${WORK}`, 'replicas will not help'],
+    // Each of these reads takes longer than the time over which the load is averaged.
+    [
+      'replicas',
+      postmasterOf('primary'),
+      `${WORK}, generate_series(1, 50) g, (SELECT FROM pg_locks LIMIT 1) l`,
+      'Reads on the primary',
+    ],
     ['pool', () => null, 'INSERT INTO t SELECT $1::int FROM pg_sleep(0.2)', 'raise proxy.poolSize'],
   ])('%s', async (resource, findPid, sql, advice) => {
     const pid = findPid(await cluster.waitForStatus('no limit', ({ limit }) => limit === undefined));

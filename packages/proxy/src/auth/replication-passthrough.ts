@@ -3,8 +3,15 @@
 import type { Socket } from 'node:net';
 import { Transform } from 'node:stream';
 import type { ServerAddress } from '@understudy/router';
-import { type BackendCredential, BackendLogin, type BackendTls, dialServer, startBackendTls } from '@understudy/router';
-import { encodeStartupMessage, FrameScanner, frontend } from '@understudy/wire';
+import {
+  type BackendCredential,
+  BackendLogin,
+  type BackendTls,
+  dialServer,
+  sendCancelRequest,
+  startBackendTls,
+} from '@understudy/router';
+import { type BackendCancelKey, backend, encodeStartupMessage, FrameScanner, frontend } from '@understudy/wire';
 
 /** How to log in to the primary as the client. */
 interface PrimaryLogin {
@@ -16,11 +23,11 @@ interface PrimaryLogin {
   readonly timeoutMs: number;
 }
 
-const [AUTHENTICATION, DATA_ROW, READY_FOR_QUERY] = [0x52, 0x44, 0x5a];
+const [AUTHENTICATION, BACKEND_KEY_DATA, DATA_ROW, READY_FOR_QUERY] = [0x52, 0x4b, 0x44, 0x5a];
 
 /**
- * Logs in to the primary and then pipes bytes unchanged in both directions. Resolves once the pipe is set up.
- * Rejects with LoginRefused or the socket's error.
+ * Logs in to the primary and then pipes bytes unchanged in both directions. Resolves once the pipe is set up, to a
+ * function that cancels the running command. Rejects with LoginRefused or the socket's error.
  *
  * Replication commands and bidirectional COPY cannot be routed, so the client's connection does not survive a failover.
  * It closes together with the connection to the primary.
@@ -28,13 +35,18 @@ const [AUTHENTICATION, DATA_ROW, READY_FOR_QUERY] = [0x52, 0x44, 0x5a];
 export async function pipeReplicationClientToPrimary(
   request: PrimaryLogin & {
     readonly client: Socket;
+    /** The client gets this key instead of the server's, because its cancel requests go to the proxy. */
+    readonly cancelKey: BackendCancelKey;
     readonly buffered: Buffer;
     readonly isPrimaryStopping: () => boolean;
   },
-): Promise<void> {
+): Promise<() => Promise<void>> {
   const { client, buffered } = request;
-  const { server, messagesForClient } = await logIn(request);
-  if (client.destroyed) return void server.destroy();
+  const { server, messagesForClient, cancel } = await logIn(request);
+  if (client.destroyed) {
+    server.destroy();
+    return cancel;
+  }
   const toServer = new Transform({
     transform: (chunk: Buffer, _encoding, forward) => {
       const slot = findStartedLogicalSlot(chunk);
@@ -44,7 +56,8 @@ export async function pipeReplicationClientToPrimary(
       enableSlotFailover(request, slot).then(proceed, proceed);
     },
   });
-  client.write(Buffer.concat(messagesForClient));
+  const keyData = backend.encodeBackendKeyData(request.cancelKey);
+  client.write(Buffer.concat(messagesForClient.map(frame => (frame[0] === BACKEND_KEY_DATA ? keyData : frame))));
   if (buffered.length > 0) toServer.write(buffered);
   client.pipe(toServer).pipe(server);
   // A switchover terminates the logical streams, which a restart just closes. Zero 1.11.3 takes the error 57P01 for a
@@ -60,6 +73,7 @@ export async function pipeReplicationClientToPrimary(
     socket.on('error', () => socket.destroy());
     socket.on('close', () => peerSocket.destroy());
   }
+  return cancel;
 }
 
 /** Returns the slot's name if the chunk begins with a Query message that starts logical replication. */
@@ -98,10 +112,13 @@ async function enableSlotFailover(login: PrimaryLogin, slot: string): Promise<vo
 }
 
 /** `messagesForClient` has everything after authentication: parameters, the cancel key and ReadyForQuery. */
-async function logIn(request: PrimaryLogin): Promise<{ server: Socket; messagesForClient: readonly Buffer[] }> {
+async function logIn(
+  request: PrimaryLogin,
+): Promise<{ server: Socket; messagesForClient: readonly Buffer[]; cancel: () => Promise<void> }> {
   const { socket: _, ...overTcp } = request.server;
   // Without TLS, a server admits a router that has no password only on its private Unix socket.
-  const plainSocket = dialServer(request.credential.kind === 'none' ? request.server : overTcp);
+  const address = request.credential.kind === 'none' ? request.server : overTcp;
+  const plainSocket = dialServer(address);
   const login = new BackendLogin(request.credential);
   const timer = setTimeout(
     () => plainSocket.destroy(new Error('the server did not answer the login in time')),
@@ -116,7 +133,11 @@ async function logIn(request: PrimaryLogin): Promise<{ server: Socket; messagesF
       if (type !== AUTHENTICATION) messagesForClient.push(frame);
       return step.kind === 'ready';
     });
-    return { server, messagesForClient };
+    const cancel = async (): Promise<void> => {
+      const key = login.cancelKey;
+      if (key) await sendCancelRequest({ address, tls: request.tls, key }, request.timeoutMs, () => undefined);
+    };
+    return { server, messagesForClient, cancel };
   } catch (error) {
     plainSocket.destroy();
     throw error;

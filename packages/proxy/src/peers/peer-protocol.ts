@@ -2,6 +2,9 @@
 //
 // The caller sends a preamble, and the other side answers `S`. Both then start TLS with a pre-shared key, derived from
 // the router's password, which authenticates each to the other. After that, each line is a message in JSON.
+//
+// The caller sends the requests, unless its first message is `STOPPING`. A stopping proxy no longer listens, so it
+// calls its peers and answers their requests on those connections.
 
 import { createHash, pbkdf2Sync } from 'node:crypto';
 import type { Socket } from 'node:net';
@@ -14,6 +17,7 @@ export const PEER_TLS_OPTIONS = { minVersion: 'TLSv1.3' } as const;
 /** The most requests that may be unanswered on one connection. */
 export const MAX_PENDING_REQUESTS = 1000;
 const MAX_LINE_LENGTH = 4096;
+export const STOPPING = { kind: 'stopping' } as const;
 
 /** Concerns only the clients of the proxy that receives it, and is never passed on again. */
 export type PeerRequest =

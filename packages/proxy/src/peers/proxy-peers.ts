@@ -4,60 +4,117 @@
 // each peer has its own limit, so that a lost peer holds up no request for another.
 
 import { lookup } from 'node:dns/promises';
-import { connect, type Socket } from 'node:net';
+import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
-import { connect as connectTls } from 'node:tls';
 import { type Address, formatAddress, parseAddress } from '@understudy/core/routing';
-import { readNextSocketChunk } from '@understudy/router';
 import type { ProxyOptions } from '../options.ts';
-import {
-  derivePeerKey,
-  MAX_PENDING_REQUESTS,
-  PEER_ACCEPTED,
-  PEER_PREAMBLE,
-  PEER_TLS_OPTIONS,
-  type PeerRequest,
-  receiveMessages,
-  sendMessage,
-} from './peer-protocol.ts';
+import type { WorkerContext } from '../workers/worker-context.ts';
+import { connectToPeer, PeerLink } from './peer-link.ts';
+import { type PeerRequest, STOPPING, sendMessage } from './peer-protocol.ts';
+import { type PeerClients, servePeer } from './serve-peer.ts';
 
-const RESPONSE_TIMEOUT_MS = 5_000;
-const IDLE_TIMEOUT_MS = 10_000;
-/** How long the addresses of the configured names are reused. */
+/** The caller closes an idle connection much earlier, unless its machine is lost. */
+const INCOMING_IDLE_TIMEOUT_MS = 30_000;
+/** How long the addresses of a configured name are reused, and how often a stopping proxy looks for new peers. */
 const ADDRESS_TTL_MS = 1_000;
 const WARNING_INTERVAL_MS = 60_000;
 const MAX_PEERS = 256;
+/** Logins need the queue between the workers too, so unknown cancel keys must not fill it. */
+const MAX_RELAYED_REQUESTS = 100;
 
 type PeerOptions = Pick<ProxyOptions, 'peers' | 'discoveredPeers' | 'port' | 'router'>;
+/** The role of the client that a request names, or null if there is no such client. */
+type Answer = Promise<string | null>;
 
 /** One worker's connections to the other proxies. They are opened on demand. */
 export class ProxyPeers {
   readonly #options: PeerOptions;
+  readonly #worker: Pick<WorkerContext, 'request'>;
   readonly #onWarning: (message: string) => void;
   readonly #links = new Map<string, PeerLink>();
-  #resolved: { expiresAtMs: number; readonly addresses: Promise<readonly Address[]> } | null = null;
+  /** Each worker of a stopping proxy connects to one worker of this proxy. */
+  readonly #stoppingPeers = new Set<PeerLink>();
+  readonly #lookups = new Map<string, { expiresAtMs: number; readonly addresses: Promise<readonly Address[]> }>();
+  #relayedCount = 0;
   #warnedAtMs = Number.NEGATIVE_INFINITY;
 
-  constructor(options: PeerOptions, onWarning: (message: string) => void) {
+  constructor(options: PeerOptions, worker: Pick<WorkerContext, 'request'>, onWarning: (message: string) => void) {
     this.#options = options;
+    this.#worker = worker;
     this.#onWarning = onWarning;
   }
 
   /**
    * Sends the request to all peers. Resolves to the client's role as soon as one of them has served the request, and to
-   * null if none has. A peer that cannot be asked causes a warning.
+   * null if none has. In that case, the peers that could not be asked cause a warning.
    */
-  async ask(request: PeerRequest): Promise<string | null> {
-    const addresses = [...this.#options.discoveredPeers, ...(await this.#resolveConfiguredPeers())];
-    const peers = [...new Map(addresses.map(address => [formatAddress(address), address]))];
-    if (peers.length > MAX_PEERS) this.#warn(`there are more than ${MAX_PEERS}`);
-    const answers = peers.slice(0, MAX_PEERS).map(async ([name, address]) => {
-      const user = await this.#getLink(name, address)
+  ask(request: PeerRequest): Answer {
+    const askPeer = (name: string, address: Address): Answer =>
+      this.#getLink(name, address)
         .ask(request)
-        .catch((error: Error) => this.#warn(`${name}: ${error.message}`));
-      return user ?? Promise.reject();
+        .catch((error: Error) => Promise.reject(new Error(`${name}: ${error.message}`)));
+    return findRole([
+      ...this.#listPeers().map(async peers => findRole((await peers).map(peer => askPeer(...peer)))),
+      this.askStoppingPeers(request),
+      this.#askThroughOtherWorkers(request),
+    ]).catch((error: Error) => this.#warn(error.message));
+  }
+
+  /** Like `ask`, but only for the stopping peers that have connected to this worker. */
+  askStoppingPeers(request: PeerRequest): Answer {
+    return findRole([...this.#stoppingPeers].map(link => link.ask(request))).catch((error: Error) =>
+      this.#warn(`a stopping proxy: ${error.message}`),
+    );
+  }
+
+  async #askThroughOtherWorkers(request: PeerRequest): Answer {
+    if (this.#relayedCount >= MAX_RELAYED_REQUESTS) throw new Error('too many requests are waiting for other workers');
+    this.#relayedCount += 1;
+    const responses = await this.#worker.request({ kind: 'stopping-peers', request });
+    this.#relayedCount -= 1;
+    for (const each of responses) if (each.kind === 'stopping-peers' && each.user !== null) return each.user;
+    return null;
+  }
+
+  /** Serves an authenticated connection from a peer. */
+  serve(socket: Socket, clients: PeerClients): void {
+    socket.setTimeout(INCOMING_IDLE_TIMEOUT_MS, () => socket.destroy());
+    servePeer(socket, clients, () => {
+      const connection = { socket: socket.setTimeout(0), authenticated: Promise.resolve(socket) };
+      const link: PeerLink = new PeerLink(connection, () => this.#stoppingPeers.delete(link));
+      this.#stoppingPeers.add(link);
     });
-    return await Promise.any(answers).catch(() => null);
+  }
+
+  /** Keeps a connection to each peer and answers its requests there, until the returned function is called. */
+  serveWhileStopping(clients: PeerClients): () => void {
+    const sockets = new Map<string, Socket>();
+    let hasEnded = false;
+    const connect = (name: string, address: Address): void => {
+      if (hasEnded || sockets.has(name)) return;
+      const { socket, authenticated } = connectToPeer(address, this.#options.router.password);
+      socket.once('close', () => sockets.delete(name));
+      sockets.set(name, socket);
+      void authenticated.then(secure => {
+        socket.setTimeout(0);
+        sendMessage(secure, STOPPING);
+        servePeer(secure, clients, () => secure.destroy());
+      });
+    };
+    // A peer that then cannot pass a request on reports that itself.
+    const connectAll = (): void =>
+      void Promise.allSettled(
+        this.#listPeers().map(async peers => {
+          for (const peer of await peers) connect(...peer);
+        }),
+      );
+    const timer = setInterval(connectAll, ADDRESS_TTL_MS);
+    connectAll();
+    return () => {
+      hasEnded = true;
+      clearInterval(timer);
+      for (const socket of sockets.values()) socket.destroy();
+    };
   }
 
   stop(): void {
@@ -66,111 +123,60 @@ export class ProxyPeers {
 
   #getLink(name: string, address: Address): PeerLink {
     const link =
-      this.#links.get(name) ?? new PeerLink(address, this.#options.router.password, () => this.#links.delete(name));
+      this.#links.get(name) ??
+      new PeerLink(connectToPeer(address, this.#options.router.password), () => this.#links.delete(name));
     this.#links.set(name, link);
     return link;
   }
 
-  /** A name stands for all its addresses, as that of a headless Service in Kubernetes does. */
-  #resolveConfiguredPeers(): Promise<readonly Address[]> {
-    if (this.#resolved !== null && performance.now() < this.#resolved.expiresAtMs) return this.#resolved.addresses;
-    const lookups = this.#options.peers.map(async text => {
-      const { host, port } = parseAddress(text, this.#options.port);
-      const found = await lookup(host, { all: true }).catch((error: Error) => this.#warn(error.message));
-      return (found ?? []).map(({ address }) => ({ host: address, port }));
-    });
-    const resolved = {
-      expiresAtMs: Number.POSITIVE_INFINITY,
-      addresses: Promise.all(lookups).then(lists => {
-        resolved.expiresAtMs = performance.now() + ADDRESS_TTL_MS;
-        return lists.flat();
-      }),
+  /** Returns each peer once. Every configured name has its own list, so that a slow lookup delays no other peer. */
+  #listPeers(): readonly Promise<readonly (readonly [name: string, address: Address])[]>[] {
+    const { discoveredPeers, peers } = this.#options;
+    const names = new Set<string>();
+    const isNew = (name: string): boolean => {
+      if (names.has(name)) return false;
+      if (names.add(name).size > MAX_PEERS) this.#warn(`there are more than ${MAX_PEERS}`);
+      return names.size <= MAX_PEERS;
     };
-    this.#resolved = resolved;
-    return resolved.addresses;
+    return [discoveredPeers, ...peers.map(text => this.#resolve(text))].map(async addresses =>
+      (await addresses).map(address => [formatAddress(address), address] as const).filter(([name]) => isNew(name)),
+    );
+  }
+
+  /** A name stands for all its addresses, as that of a headless Service in Kubernetes does. */
+  #resolve(text: string): Promise<readonly Address[]> {
+    const cached = this.#lookups.get(text);
+    if (cached && performance.now() < cached.expiresAtMs) return cached.addresses;
+    const { host, port } = parseAddress(text, this.#options.port);
+    const entry = {
+      expiresAtMs: Number.POSITIVE_INFINITY,
+      addresses: lookup(host, { all: true })
+        .then(found => found.map(({ address }) => ({ host: address, port })))
+        .finally((): void => void (entry.expiresAtMs = performance.now() + ADDRESS_TTL_MS)),
+    };
+    this.#lookups.set(text, entry);
+    return entry.addresses;
   }
 
   /** Call this after a reload. */
   forgetAddresses(): void {
-    this.#resolved = null;
+    this.#lookups.clear();
   }
 
-  #warn(reason: string): undefined {
-    if (performance.now() - this.#warnedAtMs < WARNING_INTERVAL_MS) return;
+  #warn(reason: string): null {
+    if (performance.now() - this.#warnedAtMs < WARNING_INTERVAL_MS) return null;
     this.#warnedAtMs = performance.now();
     this.#onWarning(`a request to cancel a statement was not passed on to every other proxy (${reason})`);
+    return null;
   }
 }
 
-/** A connection to one peer. After a failure it is closed for good, and its requests are rejected. */
-class PeerLink {
-  readonly #plainSocket: Socket;
-  readonly #socket: Promise<Socket>;
-  readonly #onClose: () => void;
-  readonly #pending = new Map<number, (result: string | null | Error) => void>();
-  #idleTimer: NodeJS.Timeout | undefined;
-  #lastId = 0;
-  #isClosed = false;
-
-  constructor(address: Address, password: string, onClose: () => void) {
-    this.#onClose = onClose;
-    this.#plainSocket = connect({ ...address, noDelay: true });
-    this.#watch(this.#plainSocket);
-    this.#socket = this.#startTls(password);
-    this.#socket.catch((error: Error) => this.close(error));
-  }
-
-  ask(request: PeerRequest): Promise<string | null> {
-    if (this.#pending.size >= MAX_PENDING_REQUESTS) return Promise.reject(new Error('too many requests are waiting'));
-    const id = ++this.#lastId;
-    clearTimeout(this.#idleTimer);
-    this.#socket.then(
-      socket => sendMessage(socket, { id, ...request }),
-      () => undefined,
-    );
-    return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => this.close(new Error('it did not answer in time')), RESPONSE_TIMEOUT_MS);
-      this.#pending.set(id, result => {
-        clearTimeout(timer);
-        this.#pending.delete(id);
-        if (result instanceof Error) return reject(result);
-        if (this.#pending.size === 0)
-          this.#idleTimer = setTimeout(() => this.close(new Error('it is idle')), IDLE_TIMEOUT_MS);
-        resolve(result);
-      });
-    });
-  }
-
-  close(error: Error): void {
-    if (this.#isClosed) return;
-    this.#isClosed = true;
-    this.#onClose();
-    clearTimeout(this.#idleTimer);
-    this.#plainSocket.destroy();
-    for (const finish of this.#pending.values()) finish(error);
-  }
-
-  #watch(socket: Socket): void {
-    socket.on('error', error => this.close(error));
-    socket.on('close', () => this.close(new Error('it closed the connection')));
-  }
-
-  async #startTls(password: string): Promise<Socket> {
-    this.#plainSocket.write(PEER_PREAMBLE);
-    const answer = await readNextSocketChunk(this.#plainSocket);
-    if (!answer?.equals(PEER_ACCEPTED)) throw new Error('it does not accept requests from other proxies');
-    const socket = connectTls({
-      ...PEER_TLS_OPTIONS,
-      socket: this.#plainSocket,
-      pskCallback: () => derivePeerKey(password),
-      // A server that shows a certificate instead of using the key is refused, whoever has signed it.
-      checkServerIdentity: (_, { raw }) => (raw ? new Error("it does not know the router's password") : undefined),
-    });
-    this.#watch(socket);
-    await new Promise(resolve => socket.once('secureConnect', resolve));
-    receiveMessages<{ id: number; user: unknown }>(socket, ({ id, user }) =>
-      this.#pending.get(id)?.(typeof user === 'string' ? user : null),
-    );
-    return socket;
-  }
+/** Resolves to the first role. Without one, rejects with the messages of all failed answers, or resolves to null. */
+function findRole(answers: readonly Answer[]): Answer {
+  return Promise.any(answers.map(async answer => (await answer) ?? Promise.reject())).catch(
+    ({ errors }: AggregateError) => {
+      const messages = errors.flatMap((error?: Error) => error?.message ?? []);
+      return messages.length === 0 ? null : Promise.reject(new Error(messages.join('; ')));
+    },
+  );
 }

@@ -11,11 +11,9 @@ import {
   PEER_TLS_OPTIONS,
   type PeerRequest,
   receiveMessages,
+  STOPPING,
   sendMessage,
 } from './peer-protocol.ts';
-
-/** The caller closes an idle connection much earlier, unless its machine is lost. */
-const IDLE_TIMEOUT_MS = 30_000;
 
 /**
  * Call this after the preamble. Resolves to null if the peer does not know the router's password. The caller is
@@ -37,15 +35,24 @@ export function authenticatePeer(plainSocket: Socket, router: ProxyOptions['rout
   });
 }
 
-/** Answers each request with the role of the client that it names, or with null if this proxy has no such client. */
-export function servePeer(socket: Socket, clients: Pick<ClientRegistry, 'cancel' | 'signal'>): void {
+export type PeerClients = Pick<ClientRegistry, 'cancel' | 'signal'>;
+
+/**
+ * Answers each request with the role of the client that it names, or with null if this proxy has no such client. If the
+ * peer says that it is stopping, leaves the socket to `onStopping`.
+ */
+export function servePeer(socket: Socket, clients: PeerClients, onStopping: () => void): void {
   let pendingCount = 0;
   const answer = (request: PeerRequest): Promise<string | null> =>
     request.kind === 'cancel'
       ? clients.cancel({ processId: request.processId, secret: Buffer.from(request.secret, 'base64') })
       : clients.signal(request.processId, request.signal);
-  socket.setTimeout(IDLE_TIMEOUT_MS, () => socket.destroy());
-  receiveMessages<PeerRequest & { readonly id: number }>(socket, request => {
+  receiveMessages<(PeerRequest & { readonly id: number }) | typeof STOPPING>(socket, request => {
+    if (request.kind === STOPPING.kind) {
+      socket.removeAllListeners('data');
+      return onStopping();
+    }
+    if (request.kind !== 'cancel' && request.kind !== 'signal') throw new Error('the peer has sent no request');
     if (++pendingCount > MAX_PENDING_REQUESTS || socket.writableLength > MAX_PENDING_REQUESTS * 1024)
       throw new Error('the peer has sent too many requests');
     answer(request).then(

@@ -4,6 +4,7 @@ import type { SessionContext } from '@understudy/router';
 import type { AdminConsole } from '../admin/console.ts';
 import type { ClientAcceptor } from '../auth/client-acceptor.ts';
 import type { ClientRegistry } from '../client-registry.ts';
+import type { ProxyPeers } from '../peers/proxy-peers.ts';
 import type {
   PeerMessageHandler,
   WorkerPeerNotification,
@@ -17,17 +18,20 @@ export class WorkerPeerHandler implements PeerMessageHandler {
   readonly #context: Pick<SessionContext, 'databases' | 'pools'>;
   readonly #adminConsole: AdminConsole;
   readonly #acceptor: ClientAcceptor;
+  readonly #peers: ProxyPeers;
 
   constructor(
     clients: ClientRegistry,
     context: Pick<SessionContext, 'databases' | 'pools'>,
     adminConsole: AdminConsole,
     acceptor: ClientAcceptor,
+    peers: ProxyPeers,
   ) {
     this.#clients = clients;
     this.#context = context;
     this.#adminConsole = adminConsole;
     this.#acceptor = acceptor;
+    this.#peers = peers;
   }
 
   async handleRequest(request: WorkerPeerRequest): Promise<WorkerPeerResponse> {
@@ -41,9 +45,11 @@ export class WorkerPeerHandler implements PeerMessageHandler {
       case 'role':
         return { kind: 'role', clients: this.#clients.countLocalByRole(request.user) };
       case 'signal':
-        return { kind: 'signal', user: await this.#clients.signal(request.processId, request.signal) };
+        return { kind: 'signal', user: this.#clients.signalLocal(request.processId, request.signal) };
       case 'cancel':
         return { kind: 'cancel', user: await this.#clients.cancelLocal(request.key) };
+      case 'stopping-peers':
+        return { kind: 'stopping-peers', user: await this.#peers.askStoppingPeers(request.request) };
       default:
         return request satisfies never;
     }

@@ -6,6 +6,7 @@ import type { ClientSignal, RouterPeerMessage } from '@understudy/router';
 import { SharedCommitCounter, type SharedProbes, type SharedReplays } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
 import type { AdminRowByTable, BackendClient } from '../admin/tables.ts';
+import type { PeerRequest } from '../peers/peer-protocol.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
 
 /** A request from one worker to others. */
@@ -19,10 +20,12 @@ export type WorkerPeerRequest =
    * Cancels the statement of the client with this key. The response is sent once the server has processed the cancel.
    */
   | { readonly kind: 'cancel'; readonly key: BackendCancelKey }
-  | { readonly kind: 'signal'; readonly processId: number; readonly signal: ClientSignal | null };
+  | { readonly kind: 'signal'; readonly processId: number; readonly signal: ClientSignal | null }
+  /** Passes a request on to the stopping proxies that have connected to the worker. */
+  | { readonly kind: 'stopping-peers'; readonly request: PeerRequest };
 
 export type WorkerPeerResponse =
-  | { readonly kind: 'signal' | 'cancel'; readonly user: string | null }
+  | { readonly kind: 'signal' | 'cancel' | 'stopping-peers'; readonly user: string | null }
   | { readonly kind: 'table'; readonly rows: readonly AdminRowByTable[RouterTableName][] }
   | { readonly kind: 'backend-clients'; readonly clients: readonly BackendClient[] }
   | { readonly kind: 'role'; readonly clients: number }

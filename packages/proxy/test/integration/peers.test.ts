@@ -16,6 +16,7 @@ import {
 import { until } from '../../../../test/support/wait.ts';
 import { MAX_PENDING_REQUESTS } from '../../src/peers/peer-protocol.ts';
 import { ProxyPeers } from '../../src/peers/proxy-peers.ts';
+import { createSingleWorkerContext } from '../../src/workers/worker-context.ts';
 
 describe('G10: two proxies behind one load balancer', () => {
   let first: ProxyFixture;
@@ -34,8 +35,11 @@ describe('G10: two proxies behind one load balancer', () => {
   });
   afterAll(() => first.close());
 
-  async function startWrite(): Promise<{ client: pg.Client; outcome: Promise<unknown> }> {
-    const [client, observer] = [await connectClient(first), await connectClient(first)];
+  async function startWrite(
+    proxy = first,
+    config: object = {},
+  ): Promise<{ client: pg.Client; outcome: Promise<unknown> }> {
+    const [client, observer] = [await connectClient(proxy, config), await connectClient(first)];
     const outcome = client.query('INSERT INTO t SELECT 1 FROM pg_sleep(600)').catch(({ code }) => code);
     const isSleeping = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     await until('the write is running', async () => (await observer.query(isSleeping)).rowCount || null);
@@ -53,7 +57,7 @@ describe('G10: two proxies behind one load balancer', () => {
   function createPeers(change: Partial<ProxyOptions>): { peers: ProxyPeers; warnings: string[] } {
     const warnings: string[] = [];
     const options = testProxyOptions({ discoveredPeers: [{ host: '127.0.0.1', port: first.port }], ...change });
-    return { peers: new ProxyPeers(options, message => warnings.push(message)), warnings };
+    return { peers: new ProxyPeers(options, createSingleWorkerContext(), message => warnings.push(message)), warnings };
   }
 
   test('trap 22: a cancel request is passed on, and needs the right secret there too', async () => {
@@ -63,6 +67,24 @@ describe('G10: two proxies behind one load balancer', () => {
     expect(first.proxy.stats().cancels).toBe(0);
     await sendCancel(processID, secretKey);
     expect(await outcome).toBe('57014');
+  });
+
+  test('a cancel request reaches a replication connection', async () => {
+    const { client, outcome } = await startWrite(first, { replication: 'database' });
+    await sendCancel(keyOf(client).processID, keyOf(client).secretKey);
+    expect(await outcome).toBe('57014');
+  });
+
+  test('a cancel request reaches the last clients of a stopping proxy', async () => {
+    const stopping = await startExtraProxy(first, { peers: [`127.0.0.1:${second.port}`] });
+    const { client, outcome } = await startWrite(stopping);
+    const drained = stopping.proxy.drain(3_600_000);
+    await until('the stopping proxy has connected to its peer', async () => {
+      await sendCancel(keyOf(client).processID, keyOf(client).secretKey);
+      return stopping.proxy.stats().cancels || null;
+    });
+    expect(await outcome).toBe('57014');
+    await drained;
   });
 
   test('a signal by process ID is passed on if the caller has the right', async () => {
@@ -96,7 +118,7 @@ describe('G10: two proxies behind one load balancer', () => {
     const request = { kind: 'signal', processId: keyOf(client).processID, signal: null } as const;
     const roles = await Promise.all(Array.from({ length: MAX_PENDING_REQUESTS + 5 }, () => peers.ask(request)));
     expect(roles.filter(role => role === null)).toHaveLength(5);
-    expect(warnings).toEqual([expect.stringContaining('too many requests are waiting')]);
+    expect(warnings).toEqual([expect.stringMatching(/\d: too many requests are waiting; .* for other workers/)]);
     peers.stop();
   });
 });

@@ -102,6 +102,11 @@ export class RequestDispatcher {
     return this.#components.inFlight.size > 0 || this.#multiplexedReader.read !== null;
   }
 
+  /** The request that a server is working on, with its connection or lane. */
+  get runningRequest(): { readonly request: ClientRequest; readonly connection: BackendConnection } | null {
+    return this.#components.inFlight.head ?? this.#multiplexedReader.read;
+  }
+
   onRequestArrived(): void {
     this.#multiplexedReader.recordRequestArrival(this.hasRequestInFlight);
   }

@@ -431,6 +431,14 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     );
   }
 
+  /** The kind of statement that the primary is running for this client, or null if it runs none. */
+  get workOnPrimary(): 'reads' | 'writes' | null {
+    const running = this.#dispatcher.runningRequest;
+    if (running?.connection.role !== 'primary') return null;
+    const isWriting = this.#components.state.transactionHasWritten || describeRequest(running.request).mayWrite;
+    return isWriting ? 'writes' : 'reads';
+  }
+
   get components(): AllComponents {
     return this.#components;
   }

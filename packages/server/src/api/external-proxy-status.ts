@@ -1,6 +1,6 @@
 // The status document of a proxy for external servers.
 
-import type { ExternalClusterStatus } from '@understudy/core/routing';
+import type { CapacityLimit, ExternalClusterStatus } from '@understudy/core/routing';
 import type { ReadStatus, RouterStatus, StatusDocument } from './types.ts';
 
 /** The response of GET /status. `kind` tells it from the status of a cluster. */
@@ -12,4 +12,6 @@ export interface ExternalProxyStatus extends Omit<ExternalClusterStatus, 'server
   readonly members: ExternalClusterStatus['servers'];
   readonly router: RouterStatus;
   readonly reads?: ReadStatus;
+  /** Only the routers can be named, because the load of the servers' machines is unknown. */
+  readonly limit?: CapacityLimit;
 }

@@ -1,7 +1,12 @@
 // The HTTP API of a proxy for external servers: health checks, status and metrics. It offers no operations.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import { type ExternalClusterStatus, type RouterTraffic, summarizeReads } from '@understudy/core/routing';
+import {
+  type ExternalClusterStatus,
+  findCapacityLimit,
+  type RouterTraffic,
+  summarizeReads,
+} from '@understudy/core/routing';
 import { Hono } from 'hono';
 import { type ApiOptions, listGuardedReadPaths } from './create.ts';
 import { asUnderstudyError, httpStatusForError, toErrorResponse } from './errors.ts';
@@ -39,8 +44,10 @@ function buildStatus({ stats, listening }: ExternalProxyFacade, showsStatements:
   if (stats === null) return { ...status, router: { clients: 0, reads: {}, writes: 0, held: 0, pid: process.pid } };
   const { clients, reads, writes, held, listening: _address, externalCluster: _cluster, ...traffic } = stats;
   const { total, recent } = traffic.readRoutes;
+  const limit = traffic.load && findCapacityLimit(traffic.load, []);
   return {
     ...status,
+    ...(limit && { limit }),
     router: { clients, reads, writes, held, pid: process.pid, traffic: { ...traffic, readRoutes: { total, recent } } },
     reads: summarizeReads(showsStatements ? traffic.readRoutes : { recent }),
   };

@@ -2,6 +2,7 @@
 // because a newer release may have added them.
 
 import type { Software, UnsavedEvent } from '@understudy/core/cluster';
+import type { RouterLoad } from '@understudy/core/routing';
 import * as z from 'zod';
 import type { RouterStatus } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
@@ -9,6 +10,16 @@ import { formatHostPort } from '../cluster-dir/ports.ts';
 const [count, text] = [z.number(), z.string()];
 const counts = z.record(text, count);
 const histogram = z.object({ counts: z.array(count), sumMs: count });
+
+const loadSchema: z.ZodType<RouterLoad> = z.looseObject({
+  workers: count,
+  saturatedWorkers: count,
+  maxUtilization: count,
+  maxDelayMs: count,
+  running: counts,
+  waiting: counts,
+  onPrimary: z.object({ reads: count, writes: count }),
+});
 
 const trafficSchema = z.looseObject({
   laneReads: count,
@@ -27,18 +38,7 @@ const trafficSchema = z.looseObject({
   holdFailures: counts,
   unreadableCatalogs: count.optional(),
   stallingReplicas: z.array(text).optional(),
-  load: z
-    .looseObject({
-      workers: count,
-      saturatedWorkers: count,
-      maxUtilization: count,
-      maxDelayMs: count,
-      running: counts,
-      waiting: counts,
-      readsPerSecond: counts,
-      writesPerSecond: count,
-    })
-    .optional(),
+  load: loadSchema.optional(),
   readRoutes: z.object({ total: counts, recent: counts, examples: z.record(text, z.looseObject({})).optional() }),
 });
 

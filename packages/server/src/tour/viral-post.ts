@@ -18,14 +18,16 @@ const READS_PER_WRITE = 100;
 const WARM_UP_READS = 30;
 const ROUND_MS = 500;
 const PEAK_READER_COUNT = 32;
-/** The status averages the load over about four seconds. */
-const PEAK_MS = 5000;
+/** An agent samples a quiet server every six seconds, and then averages its load over about four. */
+const PEAK_MS = 15_000;
 
 /**
  * The parameter differs between the clients. The router would run identical reads only once, and the chapter would then
  * measure that instead of the replicas.
  */
 const READ_SQL = `select title, body, $1::int as reader from ${TOUR_SCHEMA_NAME}.posts where id = 1`;
+/** Costs a server some milliseconds. With cheaper reads, the one process that sends them would be the limit. */
+const PEAK_SQL = `select max(md5(title || n)), $1::int from ${TOUR_SCHEMA_NAME}.posts, generate_series(1, 10000) n where id = 1`;
 const WRITE_SQL = `insert into ${TOUR_SCHEMA_NAME}.comments(post, words) values (1, 'Well said.')`;
 
 /** Measures the same load with all reads on the primary, like a single server, and with reads on the replicas. */
@@ -46,12 +48,12 @@ export async function runViralPostChapter(context: ChapterContext): Promise<stri
   return concludeViralPost(rates, reportReadShares(context, reads), availableParallelism());
 }
 
-/** Reads with more clients until the status names a limit, and returns that sentence. */
+/** Runs heavier reads with more clients until the status names a limit, and returns that sentence. */
 async function findLimitUnderLoad({ facade }: ChapterContext): Promise<string> {
   let limit: string | undefined;
   let endMs = performance.now() + PEAK_MS;
   const runClient = async (client: pg.Client, reader: number): Promise<void> => {
-    while (limit === undefined && performance.now() < endMs) await client.query(READ_SQL, [reader]);
+    while (limit === undefined && performance.now() < endMs) await client.query(PEAK_SQL, [reader]);
   };
   const timer = setInterval(() => (limit ??= facade.status().limit?.message), ROUND_MS);
   const url = facade.url('router');
@@ -61,10 +63,7 @@ async function findLimitUnderLoad({ facade }: ChapterContext): Promise<string> {
     clearInterval(timer);
     return Promise.allSettled(clients);
   });
-  return (
-    limit ??
-    'No part of the cluster is the limit: these clients cannot send more. `understudy status` names one when it is.'
-  );
+  return limit ?? 'This load showed no limit. When there is one, `understudy status` names it.';
 }
 
 /**

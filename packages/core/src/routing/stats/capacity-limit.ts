@@ -15,8 +15,8 @@ export interface RouterLoad {
   readonly running: Readonly<Record<MemberId, number>>;
   /** By member: the average number of clients that waited for a connection to it. */
   readonly waiting: Readonly<Record<MemberId, number>>;
-  readonly readsPerSecond: Readonly<Record<MemberId, number>>;
-  readonly writesPerSecond: number;
+  /** The average number of statements that ran on the primary. Reads in a writing transaction count as writes. */
+  readonly onPrimary: { readonly reads: number; readonly writes: number };
 }
 
 /** From this utilization on, clients mostly wait for the worker itself. */
@@ -25,8 +25,6 @@ export const SATURATED_UTILIZATION = 0.9;
 export const SATURATED_WAITING_PROCESSES = 0.6;
 /** If fewer clients than this wait for a resource on average, more of it would not raise the throughput. */
 const MIN_WAITING_CLIENTS = 0.5;
-/** Beyond this ratio, the primary's load counts as one of reads. */
-const MAX_READS_PER_WRITE = 5;
 
 export interface CapacityLimit {
   readonly resource: 'routers' | 'replicas' | 'primary-writes' | 'pool';
@@ -79,8 +77,8 @@ const describePool = (servers: readonly ServerLoad[]): CapacityLimit => ({
   message: `A pool is the limit (clients wait for a connection to ${listIds(servers)}, which could do more): shorten transactions and lock waits, or raise proxy.poolSize, proxy.maxServerConnections or the limit of the role or database.`,
 });
 
-function describePrimary({ id }: ServerLoad, { readsPerSecond, writesPerSecond }: RouterLoad): CapacityLimit {
-  return (readsPerSecond[id] ?? 0) > writesPerSecond * MAX_READS_PER_WRITE
+function describePrimary({ id }: ServerLoad, { onPrimary }: RouterLoad): CapacityLimit {
+  return onPrimary.reads > onPrimary.writes
     ? {
         resource: 'replicas',
         message: `Reads on the primary are the limit (they wait for CPU or disk on ${id}): add a replica on another machine, or remove the reasons why they run there.`,

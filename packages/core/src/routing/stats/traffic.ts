@@ -130,8 +130,7 @@ function sumLoads(a: RouterLoad, b: RouterLoad): RouterLoad {
     maxDelayMs: Math.max(a.maxDelayMs, b.maxDelayMs),
     running: sumCountsByName(a.running, b.running),
     waiting: sumCountsByName(a.waiting, b.waiting),
-    readsPerSecond: sumCountsByName(a.readsPerSecond, b.readsPerSecond),
-    writesPerSecond: a.writesPerSecond + b.writesPerSecond,
+    onPrimary: { reads: a.onPrimary.reads + b.onPrimary.reads, writes: a.onPrimary.writes + b.onPrimary.writes },
   };
 }
 

@@ -20,7 +20,7 @@ const COLUMNS: readonly TableColumn<ExternalProxyStatus['members'][number]>[] = 
 ];
 
 export function renderProxyStatus(status: ExternalProxyStatus, columns: number, colors: Colors): string {
-  const { verdict, listening, members, alarms, router } = status;
+  const { verdict, listening, members, alarms, router, limit } = status;
   const color = { healthy: colors.green, degraded: colors.yellow, 'no-primary': colors.red }[verdict];
   const reads = renderReads(status.reads, columns, colors);
   const lines = [
@@ -29,7 +29,9 @@ export function renderProxyStatus(status: ExternalProxyStatus, columns: number, 
     ...formatTable(members, COLUMNS, columns),
     '',
     ...(reads.length > 0 ? reads : ['There were no reads in the last minute.', '']),
-    ...alarms.flatMap(({ message }) => wrapText(message, columns).map(line => colors.yellow(line))),
+    ...[...alarms, ...(limit ? [limit] : [])].flatMap(({ message }) =>
+      wrapText(message, columns).map(line => colors.yellow(line)),
+    ),
   ];
   return `${lines.join('\n').trimEnd()}\n`;
 }

@@ -145,6 +145,9 @@ export class WorkerCoordinator {
         return this.#broadcast(incoming);
       case 'stop':
         this.#stopping = true;
+        // While any descriptor is open, the kernel accepts connections, which no worker would serve.
+        this.#socket?.close();
+        this.#socket = null;
         this.#broadcast(incoming);
         return this.#exitIfAllWorkersStopped();
       default:
@@ -173,7 +176,6 @@ export class WorkerCoordinator {
   #exitIfAllWorkersStopped(): void {
     if (!this.#stopping || this.#workers.size > 0) return;
     clearInterval(this.#statsTimer);
-    this.#socket?.close();
     this.#exit(0);
   }
 

@@ -25,6 +25,7 @@ export class SharedListeningSocket {
    * may have been reused by then.
    */
   readonly #duplicates: BoundSocketHandle[] = [];
+  #isClosed = false;
 
   private constructor(handle: BoundSocketHandle) {
     this.#handle = handle;
@@ -43,11 +44,15 @@ export class SharedListeningSocket {
     return new SharedListeningSocket(openInheritedSocketHandle(fd).handle);
   }
 
-  /** Returns `count` new descriptors for the port. Each descriptor is then owned by the thread that receives it. */
+  /**
+   * Returns `count` new descriptors for the port, or none if it was closed meanwhile. Each descriptor is then owned by
+   * the thread that receives it.
+   */
   async duplicateDescriptors(count: number): Promise<number[]> {
     const child = spawn(process.execPath, ['-e', ECHO_SCRIPT], { stdio: ['ignore', 'ignore', 'ignore', 'ipc'] });
     try {
       const copies = await duplicateHandle(child, this.#handle, count);
+      if (this.#isClosed) for (const copy of copies.splice(0)) copy.close();
       this.#duplicates.push(...copies);
       return copies.map(handle => handle.fd);
     } finally {
@@ -56,6 +61,7 @@ export class SharedListeningSocket {
   }
 
   close(): void {
+    this.#isClosed = true;
     this.#handle.close();
   }
 }

@@ -14,7 +14,8 @@ export interface LoadSample {
   readonly intervalMs?: number;
   /** The total time for which the event loop has been busy. */
   readonly busyMs: number;
-  readonly stats: Pick<ProxyStats, 'answers' | 'pools' | 'reads' | 'writes'>;
+  readonly stats: Pick<ProxyStats, 'answers' | 'pools'>;
+  readonly onPrimary: RouterLoad['onPrimary'];
 }
 
 /** Values are rounded, so that the statistics of an idle worker do not change and need not be sent. */
@@ -37,8 +38,9 @@ export class LoadSampler {
     const delaysMs = samples
       .slice(1)
       .map(({ atMs, intervalMs = this.#intervalMs }, i) => atMs - samples[i]!.atMs - intervalMs);
-    const { answers, reads, writes } = last.stats;
-    const perSecond = (count: number): number => Math.round((count * 1000) / spanMs);
+    const { answers } = last.stats;
+    const averageOnPrimary = (kind: 'reads' | 'writes'): number =>
+      samples.slice(1).reduce((sum, { onPrimary }) => sum + onPrimary[kind], 0) / WINDOW_INTERVALS;
     const averageOfPools = (count: (pool: PoolUsage) => number): Record<string, number> =>
       sumByMember(
         samples.slice(1).flatMap(({ stats }) => stats.pools.map(pool => [pool.member, count(pool) / WINDOW_INTERVALS])),
@@ -58,10 +60,7 @@ export class LoadSampler {
         Object.keys({ ...completed, ...busy }).map(id => [id, Math.max(completed[id] ?? 0, busy[id] ?? 0)]),
       ),
       waiting: averageOfPools(({ waiting }) => waiting),
-      readsPerSecond: sumByMember(
-        Object.entries(reads).map(([id, count]) => [id, perSecond(count - (first.stats.reads[id] ?? 0))]),
-      ),
-      writesPerSecond: perSecond(writes - first.stats.writes),
+      onPrimary: { reads: averageOnPrimary('reads'), writes: averageOnPrimary('writes') },
     };
   }
 }

@@ -161,6 +161,7 @@ function startStatsReports(
       intervalMs,
       busyMs: performance.eventLoopUtilization().active,
       stats: counters,
+      onPrimary: server.countWorkOnPrimary(),
     });
     const stats = {
       ...counters,

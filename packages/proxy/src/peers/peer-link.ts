@@ -1,0 +1,96 @@
+// Connects to another proxy, and sends it requests.
+
+import { connect, type Socket } from 'node:net';
+import { connect as connectTls } from 'node:tls';
+import type { Address } from '@understudy/core/routing';
+import { readNextSocketChunk } from '@understudy/router';
+import {
+  derivePeerKey,
+  MAX_PENDING_REQUESTS,
+  PEER_ACCEPTED,
+  PEER_PREAMBLE,
+  PEER_TLS_OPTIONS,
+  type PeerRequest,
+  receiveMessages,
+  sendMessage,
+} from './peer-protocol.ts';
+
+const RESPONSE_TIMEOUT_MS = 5_000;
+const IDLE_TIMEOUT_MS = 10_000;
+
+export interface PeerConnection {
+  /** Emits the connection's errors and its end. */
+  readonly socket: Socket;
+  /** Resolves to the encrypted socket. It stays pending if the connection fails. */
+  readonly authenticated: Promise<Socket>;
+}
+
+/** Opens a connection, which closes after ten seconds without traffic unless its timeout is removed. */
+export function connectToPeer(address: Address, password: string): PeerConnection {
+  const socket = connect({ ...address, noDelay: true });
+  const fail = (error: Error): void => void socket.destroy(error);
+  socket.on('error', fail).setTimeout(IDLE_TIMEOUT_MS, () => socket.destroy());
+  socket.write(PEER_PREAMBLE);
+  const authenticated = new Promise<Socket>(resolve => {
+    const startTls = (answer: Buffer | null): void => {
+      if (!answer?.equals(PEER_ACCEPTED)) throw new Error('it does not accept requests from other proxies');
+      const secure = connectTls({
+        ...PEER_TLS_OPTIONS,
+        socket,
+        pskCallback: () => derivePeerKey(password),
+        // A server that shows a certificate instead of using the key is refused, whoever has signed it.
+        checkServerIdentity: (_, { raw }) => (raw ? new Error("it does not know the router's password") : undefined),
+      });
+      secure.on('error', fail).on('close', () => socket.destroy());
+      secure.once('secureConnect', () => resolve(secure));
+    };
+    readNextSocketChunk(socket).then(startTls).catch(fail);
+  });
+  return { socket, authenticated };
+}
+
+/** The requests on one connection. After a failure the connection is closed for good, and its requests are rejected. */
+export class PeerLink {
+  readonly #connection: PeerConnection;
+  readonly #onClose: () => void;
+  readonly #pending = new Map<number, (result: string | null | Error) => void>();
+  #lastId = 0;
+  #isClosed = false;
+
+  constructor(connection: PeerConnection, onClose: () => void) {
+    this.#connection = connection;
+    this.#onClose = onClose;
+    connection.socket.on('error', error => this.close(error));
+    connection.socket.on('timeout', () => this.close(new Error('it is idle')));
+    connection.socket.on('close', () => this.close(new Error('it closed the connection')));
+    void connection.authenticated.then(socket =>
+      receiveMessages<{ id: number; user: unknown }>(socket, ({ id, user }) =>
+        this.#pending.get(id)?.(typeof user === 'string' ? user : null),
+      ),
+    );
+  }
+
+  /** Resolves to the client's role, or to null if the peer has no such client. */
+  ask(request: PeerRequest): Promise<string | null> {
+    if (this.#pending.size >= MAX_PENDING_REQUESTS) return Promise.reject(new Error('too many requests are waiting'));
+    const id = ++this.#lastId;
+    void this.#connection.authenticated.then(socket => sendMessage(socket, { id, ...request }));
+    return new Promise((resolve, reject) => {
+      const timer = setTimeout(() => this.close(new Error('it did not answer in time')), RESPONSE_TIMEOUT_MS);
+      this.#pending.set(id, result => {
+        clearTimeout(timer);
+        this.#pending.delete(id);
+        if (result instanceof Error) reject(result);
+        else resolve(result);
+      });
+    });
+  }
+
+  close(error: Error): void {
+    if (this.#isClosed) return;
+    this.#isClosed = true;
+    this.#onClose();
+    this.#connection.socket.destroy();
+    for (const finish of this.#pending.values()) finish(error);
+  }
+}
