@@ -131,11 +131,13 @@ function testInstallation(getBin: () => string | undefined, extensions: string[]
 }
 
 /** This test ends the first primary, so it must be the last of its group. */
-function testFailover(write: string): void {
+function testFailover(write: string, unverifiableWrite?: string): void {
   test('an open transaction and a running write continue after a failover', async () => {
     await define(fixture, '');
     const c = await connectClient(fixture);
     for (const text of ['BEGIN', "UPDATE plain SET name = 'b' WHERE id = 1", write]) await c.query(text);
+    const other = await connectClient(fixture);
+    if (unverifiableWrite) for (const text of ['BEGIN', unverifiableWrite]) await other.query(text);
     // PostGIS has rewrite rules, which must not keep the router from tracking the commit of a simple query.
     const autocommit = (await connectClient(fixture)).query(
       `INSERT INTO plain SELECT 2, 'c' FROM ${sleepOnlyOn(fixture.primary)}`,
@@ -146,6 +148,11 @@ function testFailover(write: string): void {
     await failOverTo(fixture, n2, n3);
     await Promise.all([c.query('COMMIT'), autocommit]);
     expect(await sql(n2, 'SELECT name FROM plain ORDER BY id')).toEqual([{ name: 'b' }, { name: 'c' }]);
+    if (unverifiableWrite)
+      await expect(other.query('COMMIT')).rejects.toMatchObject({
+        code: '57P01',
+        detail: expect.stringContaining('might store other values'),
+      });
   });
 }
 
@@ -173,7 +180,11 @@ describe.runIf(has('postgresql-15', 'postgis', 'hypopg'))('PostGIS and HypoPG', 
     expect(await valueOf(await connectClient(fixture), 'SELECT count(*) FROM hypopg_list_indexes')).toBe('0');
   });
 
-  testFailover('UPDATE place SET g = st_point(2, 2, 4326) WHERE st_srid(g) = 4326');
+  // One overload of st_srid reads topology.topology.
+  testFailover(
+    'UPDATE place SET g = st_point(2, 2, 4326) WHERE st_dwithin(g, st_point(1, 1, 4326), 1)',
+    'INSERT INTO place (id) VALUES (st_srid(st_point(1, 1)))',
+  );
 });
 
 describe.runIf(has('postgresql-15', 'hll', 'orafce', 'pgrouting', 'pgq', 'plpython3u'))(
