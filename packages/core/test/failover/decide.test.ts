@@ -737,6 +737,8 @@ describe('operator requests', () => {
       each.id === 'n3' ? { ...each, server: streaming('n3', { receiver: null }) } : each,
     );
     const parts = { self: 'n2', reports: silent, state: { intent: restart('n2') } };
+    const observed = { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS, primaryActiveAtMs: NOW_MS };
+    expect(kinds({ ...parts, local: { observed } }), 'a newer report may be on its way').toEqual([]);
     expect(nextState(parts).intent).toBeNull();
     expect(kinds({ ...parts, reports: startedAt(5), silentMs: { n3: 5000 } })).toEqual(['change-store']);
   });

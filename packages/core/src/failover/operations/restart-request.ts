@@ -66,6 +66,8 @@ export function decideRestartOnReplica(view: AgentView, rule: QuorumRule, nowMs:
   const hasRejoined = parsedApplicationName?.term === rule.term && isReplicating;
   const completion = decideRestartCompletion(view, intent);
   if (completion !== null) return hasRejoined ? completion : [];
+  // The wait comes first, because the request can arrive before the report of the replica that was restarted last.
+  if (nowMs - view.local.observed.intentAtMs < REPLICA_DRAIN_HEARTBEATS * view.config.heartbeatMs) return [];
   if (!canCommitWithoutSelf(view, rule, nowMs))
     return [
       createRefusalDecision(
@@ -74,7 +76,6 @@ export function decideRestartOnReplica(view: AgentView, rule: QuorumRule, nowMs:
         `without ${view.self} fewer than ${rule.acks} replicas could acknowledge a commit`,
       ),
     ];
-  if (nowMs - view.local.observed.intentAtMs < REPLICA_DRAIN_HEARTBEATS * view.config.heartbeatMs) return [];
   return [
     createDecision(
       { kind: 'shutdown', timeoutMs: view.config.drainTimeoutMs },
