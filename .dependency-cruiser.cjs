@@ -4,10 +4,12 @@
 const PACKAGES = {
   core: [],
   wire: [],
+  os: ['core'],
+  postgres: ['core', 'wire', 'os'],
   router: ['core', 'wire'],
   client: ['core', 'wire', 'router'],
   proxy: ['core', 'wire', 'router'],
-  server: ['core', 'wire', 'router', 'proxy'],
+  server: ['core', 'wire', 'os', 'postgres', 'router', 'proxy'],
   dashboard: ['core', 'server'],
 };
 
@@ -18,10 +20,10 @@ const LAYERS = {
   'core/src/sql': 'classify catalog transaction fingerprint rewrite statement builtins syntax',
   'router/src': 'session recovery frontend state lanes catalog freshness topology requests pool backend stats',
   'server/src':
-    'testing cli node kubernetes operations provision machine settings status cluster-dir tour api agent proxy archive postgres store certificates log',
+    'testing cli node kubernetes operations provision machine settings status cluster-dir tour api agent proxy archive store certificates log',
   'server/src/agent': 'actions maintenance monitoring state',
   'server/src/cli': 'program commands up doctor sql client options output context',
-  'server/src/postgres': 'import adoption rewind datadir instance script config formats client install os',
+  'postgres/src': 'import adoption rewind datadir instance script config formats client install',
 };
 
 const forbid = (name, from, to) => ({ name, severity: 'error', from: { path: from }, to });
@@ -30,6 +32,14 @@ const packageRules = Object.entries(PACKAGES).map(([name, allowed]) =>
   forbid(`${name}-imports`, `^packages/${name}/src/`, {
     path: '^packages/',
     pathNot: `^packages/(${[name, ...allowed].join('|')})/`,
+  }),
+);
+
+/** Other packages import these only by name, and so reach only the `exports` of their package.json. */
+const entryPointRules = ['os', 'postgres', 'router', 'proxy'].map(name =>
+  forbid(`${name}-is-imported-through-its-entry-points`, `^packages/(?!${name}/)[^/]+/src/`, {
+    path: `^packages/${name}/`,
+    dependencyTypes: ['local'],
   }),
 );
 
@@ -46,6 +56,7 @@ module.exports = {
   forbidden: [
     forbid('no-circular', '^packages/[^/]+/src/', { circular: true }),
     ...packageRules,
+    ...entryPointRules,
     ...layerRules,
     forbid('core-has-no-node-modules', '^packages/core/src/', { dependencyTypes: ['core'] }),
     forbid('core-depends-on-zod-only', '^packages/core/src/', { path: 'node_modules', pathNot: 'node_modules/zod/' }),
@@ -61,7 +72,6 @@ module.exports = {
     forbid('api-does-not-import-agent', '^packages/server/src/(api|tour)/', {
       path: '^packages/server/src/agent/',
     }),
-    forbid('postgres-does-not-import-store', '^packages/server/src/postgres/', { path: '^packages/server/src/store/' }),
     // A worker runs the whole proxy. The proxy's parts see only the state that workers share.
     forbid('proxy-parts-do-not-import-the-server', '^packages/proxy/src/(auth|admin)/', {
       path: '^packages/proxy/src/(proxy-server|client|workers/(?!worker-context|shared-count))',

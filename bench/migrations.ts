@@ -10,7 +10,7 @@ import { readFileSync, statSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
 import { performance } from 'node:perf_hooks';
 import { parseArgs } from 'node:util';
-import { ensureCondaBinaries } from '../packages/server/src/postgres/install/conda.ts';
+import { ensureCondaBinaries } from '@understudy/postgres/install';
 import { expectSuccess, run } from '../test/support/program.ts';
 import { until } from '../test/support/wait.ts';
 import { BenchCluster } from './lib/cluster.ts';

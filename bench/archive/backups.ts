@@ -5,14 +5,13 @@ import { mkdir, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import type { ArchivedPosition } from '@understudy/core/archive';
+import type { OsAccount } from '@understudy/os';
+import { type Endpoint, superuserLoginWithFallbacks, withConnection } from '@understudy/postgres/client';
 import { Archive } from '../../packages/server/src/archive/archive.ts';
 import { takeBackupToArchive } from '../../packages/server/src/archive/base-backup.ts';
 import { restoreToPointInTime } from '../../packages/server/src/archive/point-in-time-recovery.ts';
 import { DirectoryStorage } from '../../packages/server/src/archive/storage/directory.ts';
 import { archiveWal, queryIdentityAndWalPosition } from '../../packages/server/src/archive/wal-session.ts';
-import type { Endpoint } from '../../packages/server/src/postgres/client/connection.ts';
-import { superuserLoginWithFallbacks } from '../../packages/server/src/postgres/client/credentials.ts';
-import { type OsAccount, withConnection } from '../../packages/server/src/postgres/index.ts';
 import { freePort } from '../../test/support/free-port.ts';
 import {
   CREDENTIALS,

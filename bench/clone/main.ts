@@ -9,7 +9,7 @@ import { execFile } from 'node:child_process';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { parseArgs, promisify } from 'node:util';
-import { cloneServer } from '../../packages/server/src/postgres/index.ts';
+import { cloneServer } from '@understudy/postgres/datadir';
 import { CREDENTIALS, createSandbox, startPrimary } from '../../test/support/postgres-fixture.ts';
 import { markdownTable, publishResults } from '../lib/publish.ts';
 import { median } from '../lib/stats.ts';

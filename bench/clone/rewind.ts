@@ -3,8 +3,8 @@
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { cloneServer, rewindServer } from '../../packages/server/src/postgres/index.ts';
-import { runCommand } from '../../packages/server/src/postgres/os/command.ts';
+import { runCommand } from '@understudy/os';
+import { cloneServer, rewindServer } from '@understudy/postgres/datadir';
 import { CREDENTIALS, eventually, type Sandbox, sql, type TestMember } from '../../test/support/postgres-fixture.ts';
 
 const TIMEOUT_MS = 600_000;

@@ -1,9 +1,9 @@
 // Runs Understudy as a contender in the single-machine failover benchmark.
 
 import { join } from 'node:path';
+import { listServerProcesses } from '@understudy/os';
 import pg from 'pg';
 import type { TermRecord } from '../../packages/core/src/cluster/state.ts';
-import { listServerProcesses } from '../../packages/server/src/postgres/os/processes.ts';
 import { primaryOf, TestCluster } from '../../test/support/cluster.ts';
 import { expectSuccess } from '../../test/support/program.ts';
 import type { Contender, FailoverPhases, Fault, InjectedFault } from './contender.ts';

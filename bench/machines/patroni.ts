@@ -2,8 +2,8 @@
 
 import { mkdirSync, openSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { choosePostgresOsAccount, chownToAccount } from '@understudy/os';
 import type pg from 'pg';
-import { choosePostgresOsAccount, chownToAccount } from '../../packages/server/src/postgres/os/account.ts';
 import { etcdLeader } from '../../test/machines/etcd-leader.ts';
 import { Network } from '../../test/machines/network.ts';
 import { until } from '../../test/support/wait.ts';

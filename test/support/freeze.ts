@@ -1,7 +1,7 @@
 // Sends signals to a member's processes, to simulate crashed or frozen machines.
 
 import { join } from 'node:path';
-import { listServerProcesses } from '../../packages/server/src/postgres/os/processes.ts';
+import { listServerProcesses } from '@understudy/os';
 import type { TestCluster } from './cluster.ts';
 
 /** Signals the processes, and ignores any that have already exited, as PostgreSQL's workers may do at any time. */

@@ -7,22 +7,18 @@ import { chmod, mkdtemp, rename, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import pg from 'pg';
+import { choosePostgresOsAccount, type OsAccount } from '@understudy/os';
+import type { Credentials } from '@understudy/postgres/client';
+import { DEFAULT_SETTINGS, type ServerSettings, type ServerSpec } from '@understudy/postgres/config';
+import { initializeDataDirectory } from '@understudy/postgres/datadir';
+import { memberPaths } from '@understudy/postgres/formats';
 import {
-  type Credentials,
-  choosePostgresOsAccount,
-  DEFAULT_SETTINGS,
-  initializeDataDirectory,
   inspectSystemInstallation,
-  memberPaths,
-  type OsAccount,
   type PostgresProvider,
-  PostgresServer,
-  type PostmasterExit,
   prepareEmbeddedInstallation,
-  type ServerSettings,
-  type ServerSpec,
-} from '../../packages/server/src/postgres/index.ts';
+} from '@understudy/postgres/install';
+import { PostgresServer, type PostmasterExit } from '@understudy/postgres/instance';
+import pg from 'pg';
 import { freePort } from './free-port.ts';
 import { DEBIAN_BIN, has } from './requirements.ts';
 

@@ -1,6 +1,5 @@
 import { type ChildProcess, spawn } from 'node:child_process';
-import type { OsAccount } from '../../packages/server/src/postgres/os/account.ts';
-import { spawnOptionsForAccount } from '../../packages/server/src/postgres/os/command.ts';
+import { type OsAccount, spawnOptionsForAccount } from '@understudy/os';
 
 export interface ProcessResult {
   readonly code: number | null;

@@ -2,11 +2,11 @@
 // topology itself.
 
 import { DEFAULT_READ_POLICY, type RoutableServer, type Topology } from '@understudy/core/routing';
+import { cloneServer } from '@understudy/postgres/datadir';
 import { ProxyServer } from '@understudy/proxy';
 import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '@understudy/proxy/options';
 import type { RouterEvent, TopologySource } from '@understudy/router';
 import pg from 'pg';
-import { cloneServer } from '../../packages/server/src/postgres/index.ts';
 import {
   CREDENTIALS,
   copyTemplate,

@@ -5,8 +5,8 @@ import { spawnSync } from 'node:child_process';
 import { chmodSync, chownSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
+import { choosePostgresOsAccount, type OsAccount } from '@understudy/os';
 import pg from 'pg';
-import { choosePostgresOsAccount, type OsAccount } from '../../packages/server/src/postgres/os/account.ts';
 import { freePort } from './free-port.ts';
 import { DEBIAN_BIN } from './requirements.ts';
 

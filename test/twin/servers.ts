@@ -2,19 +2,15 @@
 
 import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { choosePostgresOsAccount, listServerProcesses } from '@understudy/os';
+import { DEFAULT_SETTINGS, type ServerSpec } from '@understudy/postgres/config';
+import { initializeDataDirectory } from '@understudy/postgres/datadir';
+import { memberPaths } from '@understudy/postgres/formats';
+import { prepareEmbeddedInstallation } from '@understudy/postgres/install';
+import { PostgresServer } from '@understudy/postgres/instance';
 import pg from 'pg';
 import { stringify } from 'yaml';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import {
-  choosePostgresOsAccount,
-  DEFAULT_SETTINGS,
-  initializeDataDirectory,
-  memberPaths,
-  PostgresServer,
-  prepareEmbeddedInstallation,
-  type ServerSpec,
-} from '../../packages/server/src/postgres/index.ts';
-import { listServerProcesses } from '../../packages/server/src/postgres/os/processes.ts';
 import { ServiceCluster } from '../chaos/service-cluster.ts';
 import { UNDERSTUDY_BIN } from '../support/cluster.ts';
 import { freePort } from '../support/free-port.ts';

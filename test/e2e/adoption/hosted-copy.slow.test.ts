@@ -3,11 +3,11 @@
 
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { initializeDataDirectory } from '@understudy/postgres/datadir';
+import { PostgresServer } from '@understudy/postgres/instance';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts';
-import { initializeDataDirectory } from '../../../packages/server/src/postgres/datadir/initdb.ts';
-import { PostgresServer } from '../../../packages/server/src/postgres/index.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { CREDENTIALS, createSandbox, eventually, type Sandbox } from '../../support/postgres-fixture.ts';
 import { expectSuccess } from '../../support/program.ts';

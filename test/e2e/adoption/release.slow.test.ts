@@ -1,8 +1,8 @@
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { fenceServer } from '@understudy/postgres/instance';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { fenceServer } from '../../../packages/server/src/postgres/instance/fence.ts';
 import { DirectWriter } from '../../support/direct-writer.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';

@@ -1,10 +1,10 @@
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { fenceServer } from '@understudy/postgres/instance';
 import pg from 'pg';
 import { it, onTestFinished } from 'vitest';
 import { parse, stringify } from 'yaml';
-import { fenceServer } from '../../../packages/server/src/postgres/instance/fence.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { MemberServiceFactory } from '../../support/member-services.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';

@@ -2,8 +2,8 @@
 
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
+import { fenceServer } from '@understudy/postgres/instance';
 import { expect, it, onTestFinished } from 'vitest';
-import { fenceServer } from '../../../packages/server/src/postgres/instance/fence.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { has } from '../../support/requirements.ts';

@@ -1,9 +1,9 @@
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { fenceServer } from '@understudy/postgres/instance';
 import { expect, it, onTestFinished } from 'vitest';
 import { parse, stringify } from 'yaml';
-import { fenceServer } from '../../../packages/server/src/postgres/instance/fence.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { tryQuery } from '../../support/logins.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';

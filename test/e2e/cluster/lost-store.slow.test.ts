@@ -3,9 +3,9 @@
 import { chmodSync, existsSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
+import { fenceServer } from '@understudy/postgres/instance';
 import pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
-import { fenceServer } from '../../../packages/server/src/postgres/instance/fence.ts';
 import { TestCluster, UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';

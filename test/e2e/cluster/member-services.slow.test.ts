@@ -13,13 +13,13 @@ import {
 } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { listServerProcesses } from '@understudy/os';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import type { ClusterEvent } from '../../../packages/core/src/cluster/events.ts';
 import { parseLsn } from '../../../packages/core/src/cluster/lsn.ts';
 import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
 import { createFetchWithCa } from '../../../packages/server/src/cli/client/https-fetch.ts';
-import { listServerProcesses } from '../../../packages/server/src/postgres/os/processes.ts';
 import { primaryOf, UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { signalAll } from '../../support/freeze.ts';
 import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../../support/ledger.ts';

@@ -13,7 +13,7 @@ import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { copyBinaries } from '../../../packages/server/src/postgres/install/binary-copy.ts';
+import { copyBinaries } from '../../../packages/postgres/src/install/binary-copy.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { installFromLockFile } from '../../support/install.ts';
 import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../../support/ledger.ts';

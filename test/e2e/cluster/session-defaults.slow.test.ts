@@ -1,8 +1,8 @@
 // Timeouts and transaction defaults that an operator sets for the whole cluster do not reach Understudy's own work.
 
 import { join } from 'node:path';
+import { withConnection } from '@understudy/postgres/client';
 import { expect, it, onTestFinished } from 'vitest';
-import { withConnection } from '../../../packages/server/src/postgres/client/connection.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';

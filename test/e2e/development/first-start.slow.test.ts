@@ -3,10 +3,10 @@
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setImmediate as nextTurn } from 'node:timers/promises';
+import { choosePostgresOsAccount, chownToAccount } from '@understudy/os';
 import { expect, it, onTestFinished } from 'vitest';
 import { findLockHolderPid } from '../../../packages/server/src/cluster-dir/lock.ts';
 import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts';
-import { choosePostgresOsAccount, chownToAccount } from '../../../packages/server/src/postgres/os/account.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';

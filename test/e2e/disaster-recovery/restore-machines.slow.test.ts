@@ -4,9 +4,9 @@
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { fenceServer } from '@understudy/postgres/instance';
 import pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
-import { fenceServer } from '../../../packages/server/src/postgres/instance/fence.ts';
 import { UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';

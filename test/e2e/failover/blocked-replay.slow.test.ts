@@ -1,9 +1,9 @@
 // Everything that needs a replica's replay cancels the readers in its way. Otherwise each test would wait for a day.
 
+import { readControlFile } from '@understudy/postgres/formats';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import type { MemberStatus } from '../../../packages/server/src/api/types.ts';
-import { readControlFile } from '../../../packages/server/src/postgres/formats/control-file.ts';
 import { fetchAllEvents } from '../../chaos/run.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';

@@ -1,8 +1,8 @@
 // Helpers for the tests that count what Understudy kills and copies.
 
 import { join } from 'node:path';
+import { fenceServer } from '@understudy/postgres/instance';
 import type { ClusterEvent } from '../../../packages/core/src/cluster/index.ts';
-import { fenceServer } from '../../../packages/server/src/postgres/instance/fence.ts';
 import { fetchAllEvents } from '../../chaos/run.ts';
 import type { TestCluster } from '../../support/cluster.ts';
 

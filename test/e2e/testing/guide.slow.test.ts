@@ -5,8 +5,8 @@ import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, w
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { choosePostgresOsAccount, chownToAccount } from '@understudy/os';
 import { expect, it } from 'vitest';
-import { choosePostgresOsAccount, chownToAccount } from '../../../packages/server/src/postgres/os/account.ts';
 import { expectSuccess, run } from '../../support/program.ts';
 
 const ROOT = fileURLToPath(new URL('../../..', import.meta.url));

@@ -17,6 +17,7 @@ export * from './lsn.ts';
 export * from './managed-roles.ts';
 export * from './member.ts';
 export * from './memory-sizing.ts';
+export * from './postgres-error.ts';
 export * from './postgres-settings.ts';
 export * from './replication-slot.ts';
 export * from './rule.ts';

@@ -1,5 +1,6 @@
 import { rename } from 'node:fs/promises';
 import type { Socket } from 'node:net';
+import { CorruptionScan } from '@understudy/postgres/instance';
 import { frontend, readErrorFields } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
@@ -13,7 +14,6 @@ import {
   testProxyOptions,
 } from '../../../../test/support/proxy-fixture.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
-import { CorruptionScan } from '../../../server/src/postgres/index.ts';
 import { ProxyServer } from '../../src/proxy-server.ts';
 
 // Each limit gets its own proxy. On a slow machine it would otherwise trigger in the tests of the other limits.

@@ -1,3 +1,4 @@
+import { initializeDataDirectory } from '@understudy/postgres/datadir';
 import { connectAsRouterRole, StatementRefused } from '@understudy/router';
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
 import {
@@ -10,7 +11,6 @@ import {
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
 import { testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
-import { initializeDataDirectory } from '../../../server/src/postgres/index.ts';
 import { BackendConnection } from '../../src/backend/connection.ts';
 import { PreparedInternalQuery } from '../../src/backend/internal-query.ts';
 import { WalPositionMonitor } from '../../src/freshness/position-monitor.ts';

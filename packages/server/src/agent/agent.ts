@@ -14,7 +14,14 @@
 // - An intent is an operation that an operator has requested, such as a switchover.
 // - A server is released when Understudy stops managing it and leaves it running.
 
-import type { EventKind, MemberReport, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
+import {
+  type EventKind,
+  type MemberReport,
+  PostgresError,
+  type PostgresSettings,
+  type Store,
+  type UnsavedEvent,
+} from '@understudy/core/cluster';
 import {
   type AgentDecision,
   type AgentView,
@@ -28,16 +35,14 @@ import {
   shouldBeStreaming,
   shouldLetLeaseExpire,
 } from '@understudy/core/failover';
+import { monotonicMs, readCpuWaitMs, WakeSignal } from '@understudy/os';
 import {
   findExitCause,
+  findReplayFailure,
   findStartFailureCause,
-  PostgresError,
   type PostgresServer,
   type PostmasterExit,
-} from '../postgres/index.ts';
-import { findReplayFailure } from '../postgres/instance/failure-cause.ts';
-import { readCpuWaitMs } from '../postgres/os/process-stats.ts';
-import { monotonicMs, WakeSignal } from '../waiting.ts';
+} from '@understudy/postgres/instance';
 import { ActionExecutor } from './actions/executor.ts';
 import { describeFailedAction } from './actions/failure-message.ts';
 import { requireSystemId } from './actions/repair.ts';

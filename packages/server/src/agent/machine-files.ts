@@ -1,14 +1,14 @@
 // Lets an agent learn of renewed certificates and upgraded binaries through its supervisor. The agent has only the
 // rights of PostgreSQL's account, and these files may be readable only by root. A request names no path.
 
-import { readTlsContents, type TlsContents } from '../postgres/client/tls-files.ts';
+import { choosePostgresOsAccount } from '@understudy/os';
+import { readTlsContents, type TlsContents } from '@understudy/postgres/client';
 import {
   embeddedPackageJsonPath,
   inspectSystemInstallation,
   type PostgresProvider,
   prepareEmbeddedInstallation,
-} from '../postgres/install/provider.ts';
-import { choosePostgresOsAccount } from '../postgres/os/account.ts';
+} from '@understudy/postgres/install';
 import type { IpcLink } from '../store/link.ts';
 import type { AgentOptions } from './messages.ts';
 import { fingerprintFile } from './state/installed-binaries.ts';

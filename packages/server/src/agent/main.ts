@@ -3,17 +3,17 @@
 
 import { chmod } from 'node:fs/promises';
 import { dirname } from 'node:path';
-import { saslprep } from '@understudy/wire';
 import {
+  becomeAccount,
   choosePostgresOsAccount,
-  installTlsFiles,
+  findControllingAccount,
+  makePrivateDirectory,
   type OsAccount,
-  PostgresServer,
-  readAdoptionRecord,
-} from '../postgres/index.ts';
-import { becomeAccount } from '../postgres/os/account.ts';
-import { makePrivateDirectory } from '../postgres/os/files.ts';
-import { findControllingAccount } from '../postgres/os/root/account-paths.ts';
+} from '@understudy/os';
+import { installTlsFiles } from '@understudy/postgres/client';
+import { readAdoptionRecord } from '@understudy/postgres/config';
+import { PostgresServer } from '@understudy/postgres/instance';
+import { saslprep } from '@understudy/wire';
 import { openChannel } from '../store/link.ts';
 import { createLinkToParent } from '../store/process-link.ts';
 import { RemoteStore } from '../store/remote.ts';

@@ -1,8 +1,8 @@
 // The IPC messages between the supervisor and an agent process.
 
 import type { FailoverConfig, MemberId, PostgresSettings, Settings, UnsavedEvent } from '@understudy/core/cluster';
-import type { ServerSettings } from '../postgres/config/settings.ts';
-import type { Credentials, TlsFilePaths } from '../postgres/index.ts';
+import type { Credentials, TlsFilePaths } from '@understudy/postgres/client';
+import type { ServerSettings } from '@understudy/postgres/config';
 
 /** Everything that an agent needs to start. This is plain data because it crosses a process boundary. */
 export interface AgentOptions {

@@ -2,22 +2,12 @@
 
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { tlsFilePaths } from '../postgres/client/tls-files.ts';
-import {
-  type AdoptionRecord,
-  chownToAccount,
-  DEFAULT_SETTINGS,
-  exists,
-  getAdoptedServerPaths,
-  getPreAdoptionSettings,
-  installTlsFiles,
-  memberPaths,
-  type OsAccount,
-  type PostgresProvider,
-  restrictPermissions,
-  type ServerSpec,
-} from '../postgres/index.ts';
-import { getSharedMemoryBytes } from '../postgres/os/disk.ts';
+import { chownToAccount, exists, getSharedMemoryBytes, type OsAccount, restrictPermissions } from '@understudy/os';
+import { installTlsFiles, tlsFilePaths } from '@understudy/postgres/client';
+import { type AdoptionRecord, DEFAULT_SETTINGS, type ServerSpec } from '@understudy/postgres/config';
+import { getAdoptedServerPaths, getPreAdoptionSettings } from '@understudy/postgres/external';
+import { memberPaths } from '@understudy/postgres/formats';
+import type { PostgresProvider } from '@understudy/postgres/install';
 import { type MachineFiles, openMachineFiles } from './machine-files.ts';
 import { readWalLimits } from './maintenance/wal-retention-check.ts';
 import type { AgentOptions } from './messages.ts';

@@ -13,7 +13,7 @@ import {
   type VersionedState,
 } from '@understudy/core/cluster';
 import { type AgentDecision, type ObservedMember, updateObservedMember } from '@understudy/core/failover';
-import { monotonicMs } from '../waiting.ts';
+import { monotonicMs } from '@understudy/os';
 import type { AgentOptions } from './messages.ts';
 import type { LocalAgentStateTracker } from './state/local-facts.ts';
 

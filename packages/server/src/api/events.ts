@@ -1,7 +1,7 @@
 // Streams the cluster's event log as server-sent events for GET /events.
 
 import type { ClusterEvent } from '@understudy/core/cluster';
-import { WakeSignal } from '../waiting.ts';
+import { WakeSignal } from '@understudy/os';
 import type { ClusterFacade } from './facade.ts';
 
 /** Maximum number of events in one response or stream chunk. */

@@ -4,11 +4,12 @@
 import type { ClientFilter, ClusterEvent, ClusterState, MemberId, SettingChanges } from '@understudy/core/cluster';
 import type { OperationPlan, OperationRequest } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
-import type { ServerStatistics } from '../postgres/instance/statistics.ts';
+import type { ServerStatistics } from '@understudy/postgres/instance';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type {
   ActivityAction,
   ActivityResponse,
+  OperationResult,
   SettingsResponse,
   StatementOrder,
   StatementStatisticsResponse,
@@ -17,7 +18,6 @@ import type {
   TourChapter,
   TourStatus,
 } from './types.ts';
-import { type OperationResult } from './types.ts';
 
 export type { OperationRequest };
 

@@ -1,7 +1,7 @@
 // Streams samples of routed statements as server-sent events for GET /statements.
 
 import type { StatementSample } from '@understudy/core/routing';
-import { WakeSignal } from '../waiting.ts';
+import { WakeSignal } from '@understudy/os';
 import type { ClusterFacade } from './facade.ts';
 
 /** Maximum number of samples queued for a slow client. The oldest are dropped first. */

@@ -1,7 +1,7 @@
 // Builds the response of GET /load and derives warnings about resources that are running out.
 
 import { formatBytes, type MemberId } from '@understudy/core/cluster';
-import type { ServerStatistics } from '../postgres/instance/statistics.ts';
+import type { ServerStatistics } from '@understudy/postgres/instance';
 import type { ClusterResourceUsage } from './facade.ts';
 import type { ResourceUsageResponse, ResourceWarning, StatusDocument } from './types.ts';
 

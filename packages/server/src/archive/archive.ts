@@ -25,8 +25,8 @@ import {
 } from '@understudy/core/archive';
 import { type ClusterState, formatLsn, type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/cluster';
 import { timelineHistoryFileName, walSegmentStart } from '@understudy/core/wal';
-import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
-import { freeBuffer } from '../postgres/os/buffer-release.ts';
+import { freeBuffer } from '@understudy/os';
+import { parseTimelineHistory } from '@understudy/postgres/formats';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
 import { parseRecord } from './records.ts';
 import { ArchiveError, type ArchiveStorage, nullIfDamaged } from './storage/storage.ts';

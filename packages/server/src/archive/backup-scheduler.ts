@@ -10,10 +10,16 @@ import {
   isPeriodicWorkDue,
   mayBeRunningElsewhere,
 } from '@understudy/core/archive';
-import { type CopyProgress, type EventKind, formatBytes, type MemberId, maxLsn } from '@understudy/core/cluster';
-import type { Endpoint } from '../postgres/client/connection.ts';
-import { formatTimelineHistory } from '../postgres/formats/timeline-files.ts';
-import { formatErrorWithDetail } from '../postgres/os/errors.ts';
+import {
+  type CopyProgress,
+  type EventKind,
+  formatBytes,
+  formatErrorWithDetail,
+  type MemberId,
+  maxLsn,
+} from '@understudy/core/cluster';
+import type { Endpoint } from '@understudy/postgres/client';
+import { formatTimelineHistory } from '@understudy/postgres/formats';
 import { type Archive, type BackupRecord } from './archive.ts';
 import { type BackupOptions, takeBackupToArchive } from './base-backup.ts';
 import { checkArchive } from './check-archive.ts';

@@ -1,22 +1,31 @@
 // Streams a base backup from a server into the archive, in compressed chunks.
 
 import { formatBackupId } from '@understudy/core/archive';
-import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
-import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { DEFAULT_SUPERUSER, SUPERUSER_NAMES } from '../postgres/client/credentials.ts';
-import { TarArchiveHasher } from '../postgres/datadir/archive-digests.ts';
-import { type BackupSink, type BaseBackupOptions, streamBaseBackup } from '../postgres/datadir/base-backup.ts';
-import { BLOCK_BYTES, BLOCKS_PER_SEGMENT } from '../postgres/datadir/incremental-files.ts';
+import { formatLsn, type Lsn, PostgresError, parseLsn } from '@understudy/core/cluster';
+import { freeBuffer, markBufferFreeable } from '@understudy/os';
+import {
+  type Connection,
+  DEFAULT_SUPERUSER,
+  type Endpoint,
+  SUPERUSER_NAMES,
+  withConnection,
+} from '@understudy/postgres/client';
+import {
+  type BackupSink,
+  type BaseBackupOptions,
+  BLOCK_BYTES,
+  BLOCKS_PER_SEGMENT,
+  streamBaseBackup,
+  TarArchiveHasher,
+} from '@understudy/postgres/datadir';
 import {
   assertManifestMatches,
   type FileDigest,
   findManifestMismatches,
   MANIFEST_LIMIT_BYTES,
   parseManifest,
-} from '../postgres/formats/backup-manifest.ts';
-import type { Tablespace } from '../postgres/instance/tablespaces.ts';
-import { freeBuffer, markBufferFreeable } from '../postgres/os/buffer-release.ts';
-import { PostgresError } from '../postgres/os/errors.ts';
+} from '@understudy/postgres/formats';
+import type { Tablespace } from '@understudy/postgres/instance';
 import type { Archive, BackupRecord } from './archive.ts';
 
 /** A backup is stored in chunks of this size. Each chunk is compressed, uploaded, verified and fetched separately. */

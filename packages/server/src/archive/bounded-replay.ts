@@ -4,12 +4,10 @@
 
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { formatLsn, type Lsn } from '@understudy/core/cluster';
-import type { ServerSpec } from '../postgres/config/spec.ts';
-import { RECOVERY_SILENCE_TIMEOUT_MS } from '../postgres/instance/single-user.ts';
-import { runCommand } from '../postgres/os/command.ts';
-import { PostgresError } from '../postgres/os/errors.ts';
-import { writeFileAtomically } from '../postgres/os/files.ts';
+import { formatLsn, type Lsn, PostgresError } from '@understudy/core/cluster';
+import { runCommand, writeFileAtomically } from '@understudy/os';
+import type { ServerSpec } from '@understudy/postgres/config';
+import { RECOVERY_SILENCE_TIMEOUT_MS } from '@understudy/postgres/instance';
 
 /** A restore with no more WAL than this keeps all of it, and needs no postmaster. */
 export const REPLAY_WINDOW_BYTES: number = 128 * 1024 ** 2;

@@ -8,7 +8,7 @@ import {
   type RecoveryPlan,
   type WalArchiveObject,
 } from '@understudy/core/archive';
-import { formatErrorWithDetail } from '../postgres/os/errors.ts';
+import { formatErrorWithDetail } from '@understudy/core/cluster';
 import type { Archive, BackupRecord, DamageRecord } from './archive.ts';
 import { ArchiveError, isDamageError } from './storage/storage.ts';
 import { checkBackupFiles } from './unpack-backup.ts';

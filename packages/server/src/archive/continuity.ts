@@ -16,9 +16,8 @@ import {
 } from '@understudy/core/archive';
 import { formatLsn, isWalAncestor, minLsn } from '@understudy/core/cluster';
 import { walSegmentName, walSegmentStart } from '@understudy/core/wal';
-import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { errnoOf } from '../postgres/os/errors.ts';
-import { syncDirectory } from '../postgres/os/files.ts';
+import { errnoOf, syncDirectory } from '@understudy/os';
+import { type Endpoint, withConnection } from '@understudy/postgres/client';
 import type { Archive } from './archive.ts';
 import { ArchiveError, nullIfDamaged } from './storage/storage.ts';
 import type { ServerIdentityAndWalPosition } from './wal-session.ts';

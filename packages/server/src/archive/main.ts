@@ -1,7 +1,7 @@
 // Entry point of the archiver process. The archiver is a separate process so that slow or hung storage blocks nothing
 // else. The process exits when its supervisor exits.
 
-import { confineRootFileAccess } from '../postgres/os/root/confine.ts';
+import { confineRootFileAccess } from '@understudy/os';
 import { openChannel } from '../store/link.ts';
 import { createLinkToParent } from '../store/process-link.ts';
 import { Archiver } from './archiver.ts';

@@ -4,10 +4,9 @@
 import { randomUUID } from 'node:crypto';
 import { type ArchivedPosition, formatManualBackupId, isBackupUsable, wasClockSetBack } from '@understudy/core/archive';
 import { type CopyProgress, parseLsn } from '@understudy/core/cluster';
-import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { type BackupStart } from '../postgres/datadir/base-backup.ts';
-import { retainWal } from '../postgres/datadir/wal-retention.ts';
-import { pollUntil } from '../waiting.ts';
+import { pollUntil } from '@understudy/os';
+import { type Endpoint, withConnection } from '@understudy/postgres/client';
+import { type BackupStart, retainWal } from '@understudy/postgres/datadir';
 import { Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
 import { takeBackupToArchive } from './base-backup.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';

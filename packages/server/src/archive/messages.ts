@@ -2,8 +2,7 @@
 
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { ClusterState, MemberId, UnsavedEvent } from '@understudy/core/cluster';
-import type { Credentials } from '../postgres/client/credentials.ts';
-import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
+import type { Credentials, TlsFilePaths } from '@understudy/postgres/client';
 import type { VerifyRestoreOptions } from './verify-restore.ts';
 
 /** The archiver sends its status at least this often, so that the supervisor notices when the process hangs. */

@@ -14,24 +14,24 @@ import {
   type RecoverySource,
   type RecoveryTarget,
 } from '@understudy/core/archive';
-import { type CopyProgress, formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
+import { type CopyProgress, formatLsn, type Lsn, PostgresError, parseLsn } from '@understudy/core/cluster';
 import { type TransactionRecord, timelineHistoryFileName } from '@understudy/core/wal';
-import { computeRecoverySettings } from '../postgres/config/recovery-settings.ts';
-import type { ServerSpec } from '../postgres/config/spec.ts';
-import { restoreApplicationStatements } from '../postgres/datadir/application-role.ts';
-import { createDataDirectoryAtomically } from '../postgres/datadir/create.ts';
-import { postRestoreStatements, restoreAsNewClusterStatements } from '../postgres/datadir/restore.ts';
+import { chownToAccount, makePrivateDirectory, writeFileAtomically } from '@understudy/os';
+import { computeRecoverySettings, type ServerSpec } from '@understudy/postgres/config';
+import {
+  createDataDirectoryAtomically,
+  postRestoreStatements,
+  restoreApplicationStatements,
+  restoreAsNewClusterStatements,
+} from '@understudy/postgres/datadir';
 import {
   correctPromotedHistory,
   formatTimelineHistory,
   readTimelineHistory,
   reservePromotionTimeline,
   summarizeHistoryFiles,
-} from '../postgres/formats/timeline-files.ts';
-import { runSingleUser } from '../postgres/instance/single-user.ts';
-import { chownToAccount } from '../postgres/os/account.ts';
-import { PostgresError } from '../postgres/os/errors.ts';
-import { makePrivateDirectory, writeFileAtomically } from '../postgres/os/files.ts';
+} from '@understudy/postgres/formats';
+import { runSingleUser } from '@understudy/postgres/instance';
 import type { Archive } from './archive.ts';
 import { REPLAY_WINDOW_BYTES, replayWithRestartpoints, TARGET_NOT_REACHED } from './bounded-replay.ts';
 import { formatWalGapError } from './recovery-plan.ts';

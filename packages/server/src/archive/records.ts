@@ -1,8 +1,8 @@
 // Validates the JSON records of an archive, which others may be able to write. Unknown keys are kept, because a newer
 // release may have added them.
 
+import { SUPERUSER_NAMES } from '@understudy/postgres/client';
 import * as z from 'zod/mini';
-import { SUPERUSER_NAMES } from '../postgres/client/credentials.ts';
 import { ArchiveError } from './storage/storage.ts';
 
 const matching = (pattern: RegExp) => z.string().check(z.regex(pattern));

@@ -2,16 +2,18 @@
 
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { UnderstudyError } from '@understudy/core/cluster';
-import { withoutAccessBlock } from '../postgres/config/member-hba.ts';
-import { computeRecoverySettings } from '../postgres/config/recovery-settings.ts';
-import { renderDefaultsConf } from '../postgres/config/settings.ts';
-import { copySettingsFiles, removeSettingLines } from '../postgres/config/settings-files.ts';
-import type { ServerSpec } from '../postgres/config/spec.ts';
-import { writeIsolatedServerSettings } from '../postgres/datadir/create.ts';
-import { runSingleUser } from '../postgres/instance/single-user.ts';
-import { errnoOf, formatErrorWithDetail, PostgresError } from '../postgres/os/errors.ts';
-import { writeFileAtomically } from '../postgres/os/files.ts';
+import { formatErrorWithDetail, PostgresError, UnderstudyError } from '@understudy/core/cluster';
+import { errnoOf, writeFileAtomically } from '@understudy/os';
+import {
+  computeRecoverySettings,
+  copySettingsFiles,
+  removeSettingLines,
+  renderDefaultsConf,
+  type ServerSpec,
+  withoutAccessBlock,
+} from '@understudy/postgres/config';
+import { writeIsolatedServerSettings } from '@understudy/postgres/datadir';
+import { runSingleUser } from '@understudy/postgres/instance';
 
 /**
  * The purpose of restored data. `originalDirectory` is the data directory of the original cluster's primary. Its

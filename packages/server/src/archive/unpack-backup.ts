@@ -5,21 +5,22 @@ import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import type { ArchivedBackup } from '@understudy/core/archive';
-import { type CopyProgress } from '@understudy/core/cluster';
-import { extract } from 'tar-stream';
-import { hashTarEntries, tablespacePath } from '../postgres/datadir/archive-digests.ts';
-import { combineBackups } from '../postgres/datadir/incremental-files.ts';
-import { unpackArchiveStream, unpackInPlaceTablespace } from '../postgres/datadir/unpack.ts';
+import { type CopyProgress, formatErrorWithDetail } from '@understudy/core/cluster';
+import { makePrivateDirectory, markBufferFreeable, type OsAccount } from '@understudy/os';
+import {
+  combineBackups,
+  hashTarEntries,
+  tablespacePath,
+  unpackArchiveStream,
+  unpackInPlaceTablespace,
+} from '@understudy/postgres/datadir';
 import {
   assertManifestMatches,
   type FileDigest,
   findManifestMismatches,
   parseManifest,
-} from '../postgres/formats/backup-manifest.ts';
-import type { OsAccount } from '../postgres/os/account.ts';
-import { markBufferFreeable } from '../postgres/os/buffer-release.ts';
-import { formatErrorWithDetail } from '../postgres/os/errors.ts';
-import { makePrivateDirectory } from '../postgres/os/files.ts';
+} from '@understudy/postgres/formats';
+import { extract } from 'tar-stream';
 import type { Archive, BackupRecord } from './archive.ts';
 import { ArchiveError } from './storage/storage.ts';
 

@@ -3,19 +3,23 @@
 import { rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { formatBytes, type PostgresSettings } from '@understudy/core/cluster';
-import type { Credentials } from '../postgres/client/credentials.ts';
-import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
-import { memberPaths } from '../postgres/formats/layout.ts';
+import {
+  choosePostgresOsAccount,
+  freeBytesAt,
+  isAccessible,
+  makePrivateDirectory,
+  type OsAccount,
+  runCommand,
+} from '@understudy/os';
+import type { Credentials } from '@understudy/postgres/client';
+import { DEFAULT_SETTINGS } from '@understudy/postgres/config';
+import { memberPaths } from '@understudy/postgres/formats';
 import {
   inspectSystemInstallation,
   type PostgresProvider,
   prepareEmbeddedInstallation,
-} from '../postgres/install/provider.ts';
-import { removeMemberDirectory } from '../postgres/instance/fence.ts';
-import { choosePostgresOsAccount, type OsAccount } from '../postgres/os/account.ts';
-import { runCommand } from '../postgres/os/command.ts';
-import { freeBytesAt } from '../postgres/os/disk.ts';
-import { isAccessible, makePrivateDirectory } from '../postgres/os/files.ts';
+} from '@understudy/postgres/install';
+import { removeMemberDirectory } from '@understudy/postgres/instance';
 import type { Archive } from './archive.ts';
 import { restoreToPointInTime } from './point-in-time-recovery.ts';
 import { estimateRestoreBytes, formatWalGapError } from './recovery-plan.ts';

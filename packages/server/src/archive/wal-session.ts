@@ -16,11 +16,15 @@ import {
 } from '@understudy/core/archive';
 import { type Lsn, parseLsn, type WalPosition } from '@understudy/core/cluster';
 import { walSegmentStart } from '@understudy/core/wal';
+import {
+  type Connection,
+  ConnectionCache,
+  type Endpoint,
+  streamWal,
+  withConnection,
+} from '@understudy/postgres/client';
+import { parseTimelineHistory } from '@understudy/postgres/formats';
 import pg from 'pg';
-import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { ConnectionCache } from '../postgres/client/connection-cache.ts';
-import { streamWal } from '../postgres/client/wal-stream.ts';
-import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import type { Archive } from './archive.ts';
 import { ArchiveError } from './storage/storage.ts';
 import { WalArchiveWriter } from './wal-writer.ts';

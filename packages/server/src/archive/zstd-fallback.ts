@@ -3,7 +3,7 @@
 import { once } from 'node:events';
 import { createRequire } from 'node:module';
 import { Worker } from 'node:worker_threads';
-import { SerialQueue } from '../waiting.ts';
+import { SerialQueue } from '@understudy/os';
 import { ArchiveError } from './storage/storage.ts';
 
 /**

@@ -2,9 +2,9 @@
 
 import { realpathSync } from 'node:fs';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { confineRootFileAccess } from '@understudy/os';
 import { type Command, CommanderError } from 'commander';
 import { flushLogs } from '../log/background-writer.ts';
-import { confineRootFileAccess } from '../postgres/os/root/confine.ts';
 import type { CommandContext } from './context/command-context.ts';
 import { detectProgramName, findFlagValue } from './context/command-hints.ts';
 import { withRewrittenCommandHints } from './context/hint-terminal.ts';

@@ -5,9 +5,9 @@
 
 import { existsSync, readFileSync } from 'node:fs';
 import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
+import { isAccessible } from '@understudy/os';
+import { isAdopted } from '@understudy/postgres/config';
 import * as z from 'zod';
-import { isAdopted } from '../postgres/config/adoption-record.ts';
-import { isAccessible } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { type ClusterPaths, memberDirectory } from './paths.ts';
 

@@ -3,7 +3,7 @@
 import { chmodSync, readdirSync, statSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { canAccessDirectory, type OsAccount } from '../postgres/os/account.ts';
+import { canAccessDirectory, type OsAccount } from '@understudy/os';
 
 /**
  * The parent of a cluster directory counts as Understudy's if all its entries match this pattern. The pattern matches

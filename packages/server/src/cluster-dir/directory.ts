@@ -4,9 +4,9 @@
 import { chmod, mkdir, readdir, readFile, statfs } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { filterAccessible, isAccessible } from '@understudy/os';
+import type { PostgresProvider } from '@understudy/postgres/install';
 import * as z from 'zod';
-import type { PostgresProvider } from '../postgres/install/provider.ts';
-import { filterAccessible, isAccessible } from '../postgres/os/files.ts';
 import { getTemporaryPath, writeFileDurably } from '../store/durable-file.ts';
 import { ensureIgnoredByGit, GIT_IGNORE_FILE } from './git-ignore.ts';
 import type { ClusterPaths } from './paths.ts';

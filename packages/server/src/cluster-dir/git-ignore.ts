@@ -2,7 +2,7 @@
 
 import { appendFile, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { isAccessible } from '../postgres/os/files.ts';
+import { isAccessible } from '@understudy/os';
 
 export const GIT_IGNORE_FILE = '.gitignore';
 const CONTENT = '# Written by Understudy: this directory holds passwords and data.\n*\n';

@@ -5,7 +5,7 @@
 // or renaming the file.
 
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
-import type { ImportCutoverCommand } from '../postgres/datadir/import-streaming.ts';
+import type { ImportCutoverCommand } from '@understudy/postgres/datadir';
 import type { ClusterPaths } from './paths.ts';
 
 export type ImportCutoverPaths = Pick<ClusterPaths, 'importCutoverFile'>;

@@ -2,13 +2,9 @@
 
 import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { resolveDataDirectory } from '../postgres/config/adoption-record.ts';
-import { memberPaths, stagingDirectoryPath } from '../postgres/formats/layout.ts';
-import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
-import { listServerProcesses } from '../postgres/index.ts';
-import { filterAccessible, isAccessible } from '../postgres/os/files.ts';
-import { ProgressTimer } from '../postgres/os/progress.ts';
-import { sleep } from '../waiting.ts';
+import { filterAccessible, isAccessible, listServerProcesses, ProgressTimer, sleep } from '@understudy/os';
+import { resolveDataDirectory } from '@understudy/postgres/config';
+import { memberPaths, readPostmasterPidFile, stagingDirectoryPath } from '@understudy/postgres/formats';
 import { isProcessAlive } from './lock.ts';
 import { clusterPaths } from './paths.ts';
 

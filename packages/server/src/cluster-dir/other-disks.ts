@@ -3,11 +3,9 @@
 
 import { lstat, readdir, readlink, stat } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
-import { transferWalLocation } from '../postgres/datadir/wal-location.ts';
-import { memberPaths } from '../postgres/formats/layout.ts';
-import { choosePostgresOsAccount } from '../postgres/os/account.ts';
-import { errnoOf } from '../postgres/os/errors.ts';
-import { isAccessible } from '../postgres/os/files.ts';
+import { choosePostgresOsAccount, errnoOf, isAccessible } from '@understudy/os';
+import { transferWalLocation } from '@understudy/postgres/datadir';
+import { memberPaths } from '@understudy/postgres/formats';
 import type { ClusterPaths } from './paths.ts';
 
 export interface DirectoryOnOtherDisk {

@@ -2,7 +2,7 @@
 
 import { join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
-import { userCacheDirectory } from '../postgres/install/cache-directory.ts';
+import { userCacheDirectory } from '@understudy/postgres/install';
 
 /**
  * Where the embedded PostgreSQL binaries are copied if the OS account that runs PostgreSQL cannot access them in their

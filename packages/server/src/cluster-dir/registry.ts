@@ -6,10 +6,9 @@ import { mkdir, readdir, readFile, realpath, rm } from 'node:fs/promises';
 import { homedir } from 'node:os';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { isAccessible, pollUntil } from '@understudy/os';
 import * as z from 'zod';
-import { isAccessible } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
-import { pollUntil } from '../waiting.ts';
 import { type DirectoryLock, lockDirectory, readLockHolderPid } from './lock.ts';
 import { clusterPaths } from './paths.ts';
 

@@ -3,7 +3,7 @@
 // therefore preserved, and a service manager such as systemd sees no exit.
 
 import { existsSync, rmSync, writeFileSync } from 'node:fs';
-import { sleep } from '../waiting.ts';
+import { sleep } from '@understudy/os';
 import { findLockHolderPid } from './lock.ts';
 import type { ClusterPaths } from './paths.ts';
 

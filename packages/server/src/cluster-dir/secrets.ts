@@ -3,9 +3,9 @@
 import { randomBytes } from 'node:crypto';
 import { readFile } from 'node:fs/promises';
 import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { isAccessible } from '@understudy/os';
+import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
 import * as z from 'zod';
-import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
-import { isAccessible } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 
 /**

@@ -15,9 +15,9 @@ import {
 import type { PersistedMemberState } from '@understudy/core/failover';
 import { buildTopology } from '@understudy/core/routing';
 import { parseClusterState } from '@understudy/core/schemas';
+import { writeFileAtomically } from '@understudy/os';
 import { PromisedTermFile } from '../agent/state/promise-file.ts';
 import type { Logger } from '../log/log.ts';
-import { writeFileAtomically } from '../postgres/os/files.ts';
 import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { type ClusterPaths, memberDirectory } from './paths.ts';

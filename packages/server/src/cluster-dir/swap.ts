@@ -4,7 +4,7 @@
 import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
-import { syncDirectory } from '../postgres/os/files.ts';
+import { syncDirectory } from '@understudy/os';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { ensureTraversableDirectory } from './directory.ts';
 import { transferWalLocations } from './other-disks.ts';

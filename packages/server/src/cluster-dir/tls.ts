@@ -6,10 +6,10 @@ import { join } from 'node:path';
 import { createSecureContext } from 'node:tls';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
+import { isAccessible } from '@understudy/os';
+import { assertUsableCertificate, parseCertificates } from '@understudy/postgres/client';
 import type { ClientTlsOptions } from '@understudy/proxy';
 import type { CertificateWithKey } from '../certificates/authority.ts';
-import { assertUsableCertificate, parseCertificates } from '../certificates/checks.ts';
-import { isAccessible } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 
 const WILDCARD_ADDRESSES: ReadonlySet<string> = new Set(['0.0.0.0', '::', '*']);

@@ -1,7 +1,12 @@
 // Converts the low-level errors of the PostgreSQL layer into the user-facing errors of the error catalog.
 
-import { type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
-import { formatErrorWithDetail, PostgresError, type PostgresErrorCode } from '../postgres/os/errors.ts';
+import {
+  type ErrorCode,
+  formatErrorWithDetail,
+  PostgresError,
+  type PostgresErrorCode,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 
 /** The user-facing code for each PostgresError code. Errors that are not listed keep their own message. */
 const USER_ERROR_CODES: Partial<Record<PostgresErrorCode, ErrorCode>> = {

@@ -2,8 +2,8 @@
 // the primary removes those that could not. While the Kubernetes API fails, nobody is removed.
 
 import type { MemberId } from '@understudy/core/cluster';
+import { sleep } from '@understudy/os';
 import type { ClusterFacade } from '../api/facade.ts';
-import { sleep } from '../waiting.ts';
 import { callKubernetes } from './api.ts';
 import { findRemovalBlocker, isSurplus, listSuccessors, type Sizes } from './scale-plan.ts';
 

@@ -2,7 +2,7 @@
 // StatefulSet is deleted without its pods, and the upgrade creates it again.
 
 import { MAX_REPLICAS, UnderstudyError } from '@understudy/core/cluster';
-import { pollUntil } from '../waiting.ts';
+import { pollUntil } from '@understudy/os';
 import { callKubernetes } from './api.ts';
 
 interface Claim {

@@ -3,7 +3,7 @@
 import { fstatSync, writeFile } from 'node:fs';
 import { appendFile, rename, stat } from 'node:fs/promises';
 import { promisify } from 'node:util';
-import { SerialQueue } from '../waiting.ts';
+import { SerialQueue } from '@understudy/os';
 
 /** Further text is dropped while this many characters wait for the disk. */
 const MAX_BUFFERED_CHARS = 1024 * 1024;

@@ -3,8 +3,8 @@
 import { spawnSync } from 'node:child_process';
 import { chmodSync, chownSync, existsSync, lchownSync, lstatSync, mkdirSync, readdirSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
+import { findAccount, type OsAccount, SERVICE_ACCOUNTS } from '@understudy/os';
 import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
-import { findAccount, type OsAccount, SERVICE_ACCOUNTS } from '../postgres/os/account.ts';
 import { SECRET_FILE_READERS } from './config-files.ts';
 import type { MachineComponent, MachineConfig, MachineSetupStep } from './files.ts';
 import { createSystemAccounts } from './systemd.ts';

@@ -2,13 +2,13 @@
 // extensions of its database. Only the primary's service acts.
 
 import { backoffMs, type UnsavedEvent } from '@understudy/core/cluster';
+import { sleep } from '@understudy/os';
+import { type Endpoint, withConnection } from '@understudy/postgres/client';
+import { createScramVerifier, passwordMatchesVerifier } from '@understudy/postgres/instance';
 import pg from 'pg';
 import type { ClusterFacade } from '../api/facade.ts';
-import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { createScramVerifier, passwordMatchesVerifier } from '../postgres/instance/managed-roles.ts';
 import type { ApplicationSettings } from '../settings/service.ts';
 import type { StoreWithCurrentState } from '../store/cached-store.ts';
-import { sleep } from '../waiting.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 
 /** The first interval applies while this member may not act, and costs no I/O. */

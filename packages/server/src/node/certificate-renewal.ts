@@ -3,9 +3,8 @@
 import { createPublicKey, X509Certificate } from 'node:crypto';
 import { readFile, realpath } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
-import { replaceFile } from '../atomic-file.ts';
-import { assertUsableCertificate } from '../certificates/checks.ts';
-import { filterAccessible } from '../postgres/os/files.ts';
+import { filterAccessible, replaceFile } from '@understudy/os';
+import { assertUsableCertificate } from '@understudy/postgres/client';
 import { readTlsFiles, type TlsFiles } from '../settings/service.ts';
 import type { ServiceContext } from './member-service.ts';
 

@@ -3,13 +3,12 @@
 
 import { readFileSync, watch } from 'node:fs';
 import { readFile } from 'node:fs/promises';
+import { errnoOf, findProcess } from '@understudy/os';
 import type { StatusDocument } from '../api/types.ts';
 import { readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { readLockHolderPid } from '../cluster-dir/lock.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { flushLogs } from '../log/background-writer.ts';
-import { errnoOf } from '../postgres/os/errors.ts';
-import { findProcess } from '../postgres/os/processes.ts';
 import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
 
 /** The file system's notifications are faster, but they are not available everywhere. */

@@ -2,13 +2,12 @@
 // `understudy cluster upgrade --postgres` has run the check before, and written the upgrade's record.
 
 import { randomUUID } from 'node:crypto';
-import type { Settings } from '@understudy/core/cluster';
+import type { PostgresError, Settings } from '@understudy/core/cluster';
 import { findUpgradeStateBlocker, type UpgradeStep } from '@understudy/core/failover';
+import { validateSettings } from '@understudy/postgres/config';
+import { copyConfigurationToTarget, runPgUpgrade, switchUpgradedTimeline } from '@understudy/postgres/datadir';
+import { memberPaths } from '@understudy/postgres/formats';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
-import { validateSettings } from '../postgres/config/validate.ts';
-import { copyConfigurationToTarget, runPgUpgrade, switchUpgradedTimeline } from '../postgres/datadir/pg-upgrade.ts';
-import { memberPaths } from '../postgres/formats/layout.ts';
-import type { PostgresError } from '../postgres/os/errors.ts';
 import { findOrInstallPostgres, type PostgresInstallation } from '../provision/binaries.ts';
 import { requireNothingLeftBehind } from '../provision/upgrade/check.ts';
 import { recoverUpgrade } from '../provision/upgrade/directories.ts';

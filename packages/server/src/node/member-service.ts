@@ -3,12 +3,12 @@
 
 import { deriveStateChangeEvents, FEATURES, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
 import { findOperationRequiringDrain } from '@understudy/core/routing';
+import { deriveAgentLogin } from '@understudy/postgres/client';
 import type { AgentOptions } from '../agent/messages.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { mirrorStateToDisk, readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { ScaleDown } from '../kubernetes/scale-down.ts';
 import type { Logger } from '../log/log.ts';
-import { deriveAgentLogin } from '../postgres/client/credentials.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { etcdOptionsWithCurrentCertificates } from '../provision/etcd-certificate.ts';

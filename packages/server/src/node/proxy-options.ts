@@ -1,11 +1,11 @@
 // Maps the cluster's settings to the options of the proxy.
 
 import { ROUTER_ROLE, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { AGENT_DATABASE } from '@understudy/postgres/client';
 import type { ClientTlsOptions } from '@understudy/proxy';
 import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '@understudy/proxy/options';
 import type { BackendTlsCredentials } from '@understudy/router';
 import { hasOverlappingAuthority } from '../cluster-dir/tls.ts';
-import { AGENT_DATABASE } from '../postgres/client/credentials.ts';
 
 /**
  * Builds the proxy's options. `tls` applies to client connections, and `serverTls` to connections to the servers. Null

@@ -3,6 +3,7 @@
 
 import { FEATURES, requireFeatures, type UnsavedEvent } from '@understudy/core/cluster';
 import { parseAddress } from '@understudy/core/routing';
+import { sleep } from '@understudy/os';
 import type { BackendTlsCredentials } from '@understudy/router';
 import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
@@ -16,7 +17,6 @@ import { formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-st
 import { type ReloadCause, reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import { readTlsFiles, type ServiceSettings } from '../settings/service.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
-import { sleep } from '../waiting.ts';
 import { keepCertificateRenewed } from './certificate-renewal.ts';
 import { findReachableHost, resolveListenAddress } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';

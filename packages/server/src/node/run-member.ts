@@ -4,6 +4,8 @@
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { isAccessible } from '@understudy/os';
+import { readAdoptionRecord } from '@understudy/postgres/config';
 import {
   createDirectoryMarker,
   ensureTraversableDirectory,
@@ -17,8 +19,6 @@ import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir
 import { isPortFree } from '../cluster-dir/ports.ts';
 import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { readSecretGenerations, readSecrets } from '../cluster-dir/secrets.ts';
-import { readAdoptionRecord } from '../postgres/index.ts';
-import { isAccessible } from '../postgres/os/files.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
 import { describeBinariesForMarker, findOrInstallPostgres, withRecordedBinaries } from '../provision/binaries.ts';
 import { planBootstrap } from '../provision/bootstrap.ts';

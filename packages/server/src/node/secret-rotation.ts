@@ -4,8 +4,8 @@
 // activates that generation for the whole cluster. The secrets themselves never pass through the store.
 
 import type { ClusterState, MemberId, UnsavedEvent } from '@understudy/core/cluster';
+import { sleep } from '@understudy/os';
 import type { EtcdStore } from '../store/etcd/store.ts';
-import { sleep } from '../waiting.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import type { RouterRegistry } from './router-registry.ts';

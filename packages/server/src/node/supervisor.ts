@@ -16,6 +16,7 @@ import {
   type UnsavedEvent,
 } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
+import { isAccessible, monotonicMs, sleep } from '@understudy/os';
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { StatusDocument } from '../api/types.ts';
@@ -29,7 +30,6 @@ import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import { isWildcardAddress, loadRouterTls } from '../cluster-dir/tls.ts';
 import { flushLogs } from '../log/background-writer.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
-import { isAccessible } from '../postgres/os/files.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { claimMemberPort } from '../provision/cluster-ports.ts';
@@ -48,7 +48,6 @@ import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.
 import type { StoreContact } from '../status/status-inputs.ts';
 import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
-import { monotonicMs, sleep } from '../waiting.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress } from './listen-address.ts';

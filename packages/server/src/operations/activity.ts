@@ -1,16 +1,15 @@
 // Lists what runs on all members, with the clients behind the routers, and cancels or terminates it.
 
 import { type ClientFilter, type MemberId, OWN_ROLES, UnderstudyError } from '@understudy/core/cluster';
+import { SerialQueue } from '@understudy/os';
+import { type Endpoint, type QueryRow, redactStatement, withConnection } from '@understudy/postgres/client';
+import { parseStartupProcess, STARTUP_PROCESS_SQL } from '@understudy/postgres/instance';
 import type { BackendClient } from '@understudy/proxy';
 import pg from 'pg';
 import type { ActivityController, OperationResult } from '../api/facade.ts';
 import type { ActivityAction, ActivityResponse, MemberStatus, SessionActivity } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
-import { type Endpoint, type QueryRow, withConnection } from '../postgres/client/connection.ts';
-import { redactStatement } from '../postgres/client/statement-text.ts';
-import { parseStartupProcess, STARTUP_PROCESS_SQL } from '../postgres/instance/replay-wait.ts';
 import type { AskRouters } from '../proxy/messages.ts';
-import { SerialQueue } from '../waiting.ts';
 import type { OperationContext } from './context.ts';
 
 const OPTIONS = { timeoutMs: 3000 };

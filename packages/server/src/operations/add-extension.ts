@@ -6,15 +6,15 @@ import {
   getInternalSessionSettings,
   guessDebianPackage,
   needsPreload,
+  PostgresError,
   type PostgresSettings,
   UnderstudyError,
   withPreloadedLibrary,
 } from '@understudy/core/cluster';
+import { type Connection, type Endpoint, withConnection } from '@understudy/postgres/client';
+import { findOwnCondaEnvironment, installCondaPackage } from '@understudy/postgres/install';
 import pg from 'pg';
 import type { AddExtensionRequest, OperationResult } from '../api/facade.ts';
-import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { findOwnCondaEnvironment, installCondaPackage } from '../postgres/install/conda.ts';
-import { PostgresError } from '../postgres/os/errors.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import type { ClusterSettingsController } from './cluster-settings.ts';
 import type { ConnectionUrls } from './connection-urls.ts';

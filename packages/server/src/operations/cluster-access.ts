@@ -11,8 +11,8 @@ import {
   UnderstudyError,
   updateRequiredFeatures,
 } from '@understudy/core/cluster';
+import { parseAccessRules } from '@understudy/postgres/config';
 import type { AccessController, OperationResult } from '../api/facade.ts';
-import { parseAccessRules } from '../postgres/config/parse-access-rules.ts';
 import type { OperationContext } from './context.ts';
 
 interface ClusterAccessDeps {

@@ -12,12 +12,11 @@ import {
   withSettingChanges,
 } from '@understudy/core/cluster';
 import { listPendingRestart } from '@understudy/core/failover';
+import { type Connection, withConnection } from '@understudy/postgres/client';
+import { affectsResults, findMissingLibraries, readCurrentSettings } from '@understudy/postgres/config';
 import pg from 'pg';
 import type { OperationResult, SettingsController } from '../api/facade.ts';
 import type { MemberStatus, SettingsResponse } from '../api/types.ts';
-import { type Connection, withConnection } from '../postgres/client/connection.ts';
-import { affectsResults, readCurrentSettings } from '../postgres/config/current-settings.ts';
-import { findMissingLibraries } from '../postgres/config/libraries.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
 

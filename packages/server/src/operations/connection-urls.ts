@@ -2,14 +2,19 @@
 // servers as superuser.
 
 import { UnderstudyError } from '@understudy/core/cluster';
+import {
+  AGENT_DATABASE,
+  deriveAgentLogin,
+  type Endpoint,
+  superuserLoginWithFallbacks,
+  type TlsFilePaths,
+  withConnection,
+} from '@understudy/postgres/client';
+import { passwordMatchesVerifier } from '@understudy/postgres/instance';
 import type { ConnectionUrlRole } from '../api/facade.ts';
 import type { MemberStatus, StatusDocument } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import { type ClusterSecrets, selectApplicationLogin } from '../cluster-dir/secrets.ts';
-import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { AGENT_DATABASE, deriveAgentLogin, superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
-import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
-import { passwordMatchesVerifier } from '../postgres/instance/managed-roles.ts';
 
 const QUERY_TIMEOUT_MS = 2000;
 

@@ -2,8 +2,8 @@
 // through the router, which then closes its pooled connections to the database.
 
 import { UnderstudyError } from '@understudy/core/cluster';
+import { pollUntil } from '@understudy/os';
 import pg from 'pg';
-import { pollUntil } from '../waiting.ts';
 
 const SNAPSHOT = 'understudy_snapshot';
 /** The previous snapshot is kept until the next one is complete. */

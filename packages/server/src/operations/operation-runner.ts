@@ -13,6 +13,9 @@ import {
 } from '@understudy/core/cluster';
 import { describeLostLogicalSlots, type OperationPlan } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
+import type { TlsFilePaths } from '@understudy/postgres/client';
+import { validateSettings } from '@understudy/postgres/config';
+import { listSwitchoverWarnings } from '@understudy/postgres/instance';
 import { MAX_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/settings-monitor.ts';
 import type {
   ClusterFacade,
@@ -28,9 +31,6 @@ import type { StatusDocument, StatusSample } from '../api/types.ts';
 import { type AdoptedServer, readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
-import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
-import { validateSettings } from '../postgres/config/validate.ts';
-import { listSwitchoverWarnings } from '../postgres/instance/unlogged.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } from '../provision/standby-source.ts';
 import type { AskRouters } from '../proxy/messages.ts';

@@ -3,8 +3,8 @@
 // Source: "Security Considerations for Extensions" in PostgreSQL's manual.
 
 import { UnderstudyError } from '@understudy/core/cluster';
+import { type Endpoint, withConnection } from '@understudy/postgres/client';
 import pg from 'pg';
-import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
 
 const TIMEOUT_MS = 30_000;
 

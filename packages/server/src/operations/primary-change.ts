@@ -11,8 +11,8 @@ import {
   type PendingOperatorRequest,
   UnderstudyError,
 } from '@understudy/core/cluster';
+import { type Endpoint, withConnection } from '@understudy/postgres/client';
 import type { OperationRequest, OperationResult } from '../api/facade.ts';
-import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import type { EventLog } from '../status/event-log.ts';
 import { type OperationContext } from './context.ts';
 import { UnloggedTablePreserver } from './unlogged-tables.ts';

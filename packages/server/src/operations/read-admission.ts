@@ -2,11 +2,10 @@
 // the cluster state tells the routers. When it is cleared, their slow start raises the replica's share gradually.
 
 import { formatBytes, type MemberId, type MemberSpec } from '@understudy/core/cluster';
+import { sleep } from '@understudy/os';
+import { AGENT_DATABASE, withConnection } from '@understudy/postgres/client';
+import { warmCache } from '@understudy/postgres/instance';
 import type { MemberStatus } from '../api/types.ts';
-import { withConnection } from '../postgres/client/connection.ts';
-import { AGENT_DATABASE } from '../postgres/client/credentials.ts';
-import { warmCache } from '../postgres/instance/cache-warming.ts';
-import { sleep } from '../waiting.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
 

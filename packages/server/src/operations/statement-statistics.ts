@@ -2,10 +2,9 @@
 // query ID on every member (https://www.postgresql.org/docs/current/pgstatstatements.html).
 
 import { AGENT_ROLE, REPLICATION_ROLE, ROUTER_ROLE, UnderstudyError } from '@understudy/core/cluster';
+import { AGENT_DATABASE, type Endpoint, type QueryRow, withConnection } from '@understudy/postgres/client';
 import pg from 'pg';
 import type { MemberStatus, StatementOrder, StatementStatistics, StatementStatisticsResponse } from '../api/types.ts';
-import { type Endpoint, type QueryRow, withConnection } from '../postgres/client/connection.ts';
-import { AGENT_DATABASE } from '../postgres/client/credentials.ts';
 
 const OPTIONS = { timeoutMs: 3000 };
 /** The search for the extension tries this many databases, the oldest first. */

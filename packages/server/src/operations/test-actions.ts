@@ -3,6 +3,8 @@
 
 import { appendFailoverTiming, formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import { getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from '@understudy/core/failover';
+import { findProcess, pollUntil } from '@understudy/os';
+import { withConnection } from '@understudy/postgres/client';
 import type {
   ClusterFacade,
   KillPrimaryOptions,
@@ -11,9 +13,6 @@ import type {
   TestingController,
 } from '../api/facade.ts';
 import type { MemberStatus } from '../api/types.ts';
-import { withConnection } from '../postgres/client/connection.ts';
-import { findProcess } from '../postgres/os/processes.ts';
-import { pollUntil } from '../waiting.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
 import {

@@ -2,14 +2,14 @@
 // LOGGED before the switchover and UNLOGGED again afterwards.
 
 import type { MemberId } from '@understudy/core/cluster';
-import type { MemberStatus } from '../api/types.ts';
-import type { Endpoint } from '../postgres/client/connection.ts';
+import type { Endpoint } from '@understudy/postgres/client';
 import {
   formatRelationNames,
   listUnloggedRelations,
   setRelationPersistence,
   type UnloggedRelation,
-} from '../postgres/instance/unlogged.ts';
+} from '@understudy/postgres/instance';
+import type { MemberStatus } from '../api/types.ts';
 import type { EventLog } from '../status/event-log.ts';
 import type { OperationContext } from './context.ts';
 

@@ -7,14 +7,13 @@ import {
   type InspectedServer,
 } from '@understudy/core/adoption';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import type { Endpoint } from '@understudy/postgres/client';
+import { REPLICATION_ROLE } from '@understudy/postgres/config';
+import { probePrimary, readServerWideSettings } from '@understudy/postgres/external';
 import { createDirectoryMarker, writeDirectoryMarker } from '../cluster-dir/directory.ts';
 import { durabilityFromSettings } from '../cluster-dir/members.ts';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { type ClusterSecrets, readSecrets } from '../cluster-dir/secrets.ts';
-import { probePrimary } from '../postgres/adoption/probe-primary.ts';
-import { readServerWideSettings } from '../postgres/adoption/server-settings.ts';
-import type { Endpoint } from '../postgres/client/connection.ts';
-import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { EventLog } from '../status/event-log.ts';
 import { EtcdStore } from '../store/etcd/store.ts';

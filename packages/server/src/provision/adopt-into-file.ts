@@ -7,6 +7,8 @@ import {
   selectSettingsInheritedByReplicas,
 } from '@understudy/core/adoption';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { findServerBinDirectory, readInheritedConfig } from '@understudy/postgres/external';
+import { readPostmasterPidFile } from '@understudy/postgres/formats';
 import { writeAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import {
   createDirectoryMarker,
@@ -16,8 +18,6 @@ import {
 } from '../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { createSecrets, readSecrets } from '../cluster-dir/secrets.ts';
-import { findServerBinDirectory, readInheritedConfig } from '../postgres/adoption/inherited-config.ts';
-import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import {

@@ -11,22 +11,23 @@ import {
   type ServerWideSettings,
   sortBySeverity,
 } from '@understudy/core/adoption';
-import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterState, PostgresError, UnderstudyError } from '@understudy/core/cluster';
+import { canAccessDirectory, type OsAccount } from '@understudy/os';
+import { type Connection, type Endpoint, withConnection } from '@understudy/postgres/client';
+import { type AdoptionRecord, readAdoptionRecord, writeAdoptionRecord } from '@understudy/postgres/config';
+import {
+  buildAdoptionRecord,
+  inspectServerAndInstallation,
+  writeSettingsForClones,
+} from '@understudy/postgres/external';
+import { readPostmasterPidFile } from '@understudy/postgres/formats';
+import { findPostmaster, inspectServerForAdoption } from '@understudy/postgres/instance';
 import { prepareServerSpec } from '../agent/server-spec.ts';
 import { PromisedTermFile } from '../agent/state/promise-file.ts';
 import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
-import { inspectServerAndInstallation } from '../postgres/adoption/compare-server.ts';
-import { buildAdoptionRecord, writeSettingsForClones } from '../postgres/adoption/take-over.ts';
-import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { type AdoptionRecord, writeAdoptionRecord } from '../postgres/config/adoption-record.ts';
-import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
-import { type OsAccount, PostgresError, readAdoptionRecord } from '../postgres/index.ts';
-import { inspectServerForAdoption } from '../postgres/instance/adoption-inspection.ts';
-import { findPostmaster } from '../postgres/instance/postmaster.ts';
-import { canAccessDirectory } from '../postgres/os/account.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import { type AdoptionContext, adoptPrimary, adoptReplica, disableDebianAutostart } from './adoption-steps.ts';
 import { buildAgentOptions, type MemberServerConfig } from './agent-options.ts';

@@ -5,16 +5,22 @@ import { readFile } from 'node:fs/promises';
 import type { InspectedServer } from '@understudy/core/adoption';
 import { type ClusterState, formatReplicaApplicationName, UnderstudyError } from '@understudy/core/cluster';
 import { memberSlotName } from '@understudy/core/failover';
-import { ensureManagedRoles } from '../postgres/adoption/roles.ts';
-import { takeOverConfigFiles } from '../postgres/adoption/take-over.ts';
-import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
-import type { AdoptionRecord } from '../postgres/config/adoption-record.ts';
-import { rewriteFileAtomically } from '../postgres/config/rewrite-file.ts';
-import { memberTlsFiles, REPLICATION_ROLE } from '../postgres/config/settings.ts';
-import type { ServerSpec } from '../postgres/index.ts';
-import { dropSlot, ensureSlot, listSlots } from '../postgres/instance/slots.ts';
-import { pollUntil } from '../waiting.ts';
+import { pollUntil } from '@understudy/os';
+import {
+  type Connection,
+  type Endpoint,
+  superuserLoginWithFallbacks,
+  withConnection,
+} from '@understudy/postgres/client';
+import {
+  type AdoptionRecord,
+  memberTlsFiles,
+  REPLICATION_ROLE,
+  rewriteFileAtomically,
+  type ServerSpec,
+} from '@understudy/postgres/config';
+import { ensureManagedRoles, takeOverConfigFiles } from '@understudy/postgres/external';
+import { dropSlot, ensureSlot, listSlots } from '@understudy/postgres/instance';
 import type { MemberServerConfig } from './agent-options.ts';
 
 /** The inputs of the adoption steps. */

@@ -1,9 +1,10 @@
 // Builds the options of the agent process of a member.
 
+import type { Credentials } from '@understudy/postgres/client';
+import type { PostgresProvider } from '@understudy/postgres/install';
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ClusterPaths, copiedBinariesDirectory, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
-import type { Credentials, PostgresProvider } from '../postgres/index.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { buildServerDefaults } from './server-defaults.ts';
 

@@ -15,13 +15,13 @@ import {
   type Store,
   UnderstudyError,
 } from '@understudy/core/cluster';
+import type { TlsFilePaths } from '@understudy/postgres/client';
+import type { PostgresProvider } from '@understudy/postgres/install';
 import { Archive } from '../archive/archive.ts';
 import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress } from '../archive/messages.ts';
 import { openArchiveStorage } from '../archive/storage/open.ts';
 import { type ClusterPaths, copiedBinariesDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
-import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
-import type { PostgresProvider } from '../postgres/install/provider.ts';
 
 /** The value of `backups.to` that disables the archive. */
 const ARCHIVE_DISABLED = 'none';

@@ -3,20 +3,20 @@
 
 import { delimiter, dirname, isAbsolute, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { choosePostgresOsAccount, filterAccessible, isAccessible, type OsAccount, runCommand } from '@understudy/os';
+import {
+  condaEnvironmentPath,
+  describeOutdatedMinor,
+  ensureCondaBinaries,
+  findCondaInstaller,
+  inspectSystemInstallation,
+  type PostgresProvider,
+  prepareEmbeddedInstallation,
+} from '@understudy/postgres/install';
 import type { MarkerFileContent } from '../cluster-dir/directory.ts';
 import { copiedBinariesDirectory } from '../cluster-dir/paths.ts';
 import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
 import { toUserError } from '../cluster-dir/user-errors.ts';
-import { condaEnvironmentPath, ensureCondaBinaries, findCondaInstaller } from '../postgres/install/conda.ts';
-import { describeOutdatedMinor } from '../postgres/install/minor-releases.ts';
-import {
-  inspectSystemInstallation,
-  type PostgresProvider,
-  prepareEmbeddedInstallation,
-} from '../postgres/install/provider.ts';
-import { choosePostgresOsAccount, type OsAccount } from '../postgres/os/account.ts';
-import { runCommand } from '../postgres/os/command.ts';
-import { filterAccessible, isAccessible } from '../postgres/os/files.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 
 /** The binaries and the operating system account that PostgreSQL runs with. */

@@ -3,6 +3,9 @@
 
 import { randomUUID } from 'node:crypto';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import { isAccessible } from '@understudy/os';
+import { readControlFile } from '@understudy/postgres/formats';
+import { removeMemberDirectory } from '@understudy/postgres/instance';
 import type { AgentOptions } from '../agent/messages.ts';
 import { prepareServerSpec } from '../agent/server-spec.ts';
 import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
@@ -12,9 +15,6 @@ import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { readSecretGenerations } from '../cluster-dir/secrets.ts';
 import { readPersistedMemberState } from '../cluster-dir/state-copy.ts';
-import { readControlFile } from '../postgres/formats/control-file.ts';
-import { removeMemberDirectory } from '../postgres/instance/fence.ts';
-import { isAccessible } from '../postgres/os/files.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';

@@ -2,14 +2,14 @@
 // account's other clusters, running or not.
 
 import type { ClusterState, MemberSpec, Settings } from '@understudy/core/cluster';
+import { listServerProcesses } from '@understudy/os';
+import { memberPaths } from '@understudy/postgres/formats';
 import { readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import type { MarkerFileContent } from '../cluster-dir/directory.ts';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { choosePort, isPortFree } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { type ClusterPorts, listPortsOfOtherClusters, registerCluster } from '../cluster-dir/registry.ts';
-import { memberPaths } from '../postgres/formats/layout.ts';
-import { listServerProcesses } from '../postgres/os/processes.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 
 /**

@@ -7,25 +7,23 @@ import {
   compareServerWithInstallation,
   type ServerComparisonInputs,
 } from '@understudy/core/adoption';
-import { formatSourceAddress, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
-import type { ProgressListener } from '../cluster-dir/progress.ts';
-import {
-  inspectServerAndInstallation,
-  type ServerInspection,
-  type ServerInspectionOptions,
-} from '../postgres/adoption/compare-server.ts';
-import { probeInstallation } from '../postgres/adoption/installation-support.ts';
-import { inspectServerContents } from '../postgres/adoption/server-contents.ts';
-import type { Endpoint } from '../postgres/client/connection.ts';
-import type { ServerSpec } from '../postgres/config/spec.ts';
-import { findPgDumpDirectory } from '../postgres/import/logical/dump-programs.ts';
+import { formatSourceAddress, PostgresError, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
+import type { Endpoint } from '@understudy/postgres/client';
+import type { ServerSpec } from '@understudy/postgres/config';
 import {
   assertCanTakeBaseBackup,
   type ExternalServerInfo,
+  findLogicalCopyObstacles,
+  findPgDumpDirectory,
+  findPhysicalCopyObstacles,
   inspectExternalServer,
-} from '../postgres/import/physical.ts';
-import { findLogicalCopyObstacles, findPhysicalCopyObstacles } from '../postgres/import/preconditions.ts';
-import { PostgresError } from '../postgres/os/errors.ts';
+  inspectServerAndInstallation,
+  inspectServerContents,
+  probeInstallation,
+  type ServerInspection,
+  type ServerInspectionOptions,
+} from '@understudy/postgres/external';
+import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { UnfitInstallationError } from './binaries.ts';
 
 /** How often progress is reported during a long step, so that the waiting command sees activity. */

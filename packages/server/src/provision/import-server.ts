@@ -5,6 +5,18 @@
 import { appendFile, rm } from 'node:fs/promises';
 import { type CopyDifference, formatNameList, selectSettingsOfCopy } from '@understudy/core/adoption';
 import { formatBytes } from '@understudy/core/cluster';
+import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
+import type { ServerSpec } from '@understudy/postgres/config';
+import type { CloneProgress, ImportStreamingOptions } from '@understudy/postgres/datadir';
+import {
+  formatSubscriptionName,
+  type ImportResult,
+  listSubscriptions,
+  runLogicalImport,
+  runPhysicalImport,
+  type SourceSubscription,
+  SubscriptionHandover,
+} from '@understudy/postgres/external';
 import {
   type ImportCutoverPaths,
   isImportCutoverDryRun,
@@ -14,19 +26,6 @@ import {
 } from '../cluster-dir/import-cutover-file.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
-import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
-import type { ServerSpec } from '../postgres/config/spec.ts';
-import type { CloneProgress } from '../postgres/datadir/clone.ts';
-import type { ImportStreamingOptions } from '../postgres/datadir/import-streaming.ts';
-import { runLogicalImport } from '../postgres/import/logical/import.ts';
-import { runPhysicalImport } from '../postgres/import/physical.ts';
-import type { ImportResult } from '../postgres/import/result.ts';
-import {
-  formatSubscriptionName,
-  listSubscriptions,
-  type SourceSubscription,
-  SubscriptionHandover,
-} from '../postgres/import/source-subscriptions.ts';
 import {
   checkPhysicalCopy,
   formatFinding,

@@ -7,20 +7,17 @@ import { basename, dirname, join, resolve } from 'node:path';
 import { pipeline, Readable } from 'node:stream';
 import { createGunzip } from 'node:zlib';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { readChunks, syncTree } from '@understudy/os';
+import { formatScriptFailure, ScriptInput, type ScriptLogin, ScriptSession } from '@understudy/postgres/client';
+import type { ServerSpec } from '@understudy/postgres/config';
+import { copyStoppedServer, writeNewDataDirectory } from '@understudy/postgres/datadir';
+import { withLocalServer } from '@understudy/postgres/external';
+import type { MemberPaths } from '@understudy/postgres/formats';
+import { createScramVerifier } from '@understudy/postgres/instance';
 import pg from 'pg';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import type { ApplicationLogin } from '../cluster-dir/secrets.ts';
 import { toUserError } from '../cluster-dir/user-errors.ts';
-import type { ServerSpec } from '../postgres/config/spec.ts';
-import { copyStoppedServer } from '../postgres/datadir/copy-stopped.ts';
-import { writeNewDataDirectory } from '../postgres/datadir/initdb.ts';
-import type { MemberPaths } from '../postgres/formats/layout.ts';
-import { withLocalServer } from '../postgres/import/local-server.ts';
-import { createScramVerifier } from '../postgres/instance/managed-roles.ts';
-import { readChunks, syncTree } from '../postgres/os/files.ts';
-import type { ScriptLogin } from '../postgres/script/connection.ts';
-import { ScriptInput } from '../postgres/script/input.ts';
-import { formatScriptFailure, ScriptSession } from '../postgres/script/session.ts';
 
 const PROGRESS_INTERVAL_MS = 5000;
 

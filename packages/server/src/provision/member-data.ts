@@ -1,14 +1,11 @@
 // Replaces the data directory of one member whose server is stopped.
 
 import { rename, rm } from 'node:fs/promises';
-import { resolveDataDirectory } from '../postgres/config/adoption-record.ts';
-import { copySettingsFiles } from '../postgres/config/settings-files.ts';
-import { saveWalLocation, transferWalLocation } from '../postgres/datadir/wal-location.ts';
-import { memberPaths } from '../postgres/formats/layout.ts';
-import { fenceServer } from '../postgres/instance/fence.ts';
-import { moveTablespacesAside } from '../postgres/instance/tablespaces.ts';
-import type { OsAccount } from '../postgres/os/account.ts';
-import { isAccessible, syncDirectory } from '../postgres/os/files.ts';
+import { isAccessible, type OsAccount, syncDirectory } from '@understudy/os';
+import { copySettingsFiles, resolveDataDirectory } from '@understudy/postgres/config';
+import { saveWalLocation, transferWalLocation } from '@understudy/postgres/datadir';
+import { memberPaths } from '@understudy/postgres/formats';
+import { fenceServer, moveTablespacesAside } from '@understudy/postgres/instance';
 
 const FENCE_TIMEOUT_MS = 10_000;
 

@@ -16,11 +16,11 @@ import {
   mergeIntoRecoveredState,
   type PersistedMemberState,
 } from '@understudy/core/failover';
+import { sleep } from '@understudy/os';
 import { createMemberSpec, durabilityFromSettings } from '../cluster-dir/members.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
-import { sleep } from '../waiting.ts';
 import { resolveArchiveSpec } from './archive-config.ts';
 
 const RETRY_MS = 200;

@@ -1,10 +1,10 @@
 // Opens the etcd store when a member or proxy starts, waiting until etcd is reachable and has a cluster.
 
 import type { ClusterState } from '@understudy/core/cluster';
+import { sleep } from '@understudy/os';
 import type { ServiceSettings } from '../settings/service.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
-import { sleep } from '../waiting.ts';
 import { etcdOptionsWithCurrentCertificates } from './etcd-certificate.ts';
 
 const RETRY_MS = 500;

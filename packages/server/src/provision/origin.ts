@@ -11,8 +11,11 @@ import {
   type RecoveryTarget,
   roundUpToSecond,
 } from '@understudy/core/archive';
-import { type CopyProgress, formatLsn, UnderstudyError } from '@understudy/core/cluster';
+import { type CopyProgress, formatLsn, PostgresError, UnderstudyError } from '@understudy/core/cluster';
 import type { TransactionRecord } from '@understudy/core/wal';
+import { sleep } from '@understudy/os';
+import type { Endpoint } from '@understudy/postgres/client';
+import type { ServerSpec } from '@understudy/postgres/config';
 import { Archive } from '../archive/archive.ts';
 import { type RecoveryStopPoint, restoreToPointInTime } from '../archive/point-in-time-recovery.ts';
 import { estimateRestoreBytes, formatWalGapError } from '../archive/recovery-plan.ts';
@@ -22,10 +25,6 @@ import { ArchiveError } from '../archive/storage/storage.ts';
 import { requireDiskSpace } from '../cluster-dir/directory.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { toBackupError } from '../cluster-dir/user-errors.ts';
-import type { Endpoint } from '../postgres/client/connection.ts';
-import type { ServerSpec } from '../postgres/config/spec.ts';
-import { PostgresError } from '../postgres/os/errors.ts';
-import { sleep } from '../waiting.ts';
 import { type ImportPlan, type ImportSource, inspectImportSource } from './import-checks.ts';
 import { type ImportPaths, importExternalServer } from './import-server.ts';
 

@@ -5,6 +5,11 @@ import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { type ClusterState, type MemberSpec, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { withFirstPrimary } from '@understudy/core/failover';
+import { chownToAccount, type OsAccount, restrictPermissions } from '@understudy/os';
+import { DEFAULT_SETTINGS, hasLocale, type ServerSpec, validateSettings } from '@understudy/postgres/config';
+import { memberPaths, readControlFile } from '@understudy/postgres/formats';
+import type { PostgresProvider } from '@understudy/postgres/install';
+import { removeMemberDirectory } from '@understudy/postgres/instance';
 import type { RecoveryStopPoint } from '../archive/point-in-time-recovery.ts';
 import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
 import { requireAdoptedServerStartable } from '../cluster-dir/adopted-server.ts';
@@ -33,15 +38,6 @@ import {
   selectApplicationLogin,
 } from '../cluster-dir/secrets.ts';
 import { finishDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
-import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
-import type { ServerSpec } from '../postgres/config/spec.ts';
-import { hasLocale, validateSettings } from '../postgres/config/validate.ts';
-import { readControlFile } from '../postgres/formats/control-file.ts';
-import { memberPaths } from '../postgres/formats/layout.ts';
-import type { PostgresProvider } from '../postgres/install/provider.ts';
-import { removeMemberDirectory } from '../postgres/instance/fence.ts';
-import { chownToAccount, type OsAccount } from '../postgres/os/account.ts';
-import { restrictPermissions } from '../postgres/os/files.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { EmbeddedStore } from '../store/embedded.ts';

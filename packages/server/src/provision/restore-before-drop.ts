@@ -7,11 +7,10 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { TransactionRecord } from '@understudy/core/wal';
+import { superuserLoginWithFallbacks, withConnection } from '@understudy/postgres/client';
+import type { ServerSpec } from '@understudy/postgres/config';
 import { queryRestoredData } from '../archive/restored-data.ts';
 import { findTableDropsNewestFirst } from '../archive/wal-scan.ts';
-import { withConnection } from '../postgres/client/connection.ts';
-import { superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
-import type { ServerSpec } from '../postgres/config/spec.ts';
 import {
   planRestore,
   primaryOrFirstMember,

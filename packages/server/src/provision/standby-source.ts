@@ -4,7 +4,9 @@
 import { readFile } from 'node:fs/promises';
 import {
   type ClusterState,
+  formatErrorWithDetail,
   formatSourceAddress,
+  PostgresError,
   parseSourceConninfo,
   type Settings,
   type SourceConnectionSpec,
@@ -13,19 +15,17 @@ import {
   standbyClusterSlotName,
   UnderstudyError,
 } from '@understudy/core/cluster';
+import {
+  type Credentials,
+  deriveAgentLogin,
+  type Endpoint,
+  type TlsFilePaths,
+  withConnection,
+} from '@understudy/postgres/client';
+import { REPLICATION_ROLE, readDefaultHotStandbyLimits } from '@understudy/postgres/config';
+import { observeSourceServer, type SourceServerRequirements, toSourceServerFault } from '@understudy/postgres/instance';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { type ClusterSecrets, readSecrets } from '../cluster-dir/secrets.ts';
-import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { type Credentials, deriveAgentLogin } from '../postgres/client/credentials.ts';
-import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
-import { readDefaultHotStandbyLimits } from '../postgres/config/recovery-settings.ts';
-import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
-import {
-  observeSourceServer,
-  type SourceServerRequirements,
-  toSourceServerFault,
-} from '../postgres/instance/standby-source.ts';
-import { formatErrorWithDetail, PostgresError } from '../postgres/os/errors.ts';
 import type { SettingSource } from '../settings/load.ts';
 import type { PostgresInstallation } from './binaries.ts';
 import { requireCompatibleInstallation } from './import-checks.ts';

@@ -1,7 +1,7 @@
 // Detects a proxy process or worker thread whose event loop has stopped, because of an endless loop, a blocked system
 // call or a stop signal.
 
-import { readCpuWaitMs } from '../postgres/os/process-stats.ts';
+import { readCpuWaitMs } from '@understudy/os';
 
 const PING_INTERVAL_MS = 1000;
 /** After this much counted silence (see {@link countedSilenceMs}), the thread is reported as unresponsive. */

@@ -12,11 +12,11 @@ import {
   UnderstudyError,
 } from '@understudy/core/cluster';
 import { describeSettings, parseSettings } from '@understudy/core/schemas';
+import { assertUsableCertificate } from '@understudy/postgres/client';
+import { parseAccessRules } from '@understudy/postgres/config';
 import * as z from 'zod';
-import { assertUsableCertificate } from '../certificates/checks.ts';
 import { defaultReadWeight } from '../cluster-dir/members.ts';
 import { type ApplicationLogin, UNQUOTED_ROLE_NAME_PATTERN } from '../cluster-dir/secrets.ts';
-import { parseAccessRules } from '../postgres/config/parse-access-rules.ts';
 import type { EtcdTls } from '../store/etcd/gateway.ts';
 import type { EtcdStoreOptions } from '../store/etcd/store.ts';
 import { settingsFromEnvironment } from './environment.ts';

@@ -9,9 +9,9 @@ import {
   type Topology,
   type UnusedReplicasWarning,
 } from '@understudy/core/routing';
+import { monotonicMs } from '@understudy/os';
 import type { StatusDocument } from '../api/types.ts';
 import type { StoreWithCurrentState } from '../store/cached-store.ts';
-import { monotonicMs } from '../waiting.ts';
 import { recordLagSample } from './standby-status.ts';
 import { buildStatusDocument, unreachableAfterMs } from './status.ts';
 import type { ReportWithAge, StatusInputs } from './status-inputs.ts';

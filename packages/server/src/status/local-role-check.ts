@@ -1,10 +1,14 @@
 // Asks a member's own server for its role, for the health checks while etcd cannot be asked.
 
 import type { Settings } from '@understudy/core/cluster';
-import type { Connection, Endpoint } from '../postgres/client/connection.ts';
-import { ConnectionCache } from '../postgres/client/connection-cache.ts';
-import { type Credentials, superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
-import { sleep } from '../waiting.ts';
+import { sleep } from '@understudy/os';
+import {
+  type Connection,
+  ConnectionCache,
+  type Credentials,
+  type Endpoint,
+  superuserLoginWithFallbacks,
+} from '@understudy/postgres/client';
 
 const INTERVAL_MS = 250;
 /**

@@ -5,9 +5,9 @@ import { X509Certificate } from 'node:crypto';
 import { readFile, statfs } from 'node:fs/promises';
 import { basename } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
+import type { Endpoint } from '@understudy/postgres/client';
+import { readServerStatistics, type ServerStatistics } from '@understudy/postgres/instance';
 import type { CertificateExpiry, ClusterResourceUsage } from '../api/facade.ts';
-import type { Endpoint } from '../postgres/client/connection.ts';
-import { readServerStatistics, type ServerStatistics } from '../postgres/instance/statistics.ts';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 
 /** Requests within this time share one measurement, because computing the size of a database reads from disk. */

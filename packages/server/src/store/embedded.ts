@@ -13,7 +13,7 @@ import {
   type VersionedState,
 } from '@understudy/core/cluster';
 import { parseClusterState } from '@understudy/core/schemas';
-import { SerialQueue } from '../waiting.ts';
+import { SerialQueue } from '@understudy/os';
 import { StoreCache } from './cache.ts';
 import { writeFileDurably } from './durable-file.ts';
 

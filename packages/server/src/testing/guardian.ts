@@ -71,7 +71,7 @@ async function cleanUp(): Promise<void> {
     await once(supervisor, 'exit');
   }
   if (parent !== null) {
-    const { confineRootFileAccess } = await import('../postgres/os/root/confine.ts');
+    const { confineRootFileAccess } = await import('@understudy/os');
     await confineRootFileAccess();
     // This stops a supervisor that the command line has started, or the servers of a killed one.
     const { stopCluster } = await import('../cli/client/stop-cluster.ts');

@@ -2,9 +2,9 @@
 // cluster and selecting members.
 
 import { UnderstudyError } from '@understudy/core/cluster';
+import { pollUntil } from '@understudy/os';
 import type { ClusterFacade } from '../api/facade.ts';
 import type { MemberStatus, StatusDocument } from '../api/types.ts';
-import { pollUntil } from '../waiting.ts';
 
 const POLL_INTERVAL_MS = 20;
 const READY_TIMEOUT_MS = 60_000;

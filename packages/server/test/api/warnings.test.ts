@@ -1,7 +1,7 @@
+import type { ServerStatistics } from '@understudy/postgres/instance';
 import { expect, test } from 'vitest';
 import type { ClusterResourceUsage } from '../../src/api/facade.ts';
 import { findResourceWarnings } from '../../src/api/warnings.ts';
-import type { ServerStatistics } from '../../src/postgres/instance/statistics.ts';
 
 const DAY_MS = 86_400_000;
 const NOW_MS = 1000 * DAY_MS;

@@ -1,6 +1,6 @@
+import { SerialQueue } from '@understudy/os';
 import { expect, test } from 'vitest';
 import { BackgroundWriter } from '../../src/log/background-writer.ts';
-import { SerialQueue } from '../../src/waiting.ts';
 
 test('text that waits for the disk is limited, and the log says what was dropped', async () => {
   const queue = new SerialQueue();

@@ -1,12 +1,12 @@
 import { chmodSync, mkdirSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { restrictPermissions } from '@understudy/os';
 import { describe, expect, test } from 'vitest';
 import { parse } from 'yaml';
 import { grantTraverseAccess } from '../../src/cluster-dir/directory-access.ts';
 import { generateConfigFiles } from '../../src/machine/config-files.ts';
 import { resolveListenAddress } from '../../src/node/listen-address.ts';
-import { restrictPermissions } from '../../src/postgres/os/files.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 /** An account that is neither root nor the user who runs the tests. */

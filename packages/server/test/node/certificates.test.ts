@@ -1,15 +1,20 @@
 import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
+import {
+  assertUsableCertificate,
+  describeExpiry,
+  installTlsFiles,
+  parseCertificates,
+  tlsFilePaths,
+} from '@understudy/postgres/client';
 import { expect, test } from 'vitest';
+import { loadTlsOptions } from '../../../postgres/src/client/tls-options.ts';
 import {
   createCertificateAuthority,
   getSubjectAltNames,
   issueMachineCertificate,
 } from '../../src/certificates/authority.ts';
-import { assertUsableCertificate, describeExpiry, parseCertificates } from '../../src/certificates/checks.ts';
 import { renewCertificateIfDue } from '../../src/node/certificate-renewal.ts';
-import { installTlsFiles, tlsFilePaths } from '../../src/postgres/client/tls-files.ts';
-import { loadTlsOptions } from '../../src/postgres/client/tls-options.ts';
 import { readTlsFiles } from '../../src/settings/service.ts';
 import { testDirectory } from '../store/fixture.ts';
 

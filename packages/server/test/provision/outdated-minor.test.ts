@@ -1,9 +1,9 @@
 import { chmodSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { describeOutdatedMinor } from '@understudy/postgres/install';
 import { expect, test } from 'vitest';
 import { inspectLocalCluster } from '../../src/cli/client/target.ts';
 import { checkPostgresBinaries } from '../../src/cli/doctor/postgresql.ts';
-import { describeOutdatedMinor } from '../../src/postgres/install/minor-releases.ts';
 import { findOrInstallPostgres } from '../../src/provision/binaries.ts';
 import { loadSettings } from '../../src/settings/load.ts';
 import { testDirectory } from '../store/fixture.ts';

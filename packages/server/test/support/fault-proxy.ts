@@ -4,8 +4,8 @@ import { once } from 'node:events';
 import { createServer, request as forward, type IncomingMessage, type ServerResponse } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { buffer } from 'node:stream/consumers';
+import { sleep } from '@understudy/os';
 import { sliceContent } from '../../src/archive/storage/storage.ts';
-import { sleep } from '../../src/waiting.ts';
 
 /** With the first three, the server never sees the request. With the others, it has performed the request. */
 export const FAULTS = [

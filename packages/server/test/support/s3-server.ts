@@ -5,9 +5,9 @@ import { once } from 'node:events';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { CreateBucketCommand, PutObjectCommand, S3Client } from '@aws-sdk/client-s3';
+import { pollUntil } from '@understudy/os';
 import { condaBin, install } from '../../../../test/apps/software.ts';
 import { freePort } from '../../../../test/support/free-port.ts';
-import { pollUntil } from '../../src/waiting.ts';
 import { FaultProxy } from './fault-proxy.ts';
 
 export const S3_KEYS = { accessKey: 'archiver', secretKey: 'example' };

@@ -1,7 +1,7 @@
 // The dependencies that the agent passes to its actions. Shared by the executor and the repair procedures.
 
 import type { ClusterState, EventKind, MemberId, Settings, UnsavedEvent } from '@understudy/core/cluster';
-import type { PostgresServer } from '../../postgres/index.ts';
+import type { PostgresServer } from '@understudy/postgres/instance';
 import type { SettingsRollback } from '../maintenance/settings-rollback.ts';
 import type { ServerMonitor } from '../monitoring/server-monitor.ts';
 import type { DataFaultTracker } from '../state/data-faults.ts';

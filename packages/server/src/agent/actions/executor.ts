@@ -8,21 +8,23 @@
 // - `confirm` records that enough synchronous standbys have flushed the WAL that a new primary had at its promotion or
 //   start. Routers may use the primary only after that.
 
-import { backoffMs, type MemberOperation, parseReplicaApplicationName } from '@understudy/core/cluster';
+import {
+  backoffMs,
+  formatErrorWithDetail,
+  type MemberOperation,
+  parseReplicaApplicationName,
+} from '@understudy/core/cluster';
 import type { AgentAction, AgentDecision } from '@understudy/core/failover';
-import { toSynchronousStandbyNames } from '../../postgres/config/synchronous-names.ts';
+import { isDiskFullError, raceTimeout } from '@understudy/os';
+import { withConnection } from '@understudy/postgres/client';
+import { toSynchronousStandbyNames, type Upstream } from '@understudy/postgres/config';
+import { initializeDataDirectory } from '@understudy/postgres/datadir';
 import {
   advanceLogicalSlots,
   ensureSlot,
-  initializeDataDirectory,
-  isDiskFullError,
-  raceTimeout,
   type ServerStartRole,
   sourceServerEndpoint,
-  type Upstream,
-  withConnection,
-} from '../../postgres/index.ts';
-import { formatErrorWithDetail } from '../../postgres/os/errors.ts';
+} from '@understudy/postgres/instance';
 import type { ActionContext } from './context.ts';
 import { describeFailedAction } from './failure-message.ts';
 import { assertServerOutlivesAgent } from './release-check.ts';

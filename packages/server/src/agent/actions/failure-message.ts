@@ -1,8 +1,7 @@
 // Describes a failed action of an agent to the operator.
 
-import type { MemberId } from '@understudy/core/cluster';
+import { formatErrorWithDetail, type MemberId } from '@understudy/core/cluster';
 import type { AgentAction } from '@understudy/core/failover';
-import { formatErrorWithDetail } from '../../postgres/os/errors.ts';
 
 const ACTIVITIES: Readonly<Record<AgentAction['kind'], string>> = {
   'change-store': 'Updating the state of the cluster',

@@ -4,7 +4,7 @@
 import { execFile } from 'node:child_process';
 import { readFile } from 'node:fs/promises';
 import { promisify } from 'node:util';
-import { PostgresError } from '../../postgres/index.ts';
+import { PostgresError } from '@understudy/core/cluster';
 
 /** The values of systemd's KillMode that leave the other processes of a service running when its main process exits. */
 const SAFE_KILL_MODES: ReadonlySet<string> = new Set(['process', 'none']);

@@ -9,27 +9,24 @@ import { rename, rm, stat } from 'node:fs/promises';
 import {
   describeDivergedCommits,
   formatBytes,
+  formatErrorWithDetail,
   formatLsn,
   type Lsn,
   type MemberOperation,
+  PostgresError,
   type SourceConnectionSpec,
 } from '@understudy/core/cluster';
 import { type AgentAction, memberSlotName } from '@understudy/core/failover';
+import { errnoOf, exists, freeBytesAt } from '@understudy/os';
 import {
   cloneFromRepository,
   cloneServer,
-  exists,
   findDivergedWalRange,
-  listLinkedTablespaces,
-  moveTablespacesAside,
-  PostgresError,
-  removeReplacedTablespaces,
   rewindServer,
   saveDivergedWalFiles,
   saveWalLocation,
-} from '../../postgres/index.ts';
-import { freeBytesAt } from '../../postgres/os/disk.ts';
-import { errnoOf, formatErrorWithDetail } from '../../postgres/os/errors.ts';
+} from '@understudy/postgres/datadir';
+import { listLinkedTablespaces, moveTablespacesAside, removeReplacedTablespaces } from '@understudy/postgres/instance';
 import type { ActionContext } from './context.ts';
 
 /** Saved diverged WAL may take this share of the free disk space. Above that, an operator must intervene. */

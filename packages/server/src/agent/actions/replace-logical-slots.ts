@@ -3,12 +3,12 @@
 import { parseLsn } from '@understudy/core/cluster';
 import type { AgentAction, SlotAdjustments } from '@understudy/core/failover';
 import {
-  dropLeftoverSlots,
   readOldestWalLsn,
   recordFormerPrimarySlots,
   removeSlotFiles,
   writeLogicalSlotFiles,
-} from '../../postgres/index.ts';
+} from '@understudy/postgres/formats';
+import { dropLeftoverSlots } from '@understudy/postgres/instance';
 import type { ActionContext } from './context.ts';
 
 /** The shutdown writes the replica's dirty buffers. After this time the server is killed, and recovers at its start. */

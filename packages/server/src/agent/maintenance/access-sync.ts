@@ -3,11 +3,15 @@
 
 import type { ClusterState, MemberReport } from '@understudy/core/cluster';
 import type { AgentView } from '@understudy/core/failover';
-import { withManagedHbaRules } from '../../postgres/config/managed-hba.ts';
-import { digestOtherLines, hasIgnoredEdits, withAccessBlock } from '../../postgres/config/member-hba.ts';
-import { rewriteFileAtomically } from '../../postgres/config/rewrite-file.ts';
-import { readIfExists } from '../../postgres/config/settings-files.ts';
-import type { PostgresServer } from '../../postgres/index.ts';
+import {
+  digestOtherLines,
+  hasIgnoredEdits,
+  readIfExists,
+  rewriteFileAtomically,
+  withAccessBlock,
+  withManagedHbaRules,
+} from '@understudy/postgres/config';
+import type { PostgresServer } from '@understudy/postgres/instance';
 
 const RETRY_MS = 5000;
 

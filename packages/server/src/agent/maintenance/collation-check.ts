@@ -1,6 +1,6 @@
 // Periodic check for collation changes, which silently invalidate indexes on text.
 
-import type { PostgresServer } from '../../postgres/index.ts';
+import type { PostgresServer } from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 
 /**

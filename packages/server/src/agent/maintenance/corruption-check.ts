@@ -1,7 +1,7 @@
 // Schedules the background scan for data corruption on the local server. The scan is throttled to a few pages per step
 // and makes one full pass per day.
 
-import { CorruptionScan, type PostgresServer } from '../../postgres/index.ts';
+import { CorruptionScan, type PostgresServer } from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 
 /** Interval between steps. Each step reads the server log for corruption errors and scans a few more pages. */

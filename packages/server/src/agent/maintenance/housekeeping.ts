@@ -3,7 +3,7 @@
 
 import { type Lsn, type MemberId, type MemberReport, maxLsn } from '@understudy/core/cluster';
 import { memberSlotName, type ObservedMember } from '@understudy/core/failover';
-import type { PostgresServer } from '../../postgres/index.ts';
+import type { PostgresServer } from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 
 /**

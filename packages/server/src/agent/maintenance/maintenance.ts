@@ -19,9 +19,9 @@ import {
   type UnsavedEvent,
 } from '@understudy/core/cluster';
 import type { AgentView, ServerProblemAlarmCode } from '@understudy/core/failover';
-import { describeExpiry } from '../../certificates/checks.ts';
-import { memberTlsFiles } from '../../postgres/config/settings.ts';
-import type { PostgresServer } from '../../postgres/index.ts';
+import { describeExpiry } from '@understudy/postgres/client';
+import { memberTlsFiles } from '@understudy/postgres/config';
+import type { PostgresServer } from '@understudy/postgres/instance';
 import { CollationCheck } from './collation-check.ts';
 import { CorruptionCheck } from './corruption-check.ts';
 import { PeriodicTask } from './periodic-task.ts';

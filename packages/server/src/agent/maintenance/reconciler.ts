@@ -1,7 +1,8 @@
 // Restores the objects that Understudy needs in the local server after a DBA has changed or dropped them: the managed
 // roles, the managed database, and the `pg_hba.conf` lines for Understudy's logins.
 
-import { PostgresError, type PostgresServer } from '../../postgres/index.ts';
+import { PostgresError } from '@understudy/core/cluster';
+import type { PostgresServer } from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 
 /**

@@ -8,12 +8,9 @@ import {
   type ReplayConflict,
   selectReadersToCancel,
 } from '@understudy/core/failover';
-import { STAT_ACTIVITY_SQL } from '../../postgres/client/stat-functions.ts';
-import { redactStatement } from '../../postgres/client/statement-text.ts';
-import type { PostgresServer, ServerObservation } from '../../postgres/index.ts';
-import { terminateReaders } from '../../postgres/instance/replay-wait.ts';
-import { freeBytesAt } from '../../postgres/os/disk.ts';
-import { sleep } from '../../waiting.ts';
+import { freeBytesAt, sleep } from '@understudy/os';
+import { redactStatement, STAT_ACTIVITY_SQL } from '@understudy/postgres/client';
+import { type PostgresServer, type ServerObservation, terminateReaders } from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 
 const POLL_MS = 20;

@@ -19,11 +19,9 @@ import {
   planRollbackTrials,
   type SettingSources,
 } from '@understudy/core/failover';
-import { parseAutoConf } from '../../postgres/config/auto-conf.ts';
-import { readIfExists } from '../../postgres/config/settings-files.ts';
-import { listReloadableSettings } from '../../postgres/config/validate.ts';
-import type { PostgresServer } from '../../postgres/index.ts';
-import { writeFileAtomically } from '../../postgres/os/files.ts';
+import { writeFileAtomically } from '@understudy/os';
+import { listReloadableSettings, parseAutoConf, readIfExists } from '@understudy/postgres/config';
+import type { PostgresServer } from '@understudy/postgres/instance';
 import type { SettingsProposal } from './settings-sync.ts';
 
 /** The settings that have their previous values at present. */

@@ -14,10 +14,9 @@ import {
   type SettingChanges,
   withSettingChanges,
 } from '@understudy/core/cluster';
-import { parseAutoConf, withAutoConfChanges } from '../../postgres/config/auto-conf.ts';
-import { readIfExists } from '../../postgres/config/settings-files.ts';
-import type { PostgresServer } from '../../postgres/index.ts';
-import { exists, writeFileAtomically } from '../../postgres/os/files.ts';
+import { exists, writeFileAtomically } from '@understudy/os';
+import { parseAutoConf, readIfExists, withAutoConfChanges } from '@understudy/postgres/config';
+import type { PostgresServer } from '@understudy/postgres/instance';
 
 const AUTO_CONF = 'postgresql.auto.conf';
 /** After a failed write, for example on a full disk, the server can start with the old file for this long. */

@@ -2,8 +2,8 @@
 
 import type { ClusterState, MemberReport } from '@understudy/core/cluster';
 import { getAppliedLagMs } from '@understudy/core/failover';
-import { replaceApplyDelay } from '../../postgres/config/settings-files.ts';
-import type { PostgresServer } from '../../postgres/index.ts';
+import { replaceApplyDelay } from '@understudy/postgres/config';
+import type { PostgresServer } from '@understudy/postgres/instance';
 
 export class SimulatedLagSync {
   readonly #server: PostgresServer;

@@ -7,18 +7,16 @@ import {
   planSlotMaintenance,
   type SlotMaintenanceStep,
 } from '@understudy/core/failover';
+import { errnoOf } from '@understudy/os';
+import type { Connection } from '@understudy/postgres/client';
+import { readFormerPrimarySlots, readLogicalSlotFiles, readOldestWalLsn } from '@understudy/postgres/formats';
 import {
-  type Connection,
   dropSlot,
   enableSlotFailover,
   type PostgresServer,
-  readFormerPrimarySlots,
-  readLogicalSlotFiles,
-  readOldestWalLsn,
   setSlotHorizon,
   signalSlotSyncWorker,
-} from '../../postgres/index.ts';
-import { errnoOf } from '../../postgres/os/errors.ts';
+} from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 
 /** A run that finds nothing to do sends no query, because it uses the agent's last observation. */

@@ -3,8 +3,8 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { ClusterState } from '@understudy/core/cluster';
-import { type Endpoint, type QueryRow, withConnection } from '../../postgres/client/connection.ts';
-import type { PostgresServer } from '../../postgres/index.ts';
+import { type Endpoint, type QueryRow, withConnection } from '@understudy/postgres/client';
+import type { PostgresServer } from '@understudy/postgres/instance';
 
 /** A new primary first serves the clients that have waited for it. */
 const START_DELAY_MS = 10_000;

@@ -7,8 +7,8 @@
 // The setting alone is not enough. If the postmaster dies, an apply worker stops waiting and confirms its transaction
 // anyway (findings/subscriber-confirms-as-it-dies.sh). The worker must therefore be killed before it notices.
 
-import { queryPrepared } from '../../postgres/client/prepared.ts';
-import { type PostgresServer, withConnection } from '../../postgres/index.ts';
+import { queryPrepared, withConnection } from '@understudy/postgres/client';
+import type { PostgresServer } from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 
 /** A new subscription is unprotected for up to this long. */

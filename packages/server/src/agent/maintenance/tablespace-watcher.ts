@@ -2,14 +2,14 @@
 
 import { type FSWatcher, watch } from 'node:fs';
 import { join } from 'node:path';
+import { hasOpenFilesUnder } from '@understudy/os';
 import {
-  hasOpenFilesUnder,
   listLinkedTablespaces,
   type PostgresServer,
   relocateSharedTablespace,
   type Tablespace,
   type TablespaceRelocation,
-} from '../../postgres/index.ts';
+} from '@understudy/postgres/instance';
 
 /**
  * Gives a replica its own directory for a tablespace as soon as the replica has replayed CREATE TABLESPACE. Otherwise

@@ -7,8 +7,8 @@ import {
   type TrackedHorizonHolder,
   trackHorizonHolders,
 } from '@understudy/core/failover';
-import { queryPrepared } from '../../postgres/client/prepared.ts';
-import type { PostgresServer } from '../../postgres/index.ts';
+import { queryPrepared } from '@understudy/postgres/client';
+import type { PostgresServer } from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 
 const INTERVAL_MS = 5000;

@@ -4,11 +4,11 @@
 import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatBytes } from '@understudy/core/cluster';
-import { queryPrepared } from '../../postgres/client/prepared.ts';
-import { type MemberPaths } from '../../postgres/formats/layout.ts';
-import { readWalSegmentBytes } from '../../postgres/formats/wal-segments.ts';
-import { computeWalLimits, getDiskSizeBytes, type PostgresServer } from '../../postgres/index.ts';
-import { freeBytesAt } from '../../postgres/os/disk.ts';
+import { freeBytesAt, getDiskSizeBytes } from '@understudy/os';
+import { queryPrepared } from '@understudy/postgres/client';
+import { computeWalLimits } from '@understudy/postgres/config';
+import { type MemberPaths, readWalSegmentBytes } from '@understudy/postgres/formats';
+import type { PostgresServer } from '@understudy/postgres/instance';
 import { PeriodicTask } from './periodic-task.ts';
 
 const SLOTS_INTERVAL_MS = 5000;

@@ -1,11 +1,14 @@
 // Two checks for a primary that responds but cannot commit, for the cases that its own disk probe does not cover.
 
-import type { Lsn } from '@understudy/core/cluster';
+import { type Lsn, PostgresError } from '@understudy/core/cluster';
 import { type AgentView, isPrimaryAgentSilent } from '@understudy/core/failover';
-import { superuserLoginWithFallbacks } from '../../postgres/client/credentials.ts';
-import { STAT_ACTIVITY_SQL } from '../../postgres/client/stat-functions.ts';
-import { tlsFilePaths } from '../../postgres/client/tls-files.ts';
-import { PostgresError, type PostgresServer, type ServerObservation, withConnection } from '../../postgres/index.ts';
+import {
+  STAT_ACTIVITY_SQL,
+  superuserLoginWithFallbacks,
+  tlsFilePaths,
+  withConnection,
+} from '@understudy/postgres/client';
+import type { PostgresServer, ServerObservation } from '@understudy/postgres/instance';
 
 /** Commits count as hanging after this long. It is generous, because neither check can tell slow from stuck. */
 const COMMIT_TIMEOUT_MS = 10_000;

@@ -2,7 +2,7 @@
 // background. A disk fails if the probe returns an error, or if it is overdue and nothing else makes progress.
 
 import type { MemberReport } from '@understudy/core/cluster';
-import { countCompletedWrites, type DiskProbe, type DiskProbeResult } from '../../postgres/os/disk.ts';
+import { countCompletedWrites, type DiskProbe, type DiskProbeResult } from '@understudy/os';
 
 /** A probe is overdue after twice the duration of the previous one, within these limits. */
 const [MIN_OVERDUE_MS, MAX_OVERDUE_MS] = [1000, 10_000];

@@ -1,7 +1,7 @@
 // Measures how long a server has been hung. Time without a response is weighted by its likely cause. The time counts
 // less if the server is overloaded or waiting for a lock, and more if the server was stopped by a signal.
 
-import { cpuWaitMsBetweenSamples, type ServerProcessStats } from '../../postgres/index.ts';
+import { cpuWaitMsBetweenSamples, type ServerProcessStats } from '@understudy/os';
 
 /**
  * A server counts as starved of CPU if the waits for a processor add up to at least this fraction of a time span. The

@@ -3,7 +3,7 @@
 import { type FSWatcher, watch } from 'node:fs';
 import { join } from 'node:path';
 import type { Lsn } from '@understudy/core/cluster';
-import type { MemberPaths } from '../../postgres/formats/layout.ts';
+import type { MemberPaths } from '@understudy/postgres/formats';
 
 /** The agent enters idle mode after the cluster has stayed at one LSN for this long. */
 const IDLE_AFTER_MS = 1000;

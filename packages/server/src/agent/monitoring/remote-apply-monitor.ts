@@ -2,8 +2,8 @@
 
 import { type Lsn, type MemberReport, parseLsn, type ServerReport } from '@understudy/core/cluster';
 import { type AgentView, countMembersFlushedTo } from '@understudy/core/failover';
-import { STAT_ACTIVITY_SQL } from '../../postgres/client/stat-functions.ts';
-import type { PostgresServer } from '../../postgres/index.ts';
+import { STAT_ACTIVITY_SQL } from '@understudy/postgres/client';
+import type { PostgresServer } from '@understudy/postgres/instance';
 
 const CHECK_INTERVAL_MS = 1000;
 const WAITING_COMMITS_SQL = `SELECT pg_catalog.concat_ws(' ', pid, backend_xid, query_start) AS id, pg_catalog.pg_current_wal_flush_lsn() AS lsn

@@ -3,7 +3,7 @@
 
 import type { MemberReport } from '@understudy/core/cluster';
 import { SATURATED_WAITING_PROCESSES } from '@understudy/core/routing';
-import { readProcessWaits } from '../../postgres/os/process-stats.ts';
+import { readProcessWaits } from '@understudy/os';
 
 /** A sample reads two files for each process, so it is rarer while hardly any process waits. */
 const SAMPLE_INTERVAL_MS = { busy: 1500, quiet: 6000 } as const;

@@ -3,17 +3,15 @@
 // An observation queries the server over a persistent connection. A ping opens a new connection without logging in.
 // Pings distinguish a hung server from a server whose sessions are only waiting for a lock.
 
-import type { FailoverConfig, ServerReport } from '@understudy/core/cluster';
+import { type FailoverConfig, PostgresError, type ServerReport } from '@understudy/core/cluster';
 import {
   findWalFileBeingReplayed,
   isProcessSuspended,
-  PostgresError,
-  type PostgresServer,
+  ProgressTimer,
+  readOwnCpuWaitMs,
   readServerProcessStats,
-  type ServerObservation,
-} from '../../postgres/index.ts';
-import { readOwnCpuWaitMs } from '../../postgres/os/process-stats.ts';
-import { ProgressTimer } from '../../postgres/os/progress.ts';
+} from '@understudy/os';
+import type { PostgresServer, ServerObservation } from '@understudy/postgres/instance';
 import { WalStallMonitor } from './commit-monitors.ts';
 import { DiskMonitor } from './disk-monitor.ts';
 import { HangTimer } from './hang-timer.ts';

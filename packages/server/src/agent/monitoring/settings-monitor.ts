@@ -2,9 +2,9 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import type { MemberReport } from '@understudy/core/cluster';
-import type { SettingsReport } from '../../postgres/config/settings-report.ts';
-import type { PostgresServer } from '../../postgres/index.ts';
-import { sleep } from '../../waiting.ts';
+import { sleep } from '@understudy/os';
+import type { SettingsReport } from '@understudy/postgres/config';
+import type { PostgresServer } from '@understudy/postgres/instance';
 import type { InstalledBinaries } from '../state/installed-binaries.ts';
 
 /**

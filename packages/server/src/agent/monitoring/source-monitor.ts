@@ -19,18 +19,17 @@ import {
   type TimelineHistory,
 } from '@understudy/core/cluster';
 import type { ObservedSourceCluster } from '@understudy/core/failover';
+import { type Connection, ConnectionCache } from '@understudy/postgres/client';
+import { readDefaultHotStandbyLimits } from '@understudy/postgres/config';
 import {
-  type Connection,
-  ConnectionCache,
   dropSlot,
   maintainSlotOnSourceServer,
   observeSourceServer,
   type PostgresServer,
-  readDefaultHotStandbyLimits,
   type SourceServerRequirements,
   sourceServerEndpoint,
   toSourceServerFault,
-} from '../../postgres/index.ts';
+} from '@understudy/postgres/instance';
 
 /**
  * How often a member polls the source. The standby leader polls often, to measure the lag and to notice a failover in

@@ -3,10 +3,15 @@
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { isRepeatedFault, type LastRebuild, type LocalAgentState } from '@understudy/core/failover';
-import type { PostgresServer, ServerObservation } from '../../postgres/index.ts';
-import { findDataFault, findStreamingError, isWalRemovedError } from '../../postgres/instance/failure-cause.ts';
-import { readLogFromOffset } from '../../postgres/instance/log-file.ts';
-import { writeFileAtomically } from '../../postgres/os/files.ts';
+import { writeFileAtomically } from '@understudy/os';
+import {
+  findDataFault,
+  findStreamingError,
+  isWalRemovedError,
+  type PostgresServer,
+  readLogFromOffset,
+  type ServerObservation,
+} from '@understudy/postgres/instance';
 
 const CHECK_INTERVAL_MS = 1000;
 /** A walreceiver that still fails logs its next error within this time. */

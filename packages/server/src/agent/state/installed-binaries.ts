@@ -1,7 +1,7 @@
 // Tracks the installed PostgreSQL binaries, so that a minor upgrade is reported and takes effect at the next start.
 
 import { stat } from 'node:fs/promises';
-import { type PostgresProvider, toServerVersionNum } from '../../postgres/index.ts';
+import { type PostgresProvider, toServerVersionNum } from '@understudy/postgres/install';
 
 /** The currently installed PostgreSQL binaries. A package upgrade can replace them while the server runs. */
 export class InstalledBinaries {

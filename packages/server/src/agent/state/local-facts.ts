@@ -26,7 +26,7 @@ import {
   MANAGED_SLOT_PREFIX,
   type ObservedSourceCluster,
 } from '@understudy/core/failover';
-import type { ServerObservation } from '../../postgres/index.ts';
+import type { ServerObservation } from '@understudy/postgres/instance';
 
 /** The repair state with no recorded failures. A member returns to this state once it streams or is the primary. */
 const NO_REPAIR_FAILURES: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0 };

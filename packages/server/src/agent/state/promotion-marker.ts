@@ -2,7 +2,7 @@
 
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { isAccessible } from '../../postgres/os/files.ts';
+import { isAccessible } from '@understudy/os';
 import { writeFileDurably } from '../../store/durable-file.ts';
 
 /**

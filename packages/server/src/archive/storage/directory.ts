@@ -3,8 +3,7 @@
 import { randomBytes } from 'node:crypto';
 import { link, lstat, mkdir, open, readdir, rename, rm, stat } from 'node:fs/promises';
 import { dirname, join, relative, sep } from 'node:path';
-import { errnoOf } from '../../postgres/os/errors.ts';
-import { exists, isContainedPath, syncDirectory } from '../../postgres/os/files.ts';
+import { errnoOf, exists, isContainedPath, syncDirectory } from '@understudy/os';
 import { ArchiveError, type ArchiveStorage, type StorageOptions, sliceContent } from './storage.ts';
 import { StallGuard } from './timeout.ts';
 

@@ -6,7 +6,7 @@ import { Agent as HttpsAgent } from 'node:https';
 import { Readable } from 'node:stream';
 import { S3Client } from '@aws-sdk/client-s3';
 import { backoffMs } from '@understudy/core/cluster';
-import { sleep } from '../../waiting.ts';
+import { sleep } from '@understudy/os';
 import type { S3Address } from './s3-address.ts';
 import { sliceContent } from './storage.ts';
 

@@ -3,7 +3,7 @@
 import { spawn } from 'node:child_process';
 import { constants } from 'node:os';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { ScriptLogin } from '../../postgres/script/connection.ts';
+import type { ScriptLogin } from '@understudy/postgres/client';
 import type { CommandContext } from '../context/command-context.ts';
 
 /** Splits a URL from the API. Its password is empty if Understudy does not know it. */

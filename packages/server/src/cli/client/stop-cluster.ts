@@ -1,10 +1,10 @@
 // Stops a local cluster, for `down`, `destroy` and `restore`.
 
 import { UnderstudyError } from '@understudy/core/cluster';
+import { pollUntil } from '@understudy/os';
 import type { OperationPlanResponse } from '../../api/types.ts';
 import { findLockHolderPid, signalLockHolder } from '../../cluster-dir/lock.ts';
 import { clearRestartRequest, requestRestart } from '../../cluster-dir/restart-request.ts';
-import { pollUntil } from '../../waiting.ts';
 import { GET_TIMEOUT_MS } from './api-client.ts';
 import { createLocalClient, type LocalCluster } from './target.ts';
 

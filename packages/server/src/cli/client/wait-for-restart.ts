@@ -1,10 +1,10 @@
 // Waits for a cluster to restart after `understudy restore` has swapped its data.
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { sleep } from '@understudy/os';
 import { isProcessAlive } from '../../cluster-dir/lock.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../node/stall-timeout.ts';
-import { sleep } from '../../waiting.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from './connection-info.ts';
 import { createLocalClient, inspectLocalCluster, type LocalCluster } from './target.ts';

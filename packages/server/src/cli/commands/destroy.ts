@@ -3,11 +3,11 @@
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { errnoOf } from '@understudy/os';
 import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { removeGitIgnoreFile } from '../../cluster-dir/git-ignore.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
-import { errnoOf } from '../../postgres/os/errors.ts';
 import { printPlan } from '../client/run-operation.ts';
 import { planClusterStop, stopCluster } from '../client/stop-cluster.ts';
 import { findLocalCluster } from '../client/target.ts';

@@ -11,7 +11,7 @@ import {
   summarizeEvents,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import { sleep } from '../../waiting.ts';
+import { sleep } from '@understudy/os';
 import type { ApiClient } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';

@@ -2,10 +2,10 @@
 
 import { existsSync, readdirSync } from 'node:fs';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { sleep } from '@understudy/os';
+import { memberPaths } from '@understudy/postgres/formats';
+import { logFileInFormat } from '@understudy/postgres/instance';
 import { memberDirectory } from '../../cluster-dir/paths.ts';
-import { memberPaths } from '../../postgres/formats/layout.ts';
-import { logFileInFormat } from '../../postgres/instance/log-file.ts';
-import { sleep } from '../../waiting.ts';
 import { findLocalCluster } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { LogReader } from '../output/log-reader.ts';

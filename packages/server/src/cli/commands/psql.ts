@@ -1,8 +1,8 @@
 // `understudy psql`: runs psql against the router or a member, or the built-in SQL client if there is no psql.
 
 import type { ExitCode } from '@understudy/core/cluster';
+import { isAccessedAsRoot } from '@understudy/os';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
-import { isAccessedAsRoot } from '../../postgres/os/root/confine.ts';
 import type { ApiClient, SqlConnectionTarget } from '../client/api-client.ts';
 import { parseConnectionUrl, runConnectedProgram } from '../client/run-program.ts';
 import { connectToApi, createLocalClient, findLocalCluster, findRemoteUrl } from '../client/target.ts';

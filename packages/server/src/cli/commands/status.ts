@@ -1,10 +1,10 @@
 // `understudy status`: prints the state of the cluster, once or continuously.
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { sleep } from '@understudy/os';
 import type { ExternalProxyStatus } from '../../api/external-proxy-status.ts';
 import type { ResourceWarning, StatusDocument } from '../../api/types.ts';
 import { findResourceWarnings } from '../../api/warnings.ts';
-import { sleep } from '../../waiting.ts';
 import type { ApiClient } from '../client/api-client.ts';
 import { connectToClusterOrProxy } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';

@@ -3,10 +3,10 @@
 import { lstat, readdir } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { formatBytes } from '@understudy/core/cluster';
+import { filterAccessible } from '@understudy/os';
+import { resolveDataDirectory } from '@understudy/postgres/config';
+import { memberPaths } from '@understudy/postgres/formats';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
-import { resolveDataDirectory } from '../../postgres/config/adoption-record.ts';
-import { memberPaths } from '../../postgres/formats/layout.ts';
-import { filterAccessible } from '../../postgres/os/files.ts';
 import { type DoctorResult, passedResult, warningResult } from './check.ts';
 
 const listPaths = async (directory: string): Promise<string[]> =>

@@ -3,7 +3,7 @@
 import { existsSync, readdirSync, statfsSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { computeMemorySettings, computeMemoryShare, formatBytes } from '@understudy/core/cluster';
-import { getSharedMemoryBytes } from '../../postgres/os/disk.ts';
+import { getSharedMemoryBytes } from '@understudy/os';
 import { listBinarySources } from '../../provision/binaries.ts';
 import { readMemoryFacts } from '../../provision/server-defaults.ts';
 import { type DoctorCheck, failedResult, passedResult, warningResult } from './check.ts';

@@ -1,6 +1,6 @@
 // The `doctor` check that a running cluster may load the output plugins of its logical slots.
 
-import { withConnection } from '../../postgres/client/connection.ts';
+import { withConnection } from '@understudy/postgres/client';
 import { parseConnectionUrl } from '../client/run-program.ts';
 import { connectToApi, resolvePostgresTlsOptions } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';

@@ -3,10 +3,10 @@
 import { existsSync } from 'node:fs';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
+import { choosePostgresOsAccount } from '@understudy/os';
+import { describeOutdatedMinor } from '@understudy/postgres/install';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { formatHostPort, isPortFree } from '../../cluster-dir/ports.ts';
-import { choosePostgresOsAccount } from '../../postgres/index.ts';
-import { describeOutdatedMinor } from '../../postgres/install/minor-releases.ts';
 import { findOrInstallPostgres, planCondaInstall, withRecordedBinaries } from '../../provision/binaries.ts';
 import { errorMessage } from '../output/failure.ts';
 import {

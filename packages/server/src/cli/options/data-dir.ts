@@ -1,10 +1,9 @@
 // Resolves the directory of a local cluster from --data, the settings and the defaults.
 
 import { resolve } from 'node:path';
-import { UnderstudyError } from '@understudy/core/cluster';
-import { type ChosenClusterDirectory, chooseClusterDirectory } from '../../postgres/formats/layout.ts';
-import { choosePostgresOsAccount } from '../../postgres/os/account.ts';
-import { PostgresError } from '../../postgres/os/errors.ts';
+import { PostgresError, UnderstudyError } from '@understudy/core/cluster';
+import { choosePostgresOsAccount } from '@understudy/os';
+import { type ChosenClusterDirectory, chooseClusterDirectory } from '@understudy/postgres/formats';
 import type { LoadedSettings } from '../../settings/load.ts';
 
 /** Returns the directory of an existing cluster. An explicitly configured directory is used without an access check. */

@@ -2,6 +2,7 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Address, listAddresses, parseConnectionUrl, withEnvironmentDefaults } from '@understudy/core/routing';
+import type { Endpoint } from '@understudy/postgres/client';
 import {
   connectAsRouterRole,
   type LibpqTls,
@@ -10,7 +11,6 @@ import {
   readPasswordFile,
   tryBothTransports,
 } from '@understudy/router';
-import type { Endpoint } from '../../postgres/client/connection.ts';
 import type { CommandContext } from '../context/command-context.ts';
 
 const PROBE_TIMEOUT_MS = 5_000;

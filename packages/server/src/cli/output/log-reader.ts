@@ -2,7 +2,7 @@
 
 import { open } from 'node:fs/promises';
 import { buffer } from 'node:stream/consumers';
-import { readLogSize } from '../../postgres/instance/log-file.ts';
+import { readLogSize } from '@understudy/postgres/instance';
 
 const NEWLINE = 0x0a;
 /** The most that is read at once. The agent rotates a log at half of this size. */

@@ -3,10 +3,15 @@
 
 import { resolve } from 'node:path';
 import { createInterface } from 'node:readline';
-import { readChunks } from '../../postgres/os/files.ts';
-import { ScriptConnectionError, type ScriptLogin } from '../../postgres/script/connection.ts';
-import { ScriptInput, toByteString } from '../../postgres/script/input.ts';
-import { formatScriptFailure, ScriptSession } from '../../postgres/script/session.ts';
+import { readChunks } from '@understudy/os';
+import {
+  formatScriptFailure,
+  ScriptConnectionError,
+  ScriptInput,
+  type ScriptLogin,
+  ScriptSession,
+  toByteString,
+} from '@understudy/postgres/client';
 import { parseSqlClientArguments, type SqlClientArguments } from './arguments.ts';
 import { formatResult } from './result-format.ts';
 

@@ -3,9 +3,9 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync, readdirSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
+import { choosePostgresOsAccount } from '@understudy/os';
+import { condaEnvironmentPath } from '@understudy/postgres/install';
 import type { MarkerFileContent } from '../../cluster-dir/directory.ts';
-import { condaEnvironmentPath } from '../../postgres/install/conda.ts';
-import { choosePostgresOsAccount } from '../../postgres/os/account.ts';
 
 /** Directories in which Debian and Homebrew install the binaries of each major version. */
 const VERSIONED_DIRECTORIES = ['/usr/lib/postgresql', '/opt/homebrew/opt', '/usr/local/opt'];

@@ -1,6 +1,6 @@
 // Formats the result of a statement like psql's aligned and unaligned formats.
 
-import type { StatementResult } from '../../postgres/script/connection.ts';
+import type { StatementResult } from '@understudy/postgres/client';
 
 export interface ResultFormat {
   /** The separator of unaligned columns, or null for an aligned table. */

@@ -1,6 +1,7 @@
 // Handles `up` for a cluster that is already running.
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { pollUntil, sleep } from '@understudy/os';
 import { durabilityFromSettings } from '../../cluster-dir/members.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
 import type { RuntimeFileContents } from '../../cluster-dir/runtime-file.ts';
@@ -8,7 +9,6 @@ import { StallTimeout } from '../../node/stall-timeout.ts';
 import { resolveArchiveSpec } from '../../provision/archive-config.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 import { readStateFile } from '../../store/embedded.ts';
-import { pollUntil, sleep } from '../../waiting.ts';
 import { ApiClient } from '../client/api-client.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from '../client/connection-info.ts';
 import { apiUrl, inspectLocalCluster } from '../client/target.ts';

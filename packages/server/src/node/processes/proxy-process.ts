@@ -8,10 +8,10 @@ import { isDeepStrictEqual } from 'node:util';
 import { type FailoverConfig, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
 import { formatAlarm } from '@understudy/core/failover';
 import type { Address, StatementSample } from '@understudy/core/routing';
+import { describeExpiry } from '@understudy/postgres/client';
 import type { ProxyStats } from '@understudy/proxy';
 import type { ProxyOptions } from '@understudy/proxy/options';
 import type { RouterStatus } from '../../api/types.ts';
-import { describeExpiry } from '../../certificates/checks.ts';
 import {
   type ClientsRequest,
   type MessageFromProxy,

@@ -4,22 +4,20 @@
 import { join } from 'node:path';
 import { type ClusterState, type PostgresSettings, type Settings } from '@understudy/core/cluster';
 import { listUpgradeBlockers } from '@understudy/core/failover';
-import { ensureTraversableDirectory, type MarkerFileContent, requireDiskSpace } from '../../cluster-dir/directory.ts';
-import { listDirectoriesOnOtherDisks, measureLinkedWal } from '../../cluster-dir/other-disks.ts';
-import { type ClusterPaths, memberDirectory } from '../../cluster-dir/paths.ts';
-import type { ProgressListener } from '../../cluster-dir/progress.ts';
-import { readSecrets } from '../../cluster-dir/secrets.ts';
-import { type Endpoint, type QueryRow, withConnection } from '../../postgres/client/connection.ts';
-import { superuserLoginWithFallbacks } from '../../postgres/client/credentials.ts';
+import { chownToAccount, isAccessible, restrictPermissions } from '@understudy/os';
+import { type Endpoint, type QueryRow, superuserLoginWithFallbacks, withConnection } from '@understudy/postgres/client';
 import {
   copyConfigurationToTarget,
   type DataDirectoryFormat,
   initializeUpgradeTarget,
   runPgUpgrade,
-} from '../../postgres/datadir/pg-upgrade.ts';
-import { memberPaths } from '../../postgres/formats/layout.ts';
-import { chownToAccount } from '../../postgres/os/account.ts';
-import { isAccessible, restrictPermissions } from '../../postgres/os/files.ts';
+} from '@understudy/postgres/datadir';
+import { memberPaths } from '@understudy/postgres/formats';
+import { ensureTraversableDirectory, type MarkerFileContent, requireDiskSpace } from '../../cluster-dir/directory.ts';
+import { listDirectoriesOnOtherDisks, measureLinkedWal } from '../../cluster-dir/other-disks.ts';
+import { type ClusterPaths, memberDirectory } from '../../cluster-dir/paths.ts';
+import type { ProgressListener } from '../../cluster-dir/progress.ts';
+import { readSecrets } from '../../cluster-dir/secrets.ts';
 import {
   binarySettingsFromMarker,
   describeBinariesForMarker,

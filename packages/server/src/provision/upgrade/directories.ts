@@ -5,6 +5,9 @@ import { readdir, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { stringifyWithLsns } from '@understudy/core/cluster';
 import { buildRolledBackState, buildUpgradedState, decideUpgradeRecovery } from '@understudy/core/failover';
+import { isAccessible, syncDirectory } from '@understudy/os';
+import { memberPaths } from '@understudy/postgres/formats';
+import { killLeftoverServer, removeMemberDirectory } from '@understudy/postgres/instance';
 import {
   ensureTraversableDirectory,
   inspectClusterDirectory,
@@ -14,9 +17,6 @@ import { lockDirectory } from '../../cluster-dir/lock.ts';
 import { stopOrphanedServers } from '../../cluster-dir/orphans.ts';
 import { transferWalLocations } from '../../cluster-dir/other-disks.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
-import { memberPaths } from '../../postgres/formats/layout.ts';
-import { killLeftoverServer, removeMemberDirectory } from '../../postgres/instance/fence.ts';
-import { isAccessible, syncDirectory } from '../../postgres/os/files.ts';
 import { writeFileDurably } from '../../store/durable-file.ts';
 import { EmbeddedStore, readStateFile } from '../../store/embedded.ts';
 import { type RecordedBinaries, readUpgradeRecord, type UpgradeRecord, writeUpgradeRecord } from './record.ts';

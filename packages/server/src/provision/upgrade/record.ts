@@ -4,13 +4,12 @@ import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
 import { isUpgradeUnconfirmed, type UpgradedData, type UpgradeStep } from '@understudy/core/failover';
+import { isAccessible } from '@understudy/os';
+import { DEFAULT_SETTINGS, type ServerSpec } from '@understudy/postgres/config';
+import { memberPaths } from '@understudy/postgres/formats';
 import type { MarkerFileContent } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { readSecrets } from '../../cluster-dir/secrets.ts';
-import { DEFAULT_SETTINGS } from '../../postgres/config/settings.ts';
-import type { ServerSpec } from '../../postgres/config/spec.ts';
-import { memberPaths } from '../../postgres/formats/layout.ts';
-import { isAccessible } from '../../postgres/os/files.ts';
 import { writeFileDurably } from '../../store/durable-file.ts';
 import type { PostgresInstallation } from '../binaries.ts';
 

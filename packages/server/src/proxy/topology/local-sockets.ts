@@ -2,7 +2,7 @@
 
 import { join } from 'node:path';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
-import { socketPath } from '../../postgres/client/unix-socket.ts';
+import { socketPath } from '@understudy/postgres/client';
 
 /**
  * Returns the topology with the path added for each server that has a Unix socket. The socket is in the member's

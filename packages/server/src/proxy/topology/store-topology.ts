@@ -19,8 +19,8 @@ import {
   type RoutableServer,
   type Topology,
 } from '@understudy/core/routing';
+import { parseAccessRules } from '@understudy/postgres/config';
 import { authUnavailableError, type ProxyTopologySource } from '@understudy/router';
-import { parseAccessRules } from '../../postgres/config/parse-access-rules.ts';
 import { withUnixSockets } from './local-sockets.ts';
 
 const INITIAL_TOPOLOGY: Topology = {

@@ -3,10 +3,10 @@
 
 import { Worker } from 'node:worker_threads';
 import { backoffMs } from '@understudy/core/cluster';
+import { findCurrentTask } from '@understudy/os';
 import { PerWorkerCounter } from '@understudy/proxy';
 import { divideLimitsAmongWorkers, type ProxyOptions } from '@understudy/proxy/options';
 import { SharedCommitCounter, SharedProbes, SharedReplays } from '@understudy/router';
-import { findCurrentTask } from '../../postgres/os/process-stats.ts';
 import { programUrl } from '../../program-url.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';

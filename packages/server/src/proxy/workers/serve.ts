@@ -4,15 +4,18 @@
 
 import { performance } from 'node:perf_hooks';
 import { formatMeasuredDuration, type UnsavedEvent } from '@understudy/core/cluster';
-import type { WorkerContext } from '@understudy/proxy';
-import { ProxyServer } from '@understudy/proxy';
+import { findCurrentTask, monotonicMs } from '@understudy/os';
+import { ProxyServer, type WorkerContext } from '@understudy/proxy';
 import type { ProxyOptions } from '@understudy/proxy/options';
-import type { ProxyTopologySource, RouterEvent, StatementSampler } from '@understudy/router';
-import { createPolledTopology, formatInterruptedWorkCounts } from '@understudy/router';
-import { findCurrentTask } from '../../postgres/os/process-stats.ts';
+import {
+  createPolledTopology,
+  formatInterruptedWorkCounts,
+  type ProxyTopologySource,
+  type RouterEvent,
+  type StatementSampler,
+} from '@understudy/router';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
-import { monotonicMs } from '../../waiting.ts';
 import type {
   ClientsRequest,
   MessageFromProxy,

@@ -19,7 +19,7 @@ import {
   type StoreListener,
   type VersionedState,
 } from '@understudy/core/cluster';
-import { monotonicMs } from '../../waiting.ts';
+import { monotonicMs } from '@understudy/os';
 import { CoalescingWriter } from './coalescing-writer.ts';
 import { COPY_REVISION, classifyEtcdError, type EtcdProblem, isRolledBack } from './condition.ts';
 import { EtcdError, EtcdGateway, type EtcdOptions, type EtcdStream, type EtcdTls } from './gateway.ts';

@@ -1,6 +1,6 @@
+import type { ServerProcessStats } from '@understudy/os';
 import { expect, test } from 'vitest';
 import { HangTimer, weightedHangMs } from '../../../src/agent/monitoring/hang-timer.ts';
-import type { ServerProcessStats } from '../../../src/postgres/index.ts';
 
 const vitals = (
   waitedMs: number,

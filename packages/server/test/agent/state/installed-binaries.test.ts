@@ -1,8 +1,8 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import type { PostgresProvider } from '@understudy/postgres/install';
 import { expect, it } from 'vitest';
 import { fingerprintFile, InstalledBinaries } from '../../../src/agent/state/installed-binaries.ts';
-import type { PostgresProvider } from '../../../src/postgres/index.ts';
 import { testDirectory } from '../../store/fixture.ts';
 
 const provider = (text: string): PostgresProvider => ({

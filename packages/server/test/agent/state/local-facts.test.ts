@@ -1,7 +1,7 @@
 import type { ClusterState, QuorumRule } from '@understudy/core/cluster';
+import type { ServerObservation } from '@understudy/postgres/instance';
 import { describe, expect, test } from 'vitest';
 import { LocalAgentStateTracker } from '../../../src/agent/state/local-facts.ts';
-import type { ServerObservation } from '../../../src/postgres/index.ts';
 import { makeReport, threeMembers } from '../../store/fixture.ts';
 
 const RULE: QuorumRule = {

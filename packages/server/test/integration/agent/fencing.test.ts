@@ -1,6 +1,9 @@
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { DEFAULT_FAILOVER_CONFIG, type MemberReport, type UnsavedEvent } from '@understudy/core/cluster';
+import { chownToAccount } from '@understudy/os';
+import { DEFAULT_SETTINGS } from '@understudy/postgres/config';
+import { PostgresServer } from '@understudy/postgres/instance';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { CREDENTIALS, createSandbox, eventually, type Sandbox } from '../../../../../test/support/postgres-fixture.ts';
 import { Agent } from '../../../src/agent/agent.ts';
@@ -8,8 +11,6 @@ import { InstalledBinaries } from '../../../src/agent/state/installed-binaries.t
 import { PromisedTermFile } from '../../../src/agent/state/promise-file.ts';
 import { PromotionMarker } from '../../../src/agent/state/promotion-marker.ts';
 import { createInitialState, createMemberSpec } from '../../../src/cluster-dir/members.ts';
-import { DEFAULT_SETTINGS } from '../../../src/postgres/config/settings.ts';
-import { chownToAccount, PostgresServer } from '../../../src/postgres/index.ts';
 import { EmbeddedStore } from '../../../src/store/embedded.ts';
 
 let sandbox: Sandbox;

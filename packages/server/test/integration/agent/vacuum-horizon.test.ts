@@ -1,3 +1,4 @@
+import { setSlotHorizon } from '@understudy/postgres/instance';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import {
   availableProviders,
@@ -9,7 +10,6 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { VacuumHorizonCheck } from '../../../src/agent/maintenance/vacuum-horizon-check.ts';
-import { setSlotHorizon } from '../../../src/postgres/index.ts';
 
 const MINUTE_MS = 60_000;
 

@@ -11,6 +11,8 @@ import {
 import { parseLsn } from '@understudy/core/cluster';
 import { ARCHIVE_SLOT } from '@understudy/core/failover';
 import { type TransactionRecord, walSegmentName } from '@understudy/core/wal';
+import { makePrivateDirectory } from '@understudy/os';
+import { cloneServer } from '@understudy/postgres/datadir';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import {
@@ -36,8 +38,6 @@ import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import { ArchiveError, type ArchiveStorage } from '../../../src/archive/storage/storage.ts';
 import { type VerifyRestoreOptions, verifyRestore } from '../../../src/archive/verify-restore.ts';
 import { findTableDropsNewestFirst } from '../../../src/archive/wal-scan.ts';
-import { cloneServer } from '../../../src/postgres/index.ts';
-import { makePrivateDirectory } from '../../../src/postgres/os/files.ts';
 import { type S3TestServer, startS3TestServer } from '../../support/s3-server.ts';
 
 /** Wraps an archive storage so that a test can make it unreachable, make it full, or swap it for another one. */

@@ -2,6 +2,9 @@
 
 import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
+import { runCommand } from '@understudy/os';
+import { cloneServer } from '@understudy/postgres/datadir';
+import { stagingDirectoryPath } from '@understudy/postgres/formats';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import {
   CREDENTIALS,
@@ -19,9 +22,6 @@ import { Archive } from '../../../src/archive/archive.ts';
 import { createSingleBackup } from '../../../src/archive/manual-backup.ts';
 import { DirectoryStorage } from '../../../src/archive/storage/directory.ts';
 import { TestRestoreSkipped, verifyRestore } from '../../../src/archive/verify-restore.ts';
-import { stagingDirectoryPath } from '../../../src/postgres/formats/layout.ts';
-import { cloneServer } from '../../../src/postgres/index.ts';
-import { runCommand } from '../../../src/postgres/os/command.ts';
 import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
 
 /** Six segments. */

@@ -1,5 +1,7 @@
 import { copyFile, readdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
+import { chownToAccount, makePrivateDirectory } from '@understudy/os';
+import { cloneServer } from '@understudy/postgres/datadir';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import {
   createSandbox,
@@ -13,9 +15,6 @@ import { Archive, type BackupRecord, toArchivedBackup } from '../../../src/archi
 import { BackupScheduler } from '../../../src/archive/backup-scheduler.ts';
 import { DirectoryStorage } from '../../../src/archive/storage/directory.ts';
 import { unpackBackup } from '../../../src/archive/unpack-backup.ts';
-import { cloneServer } from '../../../src/postgres/index.ts';
-import { chownToAccount } from '../../../src/postgres/os/account.ts';
-import { makePrivateDirectory } from '../../../src/postgres/os/files.ts';
 
 let sandbox: Sandbox;
 let source: TestMember;

@@ -1,5 +1,6 @@
 import { join } from 'node:path';
 import type { RecoveryTarget } from '@understudy/core/archive';
+import { makePrivateDirectory } from '@understudy/os';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import {
   availableProviders,
@@ -12,7 +13,6 @@ import {
 } from '../../../../../test/support/postgres-fixture.ts';
 import { compressArchiveObject, decompressArchiveObject } from '../../../src/archive/compression.ts';
 import { DirectoryStorage } from '../../../src/archive/storage/directory.ts';
-import { makePrivateDirectory } from '../../../src/postgres/os/files.ts';
 import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
 
 describe.each(availableProviders())('a restore to a point in time, with the %s PostgreSQL', provider => {

@@ -2,6 +2,7 @@ import { chmodSync, existsSync, mkdtempSync, readFileSync, renameSync, rmSync, s
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { listServerProcesses } from '@understudy/os';
 import pg from 'pg';
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest';
 import { freePort } from '../../../../../test/support/free-port.ts';
@@ -13,7 +14,6 @@ import { findLockHolderPid, lockDirectory } from '../../../src/cluster-dir/lock.
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../../../src/cluster-dir/paths.ts';
 import { startSupervisor } from '../../../src/node/start-supervisor.ts';
 import { type Supervisor } from '../../../src/node/supervisor.ts';
-import { listServerProcesses } from '../../../src/postgres/index.ts';
 import { prepareNewOrExistingCluster } from '../../../src/provision/prepare-cluster.ts';
 import { loadSettings } from '../../../src/settings/load.ts';
 

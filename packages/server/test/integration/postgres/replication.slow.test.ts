@@ -1,6 +1,10 @@
 import { chown, mkdir, readFile, realpath, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Lsn, PrimaryServerReport } from '@understudy/core/cluster';
+import type { Upstream } from '@understudy/postgres/config';
+import { cloneServer, rewindServer, saveDivergedWalFiles } from '@understudy/postgres/datadir';
+import { memberPaths, recordFormerPrimarySlots } from '@understudy/postgres/formats';
+import { CorruptionScan, dropLeftoverSlots, listLinkedTablespaces } from '@understudy/postgres/instance';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import {
   availableProviders,
@@ -13,17 +17,6 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { TablespaceWatcher } from '../../../src/agent/maintenance/tablespace-watcher.ts';
-import {
-  CorruptionScan,
-  cloneServer,
-  dropLeftoverSlots,
-  listLinkedTablespaces,
-  memberPaths,
-  recordFormerPrimarySlots,
-  rewindServer,
-  saveDivergedWalFiles,
-  type Upstream,
-} from '../../../src/postgres/index.ts';
 
 function upstreamOf(primary: TestMember, replica: TestMember, term: number): Upstream {
   return {

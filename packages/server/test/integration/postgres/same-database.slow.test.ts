@@ -2,6 +2,15 @@
 
 import { appendFileSync, existsSync } from 'node:fs';
 import { join } from 'node:path';
+import { makePrivateDirectory } from '@understudy/os';
+import type { Endpoint } from '@understudy/postgres/client';
+import { cloneServer } from '@understudy/postgres/datadir';
+import {
+  findLogicalCopyObstacles,
+  findPgDumpDirectory,
+  findPhysicalCopyObstacles,
+  inspectServerAndInstallation,
+} from '@understudy/postgres/external';
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import {
   CREDENTIALS,
@@ -13,19 +22,13 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
-import { requestImportCutover } from '../../../src/cluster-dir/import-cutover-file.ts';
-import { clusterPaths } from '../../../src/cluster-dir/paths.ts';
-import type { ProgressListener } from '../../../src/cluster-dir/progress.ts';
-import { inspectServerAndInstallation } from '../../../src/postgres/adoption/compare-server.ts';
-import type { Endpoint } from '../../../src/postgres/client/connection.ts';
-import { findPgDumpDirectory } from '../../../src/postgres/import/logical/dump-programs.ts';
-import { findLogicalCopyObstacles, findPhysicalCopyObstacles } from '../../../src/postgres/import/preconditions.ts';
 import {
   readSubscriptionProgress,
   restoreSubscriptionProgress,
-} from '../../../src/postgres/import/source-subscriptions.ts';
-import { cloneServer } from '../../../src/postgres/index.ts';
-import { makePrivateDirectory } from '../../../src/postgres/os/files.ts';
+} from '../../../../postgres/src/import/source-subscriptions.ts';
+import { requestImportCutover } from '../../../src/cluster-dir/import-cutover-file.ts';
+import { clusterPaths } from '../../../src/cluster-dir/paths.ts';
+import type { ProgressListener } from '../../../src/cluster-dir/progress.ts';
 import { findOrInstallPostgres, UnfitInstallationError } from '../../../src/provision/binaries.ts';
 import { inspectImportSource, planImport } from '../../../src/provision/import-checks.ts';
 import { importExternalServer } from '../../../src/provision/import-server.ts';

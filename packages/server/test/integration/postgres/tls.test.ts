@@ -4,6 +4,9 @@ import { mkdir } from 'node:fs/promises';
 import { connect } from 'node:net';
 import { join } from 'node:path';
 import { AGENT_ROLE, REPLICATION_ROLE, ROUTER_ROLE } from '@understudy/core/cluster';
+import { installTlsFiles, type TlsFilePaths, withConnection } from '@understudy/postgres/client';
+import { cloneServer } from '@understudy/postgres/datadir';
+import { PostgresServer } from '@understudy/postgres/instance';
 import { ProxyServer } from '@understudy/proxy';
 import { connectAsRouterRole } from '@understudy/router';
 import pg from 'pg';
@@ -23,13 +26,6 @@ import {
   createCertificateAuthority,
   issueMachineCertificate,
 } from '../../../src/certificates/authority.ts';
-import {
-  cloneServer,
-  installTlsFiles,
-  PostgresServer,
-  type TlsFilePaths,
-  withConnection,
-} from '../../../src/postgres/index.ts';
 
 /** Sends a cancel request on a separate connection, as libpq does. */
 async function cancel(client: pg.Client, port: number): Promise<void> {

@@ -1,16 +1,12 @@
+import { DEFAULT_SETTINGS, renderDefaultsConf } from '@understudy/postgres/config';
 import { expect, test } from 'vitest';
+import { parsePostmasterOptions } from '../../../../postgres/src/adoption/server-settings.ts';
+import { renderAutoConfForUnmanagedServer } from '../../../../postgres/src/config/auto-conf.ts';
+import { withManagedBlock, withoutManagedBlock } from '../../../../postgres/src/config/managed-block.ts';
+import { ISOLATED_REPLICATION_SETTINGS, renderUnderstudyConf } from '../../../../postgres/src/config/settings.ts';
+import { managedHbaLines } from '../../../../postgres/src/config/settings-files.ts';
+import { removeManagedIncludes } from '../../../../postgres/src/instance/unmanage.ts';
 import { parseSystemdService } from '../../../src/agent/actions/release-check.ts';
-import { parsePostmasterOptions } from '../../../src/postgres/adoption/server-settings.ts';
-import { renderAutoConfForUnmanagedServer } from '../../../src/postgres/config/auto-conf.ts';
-import { withManagedBlock, withoutManagedBlock } from '../../../src/postgres/config/managed-block.ts';
-import {
-  DEFAULT_SETTINGS,
-  ISOLATED_REPLICATION_SETTINGS,
-  renderDefaultsConf,
-  renderUnderstudyConf,
-} from '../../../src/postgres/config/settings.ts';
-import { managedHbaLines } from '../../../src/postgres/config/settings-files.ts';
-import { removeManagedIncludes } from '../../../src/postgres/instance/unmanage.ts';
 
 test('a managed block can be added, replaced, and removed without a trace', () => {
   for (const text of ['', 'port = 5432\n', 'port = 5432', '# a\n\n\nb\n']) {

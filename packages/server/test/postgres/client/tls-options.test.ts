@@ -2,7 +2,7 @@ import { execFileSync } from 'node:child_process';
 import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import { loadTlsOptions } from '../../../src/postgres/client/tls-options.ts';
+import { loadTlsOptions } from '../../../../postgres/src/client/tls-options.ts';
 import { testDirectory } from '../../store/fixture.ts';
 
 test('uses the previous certificate while a read hangs, and the new one afterwards', async () => {

@@ -10,16 +10,16 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { join } from 'node:path';
+import { choosePostgresOsAccount, findAccount } from '@understudy/os';
 import { describe, expect, test } from 'vitest';
 import { expectSuccess, run } from '../../../../../test/support/program.ts';
 import { has } from '../../../../../test/support/requirements.ts';
+import { PATH_ARGUMENTS } from '../../../../os/src/root/confine.ts';
 import { clusterPaths } from '../../../src/cluster-dir/paths.ts';
-import { choosePostgresOsAccount, findAccount } from '../../../src/postgres/os/account.ts';
-import { PATH_ARGUMENTS } from '../../../src/postgres/os/root/confine.ts';
 import { readUpgradeRecord } from '../../../src/provision/upgrade/record.ts';
 import { testDirectory } from '../../store/fixture.ts';
 
-const compiled = (name: string): string => new URL(`../../../dist/postgres/${name}.js`, import.meta.url).href;
+const compiled = (name: string): string => new URL(`../../../../${name}.js`, import.meta.url).href;
 
 /** `members/n1` belongs to the account, and has links to `private`, which only root and its group can use. */
 async function prepare(): Promise<{ at: (path: string) => string; uid: number }> {
@@ -50,9 +50,9 @@ async function evaluate(cwd: string, expressions: readonly string[]): Promise<un
   const script = `
     import * as sync from 'node:fs';
     import * as fs from 'node:fs/promises';
-    import { rewriteFileAtomically } from '${compiled('config/rewrite-file')}';
-    import { moveWalToSavedLocation } from '${compiled('datadir/wal-location')}';
-    import { confineRootFileAccess } from '${compiled('os/root/confine')}';
+    import { rewriteFileAtomically } from '${compiled('postgres/dist/config/rewrite-file')}';
+    import { moveWalToSavedLocation } from '${compiled('postgres/dist/datadir/wal-location')}';
+    import { confineRootFileAccess } from '${compiled('os/dist/root/confine')}';
     await confineRootFileAccess(['daemon']);
     const results = [];
     for (const call of [${expressions.map(text => `async () => ${text}`)}])
@@ -143,7 +143,7 @@ test('the server imports no function of node:fs that takes a path past the rule'
       }
   }
   // The log writer passes a descriptor.
-  expect(uncovered.sort()).toEqual(['log/background-writer.ts: writeFile', 'postgres/os/root/confine.ts: fs']);
+  expect(uncovered.sort()).toEqual(['log/background-writer.ts: writeFile']);
 });
 
 test("an upgrade's record cannot name a path outside the cluster", async () => {

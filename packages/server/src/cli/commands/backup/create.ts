@@ -6,14 +6,14 @@ import {
   type ExitCode,
   formatBytes,
   formatCopyProgress,
+  formatErrorWithDetail,
   UnderstudyError,
 } from '@understudy/core/cluster';
+import { pollUntil } from '@understudy/os';
 import { Archive } from '../../../archive/archive.ts';
 import { addBackupToArchive, createSingleBackup } from '../../../archive/manual-backup.ts';
 import { openArchiveStorage } from '../../../archive/storage/open.ts';
-import { formatErrorWithDetail } from '../../../postgres/os/errors.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
-import { pollUntil } from '../../../waiting.ts';
 import type { ApiClient } from '../../client/api-client.ts';
 import { printPlan } from '../../client/run-operation.ts';
 import { connectToApi, resolvePostgresTlsOptions } from '../../client/target.ts';

@@ -3,10 +3,10 @@
 import { existsSync } from 'node:fs';
 import { stat } from 'node:fs/promises';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { isAccessedAsRoot } from '@understudy/os';
 import { Archive } from '../../../archive/archive.ts';
 import { openArchiveStorage } from '../../../archive/storage/open.ts';
 import { readStateCopy } from '../../../cluster-dir/state-copy.ts';
-import { isAccessedAsRoot } from '../../../postgres/os/root/confine.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
 import { EmbeddedStore } from '../../../store/embedded.ts';
 import { findLocalCluster } from '../../client/target.ts';

@@ -4,9 +4,9 @@
 
 import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { pollUntil } from '@understudy/os';
 import { toErrorResponse } from '../../../api/errors.ts';
 import { readImportCutoverFile, requestImportCutover } from '../../../cluster-dir/import-cutover-file.ts';
-import { pollUntil } from '../../../waiting.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from '../../client/connection-info.ts';
 import { printPlan } from '../../client/run-operation.ts';
 import { createLocalClient, findLocalCluster, inspectLocalCluster } from '../../client/target.ts';

@@ -12,14 +12,14 @@ import {
   UnderstudyError,
 } from '@understudy/core/cluster';
 import { findUpgradeStateBlocker, isUpgradeUnconfirmed } from '@understudy/core/failover';
+import { pollUntil, runCommand } from '@understudy/os';
+import { formatSessionOptions } from '@understudy/postgres/client';
 import { requireNoManagedAdoptedServer } from '../../../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory, type MarkerFileContent } from '../../../cluster-dir/directory.ts';
 import { findLockHolderPid, signalLockHolder } from '../../../cluster-dir/lock.ts';
 import { describeDirectoriesOnOtherDisks } from '../../../cluster-dir/other-disks.ts';
 import { type ClusterPaths, memberDirectory } from '../../../cluster-dir/paths.ts';
 import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../../node/stall-timeout.ts';
-import { formatSessionOptions } from '../../../postgres/client/conninfo.ts';
-import { runCommand } from '../../../postgres/os/command.ts';
 import { findOrInstallPostgres } from '../../../provision/binaries.ts';
 import { acquireRestoreLock } from '../../../provision/restore.ts';
 import { type CheckedUpgrade, checkUpgrade, primaryEndpoint, queryRows } from '../../../provision/upgrade/check.ts';
@@ -31,7 +31,6 @@ import {
 import { readUpgradeRecord, type UpgradeRecord, writeUpgradeRecord } from '../../../provision/upgrade/record.ts';
 import { loadSettings } from '../../../settings/load.ts';
 import { readStateFile } from '../../../store/embedded.ts';
-import { pollUntil } from '../../../waiting.ts';
 import { buildUpgradeOperation } from '../../client/operations.ts';
 import { type OperationCliOptions, printPlan, runOperation } from '../../client/run-operation.ts';
 import { stopClusterForRestore } from '../../client/stop-cluster.ts';

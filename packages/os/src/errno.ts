@@ -1,0 +1,6 @@
+// Errors of system calls.
+
+/** The errno name of a system error (`ENOENT`), or null. */
+export function errnoOf(error: unknown): string | null {
+  return error instanceof Error && 'code' in error && typeof error.code === 'string' ? error.code : null;
+}

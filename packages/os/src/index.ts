@@ -1,0 +1,64 @@
+// The operating system: accounts, files, disks, processes and waiting.
+
+export {
+  becomeAccount,
+  canAccessDirectory,
+  choosePostgresOsAccount,
+  chownToAccount,
+  findAccount,
+  type OsAccount,
+  runAsAccountSync,
+  SERVICE_ACCOUNTS,
+} from './account.ts';
+export { replaceFile, syncDirectory } from './atomic-file.ts';
+export { BlockWriter } from './block-writer.ts';
+export { ConsumedBufferTracker, freeBuffer, markBufferFreeable } from './buffer-release.ts';
+export {
+  type CommandResult,
+  postgresEnvironment,
+  runCommand,
+  spawnOptionsForAccount,
+  withSystemPath,
+} from './command.ts';
+export {
+  assertRoomFor,
+  countCompletedWrites,
+  DiskProbe,
+  type DiskProbeResult,
+  freeBytesAt,
+  getDiskSizeBytes,
+  getSharedMemoryBytes,
+  isDiskFullError,
+} from './disk.ts';
+export { errnoOf } from './errno.ts';
+export {
+  exists,
+  filterAccessible,
+  isAccessible,
+  isContainedPath,
+  makePrivateDirectory,
+  readChunks,
+  replaceFileWithoutFsync,
+  restrictPermissions,
+  syncFile,
+  syncTree,
+  writeFileAtomically,
+} from './files.ts';
+export { openPostmasterPipe, type PostmasterPipe } from './postmaster-pipe.ts';
+export {
+  cpuWaitMsBetweenSamples,
+  findCurrentTask,
+  findWalFileBeingReplayed,
+  isProcessSuspended,
+  readCpuWaitMs,
+  readOwnCpuWaitMs,
+  readProcessWaits,
+  readServerProcessStats,
+  type ServerProcessStats,
+} from './process-stats.ts';
+export { findProcess, hasOpenFilesUnder, listServerProcesses, type ProcessInfo, trySignal } from './processes.ts';
+export { ProgressTimer, waitWhileProgressing } from './progress.ts';
+export { findControllingAccount } from './root/account-paths.ts';
+export { confineRootFileAccess, exceedsPostgresRights, isAccessedAsRoot } from './root/confine.ts';
+export { runConfiguredShellCommand } from './shell-command.ts';
+export { monotonicMs, pollUntil, raceTimeout, SerialQueue, sleep, WakeSignal } from './waiting.ts';

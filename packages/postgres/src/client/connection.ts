@@ -1,0 +1,329 @@
+// Administrative connections to a PostgreSQL server, used by agents and commands. They have hard timeouts, try fallback
+// logins and databases, ignore user-defined session defaults, and translate driver errors into PostgresError codes.
+
+import type { Socket } from 'node:net';
+import { getInternalSessionSettings, PostgresError, type SourceTlsSettings } from '@understudy/core/cluster';
+import { errnoOf, monotonicMs, type OsAccount, raceTimeout } from '@understudy/os';
+import pg from 'pg';
+import { formatSessionOptions } from './conninfo.ts';
+import { AGENT_DATABASE, DEFAULT_SUPERUSER, type RoleCredentials } from './credentials.ts';
+import type { TlsFilePaths } from './tls-files.ts';
+import { loadTlsOptions, type TlsOptions } from './tls-options.ts';
+import { createPeerAuthSocket } from './unix-socket.ts';
+
+/** The address and login for an administrative connection to a server. */
+export interface Endpoint {
+  readonly host: string;
+  readonly port: number;
+  readonly password: string;
+  /** Defaults to `postgres`. */
+  readonly user?: string;
+  /** The database to connect to. If absent, `AGENT_DATABASE` is tried first, then `postgres` and `template1`. */
+  readonly database?: string;
+  /** Other logins or addresses, tried in order if the server rejects this one. */
+  readonly fallbacks?: readonly (RoleCredentials & Partial<Pick<Endpoint, 'host'>>)[];
+  /** True if the role is a superuser, so that the session can also override superuser-only settings. */
+  readonly isSuperuser?: boolean;
+  /** True to keep the defaults that other connections override (`SESSION_SETTINGS`), in order to read them. */
+  readonly keepsSessionDefaults?: boolean;
+  /**
+   * Restricts the connection to SQL or to replication commands, for which a server may have different HBA rules. If
+   * absent, the connection accepts both.
+   */
+  readonly protocol?: 'sql' | 'replication';
+  /**
+   * The operating-system account to connect as, for `peer` authentication on a Unix socket. `host` is then the socket
+   * directory.
+   */
+  readonly peerAccount?: OsAccount | null;
+  /**
+   * The TLS settings for a server on another machine: `TlsFilePaths` for a member of this cluster, or
+   * `SourceTlsSettings` for a connection that follows a libpq sslmode. Null means no encryption.
+   */
+  readonly tls?: TlsFilePaths | SourceTlsSettings | null;
+}
+
+export type { ReusableConnection };
+
+export interface ConnectionLogin extends RoleCredentials {
+  readonly database: string;
+}
+
+export type QueryRow = Readonly<Record<string, string | null>>;
+
+/**
+ * A connection to one server. By default it is a walsender connection to the agent database, for two reasons.
+ * Walsenders have their own connection limit (max_wal_senders), which ordinary clients cannot exhaust. Walsenders also
+ * accept both SQL and replication commands. All values arrive as text.
+ */
+export interface Connection {
+  /** The role and database that the login succeeded with. */
+  readonly login: ConnectionLogin;
+  /** Runs one or more statements with the simple query protocol, and returns the rows of each. */
+  query(text: string): Promise<readonly (readonly QueryRow[])[]>;
+  readonly client: pg.Client;
+  readonly socket: Socket;
+  /** The stream that carries the protocol: the socket itself, or the TLS layer on top of it. */
+  readonly stream: Socket;
+}
+
+export interface ConnectionOptions {
+  /**
+   * Limits the whole operation, from the TCP connect to the last response. With null there is no timeout, and only
+   * `signal` can abort the operation.
+   */
+  readonly timeoutMs: number | null;
+  readonly applicationName?: string;
+  readonly signal?: AbortSignal;
+}
+
+/** The default application_name of administrative connections. */
+export const ADMIN_APPLICATION_NAME = 'understudy_observer';
+
+/** Disables type parsing. Callers parse LSNs, 64-bit numbers and times themselves. */
+const RAW_TEXT_TYPES: pg.CustomTypesConfig = { getTypeParser: () => (value: unknown) => value };
+
+/**
+ * Opens a new connection, runs `use`, and closes the connection. At the timeout the socket is destroyed, whatever the
+ * server is doing. search_path contains only pg_catalog, because any user may have defined functions and operators in
+ * `public`. Throws `server-unresponsive`, `connection-refused`, `server-not-accepting`, `authentication-failed` or
+ * `query-failed`.
+ */
+export async function withConnection<T>(
+  endpoint: Endpoint,
+  options: ConnectionOptions,
+  use: (connection: Connection) => Promise<T>,
+): Promise<T> {
+  const deadlineAtMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
+  const connection = await openConnection(endpoint, options);
+  try {
+    return await connection.runWithTimeout(
+      { ...options, timeoutMs: deadlineAtMs === null ? null : Math.max(1, deadlineAtMs - monotonicMs()) },
+      () => use(connection),
+    );
+  } finally {
+    connection.close();
+  }
+}
+
+/**
+ * Databases to try, in order, so that the agent can still connect if one of them is dropped or disallows connections.
+ */
+const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'template1'];
+const TLS_FILES_TIMEOUT_MS = 60_000;
+
+/**
+ * Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If the
+ * server rejects all attempts, throws the error of the first attempt, which used the preferred login.
+ */
+export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<ReusableConnection> {
+  const deadlineAtMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
+  const tlsTimeoutMs = options.timeoutMs ?? TLS_FILES_TIMEOUT_MS;
+  let firstError: unknown = null;
+  const { fallbacks = [], ...preferred } = endpoint;
+  const databases = endpoint.database === undefined ? LOGIN_DATABASES : [endpoint.database];
+  for (const candidate of [preferred, ...fallbacks.map(other => ({ ...preferred, isSuperuser: false, ...other }))]) {
+    const ssl = candidate.tls ? await raceTimeout(loadTlsOptions(candidate.tls), tlsTimeoutMs) : false;
+    if (ssl === null)
+      throw new PostgresError('server-unresponsive', `the TLS files could not be read within ${tlsTimeoutMs} ms`);
+    for (const database of databases) {
+      const connection = new ReusableConnection(candidate, ssl, database, options.applicationName);
+      const timeoutMs = deadlineAtMs === null ? null : Math.max(1, deadlineAtMs - monotonicMs());
+      try {
+        await connection.runWithTimeout({ ...options, timeoutMs }, () => connection.connect());
+        return connection;
+      } catch (error) {
+        connection.close();
+        // Skip a Unix socket that cannot be reached. It may not exist if Understudy did not start the server.
+        if (isMissingSocket(candidate, error)) break;
+        firstError ??= error;
+        if (!(error instanceof PostgresError)) throw error;
+        // Another database does not help if the role cannot authenticate at all.
+        if (error.code === 'authentication-failed') break;
+        if (error.code !== 'query-failed') throw error;
+      }
+    }
+  }
+  throw firstError ?? new PostgresError('connection-refused', `${endpoint.host}:${endpoint.port}: nobody listens`);
+}
+
+function isMissingSocket({ host }: Endpoint, error: unknown): boolean {
+  const errno = errnoOf(error) ?? errnoOf((error as Error).cause);
+  return host.startsWith('/') && (errno === 'ENOENT' || errno === 'EACCES' || errno === 'ECONNREFUSED');
+}
+
+/**
+ * A connection that can serve several operations, each with its own timeout. It is not connected until
+ * `connect()` is called.
+ */
+class ReusableConnection implements Connection {
+  readonly login: ConnectionLogin;
+  readonly client: pg.Client;
+  readonly socket: Socket;
+  readonly #endpoint: Endpoint;
+  #abortReason: unknown = null;
+  #isBroken = false;
+
+  constructor(endpoint: Endpoint, ssl: TlsOptions, database: string, applicationName: string = ADMIN_APPLICATION_NAME) {
+    this.#endpoint = endpoint;
+    this.login = { user: endpoint.user ?? DEFAULT_SUPERUSER, password: endpoint.password, database };
+    this.socket = createPeerAuthSocket(endpoint.peerAccount ?? null);
+    this.client = createPgClient(endpoint, ssl, database, applicationName, this.socket);
+    // The error needs no further handling here, because the query in progress, if any, rejects with it.
+    this.client.on('error', () => {
+      this.#isBroken = true;
+    });
+  }
+
+  /** Logs in, and overrides those session defaults that the startup packet cannot name for every server version. */
+  async connect(): Promise<void> {
+    let major: number | null = null;
+    this.client.connection.on('parameterStatus', ({ parameterName, parameterValue }: Record<string, string>) => {
+      if (parameterName === 'server_version') major = Number.parseInt(parameterValue!, 10);
+    });
+    await this.client.connect();
+    // A physical replication connection runs no SQL, and its commands run outside transactions.
+    if (this.#endpoint.keepsSessionDefaults || this.#endpoint.protocol === 'replication') return;
+    for (const [name, value] of Object.entries(getInternalSessionSettings(major)))
+      if (!(name in SESSION_SETTINGS)) await this.client.query(`SET ${name} = '${value}'`);
+  }
+
+  /** True if either side has closed the connection. */
+  get isClosed(): boolean {
+    return this.#isBroken || this.socket.destroyed || this.socket.readableEnded || this.socket.writableEnded;
+  }
+
+  /**
+   * Runs `use` with a timeout for this call alone. On timeout or abort the connection is destroyed. Throws the same
+   * errors as withConnection.
+   */
+  async runWithTimeout<T>(
+    { timeoutMs, signal }: Omit<ConnectionOptions, 'applicationName'>,
+    use: () => Promise<T>,
+  ): Promise<T> {
+    const abort = (reason: unknown): void => {
+      this.#abortReason ??= reason;
+      this.socket.destroy();
+    };
+    const onAbort = (): void => abort(signal?.reason);
+    const timer =
+      timeoutMs === null ? null : setTimeout(() => abort(unresponsiveError(this.#endpoint, timeoutMs)), timeoutMs);
+    signal?.addEventListener('abort', onAbort, { once: true });
+    try {
+      signal?.throwIfAborted();
+      return await use();
+    } catch (error) {
+      throw this.#abortReason ?? translateError(this.#endpoint, error);
+    } finally {
+      if (timer) clearTimeout(timer);
+      signal?.removeEventListener('abort', onAbort);
+    }
+  }
+
+  get stream(): Socket {
+    return this.client.connection.stream as Socket;
+  }
+
+  async query(text: string): Promise<readonly (readonly QueryRow[])[]> {
+    const result = (await this.client.query(text)) as pg.QueryResult<QueryRow> | pg.QueryResult<QueryRow>[];
+    return (Array.isArray(result) ? result : [result]).map(({ rows }) => rows);
+  }
+
+  /** Sends Terminate if the server is still connected, and closes the socket without waiting for a response. */
+  close(): void {
+    this.client.end().catch(() => undefined);
+    this.socket.destroySoon();
+  }
+}
+
+/**
+ * Overrides role, database and server defaults that would break monitoring: an isolation level that a replica rejects,
+ * another role, a timeout, or a missing library. These settings are sent in the startup packet, which takes precedence
+ * over such defaults (GucSource in guc.h).
+ */
+const SESSION_SETTINGS = {
+  ...getInternalSessionSettings(null),
+  search_path: 'pg_catalog',
+  role: 'none',
+  local_preload_libraries: '',
+};
+/** Settings that only a superuser may change. */
+const SUPERUSER_SESSION_SETTINGS = {
+  session_preload_libraries: '',
+  log_statement: 'none',
+  log_min_duration_statement: '-1',
+};
+
+function createPgClient(
+  endpoint: Endpoint,
+  ssl: TlsOptions,
+  database: string,
+  applicationName: string,
+  socket: Socket,
+): pg.Client {
+  const config: pg.ClientConfig & { replication: string } = {
+    host: endpoint.host,
+    port: endpoint.port,
+    user: endpoint.user ?? DEFAULT_SUPERUSER,
+    password: endpoint.password,
+    database,
+    ssl,
+    application_name: applicationName,
+    options: formatSessionOptions({
+      client_encoding: 'UTF8',
+      ...(!endpoint.keepsSessionDefaults && SESSION_SETTINGS),
+      ...(endpoint.isSuperuser && SUPERUSER_SESSION_SETTINGS),
+    }),
+    replication: { sql: '', replication: 'true', both: 'database' }[endpoint.protocol ?? 'both'],
+    types: RAW_TEXT_TYPES,
+    stream: () => socket,
+  };
+  return new pg.Client(config);
+}
+
+function unresponsiveError({ host, port }: Endpoint, timeoutMs: number): PostgresError {
+  return new PostgresError('server-unresponsive', `${host}:${port} did not answer within ${timeoutMs} ms`);
+}
+
+const NETWORK_ERRORS: ReadonlySet<string> = new Set([
+  'ECONNREFUSED',
+  'ECONNRESET',
+  'EPIPE',
+  'EHOSTUNREACH',
+  'ENETUNREACH',
+  'ETIMEDOUT',
+  'ENOTFOUND',
+  'EAI_AGAIN',
+]);
+
+function translateError({ host, port }: Endpoint, error: unknown): unknown {
+  if (error instanceof PostgresError) return error;
+  const address = `${host}:${port}`;
+  const message = error instanceof Error ? error.message : String(error);
+  if (error instanceof pg.DatabaseError) {
+    // cannot_connect_now, admin_shutdown and crash_shutdown: the server is starting, stopping or not yet consistent.
+    if (error.code === '57P03' || error.code === '57P01' || error.code === '57P02')
+      return new PostgresError('server-not-accepting', `${address}: ${message}`, { cause: error });
+    if (error.code?.startsWith('28'))
+      return new PostgresError('authentication-failed', `${address}: ${message}`, { cause: error });
+    return new PostgresError('query-failed', `${address}: ${message}`, {
+      cause: error,
+      ...(error.detail ? { detail: error.detail } : {}),
+    });
+  }
+  // The message that `pg` uses for an empty password.
+  if (message.startsWith('SASL') && message.includes('client password must be'))
+    return new PostgresError(
+      'authentication-failed',
+      `${address}: the server asks for a password, and none was given`,
+      {
+        cause: error,
+      },
+    );
+  if (NETWORK_ERRORS.has(errnoOf(error) ?? ''))
+    return new PostgresError('connection-refused', `${address}: ${message}`, { cause: error });
+  // The messages that `pg` uses for a connection that closed during or before a query.
+  if (message.startsWith('Connection terminated') || message.includes('is not queryable'))
+    return new PostgresError('server-not-accepting', `${address}: ${message}`, { cause: error });
+  return error;
+}

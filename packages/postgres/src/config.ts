@@ -1,0 +1,31 @@
+// A server's settings and access rules, and the files that hold them.
+
+export {
+  type AdoptionRecord,
+  isAdopted,
+  readAdoptionRecord,
+  resolveDataDirectory,
+  writeAdoptionRecord,
+} from './config/adoption-record.ts';
+export { parseAutoConf, withAutoConfChanges } from './config/auto-conf.ts';
+export { affectsResults, readCurrentSettings } from './config/current-settings.ts';
+export { findMissingLibraries } from './config/libraries.ts';
+export { withManagedHbaRules } from './config/managed-hba.ts';
+export { digestOtherLines, hasIgnoredEdits, withAccessBlock, withoutAccessBlock } from './config/member-hba.ts';
+export { parseAccessRules } from './config/parse-access-rules.ts';
+export { computeRecoverySettings, readDefaultHotStandbyLimits } from './config/recovery-settings.ts';
+export { rewriteFileAtomically } from './config/rewrite-file.ts';
+export {
+  computeWalLimits,
+  DEFAULT_SETTINGS,
+  memberTlsFiles,
+  REPLICATION_ROLE,
+  renderDefaultsConf,
+  type ServerSettings,
+  type Upstream,
+} from './config/settings.ts';
+export { copySettingsFiles, readIfExists, removeSettingLines, replaceApplyDelay } from './config/settings-files.ts';
+export { type SettingsReport } from './config/settings-report.ts';
+export { type ServerSpec } from './config/spec.ts';
+export { toSynchronousStandbyNames } from './config/synchronous-names.ts';
+export { hasLocale, listReloadableSettings, validateSettings } from './config/validate.ts';

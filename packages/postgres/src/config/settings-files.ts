@@ -1,0 +1,306 @@
+// Reads and writes the configuration files in a data directory. postgresql.conf includes three files, and later ones
+// override earlier ones:
+//
+// 1. understudy-defaults.conf, which begins by including understudy-inherited.conf
+// 2. user.conf
+// 3. understudy.conf, with the settings that failover depends on
+
+import { appendFile, copyFile, readFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
+import {
+  chownToAccount,
+  errnoOf,
+  exists,
+  type OsAccount,
+  replaceFileWithoutFsync,
+  SerialQueue,
+  syncDirectory,
+  syncFile,
+  writeFileAtomically,
+} from '@understudy/os';
+import {
+  INHERITED_SETTINGS_FILE,
+  managedSettingNames,
+  parseReplicationSettings,
+  REPLICATION_ROLE,
+  type ReplicationSettings,
+  renderConfFile,
+  renderDefaultsConf,
+  renderUnderstudyConf,
+  type ServerSettings,
+} from './settings.ts';
+
+/** Changes of understudy.conf run one at a time, so that `replaceApplyDelay` cannot undo another change. */
+const managedConfigChanges = new SerialQueue();
+/** Likewise for understudy-defaults.conf. A failover must not wait for the fsync of that file. */
+const defaultsChanges = new SerialQueue();
+
+export const CONFIG_INCLUDE_LINES = `
+# Added by Understudy: the last one that sets a value wins.
+include = 'understudy-defaults.conf'
+include_if_exists = 'user.conf'
+include = 'understudy.conf'
+`;
+
+/**
+ * Adds the include lines to a fresh postgresql.conf, and writes user.conf and a pg_hba.conf that requires SCRAM for
+ * everyone. With TLS between members, replication connections must also present a cluster certificate.
+ */
+export async function installSettingsFiles(
+  account: OsAccount | null,
+  dataDirectory: string,
+  replicationAuth: 'password' | 'certificate',
+): Promise<void> {
+  await appendFile(join(dataDirectory, 'postgresql.conf'), CONFIG_INCLUDE_LINES);
+  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(replicationAuth));
+  await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
+}
+
+/** Writes the settings that a cluster inherits from the server that it was copied or adopted from. */
+export async function writeInheritedSettingsFile(
+  account: OsAccount | null,
+  dataDirectory: string,
+  settings: PostgresSettings,
+): Promise<void> {
+  const comment = 'Settings of the server that this data came from. `postgres:` and user.conf override them.';
+  const text = renderConfFile(comment, Object.entries(settings));
+  await writeFileAtomically(account, join(dataDirectory, INHERITED_SETTINGS_FILE), text);
+}
+
+/** The configuration files in a data directory that users may have edited. */
+export const USER_CONFIG_FILES: readonly string[] = [
+  'postgresql.conf',
+  'postgresql.auto.conf',
+  'user.conf',
+  'pg_hba.conf',
+  'pg_ident.conf',
+];
+
+/** Copies the user-editable configuration, including the HBA rules, from one data directory to another. */
+export async function copySettingsFiles(account: OsAccount | null, from: string, to: string): Promise<void> {
+  for (const name of USER_CONFIG_FILES) {
+    if (!(await exists(join(from, name)))) continue;
+    await copyFile(join(from, name), join(to, name));
+    await chownToAccount(account, join(to, name));
+  }
+}
+
+const USER_CONF = '# Your own PostgreSQL settings. Understudy never touches this file.\n';
+
+/**
+ * Adapts the configuration files in a data directory that was copied from another cluster. If the include lines are
+ * missing, adds them and writes a fresh user.conf. Always replaces pg_hba.conf, because the copied rules may require
+ * certificates that this cluster does not have.
+ */
+export async function adaptCopiedSettingsFiles(
+  account: OsAccount | null,
+  dataDirectory: string,
+  replicationAuth: 'password' | 'certificate',
+): Promise<void> {
+  const path = join(dataDirectory, 'postgresql.conf');
+  const text = await readIfExists(path);
+  const hasIncludes = text.includes("include = 'understudy.conf'");
+  if (!hasIncludes) {
+    await writeFileAtomically(account, path, `${text}${CONFIG_INCLUDE_LINES}`);
+    await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
+  }
+  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(replicationAuth));
+}
+
+/**
+ * Creates postgresql.conf, pg_hba.conf and pg_ident.conf if they are missing, and ensures that postgresql.conf has the
+ * include lines. The files are missing in a clone of an adopted server that keeps its configuration outside its data
+ * directory.
+ */
+export async function createMissingSettingsFiles(
+  account: OsAccount | null,
+  dataDirectory: string,
+  replicationAuth: 'password' | 'certificate',
+): Promise<void> {
+  const config = join(dataDirectory, 'postgresql.conf');
+  if (!(await exists(config))) await writeFileAtomically(account, config, '');
+  if (!(await readIfExists(config)).includes("'understudy.conf'")) await appendFile(config, CONFIG_INCLUDE_LINES);
+  for (const [name, text] of [
+    ['pg_hba.conf', renderHba(replicationAuth)],
+    ['pg_ident.conf', ''],
+  ] as const) {
+    const path = join(dataDirectory, name);
+    if (!(await exists(path))) await writeFileAtomically(account, path, text);
+  }
+}
+
+/**
+ * Returns the default pg_hba.conf. With TLS between members, only local connections may be unencrypted, and the
+ * replication role must present a cluster certificate as well as its password on every TCP connection.
+ */
+export function renderHba(replicationAuth: 'password' | 'certificate'): string {
+  const lines =
+    replicationAuth === 'password'
+      ? ['local    all              all  scram-sha-256', 'host     all,replication  all  all  scram-sha-256']
+      : [
+          'local    all              all  scram-sha-256',
+          `hostssl  all,replication  ${REPLICATION_ROLE}  all  scram-sha-256 clientcert=verify-ca`,
+          `host     all,replication  ${REPLICATION_ROLE}  all  reject`,
+          'host     all              all  samehost  scram-sha-256',
+          'hostssl  all              all  all  scram-sha-256',
+          'hostssl  replication      all  all  scram-sha-256 clientcert=verify-ca',
+        ];
+  return `# TYPE  DATABASE  USER  ADDRESS  METHOD\n${lines.join('\n')}\n`;
+}
+
+/** The inputs from which Understudy's configuration files are generated. */
+export interface ManagedConfigInputs {
+  readonly account: OsAccount | null;
+  readonly dataDirectory: string;
+  /** PostgreSQL's major version. */
+  readonly major: number;
+  readonly settings: ServerSettings;
+  readonly replication: ReplicationSettings;
+  readonly passfile: string;
+}
+
+/** Returns the HBA rules for Understudy's roles. They go at the top of pg_hba.conf, and match no other role. */
+export function managedHbaLines(options: {
+  readonly replicationAuth: 'password' | 'certificate';
+  readonly roles: readonly string[];
+}): readonly string[] {
+  const line = (kind: 'host' | 'hostssl', roles: readonly string[], address: string, method: string): string =>
+    `${kind}  all,replication  ${roles.join(',')}  ${address}  ${method}`;
+  const local = `local  all  ${options.roles.join(',')}  scram-sha-256`;
+  if (options.replicationAuth === 'password') return [local, line('host', options.roles, 'all', 'scram-sha-256')];
+  const otherRoles = options.roles.filter(role => role !== REPLICATION_ROLE);
+  return [
+    local,
+    line('hostssl', [REPLICATION_ROLE], 'all', 'scram-sha-256 clientcert=verify-ca'),
+    line('host', [REPLICATION_ROLE], 'all', 'reject'),
+    line('host', otherRoles, 'samehost', 'scram-sha-256'),
+    line('hostssl', otherRoles, 'all', 'scram-sha-256'),
+  ];
+}
+
+/**
+ * Durably writes understudy-defaults.conf and understudy.conf, and removes the settings that failover depends on from
+ * postgresql.auto.conf. The changes take effect at the next start or reload.
+ */
+export async function writeManagedSettingsFiles(inputs: ManagedConfigInputs): Promise<void> {
+  const { account, dataDirectory, major, settings } = inputs;
+  // PostgreSQL logs a missing include_if_exists file at each reload in every process, and at each query of
+  // pg_file_settings, which the agent runs every few seconds.
+  const inheritedPath = join(dataDirectory, INHERITED_SETTINGS_FILE);
+  if (settings.adopted === null && !(await exists(inheritedPath)))
+    await replaceFileWithoutFsync(account, inheritedPath, '');
+  await Promise.all([
+    writeFileAtomically(account, join(dataDirectory, 'understudy-defaults.conf'), renderDefaultsConf(settings)),
+    removeAutoConfOverrides(account, dataDirectory, major),
+    managedConfigChanges.run(() =>
+      writeFileAtomically(account, managedConfigPath(dataDirectory), renderManagedConfig(inputs)),
+    ),
+  ]);
+}
+
+/**
+ * Writes Understudy's defaults and the operator's settings to understudy-defaults.conf, unless the file is up to date.
+ * The changes take effect at the next start or reload.
+ */
+export async function writeDefaultsFile(
+  account: OsAccount | null,
+  dataDirectory: string,
+  settings: ServerSettings,
+): Promise<void> {
+  const path = join(dataDirectory, 'understudy-defaults.conf');
+  const text = renderDefaultsConf(settings);
+  await defaultsChanges.run(async () => {
+    if ((await readIfExists(path)) !== text) await writeFileAtomically(account, path, text);
+  });
+}
+
+/**
+ * Rewrites understudy.conf for a running server, without fsync (see replaceFileWithoutFsync). Losing the change in a
+ * machine crash is normally harmless, because the file is written again at every start. The exception is a primary's
+ * synchronous_standby_names, which must survive a crash: call fsyncManagedConfig after changing it.
+ */
+export async function writeManagedConfigWithoutFsync(inputs: ManagedConfigInputs): Promise<void> {
+  const { account, dataDirectory, major } = inputs;
+  await removeAutoConfOverrides(account, dataDirectory, major);
+  await managedConfigChanges.run(() =>
+    replaceFileWithoutFsync(account, managedConfigPath(dataDirectory), renderManagedConfig(inputs)),
+  );
+}
+
+/** Sets recovery_min_apply_delay in understudy.conf, and returns true if that changed the file. */
+export function replaceApplyDelay(account: OsAccount | null, dataDirectory: string, delayMs: number): Promise<boolean> {
+  return managedConfigChanges.run(async () => {
+    const path = managedConfigPath(dataDirectory);
+    const text = await readIfExists(path);
+    const changed = text.replace(/^(recovery_min_apply_delay = ')\d+/m, (_, prefix: string) => `${prefix}${delayMs}`);
+    if (changed !== text) await replaceFileWithoutFsync(account, path, changed);
+    return changed !== text;
+  });
+}
+
+/** Makes the changes of writeManagedConfigWithoutFsync durable. */
+export async function fsyncManagedConfig(dataDirectory: string): Promise<void> {
+  await syncFile(managedConfigPath(dataDirectory));
+  await syncDirectory(dataDirectory);
+}
+
+function renderManagedConfig({ major, settings, replication, passfile }: ManagedConfigInputs): string {
+  return renderUnderstudyConf(major, settings, replication, passfile);
+}
+
+function managedConfigPath(dataDirectory: string): string {
+  return join(dataDirectory, 'understudy.conf');
+}
+
+/** Returns the replication settings that were last written to a data directory. Throws `data-directory-corrupt`. */
+export async function loadReplicationSettings(dataDirectory: string): Promise<ReplicationSettings> {
+  const replication = parseReplicationSettings(await readFile(managedConfigPath(dataDirectory), 'utf8'));
+  if (!replication)
+    throw new PostgresError(
+      'data-directory-corrupt',
+      `${managedConfigPath(dataDirectory)} was not written by Understudy`,
+    );
+  return replication;
+}
+
+/**
+ * Removes the settings that failover depends on from postgresql.auto.conf. ALTER SYSTEM writes that file, and it
+ * overrides all other files. Returns the names of the removed settings.
+ */
+export async function removeAutoConfOverrides(
+  account: OsAccount | null,
+  dataDirectory: string,
+  major: number,
+): Promise<readonly string[]> {
+  const path = join(dataDirectory, 'postgresql.auto.conf');
+  const text = await readIfExists(path);
+  const managed = managedSettingNames(major);
+  const names = text
+    .split('\n')
+    .map(parseSettingName)
+    .filter(name => managed.has(name));
+  if (names.length > 0) await writeFileAtomically(account, path, removeSettingLines(text, managed));
+  return names;
+}
+
+export async function readIfExists(path: string): Promise<string> {
+  try {
+    return await readFile(path, 'utf8');
+  } catch (error) {
+    if (errnoOf(error) === 'ENOENT') return '';
+    throw error;
+  }
+}
+
+/** Returns the text of a configuration file without the lines that set one of `names`. */
+export function removeSettingLines(config: string, names: ReadonlySet<string>): string {
+  return config
+    .split('\n')
+    .filter(line => !names.has(parseSettingName(line)))
+    .join('\n');
+}
+
+function parseSettingName(line: string): string {
+  return (/^\s*([\w.]+)\s*[= ]/.exec(line)?.[1] ?? '').toLowerCase();
+}

@@ -1,0 +1,86 @@
+// Uses the `postgres` binary to validate settings and to read their defaults, without starting a server.
+
+import { COMPRESSION_SETTINGS } from '@understudy/core/adoption';
+import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
+import { type CommandResult, type OsAccount, runCommand } from '@understudy/os';
+import type { PostgresProvider } from '../install/provider.ts';
+
+const TIMEOUT_MS = 10_000;
+
+/**
+ * Returns PostgreSQL's error message if PostgreSQL rejects the name or value of one of these settings, or else null.
+ * Runs `postgres -C`, which parses all settings and needs no data directory.
+ */
+export async function validateSettings(
+  provider: PostgresProvider,
+  account: OsAccount | null,
+  settings: PostgresSettings,
+): Promise<string | null> {
+  if (Object.keys(settings).length === 0) return null;
+  const { exitCode, stderr } = await showSetting(provider, account, settings, 'port');
+  if (exitCode === 0) return null;
+  const messages = [...stderr.matchAll(/(?:FATAL|HINT): {2}(.*)/g)].map(match => match[1]!);
+  return messages.length > 0 ? messages.join(' ').replace(/\.$/, '') : stderr.trim();
+}
+
+/** Runs `postgres -C name` with `settings` in place of a configuration file. */
+function showSetting(
+  provider: PostgresProvider,
+  account: OsAccount | null,
+  settings: PostgresSettings,
+  name: string,
+): Promise<CommandResult> {
+  const settingArgs = Object.entries(settings).flatMap(([name, value]) => ['-c', `${name}=${value}`]);
+  const fileArgs = ['-D', provider.binDirectory, '-c', 'config_file=/dev/null'];
+  return runCommand(account, provider.postgres, ['-C', name, ...fileArgs, ...settingArgs], { timeoutMs: TIMEOUT_MS });
+}
+
+/** Returns the lower-case names of built-in settings that need no restart. Returns none if `postgres` cannot be run. */
+export async function listReloadableSettings(
+  provider: PostgresProvider,
+  account: OsAccount | null,
+): Promise<readonly string[]> {
+  const options = { timeoutMs: TIMEOUT_MS };
+  const result = await runCommand(account, provider.postgres, ['--describe-config'], options).catch(() => null);
+  return result?.stdout.toLowerCase().match(/^\w+(?=\t(?!postmaster))/gm) ?? [];
+}
+
+/** Built-in defaults by program, version and name. They differ between versions, and never change within one. */
+const builtInDefaults = new Map<string, string>();
+
+/** Returns the built-in default of a setting. Runs `postgres` once for each setting. Throws `binaries-unusable`. */
+export async function readBuiltInDefault(
+  provider: PostgresProvider,
+  account: OsAccount | null,
+  name: string,
+): Promise<string> {
+  const key = JSON.stringify([provider.postgres, provider.version.text, name]);
+  let value = builtInDefaults.get(key);
+  if (value === undefined) {
+    const { exitCode, stdout, stderr } = await showSetting(provider, account, {}, name);
+    if (exitCode !== 0)
+      throw new PostgresError('binaries-unusable', `${provider.postgres} -C ${name} failed`, { detail: stderr });
+    value = stdout.trim();
+  }
+  builtInDefaults.set(key, value);
+  return value;
+}
+
+/**
+ * Returns PostgreSQL's error message if these binaries lack a compression method that the settings use, or else null.
+ */
+export async function validateCompressionSupport(
+  provider: PostgresProvider,
+  account: OsAccount | null,
+  settings: Readonly<Record<string, string>>,
+): Promise<string | null> {
+  const used = COMPRESSION_SETTINGS.flatMap(name =>
+    settings[name] === undefined ? [] : [[name, settings[name]] as const],
+  );
+  return await validateSettings(provider, account, Object.fromEntries(used));
+}
+
+/** Returns true if the operating system has this locale. */
+export async function hasLocale(provider: PostgresProvider, account: OsAccount | null, name: string): Promise<boolean> {
+  return (await validateSettings(provider, account, { lc_time: name })) === null;
+}

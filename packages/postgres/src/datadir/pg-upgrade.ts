@@ -1,0 +1,205 @@
+// Runs pg_upgrade between two data directories, and prepares the new directory before and after it.
+
+import { spawn } from 'node:child_process';
+import { copyFile, mkdtemp, readdir, rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { formatLsn, getInternalSessionSettings } from '@understudy/core/cluster';
+import { timelineHistoryFileName, toHex8 } from '@understudy/core/wal';
+import {
+  chownToAccount,
+  postgresEnvironment,
+  runCommand,
+  spawnOptionsForAccount,
+  writeFileAtomically,
+} from '@understudy/os';
+import { formatSessionOptions } from '../client/conninfo.ts';
+import type { ServerSpec } from '../config/spec.ts';
+import { readControlFile } from '../formats/control-file.ts';
+import { reservePromotionTimeline } from '../formats/timeline-files.ts';
+import { runSingleUser } from '../instance/single-user.ts';
+import { writeIsolatedServerSettings } from './create.ts';
+
+const INITDB_TIMEOUT_MS = 120_000;
+const PG_UPGRADE_TIMEOUT_MS = 24 * 3_600_000;
+const OUTPUT_LIMIT_CHARS = 4000;
+/** The port only names a socket in a private directory. */
+const PRIVATE_PORT = 50_432;
+const PARALLEL_JOBS = 4;
+
+/** The properties that pg_upgrade requires to be the same in both data directories. */
+export interface DataDirectoryFormat {
+  /** The name of the bootstrap superuser (OID 10). */
+  readonly installUser: string;
+  readonly hasChecksums: boolean;
+  readonly walSegmentMb: number;
+  /** The encoding and the locale of template0. */
+  readonly encoding: string;
+  readonly collate: string;
+  readonly ctype: string;
+}
+
+/** Creates the empty data directory that pg_upgrade fills. Throws an Error with initdb's message. */
+export async function initializeUpgradeTarget(
+  { account, provider, paths }: ServerSpec,
+  format: DataDirectoryFormat,
+): Promise<void> {
+  const withoutChecksums = provider.version.major >= 18 ? ['--no-data-checksums'] : [];
+  const args = [
+    `--pgdata=${paths.dataDirectory}`,
+    `--username=${format.installUser}`,
+    `--wal-segsize=${format.walSegmentMb}`,
+    `--encoding=${format.encoding}`,
+    `--lc-collate=${format.collate}`,
+    `--lc-ctype=${format.ctype}`,
+    ...(format.hasChecksums ? ['--data-checksums'] : withoutChecksums),
+    // pg_upgrade syncs the directory when it has finished.
+    '--no-sync',
+  ];
+  const { exitCode, stderr } = await runCommand(account, provider.initdb, args, { timeoutMs: INITDB_TIMEOUT_MS });
+  if (exitCode !== 0) throw new Error(`initdb failed: ${stderr.trim()}`);
+}
+
+/** Copies the configuration and the certificates, which pg_upgrade leaves behind. Throws if a setting is rejected. */
+export async function copyConfigurationToTarget(target: ServerSpec, oldDataDirectory: string): Promise<void> {
+  const { account, provider } = target;
+  const { dataDirectory } = target.paths;
+  for (const name of (await readdir(oldDataDirectory)).filter(file => /\.(conf|crt|key|pem|crl)$/.test(file))) {
+    await copyFile(join(oldDataDirectory, name), join(dataDirectory, name));
+    await chownToAccount(account, join(dataDirectory, name));
+  }
+  await writeIsolatedServerSettings(target, dataDirectory);
+  const args = ['-C', 'port', '-D', dataDirectory];
+  const { exitCode, stderr } = await runCommand(account, provider.postgres, args, { timeoutMs: INITDB_TIMEOUT_MS });
+  if (exitCode === 0) return;
+  const messages = [...stderr.matchAll(/(?:LOG|FATAL): {2}(?!skipping missing)(.*)/g)]
+    .map(match => match[1])
+    .join('; ');
+  const reason = (messages || stderr.trim()).replaceAll(`${dataDirectory}/`, '');
+  throw new Error(`PostgreSQL ${provider.version.major} rejects the settings: ${reason}`);
+}
+
+export interface PgUpgradeOptions {
+  readonly target: ServerSpec;
+  readonly oldMajor: number;
+  readonly oldBinDirectory: string;
+  readonly oldDataDirectory: string;
+  readonly installUser: string;
+  /** Set to only check the running old server. Without it, that server must have been shut down cleanly. */
+  readonly check?: { readonly port: number; readonly password: string };
+  readonly signal: AbortSignal;
+}
+
+/**
+ * Runs pg_upgrade in copy mode, which leaves the old directory usable. Throws an Error with pg_upgrade's output. A
+ * server that pg_upgrade has started may still run after a failure.
+ */
+export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
+  const { target, check } = options;
+  const { account, paths, provider } = target;
+  // A socket's path is limited to about 100 bytes. Only the account can enter this directory, so `trust` is safe.
+  const socketDirectory = await mkdtemp('/tmp/understudy-upgrade-');
+  try {
+    await chownToAccount(account, socketDirectory);
+    const hbaFile = join(socketDirectory, 'hba.conf');
+    await writeFileAtomically(account, hbaFile, 'local all all trust\n');
+    const serverOptions = [
+      `hba_file=${hbaFile}`,
+      'synchronous_standby_names=',
+      'logging_collector=off',
+      'log_destination=stderr',
+    ].flatMap(setting => ['-c', setting]);
+    const args = [
+      `--old-bindir=${options.oldBinDirectory}`,
+      `--old-datadir=${options.oldDataDirectory}`,
+      `--old-port=${check?.port ?? PRIVATE_PORT}`,
+      `--old-options=${serverOptions.join(' ')}`,
+      `--new-bindir=${provider.binDirectory}`,
+      `--new-datadir=${paths.dataDirectory}`,
+      `--new-port=${check?.port === PRIVATE_PORT ? PRIVATE_PORT + 1 : PRIVATE_PORT}`,
+      `--new-options=${serverOptions.join(' ')} -c archive_mode=off`,
+      `--username=${options.installUser}`,
+      `--socketdir=${socketDirectory}`,
+      check ? '--check' : `--jobs=${PARALLEL_JOBS}`,
+    ];
+    const { isSuccess, output } = await runUntilParentExits(join(provider.binDirectory, 'pg_upgrade'), args, options);
+    if (!isSuccess) throw new Error(`pg_upgrade failed:\n${await describeFailure(output, target)}`);
+  } finally {
+    await rm(socketDirectory, { recursive: true, force: true });
+  }
+}
+
+/**
+ * The shell kills the program and its children when descriptor 3 closes. A pg_upgrade that outlived a killed supervisor
+ * could otherwise start a server in a directory that the next supervisor uses.
+ */
+const KILL_WITH_PARENT_SCRIPT = '(read line <&3; kill -9 0) >/dev/null 2>&1 & exec "$@" 3<&-';
+
+function runUntilParentExits(
+  program: string,
+  args: readonly string[],
+  { target, oldMajor, check, signal }: PgUpgradeOptions,
+): Promise<{ readonly isSuccess: boolean; readonly output: string }> {
+  return new Promise((resolve, reject) => {
+    const child = spawn('/bin/sh', ['-c', KILL_WITH_PARENT_SCRIPT, 'sh', program, ...args], {
+      ...spawnOptionsForAccount(target.account),
+      cwd: target.paths.memberDirectory,
+      env: {
+        ...postgresEnvironment(),
+        PGOPTIONS: formatSessionOptions(getInternalSessionSettings(oldMajor)),
+        ...(check && { PGPASSWORD: check.password }),
+      },
+      stdio: ['ignore', 'pipe', 'pipe', 'pipe'],
+      detached: true,
+      timeout: PG_UPGRADE_TIMEOUT_MS,
+      signal,
+    });
+    let output = '';
+    for (const stream of [child.stdout, child.stderr])
+      stream?.setEncoding('utf8').on('data', (text: string) => {
+        output = (output + text).slice(-OUTPUT_LIMIT_CHARS);
+      });
+    child.once('error', error => (child.pid === undefined ? reject(error) : undefined));
+    child.once('exit', () => child.stdio[3]?.destroy());
+    child.once('close', exitCode => resolve({ isSuccess: exitCode === 0, output }));
+  });
+}
+
+const UNHELPFUL_LINE = /^$|^-+$| ok$|^Performing |^Failure, exiting|must re-initdb|^new cluster before continuing/;
+
+/** Leaves out the checks that passed, and adds the reports that the output refers to, since those will be deleted. */
+async function describeFailure(output: string, { account, paths }: ServerSpec): Promise<string> {
+  const lines = output.split('\n').filter(line => !UNHELPFUL_LINE.test(line.trim()));
+  const files = new Set([...output.matchAll(/pg_upgrade_output\.d\/\S+\.(?:txt|log)/g)].map(match => match[0]));
+  for (const file of files) {
+    const args = [
+      '-E',
+      '-m',
+      '20',
+      file.endsWith('.log') ? 'ERROR|FATAL|error:' : '.',
+      join(paths.dataDirectory, file),
+    ];
+    lines.push((await runCommand(account, 'grep', args, { timeoutMs: INITDB_TIMEOUT_MS })).stdout.trim());
+  }
+  return lines.join('\n');
+}
+
+/**
+ * Moves the upgraded directory from timeline 1 to `timeline`, and returns the system identifier. A promotion would do
+ * that too, but any recovery empties the unlogged tables.
+ */
+export async function switchUpgradedTimeline(target: ServerSpec, timeline: number): Promise<string> {
+  const { account, provider } = target;
+  const directory = target.paths.dataDirectory;
+  // The name is a minimum. pg_resetwal takes its timeline, and continues after the last existing segment.
+  const args = ['-l', `${toHex8(timeline)}${toHex8(0)}${toHex8(1)}`, directory];
+  const program = join(provider.binDirectory, 'pg_resetwal');
+  const { exitCode, stderr } = await runCommand(account, program, args, { timeoutMs: INITDB_TIMEOUT_MS });
+  if (exitCode !== 0) throw new Error(`pg_resetwal failed: ${stderr.trim()}`);
+  const { checkpointLsn, systemId } = await readControlFile(directory);
+  await reservePromotionTimeline(account, directory, 1, timeline);
+  const historyFile = join(directory, 'pg_wal', timelineHistoryFileName(timeline));
+  await writeFileAtomically(account, historyFile, `1\t${formatLsn(checkpointLsn)}\tupgraded\n`);
+  // pg_resetwal leaves wal_level = minimal in pg_control, with which the server could not start as a standby.
+  await runSingleUser({ account, provider, directory, statements: [] });
+  return systemId;
+}

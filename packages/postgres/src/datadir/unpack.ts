@@ -1,0 +1,180 @@
+// Unpacks the tar archives of a base backup as they stream in, and hashes each file for verification against the
+// manifest.
+
+import { createHash, type Hash } from 'node:crypto';
+import { mkdir, open, symlink } from 'node:fs/promises';
+import { dirname, join, normalize } from 'node:path';
+import type { Readable } from 'node:stream';
+import { pipeline } from 'node:stream/promises';
+import { PostgresError } from '@understudy/core/cluster';
+import { BlockWriter, chownToAccount, type OsAccount } from '@understudy/os';
+import { type Extract, extract, type Header } from 'tar-stream';
+import type { FileDigest } from '../formats/backup-manifest.ts';
+import { tablespacePath } from './archive-digests.ts';
+
+/**
+ * An iterator over the entries of a tar stream. Obtain the iterator before writing to the stream, because entries that
+ * arrive without a listener are lost.
+ */
+export type TarEntryIterator = ReturnType<Extract[typeof Symbol.asyncIterator]>;
+
+/**
+ * Files up to this size are written in one call. That covers nearly all of the thousand or so files in a new cluster.
+ */
+const SMALL_FILE_BYTES = 256 * 1024;
+/** A call spends most of its time on the way to and from the thread pool, so several files are written at once. */
+const SMALL_FILES_AT_ONCE = 4;
+
+/**
+ * Unpacks a tar stream into `directory` without fsync, and gives each file's digest to `onDigest` unless that is null.
+ * Returns the number of files. `tablespacePaths` maps each tablespace OID to the target of its symlink in pg_tblspc, or
+ * to null for an in-place tablespace. Throws `clone-failed` on any other link, or on a path outside the directory.
+ */
+export async function unpackArchive(
+  archive: Extract | TarEntryIterator,
+  directory: string,
+  account: OsAccount | null,
+  onDigest: ((path: string, digest: FileDigest) => void) | null,
+  tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
+): Promise<number> {
+  let files = 0;
+  const blockWriter = new BlockWriter();
+  const smallFiles = new Map<string, Buffer>();
+  const writeSmallFiles = async (): Promise<void> => {
+    const writes = [...smallFiles].map(([path, bytes]) => writeSmallFile(account, path, bytes));
+    smallFiles.clear();
+    await Promise.all(writes).finally(() => Promise.allSettled(writes));
+  };
+  const entries = 'next' in archive ? archive : archive[Symbol.asyncIterator]();
+  for await (const entry of { [Symbol.asyncIterator]: () => entries }) {
+    const oid =
+      entry.header.type === 'symlink' ? (/^(?:\.\/)?pg_tblspc\/(\d+)\/?$/.exec(entry.header.name)?.[1] ?? '') : '';
+    const linkTarget = tablespacePaths.get(oid);
+    if (linkTarget !== undefined) {
+      await mkdir(join(directory, 'pg_tblspc'), { recursive: true, mode: 0o700 });
+      if (linkTarget !== null) await symlink(linkTarget, join(directory, 'pg_tblspc', oid));
+      entry.resume();
+      continue;
+    }
+    const path = validatedEntryPath(entry.header);
+    const target = join(directory, path);
+    if (entry.header.type === 'directory') {
+      await makeDirectory(account, target);
+      entry.resume();
+      continue;
+    }
+    const content = entry as AsyncIterable<Buffer>;
+    const { size } = entry.header;
+    const hash = onDigest && createHash('sha256');
+    if (size > SMALL_FILE_BYTES) await writeLargeFile(account, target, content, blockWriter, hash);
+    else {
+      const bytes = await readAll(content);
+      hash?.update(bytes);
+      if (smallFiles.set(target, bytes).size === SMALL_FILES_AT_ONCE) await writeSmallFiles();
+    }
+    onDigest?.(path, { size, sha256: hash!.digest('hex') });
+    files += 1;
+  }
+  await writeSmallFiles();
+  return files;
+}
+
+/**
+ * Like unpackArchive, but reads from a byte stream, and returns the digests by path. No write is in progress when this
+ * returns or throws, so the caller can delete the directory after an error.
+ */
+export async function unpackArchiveStream(
+  input: Readable,
+  directory: string,
+  account: OsAccount | null,
+  tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
+): Promise<Map<string, FileDigest>> {
+  const archive = extract();
+  const piping = pipeline(input, archive);
+  const digests = new Map<string, FileDigest>();
+  const unpacking = unpackArchive(
+    archive,
+    directory,
+    account,
+    (path, digest) => digests.set(path, digest),
+    tablespacePaths,
+  );
+  const [piped, unpacked] = await Promise.allSettled([piping, unpacking]);
+  // Prefer the unpacking error, which also covers a failure of the input stream. If unpacking fails, the pipeline
+  // reports only that its consumer went away.
+  if (unpacked.status === 'rejected') throw unpacked.reason;
+  if (piped.status === 'rejected') throw piped.reason;
+  return digests;
+}
+
+/**
+ * Unpacks a tablespace's archive into pg_tblspc of the data directory, where PostgreSQL finds it without a link.
+ * Returns digests under the paths that the manifest uses.
+ */
+export async function unpackInPlaceTablespace(
+  input: Readable,
+  directory: string,
+  oid: string,
+  account: OsAccount | null,
+): Promise<Map<string, FileDigest>> {
+  const name = tablespacePath(oid);
+  for (const path of [dirname(name), name]) await makeDirectory(account, join(directory, path));
+  const digests = await unpackArchiveStream(input, join(directory, name), account);
+  return new Map([...digests].map(([path, digest]) => [`${name}/${path}`, digest]));
+}
+
+function validatedEntryPath(header: Header): string {
+  const path = normalize(header.name).replace(/\/$/, '');
+  if (path.startsWith('/') || path === '..' || path.startsWith('../'))
+    throw new PostgresError('clone-failed', `the backup holds a path outside of it: ${header.name}`);
+  if (header.type !== 'file' && header.type !== 'directory') {
+    throw new PostgresError(
+      'clone-failed',
+      `the backup holds ${header.name}, which is neither a file nor a directory but a ${header.type}`,
+    );
+  }
+  return path;
+}
+
+async function makeDirectory(account: OsAccount | null, path: string): Promise<void> {
+  await mkdir(path, { recursive: true, mode: 0o700 });
+  await chownToAccount(account, path);
+}
+
+async function readAll(content: AsyncIterable<Buffer>): Promise<Buffer> {
+  const chunks: Buffer[] = [];
+  for await (const chunk of content) chunks.push(chunk);
+  return Buffer.concat(chunks);
+}
+
+async function writeSmallFile(account: OsAccount | null, path: string, content: Buffer): Promise<void> {
+  const file = await open(path, 'w', 0o600);
+  try {
+    if (account) await file.chown(account.uid, account.gid);
+    await file.writeFile(content);
+  } finally {
+    await file.close();
+  }
+}
+
+async function writeLargeFile(
+  account: OsAccount | null,
+  path: string,
+  content: AsyncIterable<Buffer>,
+  blockWriter: BlockWriter,
+  hash: Hash | null,
+): Promise<void> {
+  const file = await open(path, 'w', 0o600);
+  blockWriter.begin(file);
+  try {
+    if (account) await file.chown(account.uid, account.gid);
+    for await (const chunk of content) {
+      hash?.update(chunk);
+      await blockWriter.write(chunk);
+    }
+    await blockWriter.end();
+  } finally {
+    await blockWriter.waitForPendingIo();
+    await file.close();
+  }
+}

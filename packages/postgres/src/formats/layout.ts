@@ -1,0 +1,127 @@
+// Defines the layout of a member's directory, and chooses where a cluster's data is stored. An "adopted" server is an
+// existing PostgreSQL server that Understudy took over in place.
+
+import { readFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { PostgresError } from '@understudy/core/cluster';
+import { canAccessDirectory, exists, type OsAccount } from '@understudy/os';
+import type { PostgresProvider } from '../install/provider.ts';
+
+/**
+ * The paths of one member's files. All are inside the member directory, so that renames between them are atomic. The
+ * exceptions are an adopted server's data and configuration.
+ */
+export interface MemberPaths {
+  readonly memberDirectory: string;
+  readonly dataDirectory: string;
+  readonly logFile: string;
+  /** Holds the walreceiver's password, in one file per application_name; see passfilePath. */
+  readonly passfileDirectory: string;
+  /** Holds diverged WAL (WAL that a former primary wrote and no other member received), saved for the operator. */
+  readonly divergedDirectory: string;
+  /**
+   * The path of postgresql.conf if it is outside the data directory, as with an adopted Debian server. Otherwise null.
+   */
+  readonly configFile: string | null;
+  /** The path of pg_hba.conf, which may be outside the data directory. */
+  readonly hbaFile: string;
+}
+
+/** The location of an adopted server's data and configuration. */
+export type AdoptedServerPaths = Pick<MemberPaths, 'dataDirectory' | 'configFile' | 'hbaFile'>;
+
+/** Returns the paths of a member. `adoptedPaths` is null for a server that Understudy created. */
+export function memberPaths(memberDirectory: string, adoptedPaths: AdoptedServerPaths | null = null): MemberPaths {
+  const dataDirectory = adoptedPaths?.dataDirectory ?? join(memberDirectory, 'data');
+  return {
+    memberDirectory,
+    dataDirectory,
+    configFile: adoptedPaths?.configFile ?? null,
+    hbaFile: adoptedPaths?.hbaFile ?? join(dataDirectory, 'pg_hba.conf'),
+    logFile: join(memberDirectory, 'postgres.log'),
+    passfileDirectory: join(memberDirectory, 'pass'),
+    divergedDirectory: join(memberDirectory, 'diverged'),
+  };
+}
+
+/** Returns the arguments that point `postgres` to its data directory and configuration file. */
+export function dataDirectoryAndConfigArgs({
+  dataDirectory,
+  configFile,
+}: Omit<AdoptedServerPaths, 'hbaFile'>): readonly string[] {
+  return ['-D', dataDirectory, ...(configFile === null ? [] : ['-c', `config_file=${configFile}`])];
+}
+
+/**
+ * The suffix of a data directory that is still being built. If a build is interrupted, the next one removes the
+ * leftover directory.
+ */
+const STAGING_SUFFIX = '.unfinished';
+
+/** Returns the directory in which a data directory is built before it is renamed into place. */
+export function stagingDirectoryPath(paths: MemberPaths): string {
+  return `${paths.dataDirectory}${STAGING_SUFFIX}`;
+}
+
+export interface ChosenClusterDirectory {
+  readonly path: string;
+  /**
+   * The reason why the default directory could not be used. Null if the default directory is used, or if the path was
+   * given explicitly.
+   */
+  readonly fallbackReason: string | null;
+}
+
+/**
+ * Chooses the directory for a cluster's data. An explicit directory is used as given, or rejected with
+ * `data-directory-unreachable` if PostgreSQL's account cannot enter it. An inaccessible default is replaced by
+ * /var/lib/understudy/<cluster>.
+ */
+export async function chooseClusterDirectory(options: {
+  readonly explicitDirectory: string | null;
+  readonly defaultDirectory: string;
+  readonly cluster: string;
+  readonly account: OsAccount | null;
+}): Promise<ChosenClusterDirectory> {
+  const { explicitDirectory, defaultDirectory, cluster, account } = options;
+  if (explicitDirectory !== null) {
+    if (await canAccessDirectory(account, explicitDirectory, 'enter'))
+      return { path: explicitDirectory, fallbackReason: null };
+    throw new PostgresError(
+      'data-directory-unreachable',
+      `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${explicitDirectory}`,
+    );
+  }
+  if (await canAccessDirectory(account, defaultDirectory, 'enter'))
+    return { path: defaultDirectory, fallbackReason: null };
+  return {
+    path: join('/var/lib/understudy', cluster),
+    fallbackReason: `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${defaultDirectory}`,
+  };
+}
+
+/**
+ * True if the member has a data directory. A staging directory does not count. Throws `data-directory-foreign` if
+ * Understudy does not manage the directory, or `data-directory-version` if it belongs to another major version.
+ */
+export async function hasDataDirectory(paths: MemberPaths, provider: PostgresProvider): Promise<boolean> {
+  const [isPresent, version, isManaged] = await Promise.all([
+    exists(paths.dataDirectory),
+    readFile(join(paths.dataDirectory, 'PG_VERSION'), 'utf8').catch(() => null),
+    exists(join(paths.dataDirectory, 'understudy.conf')),
+  ]);
+  if (!isPresent) return false;
+  if (version === null || !isManaged) {
+    throw new PostgresError(
+      'data-directory-foreign',
+      `${paths.dataDirectory} is not a data directory made by Understudy`,
+    );
+  }
+  if (Number(version.trim()) !== provider.version.major) {
+    throw new PostgresError(
+      'data-directory-version',
+      `${paths.dataDirectory} was made by PostgreSQL ${version.trim()}, the binaries are PostgreSQL ${provider.version.text}`,
+    );
+  }
+  return true;
+}

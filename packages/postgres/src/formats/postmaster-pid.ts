@@ -1,0 +1,41 @@
+// Reads postmaster.pid.
+
+import { readFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { errnoOf } from '@understudy/os';
+
+/** The contents of postmaster.pid (see pidfile.h in PostgreSQL). */
+export interface PostmasterPidFile {
+  readonly pid: number;
+  readonly port: number | null;
+  /** The first Unix socket directory. */
+  readonly socketDirectory: string | null;
+  /**
+   * `starting`, `stopping`, `ready`, or `standby` (running but not accepting connections). Null until the postmaster
+   * has written it.
+   */
+  readonly status: string | null;
+}
+
+export function parsePostmasterPidFile(text: string): PostmasterPidFile | null {
+  const lines = text.split('\n');
+  const pid = Number(lines[0]);
+  if (!Number.isInteger(pid) || pid <= 0) return null;
+  const port = Number(lines[3]);
+  return {
+    pid,
+    port: Number.isInteger(port) && port > 0 ? port : null,
+    socketDirectory: lines[4]?.trim() || null,
+    status: lines[7]?.trim() || null,
+  };
+}
+
+/** Returns null if the file does not exist, or if PostgreSQL has not written the PID into it yet. */
+export async function readPostmasterPidFile(dataDirectory: string): Promise<PostmasterPidFile | null> {
+  try {
+    return parsePostmasterPidFile(await readFile(join(dataDirectory, 'postmaster.pid'), 'utf8'));
+  } catch (error) {
+    if (errnoOf(error) === 'ENOENT') return null;
+    throw error;
+  }
+}

@@ -1,0 +1,19 @@
+// Finds and installs PostgreSQL's binaries.
+
+export { userCacheDirectory } from './install/cache-directory.ts';
+export {
+  condaEnvironmentPath,
+  ensureCondaBinaries,
+  findCondaInstaller,
+  findOwnCondaEnvironment,
+  installCondaPackage,
+} from './install/conda.ts';
+export { describeOutdatedMinor } from './install/minor-releases.ts';
+export { ensureEmbeddedPackageDownloaded } from './install/npm-binaries.ts';
+export {
+  embeddedPackageJsonPath,
+  inspectSystemInstallation,
+  type PostgresProvider,
+  prepareEmbeddedInstallation,
+  toServerVersionNum,
+} from './install/provider.ts';

@@ -1,0 +1,56 @@
+// One server: start, stop, fencing, observation, promotion and replication.
+
+export { inspectServerForAdoption } from './instance/adoption-inspection.ts';
+export { warmCache } from './instance/cache-warming.ts';
+export { CorruptionScan } from './instance/corruption.ts';
+export {
+  findDataFault,
+  findExitCause,
+  findReplayFailure,
+  findStartFailureCause,
+  findStreamingError,
+  isWalRemovedError,
+} from './instance/failure-cause.ts';
+export { fenceServer, killLeftoverServer, removeMemberDirectory } from './instance/fence.ts';
+export { logFileInFormat, readLogFromOffset, readLogSize } from './instance/log-file.ts';
+export { createScramVerifier, passwordMatchesVerifier } from './instance/managed-roles.ts';
+export { type ServerObservation } from './instance/observe.ts';
+export { findPostmaster, type PostmasterExit } from './instance/postmaster.ts';
+export { parseStartupProcess, STARTUP_PROCESS_SQL, terminateReaders } from './instance/replay-wait.ts';
+export { PostgresServer } from './instance/server.ts';
+export { RECOVERY_SILENCE_TIMEOUT_MS, runSingleUser } from './instance/single-user.ts';
+export {
+  advanceLogicalSlots,
+  advanceSlot,
+  dropLeftoverSlots,
+  dropSlot,
+  enableSlotFailover,
+  ensureSlot,
+  listSlots,
+  setSlotHorizon,
+  signalSlotSyncWorker,
+} from './instance/slots.ts';
+export {
+  maintainSlotOnSourceServer,
+  observeSourceServer,
+  type SourceServerRequirements,
+  sourceServerEndpoint,
+  toSourceServerFault,
+} from './instance/standby-source.ts';
+export { type ServerStartRole } from './instance/start.ts';
+export { readServerStatistics, type ServerStatistics } from './instance/statistics.ts';
+export {
+  listLinkedTablespaces,
+  moveTablespacesAside,
+  relocateSharedTablespace,
+  removeReplacedTablespaces,
+  type Tablespace,
+  type TablespaceRelocation,
+} from './instance/tablespaces.ts';
+export {
+  formatRelationNames,
+  listSwitchoverWarnings,
+  listUnloggedRelations,
+  setRelationPersistence,
+  type UnloggedRelation,
+} from './instance/unlogged.ts';

@@ -1,0 +1,125 @@
+// Starts a postmaster as a child process, or attaches to a postmaster that an earlier agent left running. In both
+// cases, reports when the postmaster exits.
+
+import { spawn } from 'node:child_process';
+import { readdir, realpath, rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { PostgresError } from '@understudy/core/cluster';
+import {
+  filterAccessible,
+  findProcess,
+  listServerProcesses,
+  type OsAccount,
+  type ProcessInfo,
+  postgresEnvironment,
+  spawnOptionsForAccount,
+} from '@understudy/os';
+import { formatSocketDirectories, isSocketFile, socketDirectory } from '../client/unix-socket.ts';
+import { dataDirectoryAndConfigArgs, type MemberPaths } from '../formats/layout.ts';
+import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
+import type { PostgresProvider } from '../install/provider.ts';
+import { openPostmasterLog } from './log-file.ts';
+
+/**
+ * How a postmaster exited. Exit code and signal are null if this process did not start the postmaster, because only the
+ * parent process receives them.
+ */
+export interface PostmasterExit {
+  readonly pid: number;
+  readonly exitCode: number | null;
+  readonly signal: NodeJS.Signals | null;
+}
+
+/** A handle to one postmaster process. */
+export interface Postmaster {
+  readonly pid: number;
+  /** Resolves when the process exits. Never rejects. */
+  readonly exited: Promise<PostmasterExit>;
+}
+
+const EXIT_POLL_MS = 20;
+
+/**
+ * Starts `postgres` directly, without pg_ctl, so that its exit is reported as a child process event. The postmaster
+ * runs in a separate OS session and outlives this process. It creates Unix sockets in the member directory and in
+ * `extraSocketDirectories`. Throws `start-failed` if the program cannot be run.
+ */
+export async function spawnPostmaster(
+  provider: PostgresProvider,
+  account: OsAccount | null,
+  paths: MemberPaths,
+  extraSocketDirectories: readonly string[],
+  extraArgs: readonly string[],
+): Promise<Postmaster> {
+  await removeSocketAndLockFiles(paths.memberDirectory);
+  const memberSocketDirectory = socketDirectory(paths.memberDirectory);
+  // A missing directory, such as one under /run after a reboot, would keep the server from starting.
+  const existingDirectories = await filterAccessible(
+    extraSocketDirectories.filter(directory => directory !== memberSocketDirectory),
+  );
+  const socketDirectories = formatSocketDirectories(
+    memberSocketDirectory === null ? existingDirectories : [memberSocketDirectory, ...existingDirectories],
+  );
+  const log = await openPostmasterLog(account, paths.logFile);
+  try {
+    const child = spawn(
+      provider.postgres,
+      [...dataDirectoryAndConfigArgs(paths), '-c', `unix_socket_directories=${socketDirectories}`, ...extraArgs],
+      {
+        ...spawnOptionsForAccount(account),
+        cwd: '/',
+        env: postgresEnvironment(),
+        detached: true,
+        stdio: ['ignore', log.fd, log.fd],
+      },
+    );
+    const pid = await new Promise<number>((resolve, reject) => {
+      child.once('error', error =>
+        reject(new PostgresError('start-failed', `${provider.postgres} cannot be run`, { cause: error })),
+      );
+      child.once('spawn', () => resolve(child.pid as number));
+    });
+    const exited = new Promise<PostmasterExit>(resolve => {
+      child.once('exit', (exitCode, signal) => resolve({ pid, exitCode, signal }));
+    });
+    child.unref();
+    return { pid, exited };
+  } finally {
+    await log.close();
+  }
+}
+
+/**
+ * Removes the socket and lock files of an earlier postmaster. An unrelated process may since have been given the PID
+ * recorded in a lock file, and PostgreSQL would then refuse to start.
+ */
+async function removeSocketAndLockFiles(directory: string): Promise<void> {
+  const names = (await readdir(directory)).filter(isSocketFile);
+  await Promise.all(names.map(name => rm(join(directory, name), { force: true })));
+}
+
+/**
+ * Returns the running postmaster of this data directory, or null. The PID in postmaster.pid may be stale, so it is
+ * accepted only if it belongs to one of this server's processes.
+ */
+export async function findPostmaster(dataDirectory: string): Promise<ProcessInfo | null> {
+  const file = await readPostmasterPidFile(dataDirectory);
+  if (!file) return null;
+  const directory = await realpath(dataDirectory).catch(() => dataDirectory);
+  return (await listServerProcesses(directory)).find(info => info.pid === file.pid) ?? null;
+}
+
+/** Attaches to a postmaster that an earlier agent left running. Its exit is detected within 20 ms, by polling. */
+export function attachToPostmaster(postmasterProcess: ProcessInfo): Postmaster {
+  const exited = new Promise<PostmasterExit>(resolve => {
+    const timer = setInterval(() => {
+      void findProcess(postmasterProcess.pid).then(info => {
+        if (info?.startedAt === postmasterProcess.startedAt) return;
+        clearInterval(timer);
+        resolve({ pid: postmasterProcess.pid, exitCode: null, signal: null });
+      });
+    }, EXIT_POLL_MS);
+    timer.unref();
+  });
+  return { pid: postmasterProcess.pid, exited };
+}
