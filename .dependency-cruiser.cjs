@@ -6,9 +6,9 @@ const PACKAGES = {
   wire: [],
   os: ['core'],
   postgres: ['core', 'wire', 'os'],
-  router: ['core', 'wire'],
+  router: ['core', 'wire', 'os'],
   client: ['core', 'wire', 'router'],
-  proxy: ['core', 'wire', 'router'],
+  proxy: ['core', 'wire', 'os', 'router'],
   server: ['core', 'wire', 'os', 'postgres', 'router', 'proxy'],
   dashboard: ['core', 'server'],
 };
@@ -60,6 +60,10 @@ module.exports = {
     ...layerRules,
     forbid('core-has-no-node-modules', '^packages/core/src/', { dependencyTypes: ['core'] }),
     forbid('core-depends-on-zod-only', '^packages/core/src/', { path: 'node_modules', pathNot: 'node_modules/zod/' }),
+    // Under root, node:fs would follow the links that PostgreSQL's account has planted (os/src/root/confine.ts).
+    forbid('files-are-accessed-through-os/fs', '^packages/(?!os/src/(root/|fs[.]ts|account[.]ts))[^/]+/src/', {
+      path: '^(node:)?fs(/promises)?$',
+    }),
     forbid('wire-does-no-io', '^packages/wire/src/', { path: '^(net|tls|http|https|dgram|fs|child_process)$' }),
     forbid('dashboard-imports-only-api-types', '^packages/dashboard/src/', {
       path: '^packages/server/',

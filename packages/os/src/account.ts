@@ -1,7 +1,7 @@
-// Chooses the operating-system account that runs PostgreSQL, and checks and sets file ownership for it. In every
+// Chooses the operating-system account that runs PostgreSQL, and checks its access to directories. In every
 // package, an account of null means the user of the current process.
 
-import { chown, lstat, readFile, stat } from 'node:fs/promises';
+import { readFile, stat } from 'node:fs/promises';
 import { dirname, resolve } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import { errnoOf } from './errno.ts';
@@ -89,17 +89,6 @@ function hasPermission(info: { uid: number; gid: number; mode: number }, account
   if (account.uid === 0) return true;
   const shift = info.uid === account.uid ? 6 : info.gid === account.gid ? 3 : 0;
   return ((info.mode >> shift) & bits) === bits;
-}
-
-/**
- * Makes the account the owner of a file or directory. Does nothing if the account is null. Never follows a symbolic
- * link.
- */
-export async function chownToAccount(account: OsAccount | null, path: string): Promise<void> {
-  if (!account) return;
-  const info = await lstat(path);
-  if (info.isSymbolicLink() || (info.uid === account.uid && info.gid === account.gid)) return;
-  await chown(path, account.uid, account.gid);
 }
 
 /** Node.js has this function, but its type declarations lack it. */

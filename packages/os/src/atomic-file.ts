@@ -1,8 +1,8 @@
 // Atomic replacement of files.
 
 import { randomBytes } from 'node:crypto';
-import { type FileHandle, open, rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
+import { type FileHandle, open, rename, rm } from './fs.ts';
 
 export interface ReplaceFileOptions {
   /** The default is 0600. The umask does not apply. */

@@ -1,7 +1,7 @@
 // Double-buffered file writing, used for the large files of a base backup.
 
-import type { FileHandle } from 'node:fs/promises';
 import { ConsumedBufferTracker } from './buffer-release.ts';
+import type { FileHandle } from './fs.ts';
 
 /** Every write is a round trip through the thread pool, so small chunks are batched into blocks of this size. */
 const BLOCK_BYTES = 1024 * 1024;

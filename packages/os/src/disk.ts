@@ -1,11 +1,11 @@
 // Checks that every file system that a server writes to has free space and completes writes.
 
-import { constants, readFileSync } from 'node:fs';
-import { open, readdir, readFile, readlink, rm, stat, statfs } from 'node:fs/promises';
 import { dirname, join, resolve } from 'node:path';
 import { formatBytes, PostgresError } from '@understudy/core/cluster';
-import { chownToAccount, type OsAccount } from './account.ts';
+import type { OsAccount } from './account.ts';
 import { errnoOf } from './errno.ts';
+import { chownToAccount } from './files.ts';
+import { constants, open, readdir, readFile, readFileSync, readlink, rm, stat, statfs } from './fs.ts';
 
 /** The result of a test write and fsync on each file system. */
 export type DiskProbeResult =

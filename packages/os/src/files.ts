@@ -2,13 +2,13 @@
 // runs as. If it is null, file ownership is not changed.
 
 import { execFile } from 'node:child_process';
-import { access, chmod, mkdir, open, readdir, stat } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
-import { chownToAccount, type OsAccount } from './account.ts';
+import type { OsAccount } from './account.ts';
 import { replaceFile, syncDirectory } from './atomic-file.ts';
 import { withSystemPath } from './command.ts';
 import { errnoOf } from './errno.ts';
+import { access, chmod, chown, lstat, mkdir, open, readdir, stat } from './fs.ts';
 
 /**
  * Writes a file atomically and durably: a reader sees either the old or the new content, even after a crash. The file
@@ -31,6 +31,17 @@ export async function writeFileAtomically(
  */
 export async function replaceFileWithoutFsync(account: OsAccount | null, path: string, content: string): Promise<void> {
   await replaceFile(path, content, { owner: account, isDurable: false });
+}
+
+/**
+ * Makes the account the owner of a file or directory. Does nothing if the account is null. Never follows a symbolic
+ * link.
+ */
+export async function chownToAccount(account: OsAccount | null, path: string): Promise<void> {
+  if (!account) return;
+  const info = await lstat(path);
+  if (info.isSymbolicLink() || (info.uid === account.uid && info.gid === account.gid)) return;
+  await chown(path, account.uid, account.gid);
 }
 
 /**
@@ -121,7 +132,7 @@ export async function syncFile(path: string): Promise<void> {
   }
 }
 
-/** Yields a file's content. Unlike `createReadStream`, this follows the rule of root/confine.ts. */
+/** Yields a file's content. */
 export async function* readChunks(path: string): AsyncGenerator<Buffer> {
   yield* (await open(path)).createReadStream();
 }

@@ -4,7 +4,6 @@ export {
   becomeAccount,
   canAccessDirectory,
   choosePostgresOsAccount,
-  chownToAccount,
   findAccount,
   type OsAccount,
   runAsAccountSync,
@@ -32,6 +31,7 @@ export {
 } from './disk.ts';
 export { errnoOf } from './errno.ts';
 export {
+  chownToAccount,
   exists,
   filterAccessible,
   isAccessible,

@@ -4,7 +4,7 @@
 // (InitPostmasterDeathWatchHandle in postmaster.c). On Linux, another process can open a second write end through
 // /proc.
 
-import { closeSync, constants, openSync, readdirSync, readlinkSync } from 'node:fs';
+import { closeSync, constants, openSync, readdirSync, readlinkSync } from './fs.ts';
 
 /** An open write end of a postmaster's pipe. */
 export interface PostmasterPipe {

@@ -1,7 +1,7 @@
 // Reads the scheduler state of a server's processes from /proc, so that the agent can distinguish a hung server from
 // one that is short of CPU or waiting for its disk.
 
-import { readdirSync, readFileSync, readlinkSync } from 'node:fs';
+import { readdirSync, readFileSync, readlinkSync } from './fs.ts';
 
 /** The state of a server's processes, obtained without querying the server. */
 export interface ServerProcessStats {

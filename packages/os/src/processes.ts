@@ -1,10 +1,9 @@
 // Finds the processes of a PostgreSQL server, through /proc on Linux and through ps and lsof elsewhere.
 
 import { execFile } from 'node:child_process';
-import { readFileSync } from 'node:fs';
-import { readdir, readlink, realpath } from 'node:fs/promises';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { promisify } from 'node:util';
+import { readdir, readFileSync, readlink, realpath } from './fs.ts';
 
 const execFileAsync = promisify(execFile);
 

@@ -1,9 +1,9 @@
 // The router's Unix socket, which has the name that PostgreSQL's clients expect for the router's port.
 
 import { once } from 'node:events';
-import { mkdir, rm } from 'node:fs/promises';
 import { connect, createServer, type Server, type Socket } from 'node:net';
 import { resolve } from 'node:path';
+import { mkdir, rm } from '@understudy/os/fs';
 
 /** sockaddr_un holds 104 bytes on macOS and 108 on Linux, including the terminating zero. */
 const MAX_PATH_BYTES = 103;

@@ -2,14 +2,13 @@
 // that account's rights. A database superuser or a lost proxy can put links there, which root would otherwise follow.
 //
 // An agent simply becomes the account. Commands, the supervisor and the archiver cannot, because their code, their
-// configuration and the archive may be readable only by root. The rule is applied to node:fs itself, so that no caller
-// can forget it. It does not cover metadata, or the functions with callbacks. Create a stream from an opened file, not
-// from a path.
+// configuration and the archive may be readable only by root. They get their file functions from ../fs.ts, which
+// applies the rule. It does not cover metadata.
 
 import fs, { type Stats } from 'node:fs';
 import type { FileHandle } from 'node:fs/promises';
-import { syncBuiltinESMExports } from 'node:module';
 import { dirname, join } from 'node:path';
+import { fileURLToPath } from 'node:url';
 import {
   choosePostgresOsAccount,
   findAccount,
@@ -20,8 +19,28 @@ import {
 import { findControllingAccount, findControllingAccountSync, nullIfMissing, toAbsolutePath } from './account-paths.ts';
 import { FileHelper } from './helper.ts';
 
+type FunctionName =
+  | 'appendFile'
+  | 'chmod'
+  | 'chown'
+  | 'copyFile'
+  | 'cp'
+  | 'lchown'
+  | 'link'
+  | 'mkdir'
+  | 'mkdtemp'
+  | 'open'
+  | 'readFile'
+  | 'rename'
+  | 'rm'
+  | 'rmdir'
+  | 'symlink'
+  | 'truncate'
+  | 'writeFile';
+type FileFunction = (...args: unknown[]) => unknown;
+
 /** What a function does with each argument: it uses the file that a path leads to, or an entry of its directory. */
-export const PATH_ARGUMENTS: Readonly<Record<string, readonly ('file' | 'entry' | null)[]>> = {
+const PATH_ARGUMENTS: Readonly<Record<FunctionName, readonly ('file' | 'entry' | null)[]>> = {
   appendFile: ['file'],
   chmod: ['file'],
   chown: ['file'],
@@ -38,16 +57,12 @@ export const PATH_ARGUMENTS: Readonly<Record<string, readonly ('file' | 'entry' 
   rmdir: ['entry'],
   symlink: [null, 'entry'],
   truncate: ['file'],
-  unlink: ['entry'],
-  utimes: ['file'],
   writeFile: ['file'],
 };
 
-type Functions = Record<string, (...args: unknown[]) => unknown>;
-
-const openAsRoot = fs.promises.open;
 /** PostgreSQL's account is the first. Empty while the rule does not apply. */
 let accounts: readonly OsAccount[] = [];
+const helpers = new Map<OsAccount, FileHelper>();
 
 /** Applies the rule to this process. Does nothing unless it is root and PostgreSQL has an account. */
 export async function confineRootFileAccess(
@@ -57,39 +72,58 @@ export async function confineRootFileAccess(
   if (postgres === null) return;
   const passwd = fs.readFileSync('/etc/passwd', 'utf8');
   accounts = [postgres, ...otherAccountNames.flatMap(name => findAccount(passwd, name) ?? [])];
-  const helpers = new Map(accounts.map(account => [account, new FileHelper(account)]));
-  const [promises, synchronous] = [fs.promises, fs] as unknown as [Functions, Functions];
-  for (const [name, kinds] of Object.entries(PATH_ARGUMENTS)) {
-    const [asRoot, asRootSync] = [promises[name]!, synchronous[`${name}Sync`]!];
-    const isPath = (arg: unknown, i: number): arg is string => Boolean(kinds[i]) && typeof arg === 'string';
-    const listPaths = (args: unknown[]): string[] =>
-      args.flatMap((arg, i) => (isPath(arg, i) ? (kinds[i] === 'entry' ? dirname(arg) : arg) : []));
-    const removesTree = (args: unknown[]): args is [string, fs.RmOptions] =>
-      name === 'rm' && (args[1] as fs.RmOptions | undefined)?.recursive === true;
-
-    promises[name] = async (...given) => {
-      const args = given.map((arg, i) => (isPath(arg, i) ? toAbsolutePath(arg) : arg));
-      for (const path of listPaths(args)) {
-        const account = await findControllingAccount(accounts, path);
-        if (account) return await callAsAccount(helpers.get(account)!, name, args);
-      }
-      if (removesTree(args) && (await fs.promises.lstat(args[0]).catch(nullIfMissing))?.isDirectory())
-        return await removeDirectory(...args);
-      return await asRoot(...given);
-    };
-    synchronous[`${name}Sync`] = (...args) => {
-      if (process.geteuid!() !== 0) return asRootSync(...args);
-      for (const path of listPaths(args)) {
-        const account = findControllingAccountSync(accounts, path);
-        if (account) return runAsAccountSync(account, () => asRootSync(...args));
-      }
-      if (removesTree(args) && fs.lstatSync(args[0], { throwIfNoEntry: false })?.isDirectory())
-        return removeDirectorySync(...args);
-      return asRootSync(...args);
-    };
-  }
-  syncBuiltinESMExports();
+  for (const account of accounts) helpers.set(account, new FileHelper(account));
 }
+
+/** Returns a function of node:fs/promises that follows the rule. It rejects with EACCES where the account would. */
+export function confined<Name extends FunctionName>(name: Name): (typeof fs.promises)[Name] {
+  const direct = fs.promises[name] as FileFunction;
+  const call: FileFunction = async (...given) => {
+    if (accounts.length === 0) return await direct(...given);
+    const { args, paths } = resolvePaths(name, given);
+    for (const path of paths) {
+      const account = await findControllingAccount(accounts, path);
+      if (account) return await callAsAccount(helpers.get(account)!, name, args);
+    }
+    if (removesTree(name, args) && (await fs.promises.lstat(args[0]).catch(nullIfMissing))?.isDirectory())
+      return await removeDirectory(...args);
+    return await direct(...given);
+  };
+  return call as (typeof fs.promises)[Name];
+}
+
+/** Like `confined`, for the synchronous function. */
+export function confinedSync<Name extends FunctionName>(name: Name): (typeof fs)[`${Name}Sync`] {
+  const direct = fs[`${name}Sync`] as FileFunction;
+  const call: FileFunction = (...given) => {
+    if (accounts.length === 0 || process.geteuid!() !== 0) return direct(...given);
+    const { args, paths } = resolvePaths(name, given);
+    for (const path of paths) {
+      const account = findControllingAccountSync(accounts, path);
+      if (account) return runAsAccountSync(account, () => direct(...given));
+    }
+    if (removesTree(name, args) && fs.lstatSync(args[0], { throwIfNoEntry: false })?.isDirectory())
+      return removeDirectorySync(...args);
+    return direct(...given);
+  };
+  return call as (typeof fs)[`${Name}Sync`];
+}
+
+/** Returns the arguments with each path as an absolute string, and the paths that decide whose rights apply. */
+function resolvePaths(name: FunctionName, given: readonly unknown[]): { args: unknown[]; paths: string[] } {
+  const paths: string[] = [];
+  const args = given.map((arg, i) => {
+    const kind = PATH_ARGUMENTS[name][i];
+    if (!kind || typeof arg === 'number') return arg;
+    const path = toAbsolutePath(arg instanceof URL ? fileURLToPath(arg) : Buffer.from(arg as string).toString());
+    paths.push(kind === 'entry' ? dirname(path) : path);
+    return path;
+  });
+  return { args, paths };
+}
+
+const removesTree = (name: FunctionName, args: unknown[]): args is [string, fs.RmOptions] =>
+  name === 'rm' && (args[1] as fs.RmOptions | undefined)?.recursive === true;
 
 /** True if this process would use root's rights for the path. */
 export async function isAccessedAsRoot(path: string): Promise<boolean> {
@@ -108,9 +142,9 @@ export async function exceedsPostgresRights(path: string): Promise<boolean> {
 async function removeDirectory(path: string, options: fs.RmOptions): Promise<void> {
   for (let retries = options.maxRetries ?? 0; ; retries -= 1) {
     for (const name of (await fs.promises.readdir(path).catch(nullIfMissing)) ?? [])
-      await fs.promises.rm(join(path, name), { ...options, force: true });
+      await confined('rm')(join(path, name), { ...options, force: true });
     try {
-      return void (await fs.promises.rmdir(path).catch(nullIfMissing));
+      return void (await confined('rmdir')(path).catch(nullIfMissing));
     } catch (error) {
       if (retries === 0) throw error;
     }
@@ -118,8 +152,8 @@ async function removeDirectory(path: string, options: fs.RmOptions): Promise<voi
 }
 
 function removeDirectorySync(path: string, options: fs.RmOptions): void {
-  for (const name of fs.readdirSync(path)) fs.rmSync(join(path, name), { ...options, force: true });
-  fs.rmdirSync(path);
+  for (const name of fs.readdirSync(path)) confinedSync('rm')(join(path, name), { ...options, force: true });
+  confinedSync('rmdir')(path);
 }
 
 /** The content of a file does not pass through the helper, which would be slow for a WAL segment. */
@@ -148,7 +182,7 @@ async function openAsAccount(helper: FileHelper, args: readonly unknown[]): Prom
   const [path, flags = 'r'] = args as [string, (string | number)?];
   for (let attempt = 0; attempt < OPEN_ATTEMPTS; attempt += 1) {
     const permitted = (await helper.call('open', args)) as Stats;
-    const file = await openAsRoot(path, toReopeningFlags(flags));
+    const file = await fs.promises.open(path, toReopeningFlags(flags));
     const opened = await file.stat().catch(() => null);
     if ((['dev', 'ino', 'uid', 'gid', 'mode'] as const).every(key => opened?.[key] === permitted[key]))
       // The right to write a file is not the right to own it. A new file belongs to the account already.

@@ -1,9 +1,9 @@
 // Inspects an adopted server (an existing server that Understudy takes over) to find which parts of its configuration
 // future replicas will inherit, and which binaries it runs.
 
-import { readFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import type { ConfigFileSummary } from '@understudy/core/adoption';
+import { readFile } from '@understudy/os/fs';
 import type { Connection } from '../client/connection.ts';
 import type { AdoptionRecord } from '../config/adoption-record.ts';
 

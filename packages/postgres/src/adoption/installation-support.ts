@@ -1,8 +1,6 @@
 // Asks a PostgreSQL installation whether it has what the data of another server (the "source") needs. Only a running
 // backend knows the versions of its collations, so the questions go to a temporary cluster in single-user mode.
 
-import { existsSync } from 'node:fs';
-import { mkdtemp, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import {
@@ -15,6 +13,7 @@ import {
 } from '@understudy/core/adoption';
 import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
 import { chownToAccount, runCommand } from '@understudy/os';
+import { existsSync, mkdtemp, rm } from '@understudy/os/fs';
 import pg from 'pg';
 import { listLibraryFiles } from '../config/libraries.ts';
 import type { ServerSpec } from '../config/spec.ts';

@@ -1,10 +1,10 @@
 // Inspects what the databases of a server need from a PostgreSQL installation, before the server is copied or adopted.
 // Any role can read the catalogs that are used here, unless noted.
 
-import { readlink } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { DatabaseContents, ServerContents, UsedCollation } from '@understudy/core/adoption';
 import { PostgresError } from '@understudy/core/cluster';
+import { readlink } from '@understudy/os/fs';
 import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
 import { REFUSE_VIEWS_SQL, UNTRUSTED_CALLS_SQL } from '../client/user-code.ts';

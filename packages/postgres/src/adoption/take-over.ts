@@ -1,7 +1,6 @@
 // Brings the configuration files of a running server under Understudy's control during adoption. It records the
 // originals, adds marked include lines and HBA rules, and rolls back if PostgreSQL rejects the result.
 
-import { readFile, realpath } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import {
   type InspectedServer,
@@ -11,6 +10,7 @@ import {
 } from '@understudy/core/adoption';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { errnoOf, exists } from '@understudy/os';
+import { readFile, realpath } from '@understudy/os/fs';
 import type { Connection } from '../client/connection.ts';
 import type { AdoptionRecord } from '../config/adoption-record.ts';
 import { withManagedBlock } from '../config/managed-block.ts';

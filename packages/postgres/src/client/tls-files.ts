@@ -1,6 +1,5 @@
 // Installs this machine's TLS certificate and key where PostgreSQL can use them.
 
-import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import {
   errnoOf,
@@ -9,6 +8,7 @@ import {
   restrictPermissions,
   writeFileAtomically,
 } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 import { assertUsableCertificate } from './certificate-checks.ts';
 
 /** The paths of the CA certificate, the machine's certificate and its key, in PEM format. */

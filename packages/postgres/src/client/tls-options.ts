@@ -1,9 +1,9 @@
 // Reads the certificates for a connection to a server.
 
-import { readFile } from 'node:fs/promises';
 import type { ConnectionOptions as TlsConnectionOptions } from 'node:tls';
 import { type SourceTlsSettings } from '@understudy/core/cluster';
 import { raceTimeout } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 import { LRUCache } from 'lru-cache';
 import { assertUsableCertificate } from './certificate-checks.ts';
 import { readTlsContents, type TlsFilePaths } from './tls-files.ts';

@@ -1,10 +1,10 @@
 // Reads and writes adopted.json. The file marks a member as an adopted server (an existing server that Understudy took
 // over), and records what `understudy cluster release` needs to hand the server back.
 
-import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { errnoOf, isAccessible, type OsAccount, writeFileAtomically } from '@understudy/os';
+import { readFile, rm } from '@understudy/os/fs';
 import type { AdoptionRecord } from './adoption-record-schema.ts';
 
 export type { AdoptionRecord };

@@ -1,11 +1,11 @@
 // Maintains the lines that Understudy needs in pg_hba.conf, pg_ident.conf and postgresql.conf, and restores them if an
 // administrator overwrites those files.
 
-import { readFile } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import { join } from 'node:path';
 import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { exists, type OsAccount, writeFileAtomically } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 import { AGENT_ROLE } from '../client/credentials.ts';
 import { withManagedBlock } from './managed-block.ts';
 import { rewriteFileAtomically } from './rewrite-file.ts';

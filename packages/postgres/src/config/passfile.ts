@@ -6,9 +6,9 @@
 // walreceiver cannot authenticate. The replica connects to its next upstream under another application_name, so the
 // deleted file never reappears.
 
-import { mkdir, readdir, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { chownToAccount, errnoOf, exists, type OsAccount, replaceFileWithoutFsync, SerialQueue } from '@understudy/os';
+import { mkdir, readdir, readFile, rm } from '@understudy/os/fs';
 
 /** Changes run one at a time, so that no deletion can happen between the check and the write of `updatePassfile`. */
 const changes = new SerialQueue();

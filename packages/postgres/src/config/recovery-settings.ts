@@ -1,10 +1,10 @@
 // Computes the settings that PostgreSQL needs in order to recover a given data directory. For example, limits such as
 // max_connections must be at least as high as on the primary that wrote the WAL.
 
-import { readdir, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { HOT_STANDBY_SETTINGS, type PostgresSettings } from '@understudy/core/cluster';
 import { runCommand } from '@understudy/os';
+import { readdir, readFile } from '@understudy/os/fs';
 import type { Connection } from '../client/connection.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { dataDirectoryAndConfigArgs } from '../formats/layout.ts';

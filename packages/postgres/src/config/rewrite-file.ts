@@ -1,9 +1,9 @@
 // Atomic replacement of a file that belongs to the user, such as the configuration of an adopted server.
 
-import { realpath, stat } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { exceedsPostgresRights, replaceFile } from '@understudy/os';
+import { realpath, stat } from '@understudy/os/fs';
 
 /**
  * Replaces the text of an existing file, keeping its owner and mode. A reader sees either the old or the new text, even

@@ -5,7 +5,6 @@
 // 2. user.conf
 // 3. understudy.conf, with the settings that failover depends on
 
-import { appendFile, copyFile, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
 import {
@@ -19,6 +18,7 @@ import {
   syncFile,
   writeFileAtomically,
 } from '@understudy/os';
+import { appendFile, copyFile, readFile } from '@understudy/os/fs';
 import {
   INHERITED_SETTINGS_FILE,
   managedSettingNames,

@@ -2,7 +2,6 @@
 // member that the new replica streams from) then only has to send recent WAL instead of all its data.
 
 import { randomBytes } from 'node:crypto';
-import { readdir, rename, rm } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { type Lsn, PostgresError, parseLsn, type SourceServerAddress } from '@understudy/core/cluster';
 import { isWalSegmentName } from '@understudy/core/wal';
@@ -14,6 +13,7 @@ import {
   runConfiguredShellCommand,
   writeFileAtomically,
 } from '@understudy/os';
+import { readdir, rename, rm } from '@understudy/os/fs';
 import { type Connection, withConnection } from '../client/connection.ts';
 import { superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';

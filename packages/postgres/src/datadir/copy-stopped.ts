@@ -2,7 +2,6 @@
 // times faster than a base backup of the running server.
 
 import { randomBytes } from 'node:crypto';
-import { readdir, rename, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import {
   makePrivateDirectory,
@@ -11,6 +10,7 @@ import {
   runCommand,
   withSystemPath,
 } from '@understudy/os';
+import { readdir, rename, rm } from '@understudy/os/fs';
 import { readControlFile } from '../formats/control-file.ts';
 import type { MemberPaths } from '../formats/layout.ts';
 

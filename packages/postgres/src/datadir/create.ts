@@ -1,9 +1,9 @@
 // Steps shared by all ways of creating a data directory: initdb, clone, restore and import.
 
-import { rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import { exists, makePrivateDirectory, type OsAccount, syncDirectory, syncTree } from '@understudy/os';
+import { rename, rm } from '@understudy/os/fs';
 import { passfilePath } from '../config/passfile.ts';
 import { ISOLATED_REPLICATION_SETTINGS, type ServerSettings } from '../config/settings.ts';
 import { writeManagedSettingsFiles } from '../config/settings-files.ts';

@@ -1,11 +1,11 @@
 // Saves the WAL that a former primary wrote past the fork point, so that an operator can still examine the lost
 // transactions after a rewind or a new clone.
 
-import { copyFile, mkdir, open, readdir, rename, rm, stat, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatLsn, type Lsn, PostgresError } from '@understudy/core/cluster';
 import { isTimelineHistoryFileName, parseWalSegmentName, walSegmentStart } from '@understudy/core/wal';
 import { syncDirectory, syncTree } from '@understudy/os';
+import { copyFile, mkdir, open, readdir, rename, rm, stat, writeFile } from '@understudy/os/fs';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { readDataFilesTimeline } from '../formats/timeline-files.ts';

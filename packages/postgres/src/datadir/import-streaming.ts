@@ -3,10 +3,10 @@
 // finish-import`) and the copy has caught up.
 
 import { randomBytes } from 'node:crypto';
-import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { endOfLastRecord, type Lsn, PostgresError, parseLsn } from '@understudy/core/cluster';
 import { monotonicMs, pollUntil, waitWhileProgressing, writeFileAtomically } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 import type { Connection, Endpoint } from '../client/connection.ts';
 import { ConnectionCache } from '../client/connection-cache.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';

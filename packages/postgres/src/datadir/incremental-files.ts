@@ -1,9 +1,9 @@
 // Reconstructs a full data directory from an incremental base backup (PostgreSQL 17 and later) and the full backup that
 // it is based on.
 
-import { type FileHandle, open, readFile, rename, rm, stat, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
+import { type FileHandle, open, readFile, rename, rm, stat, writeFile } from '@understudy/os/fs';
 
 /**
  * The block size and the blocks per relation segment. Incremental backups are only taken from servers built with these

@@ -1,10 +1,10 @@
 // Creates the data directory of a new cluster: runs initdb, and adds Understudy's roles, database and configuration.
 
 import { randomBytes } from 'node:crypto';
-import { readdir, rename, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { HOT_STANDBY_SETTINGS, PostgresError, type PostgresSettings, ROUTER_ROLE } from '@understudy/core/cluster';
 import { type OsAccount, runCommand } from '@understudy/os';
+import { readdir, rename, rm } from '@understudy/os/fs';
 import { AGENT_DATABASE, AGENT_ROLE, type Credentials, deriveAgentLogin } from '../client/credentials.ts';
 import { HOT_STANDBY_DEFAULTS, REPLICATION_ROLE, type ServerSettings } from '../config/settings.ts';
 import { installSettingsFiles } from '../config/settings-files.ts';

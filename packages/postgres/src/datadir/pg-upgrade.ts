@@ -1,7 +1,6 @@
 // Runs pg_upgrade between two data directories, and prepares the new directory before and after it.
 
 import { spawn } from 'node:child_process';
-import { copyFile, mkdtemp, readdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatLsn, getInternalSessionSettings } from '@understudy/core/cluster';
 import { timelineHistoryFileName, toHex8 } from '@understudy/core/wal';
@@ -12,6 +11,7 @@ import {
   spawnOptionsForAccount,
   writeFileAtomically,
 } from '@understudy/os';
+import { copyFile, mkdtemp, readdir, rm } from '@understudy/os/fs';
 import { formatSessionOptions } from '../client/conninfo.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';

@@ -2,12 +2,12 @@
 // manifest.
 
 import { createHash, type Hash } from 'node:crypto';
-import { mkdir, open, symlink } from 'node:fs/promises';
 import { dirname, join, normalize } from 'node:path';
 import type { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import { PostgresError } from '@understudy/core/cluster';
 import { BlockWriter, chownToAccount, type OsAccount } from '@understudy/os';
+import { mkdir, open, symlink } from '@understudy/os/fs';
 import { type Extract, extract, type Header } from 'tar-stream';
 import type { FileDigest } from '../formats/backup-manifest.ts';
 import { tablespacePath } from './archive-digests.ts';

@@ -1,7 +1,6 @@
 // Keeps a member's WAL on its own disk when the member's data directory is replaced. Such a member has a symbolic link
 // as pg_wal, and a base backup always contains a plain directory there.
 
-import { cp, lchown, readdir, readlink, realpath, rename, rm, stat, symlink } from 'node:fs/promises';
 import { join, resolve, sep } from 'node:path';
 import {
   chownToAccount,
@@ -12,6 +11,7 @@ import {
   syncFile,
   syncTree,
 } from '@understudy/os';
+import { cp, lchown, readdir, readlink, realpath, rename, rm, stat, symlink } from '@understudy/os/fs';
 import { type MemberPaths, stagingDirectoryPath } from '../formats/layout.ts';
 
 /** The entries that PostgreSQL creates in pg_wal. A mount point has others, such as lost+found. */

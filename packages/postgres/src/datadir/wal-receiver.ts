@@ -1,10 +1,10 @@
 // Receives WAL into the pg_wal of a copy while its base backup runs, as `pg_basebackup -X stream` does.
 
-import { writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Lsn } from '@understudy/core/cluster';
 import { timelineHistoryFileName, walSegmentName, walSegmentStart } from '@understudy/core/wal';
 import { chownToAccount, errnoOf, freeBuffer, makePrivateDirectory, type OsAccount } from '@understudy/os';
+import { writeFile } from '@understudy/os/fs';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { streamWal, type WalSink } from '../client/wal-stream.ts';
 import { parseTimelineHistory } from '../formats/timeline-files.ts';

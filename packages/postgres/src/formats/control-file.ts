@@ -1,10 +1,10 @@
 // Reads and patches global/pg_control directly, because the embedded binaries do not include pg_controldata.
 
-import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { HOT_STANDBY_SETTINGS, type Lsn, PostgresError } from '@understudy/core/cluster';
 import { crc32c } from '@understudy/core/wal';
 import { errnoOf } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 
 /** The values of DBState in pg_control.h, in order. */
 const DB_STATES = [

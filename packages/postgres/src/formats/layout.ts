@@ -1,10 +1,10 @@
 // Defines the layout of a member's directory, and chooses where a cluster's data is stored. An "adopted" server is an
 // existing PostgreSQL server that Understudy took over in place.
 
-import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import { canAccessDirectory, exists, type OsAccount } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 import type { PostgresProvider } from '../install/provider.ts';
 
 /**

@@ -1,9 +1,9 @@
 // Finds out how far back the WAL in a data directory goes.
 
-import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Lsn } from '@understudy/core/cluster';
 import { walSegmentName, walSegmentStart } from '@understudy/core/wal';
+import { readdir } from '@understudy/os/fs';
 import { readWalSegmentBytes } from './wal-segments.ts';
 
 /** The first digits of a segment's file name are its timeline. */

@@ -1,8 +1,8 @@
 // Reads postmaster.pid.
 
-import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { errnoOf } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 
 /** The contents of postmaster.pid (see pidfile.h in PostgreSQL). */
 export interface PostmasterPidFile {

@@ -1,6 +1,5 @@
 // Reads and writes the replication slots of a stopped server, as files in its data directory.
 
-import { readdir, readFile, rename, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import {
   formatBytes,
@@ -12,6 +11,7 @@ import {
 } from '@understudy/core/cluster';
 import { crc32c } from '@understudy/core/wal';
 import { errnoOf, makePrivateDirectory, type OsAccount, syncDirectory, writeFileAtomically } from '@understudy/os';
+import { readdir, readFile, rename, rm } from '@understudy/os/fs';
 import type { MemberPaths } from './layout.ts';
 
 /** Offsets in pg_replslot/NAME/state. They are the same from PostgreSQL 15 to 19 (ReplicationSlotOnDisk in slot.c). */

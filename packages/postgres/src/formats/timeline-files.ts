@@ -1,10 +1,10 @@
 // Reads timeline history files, and controls which timeline number a promotion takes.
 
-import { readdir, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatLsn, PostgresError, parseLsn, type TimelineEnd, type TimelineHistory } from '@understudy/core/cluster';
 import { isTimelineHistoryFileName, timelineHistoryFileName } from '@understudy/core/wal';
 import { errnoOf, type OsAccount, writeFileAtomically } from '@understudy/os';
+import { readdir, readFile, rm } from '@understudy/os/fs';
 import type { ControlFile } from './control-file.ts';
 
 /**

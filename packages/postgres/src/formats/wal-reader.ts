@@ -1,11 +1,11 @@
 // Reads WAL records from a pg_wal directory, to find the WAL end of a server that cannot be queried and to analyze
 // diverged WAL for a rewind.
 
-import { open, readdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Lsn } from '@understudy/core/cluster';
 import { type WalRecord, WalRecordReader, walSegmentName } from '@understudy/core/wal';
 import { errnoOf } from '@understudy/os';
+import { open, readdir, rm } from '@understudy/os/fs';
 import { readControlFile } from './control-file.ts';
 import { readTimelineHistory, summarizeHistoryFiles } from './timeline-files.ts';
 import type { WalEnd } from './wal-end.ts';

@@ -1,8 +1,8 @@
 // The size of the WAL segment files in a data directory.
 
-import { stat } from 'node:fs/promises';
 import { join } from 'node:path';
 import { isWalSegmentName } from '@understudy/core/wal';
+import { stat } from '@understudy/os/fs';
 
 /** initdb's default. Used only for a data directory without WAL files, where the size does not matter. */
 const DEFAULT_SEGMENT_BYTES = 16 * 1024 * 1024;

@@ -1,10 +1,10 @@
 // Physical import: fills a new cluster from a base backup of an external server (the "source"), and can keep streaming
 // WAL from the source until the cutover. The source keeps running independently.
 
-import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
 import { makePrivateDirectory, writeFileAtomically } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 import { ensureManagedRoles } from '../adoption/roles.ts';
 import { type Endpoint, withConnection } from '../client/connection.ts';
 import { SUPERUSER_NAMES } from '../client/credentials.ts';

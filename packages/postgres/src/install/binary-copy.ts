@@ -2,10 +2,10 @@
 // them.
 
 import { createHash, randomBytes } from 'node:crypto';
-import { cp, lstat, mkdir, readdir, readFile, rename, rm } from 'node:fs/promises';
 import { extname, join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import { errnoOf, exists } from '@understudy/os';
+import { cp, lstat, mkdir, readdir, readFile, rename, rm } from '@understudy/os/fs';
 import { createMissingSymlinks } from './symlinks.ts';
 
 /** Static libraries and build files are a third of the package and of no use to a running server. */

@@ -1,9 +1,9 @@
 // Installs PostgreSQL from conda-forge with micromamba, mamba or conda.
 
-import { mkdir, readlink, realpath, rename, rm, symlink } from 'node:fs/promises';
 import { basename, delimiter, dirname, join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import { type CommandResult, isAccessible, type OsAccount, runCommand } from '@understudy/os';
+import { mkdir, readlink, realpath, rename, rm, symlink } from '@understudy/os/fs';
 import { userCacheDirectory } from './cache-directory.ts';
 
 /** The supported installers, in order of preference. All three take the same arguments. */

@@ -1,11 +1,11 @@
 // Locates and validates the PostgreSQL binaries to run: either those of the embedded npm package, or a system
 // installation.
 
-import { readFile } from 'node:fs/promises';
 import { createRequire } from 'node:module';
 import { dirname, join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import { canAccessDirectory, isAccessible, type OsAccount, runCommand } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 import { copyBinaries } from './binary-copy.ts';
 import { embeddedPackageName, ensureEmbeddedPackageDownloaded } from './npm-binaries.ts';
 import { createMissingSymlinks, findMissingSymlinks } from './symlinks.ts';

@@ -1,9 +1,9 @@
 // Creates the symbolic links of the embedded PostgreSQL package. This is needed if the package's npm install script did
 // not run.
 
-import { lstat, readFile, symlink } from 'node:fs/promises';
 import { dirname, join, relative } from 'node:path';
 import { errnoOf } from '@understudy/os';
+import { lstat, readFile, symlink } from '@understudy/os/fs';
 
 /**
  * One entry of native/pg-symlinks.json. That file lists the package's symbolic links, because an npm package cannot

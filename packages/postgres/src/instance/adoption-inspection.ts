@@ -1,10 +1,10 @@
 // Inspects an existing, running PostgreSQL server before Understudy adopts it (takes it over in place). The adoption
 // checks in the core package use the collected facts to decide whether adoption is possible.
 
-import { readFile, stat } from 'node:fs/promises';
 import { connect } from 'node:net';
 import { dirname, join } from 'node:path';
 import type { InspectedServer } from '@understudy/core/adoption';
+import { readFile, stat } from '@understudy/os/fs';
 import type { Connection, QueryRow } from '../client/connection.ts';
 import type { Credentials } from '../client/credentials.ts';
 import { passwordMatchesVerifier } from './managed-roles.ts';

@@ -1,9 +1,9 @@
 // Detects corrupt pages and missing relation files by reading a server's data directory directly. The agent runs the
 // scan in small steps in the background.
 
-import { type FileHandle, open, readdir, stat } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
+import { type FileHandle, open, readdir, stat } from '@understudy/os/fs';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { isValidPage, PAGE_BYTES } from '../formats/page-checksum.ts';
 import { readLogFromOffset } from './log-file.ts';

@@ -1,9 +1,9 @@
 // Fencing: kills all processes of a server, to guarantee that it can no longer write or acknowledge commits. A server
 // is also fenced before its files are removed.
 
-import { rm } from 'node:fs/promises';
 import { PostgresError } from '@understudy/core/cluster';
 import { listServerProcesses, monotonicMs, type ProcessInfo, pollUntil, sleep } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 import { memberPaths, stagingDirectoryPath } from '../formats/layout.ts';
 import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 

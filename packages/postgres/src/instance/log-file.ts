@@ -1,9 +1,9 @@
 // Opens, rotates and reads a server's log file.
 
-import { copyFile, type FileHandle, lstat, open, rm, stat, symlink, truncate } from 'node:fs/promises';
 import { basename, dirname } from 'node:path';
 import type { PostgresLogFormat } from '@understudy/core/cluster';
 import { chownToAccount, type OsAccount } from '@understudy/os';
+import { copyFile, type FileHandle, lstat, open, rm, stat, symlink, truncate } from '@understudy/os/fs';
 
 /** The size at which the log is rotated. One rotated file is kept. */
 const LOG_LIMIT_BYTES: number = 16 * 1024 * 1024;

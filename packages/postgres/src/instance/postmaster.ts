@@ -2,7 +2,6 @@
 // cases, reports when the postmaster exits.
 
 import { spawn } from 'node:child_process';
-import { readdir, realpath, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import {
@@ -14,6 +13,7 @@ import {
   postgresEnvironment,
   spawnOptionsForAccount,
 } from '@understudy/os';
+import { readdir, realpath, rm } from '@understudy/os/fs';
 import { formatSocketDirectories, isSocketFile, socketDirectory } from '../client/unix-socket.ts';
 import { dataDirectoryAndConfigArgs, type MemberPaths } from '../formats/layout.ts';
 import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';

@@ -1,9 +1,9 @@
 // Prepares a data directory for starting a postmaster as a primary or a replica, and explains failed starts.
 
-import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import { errnoOf, exists, writeFileAtomically } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 import { reconcileHbaRules, restorePostgresqlConfIncludes } from '../config/managed-hba.ts';
 import { computeStartupArgs } from '../config/recovery-settings.ts';
 import type { Upstream } from '../config/settings.ts';

@@ -2,9 +2,9 @@
 // members on the same machine must not share that directory.
 
 import { randomBytes } from 'node:crypto';
-import { lchown, mkdir, readdir, readlink, rename, rm, symlink } from 'node:fs/promises';
 import { basename, dirname, isAbsolute, join, sep } from 'node:path';
 import { chownToAccount, errnoOf, exceedsPostgresRights, makePrivateDirectory, type OsAccount } from '@understudy/os';
+import { lchown, mkdir, readdir, readlink, rename, rm, symlink } from '@understudy/os/fs';
 import { resolveDataDirectory } from '../config/adoption-record.ts';
 import type { MemberPaths } from '../formats/layout.ts';
 

@@ -2,10 +2,10 @@
 // operator. Converts the server's configuration into that of a plain PostgreSQL server without a restart, and then
 // removes Understudy's files.
 
-import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { PostgresError, parseAnyApplicationName, ROUTER_ROLE } from '@understudy/core/cluster';
 import { exists, pollUntil, writeFileAtomically } from '@understudy/os';
+import { readFile, rm } from '@understudy/os/fs';
 import type { Connection } from '../client/connection.ts';
 import { formatConninfo, parseConninfo } from '../client/conninfo.ts';
 import { AGENT_ROLE } from '../client/credentials.ts';

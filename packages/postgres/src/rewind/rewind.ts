@@ -7,11 +7,11 @@
 // backup_label makes the next start replay from the last checkpoint before the fork, which brings in the primary's
 // changes.
 
-import { constants, copyFile, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { formatLsn, type Lsn, PostgresError, type SourceServerAddress } from '@understudy/core/cluster';
 import { parseWalSegmentName, walSegmentName, walSegmentStart } from '@understudy/core/wal';
 import { chownToAccount, syncDirectory, syncTree, writeFileAtomically } from '@understudy/os';
+import { constants, copyFile, mkdir, open, readdir, readFile, rename, rm } from '@understudy/os/fs';
 import { openConnection } from '../client/connection.ts';
 import { superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { memberTlsFiles } from '../config/settings.ts';

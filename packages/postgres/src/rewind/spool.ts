@@ -1,7 +1,7 @@
 // Buffers the data that a rewind fetches in a local file, so that the data directory is still untouched if the
 // connection to the primary breaks halfway.
 
-import type { FileHandle } from 'node:fs/promises';
+import type { FileHandle } from '@understudy/os/fs';
 import { batchFileRanges, type FileRange } from './plan.ts';
 import { FETCH_BATCH_BYTES, type FileRangeReader } from './target.ts';
 

@@ -1,9 +1,8 @@
 // Lists and modifies the files of the data directory that is being rewound.
 
-import { constants } from 'node:fs';
-import { type FileHandle, open, readdir, rm, stat } from 'node:fs/promises';
 import { join } from 'node:path';
 import { exists, makePrivateDirectory, type OsAccount } from '@understudy/os';
+import { constants, type FileHandle, open, readdir, rm, stat } from '@understudy/os/fs';
 import { batchFileRanges, type FileListing, type FileRange, type RewindPlan } from './plan.ts';
 
 /** The maximum size of one batch of fetched ranges. A whole batch is held in memory. */

@@ -2,11 +2,11 @@
 // Source: https://www.postgresql.org/docs/current/libpq-ssl.html
 
 import { X509Certificate } from 'node:crypto';
-import { readFile, stat } from 'node:fs/promises';
 import { homedir } from 'node:os';
 import { resolve } from 'node:path';
 import { createSecureContext } from 'node:tls';
 import { type Address, type ConnectionParameters, findInPasswordFile } from '@understudy/core/routing';
+import { readFile, stat } from '@understudy/os/fs';
 import { type LibpqTls, SSL_MODES } from './tls.ts';
 
 /** Where relative paths and the default files are. `home` defaults to the account's home directory. */

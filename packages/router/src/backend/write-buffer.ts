@@ -1,8 +1,8 @@
 // Batches outgoing bytes into as few socket writes, and as few copies, as possible. Used for both client and backend
 // sockets.
 
-import { writeSync } from 'node:fs';
 import { Socket } from 'node:net';
+import { writeSync } from '@understudy/os/fs';
 import { atEndOfTurn } from './end-of-turn.ts';
 
 /** The writable side of a socket, or of an in-memory stream that stands in for a socket. */

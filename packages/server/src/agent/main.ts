@@ -1,7 +1,6 @@
 // Entry point of the agent process. The agent exits when its supervisor exits. PostgreSQL keeps running in that case,
 // and the next agent attaches to the running postmaster.
 
-import { chmod } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import {
   becomeAccount,
@@ -10,6 +9,7 @@ import {
   makePrivateDirectory,
   type OsAccount,
 } from '@understudy/os';
+import { chmod } from '@understudy/os/fs';
 import { installTlsFiles } from '@understudy/postgres/client';
 import { readAdoptionRecord } from '@understudy/postgres/config';
 import { PostgresServer } from '@understudy/postgres/instance';

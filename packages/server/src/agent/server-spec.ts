@@ -1,8 +1,8 @@
 // Builds the `ServerSpec` of an agent's PostgreSQL server when the agent starts.
 
-import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { chownToAccount, exists, getSharedMemoryBytes, type OsAccount, restrictPermissions } from '@understudy/os';
+import { mkdir } from '@understudy/os/fs';
 import { installTlsFiles, tlsFilePaths } from '@understudy/postgres/client';
 import { type AdoptionRecord, DEFAULT_SETTINGS, type ServerSpec } from '@understudy/postgres/config';
 import { getAdoptedServerPaths, getPreAdoptionSettings } from '@understudy/postgres/external';

@@ -1,7 +1,7 @@
 // Serves the dashboard's static files.
 
-import { existsSync } from 'node:fs';
 import { serveStatic } from '@hono/node-server/serve-static';
+import { existsSync } from '@understudy/os/fs';
 import type { Hono } from 'hono';
 import type { ClusterFacade } from './facade.ts';
 import { requireToken } from './security.ts';

@@ -2,10 +2,10 @@
 // no checkpointer to make one. A postmaster therefore replays first, and exits without a promotion. The single-user
 // recovery then continues from the last restartpoint.
 
-import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatLsn, type Lsn, PostgresError } from '@understudy/core/cluster';
 import { runCommand, writeFileAtomically } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 import type { ServerSpec } from '@understudy/postgres/config';
 import { RECOVERY_SILENCE_TIMEOUT_MS } from '@understudy/postgres/instance';
 

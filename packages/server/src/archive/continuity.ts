@@ -2,8 +2,6 @@
 // core/src/archive/continuity.ts; this file collects their inputs from the cluster's directory and from the server.
 
 import { createHash } from 'node:crypto';
-import { constants } from 'node:fs';
-import { open, readFile, realpath, stat } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import {
   type ArchivedHistory,
@@ -17,6 +15,7 @@ import {
 import { formatLsn, isWalAncestor, minLsn } from '@understudy/core/cluster';
 import { walSegmentName, walSegmentStart } from '@understudy/core/wal';
 import { errnoOf, syncDirectory } from '@understudy/os';
+import { constants, open, readFile, realpath, stat } from '@understudy/os/fs';
 import { type Endpoint, withConnection } from '@understudy/postgres/client';
 import type { Archive } from './archive.ts';
 import { ArchiveError, nullIfDamaged } from './storage/storage.ts';

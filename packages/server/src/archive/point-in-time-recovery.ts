@@ -5,7 +5,6 @@
 // promoted onto a new timeline. The directory is renamed into place once every database has been opened. A long
 // replay begins in bounded-replay.ts.
 
-import { readFile, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import {
   type ClockStep,
@@ -17,6 +16,7 @@ import {
 import { type CopyProgress, formatLsn, type Lsn, PostgresError, parseLsn } from '@understudy/core/cluster';
 import { type TransactionRecord, timelineHistoryFileName } from '@understudy/core/wal';
 import { chownToAccount, makePrivateDirectory, writeFileAtomically } from '@understudy/os';
+import { readFile, rm, writeFile } from '@understudy/os/fs';
 import { computeRecoverySettings, type ServerSpec } from '@understudy/postgres/config';
 import {
   createDataDirectoryAtomically,

@@ -1,9 +1,9 @@
 // Prepares restored data for its purpose, and verifies it before any server starts on it.
 
-import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatErrorWithDetail, PostgresError, UnderstudyError } from '@understudy/core/cluster';
 import { errnoOf, writeFileAtomically } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 import {
   computeRecoverySettings,
   copySettingsFiles,

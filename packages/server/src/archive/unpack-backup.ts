@@ -1,12 +1,12 @@
 // Unpacks a base backup from the archive into a directory, as the first step of a restore, or only checks it.
 
-import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import type { ArchivedBackup } from '@understudy/core/archive';
 import { type CopyProgress, formatErrorWithDetail } from '@understudy/core/cluster';
 import { makePrivateDirectory, markBufferFreeable, type OsAccount } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 import {
   combineBackups,
   hashTarEntries,

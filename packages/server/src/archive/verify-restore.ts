@@ -1,6 +1,5 @@
 // Verifies an archive by a test restore.
 
-import { rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { formatBytes, type PostgresSettings } from '@understudy/core/cluster';
 import {
@@ -11,6 +10,7 @@ import {
   type OsAccount,
   runCommand,
 } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 import type { Credentials } from '@understudy/postgres/client';
 import { DEFAULT_SETTINGS } from '@understudy/postgres/config';
 import { memberPaths } from '@understudy/postgres/formats';

@@ -3,12 +3,12 @@
 // requests.
 
 import { randomBytes } from 'node:crypto';
-import { mkdir, readdir, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { RecoverySegment } from '@understudy/core/archive';
 import { type Lsn } from '@understudy/core/cluster';
 import { clearTablespaceLocations } from '@understudy/core/wal';
 import { chownToAccount, exists, makePrivateDirectory, type OsAccount } from '@understudy/os';
+import { mkdir, readdir, rename, rm, writeFile } from '@understudy/os/fs';
 import type { Archive } from './archive.ts';
 import { ArchiveError } from './storage/storage.ts';
 import { abortableSleep } from './wal-session.ts';

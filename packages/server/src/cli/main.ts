@@ -1,8 +1,8 @@
 // Entry point of the `understudy` command: parses the command line, runs the command and maps errors to exit codes.
 
-import { realpathSync } from 'node:fs';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { confineRootFileAccess } from '@understudy/os';
+import { realpathSync } from '@understudy/os/fs';
 import { type Command, CommanderError } from 'commander';
 import { flushLogs } from '../log/background-writer.ts';
 import type { CommandContext } from './context/command-context.ts';

@@ -1,6 +1,6 @@
 // Reads the package's version. The path to package.json depends on this file's depth below the package root.
 
-import { readFileSync } from 'node:fs';
+import { readFileSync } from '@understudy/os/fs';
 
 /** Returns the version of the installed package. */
 export function packageVersion(): string {

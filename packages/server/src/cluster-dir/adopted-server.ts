@@ -3,9 +3,9 @@
 // cluster release` hands the server back to the user. Until then, the checks in this file protect the server from
 // commands that delete or replace data.
 
-import { existsSync, readFileSync } from 'node:fs';
 import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
 import { isAccessible } from '@understudy/os';
+import { existsSync, readFileSync } from '@understudy/os/fs';
 import { isAdopted } from '@understudy/postgres/config';
 import * as z from 'zod';
 import { writeFileDurably } from '../store/durable-file.ts';

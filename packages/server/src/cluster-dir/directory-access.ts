@@ -1,9 +1,9 @@
 // Makes a cluster's directory reachable for the account that runs PostgreSQL.
 
-import { chmodSync, readdirSync, statSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { canAccessDirectory, type OsAccount } from '@understudy/os';
+import { chmodSync, readdirSync, statSync } from '@understudy/os/fs';
 
 /**
  * The parent of a cluster directory counts as Understudy's if all its entries match this pattern. The pattern matches

@@ -1,10 +1,10 @@
 // Inspects and creates a cluster's directory. A marker file identifies the directory as Understudy's, so that no
 // command modifies or deletes foreign data.
 
-import { chmod, mkdir, readdir, readFile, statfs } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { filterAccessible, isAccessible } from '@understudy/os';
+import { chmod, mkdir, readdir, readFile, statfs } from '@understudy/os/fs';
 import type { PostgresProvider } from '@understudy/postgres/install';
 import * as z from 'zod';
 import { getTemporaryPath, writeFileDurably } from '../store/durable-file.ts';

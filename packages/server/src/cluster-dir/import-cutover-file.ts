@@ -4,7 +4,7 @@
 // cluster's API is not running yet at that point, so `understudy cluster finish-import` makes the request by removing
 // or renaming the file.
 
-import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from '@understudy/os/fs';
 import type { ImportCutoverCommand } from '@understudy/postgres/datadir';
 import type { ClusterPaths } from './paths.ts';
 

@@ -1,9 +1,8 @@
 // A PID-file lock that gives one process exclusive use of a cluster directory. The file records the holder's PID and
 // start time, so that a lock left by a dead process can be taken over safely.
 
-import { lstatSync, readFileSync, statSync } from 'node:fs';
-import { link, readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { link, lstatSync, readFile, readFileSync, rename, rm, statSync, writeFile } from '@understudy/os/fs';
 
 /** A held lock on a cluster directory. */
 export interface DirectoryLock {

@@ -1,8 +1,8 @@
 // Stops PostgreSQL servers that are still running without their supervisor or agent.
 
-import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { filterAccessible, isAccessible, listServerProcesses, ProgressTimer, sleep } from '@understudy/os';
+import { readdir } from '@understudy/os/fs';
 import { resolveDataDirectory } from '@understudy/postgres/config';
 import { memberPaths, readPostmasterPidFile, stagingDirectoryPath } from '@understudy/postgres/formats';
 import { isProcessAlive } from './lock.ts';

@@ -1,9 +1,9 @@
 // Finds the members' directories that an operator has put on other disks. A restore and a major upgrade build the new
 // data in the cluster's directory, and keep the previous data intact, so only a linked pg_wal passes to the new data.
 
-import { lstat, readdir, readlink, stat } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { choosePostgresOsAccount, errnoOf, isAccessible } from '@understudy/os';
+import { lstat, readdir, readlink, stat } from '@understudy/os/fs';
 import { transferWalLocation } from '@understudy/postgres/datadir';
 import { memberPaths } from '@understudy/postgres/formats';
 import type { ClusterPaths } from './paths.ts';

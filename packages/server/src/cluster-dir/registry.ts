@@ -2,11 +2,11 @@
 // from being given to another cluster, and `understudy cluster list` shows it. A cluster runs without it.
 
 import { createHash } from 'node:crypto';
-import { mkdir, readdir, readFile, realpath, rm } from 'node:fs/promises';
 import { homedir } from 'node:os';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { isAccessible, pollUntil } from '@understudy/os';
+import { mkdir, readdir, readFile, realpath, rm } from '@understudy/os/fs';
 import * as z from 'zod';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { type DirectoryLock, lockDirectory, readLockHolderPid } from './lock.ts';

@@ -2,8 +2,8 @@
 // starts the cluster again afterwards. The supervisor process does not exit in between. Its options and environment are
 // therefore preserved, and a service manager such as systemd sees no exit.
 
-import { existsSync, rmSync, writeFileSync } from 'node:fs';
 import { sleep } from '@understudy/os';
+import { existsSync, rmSync, writeFileSync } from '@understudy/os/fs';
 import { findLockHolderPid } from './lock.ts';
 import type { ClusterPaths } from './paths.ts';
 

@@ -1,8 +1,8 @@
 // A file for each of this account's running proxies for external servers. Such a proxy has no cluster directory, so
 // `status` and `explain` find its API and token here. The proxy runs without the file.
 
-import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
+import { mkdir, readdir, readFile, rm, writeFile } from '@understudy/os/fs';
 import * as z from 'zod';
 import { registryDirectory } from './registry.ts';
 

@@ -1,7 +1,7 @@
 // The runtime file, through which CLI commands find the address and the token of the running supervisor or member
 // service.
 
-import { existsSync, readFileSync, rmSync } from 'node:fs';
+import { existsSync, readFileSync, rmSync } from '@understudy/os/fs';
 import { writeFileDurably } from '../store/durable-file.ts';
 
 /** The information that a CLI command needs to reach the running supervisor or member service. */

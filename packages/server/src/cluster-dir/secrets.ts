@@ -1,9 +1,9 @@
 // Generates, reads and rotates secrets.json, which holds the passwords of Understudy's roles and the API token.
 
 import { randomBytes } from 'node:crypto';
-import { readFile } from 'node:fs/promises';
 import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isAccessible } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
 import * as z from 'zod';
 import { writeFileDurably } from '../store/durable-file.ts';

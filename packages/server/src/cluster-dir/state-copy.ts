@@ -1,7 +1,6 @@
 // Keeps a copy of the cluster state on each member's disk. If etcd loses its data, `understudy machine recover`
 // restores the state from that copy. A proxy keeps a copy too, so that it can start while etcd is down.
 
-import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import {
   type ClusterState,
@@ -16,6 +15,7 @@ import type { PersistedMemberState } from '@understudy/core/failover';
 import { buildTopology } from '@understudy/core/routing';
 import { parseClusterState } from '@understudy/core/schemas';
 import { writeFileAtomically } from '@understudy/os';
+import { readFileSync } from '@understudy/os/fs';
 import { PromisedTermFile } from '../agent/state/promise-file.ts';
 import type { Logger } from '../log/log.ts';
 import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';

@@ -1,10 +1,10 @@
 // The crash-safe swap of the members' data at the end of a point-in-time restore. A marker file is written before the
 // swap and removed after it; if the marker exists at the next start, the swap is rolled back.
 
-import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
 import { syncDirectory } from '@understudy/os';
+import { existsSync, readFileSync, renameSync, rmSync } from '@understudy/os/fs';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { ensureTraversableDirectory } from './directory.ts';
 import { transferWalLocations } from './other-disks.ts';

@@ -1,12 +1,12 @@
 // Loads or generates the TLS certificate that the router presents to clients.
 
-import { chmod, mkdir, readFile } from 'node:fs/promises';
 import { hostname, networkInterfaces } from 'node:os';
 import { join } from 'node:path';
 import { createSecureContext } from 'node:tls';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
 import { isAccessible } from '@understudy/os';
+import { chmod, mkdir, readFile } from '@understudy/os/fs';
 import { assertUsableCertificate, parseCertificates } from '@understudy/postgres/client';
 import type { ClientTlsOptions } from '@understudy/proxy';
 import type { CertificateWithKey } from '../certificates/authority.ts';

@@ -2,11 +2,11 @@
 // https://kubernetes.io/docs/tasks/run-application/access-api-from-pod/
 
 import { once } from 'node:events';
-import { readFile } from 'node:fs/promises';
 import type { IncomingMessage } from 'node:http';
 import { request } from 'node:https';
 import { json } from 'node:stream/consumers';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { readFile } from '@understudy/os/fs';
 
 const TIMEOUT_MS = 5000;
 

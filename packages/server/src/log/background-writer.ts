@@ -1,9 +1,7 @@
 // Writes logs without waiting for a disk. A process that reports health must keep running while its disk is stalled.
 
-import { fstatSync, writeFile } from 'node:fs';
-import { appendFile, rename, stat } from 'node:fs/promises';
-import { promisify } from 'node:util';
 import { SerialQueue } from '@understudy/os';
+import { appendFile, fstatSync, rename, stat, writeToDescriptor } from '@understudy/os/fs';
 
 /** Further text is dropped while this many characters wait for the disk. */
 const MAX_BUFFERED_CHARS = 1024 * 1024;
@@ -74,7 +72,7 @@ export function openLogFile(path: string): BackgroundWriter {
 export function writeOutputInBackground(): void {
   for (const stream of [process.stdout, process.stderr]) {
     if (!fstatSync(stream.fd).isFile()) continue;
-    const writer = new BackgroundWriter(outputQueue, text => promisify(writeFile)(stream.fd, text));
+    const writer = new BackgroundWriter(outputQueue, text => writeToDescriptor(stream.fd, text));
     stream._write = (chunk: Buffer, _encoding, done) => {
       writer.write(chunk.toString());
       done();

@@ -1,9 +1,18 @@
 // Creates the accounts under which the systemd units run, and gives each the files that its service needs.
 
 import { spawnSync } from 'node:child_process';
-import { chmodSync, chownSync, existsSync, lchownSync, lstatSync, mkdirSync, readdirSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { findAccount, type OsAccount, SERVICE_ACCOUNTS } from '@understudy/os';
+import {
+  chmodSync,
+  chownSync,
+  existsSync,
+  lchownSync,
+  lstatSync,
+  mkdirSync,
+  readdirSync,
+  statSync,
+} from '@understudy/os/fs';
 import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
 import { SECRET_FILE_READERS } from './config-files.ts';
 import type { MachineComponent, MachineConfig, MachineSetupStep } from './files.ts';

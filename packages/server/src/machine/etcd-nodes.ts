@@ -1,7 +1,7 @@
 // Adds this machine's node to an etcd cluster, or removes the node, through etcd's membership API.
 
-import { readFileSync, writeFileSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { readFileSync, writeFileSync } from '@understudy/os/fs';
 import { parseDocument } from 'yaml';
 import { type EtcdCredentials, EtcdError } from '../store/etcd/gateway.ts';
 import { callEtcd, type EtcdMember, listEtcdMembers } from '../store/etcd/nodes.ts';

@@ -1,9 +1,9 @@
 // Reads the files that `understudy init` generated for a machine, to find out which components run on it and how to
 // reach etcd.
 
-import { existsSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { existsSync } from '@understudy/os/fs';
 import { parseDocument } from 'yaml';
 import { readReferencedFile } from '../settings/file.ts';
 import type { EtcdCredentials } from '../store/etcd/gateway.ts';

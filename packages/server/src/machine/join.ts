@@ -1,9 +1,9 @@
 // Plans the steps of `understudy machine join` and `machine replace`: accounts, file permissions, etcd membership and
 // systemd units.
 
-import { chmodSync, existsSync, mkdirSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { chmodSync, existsSync, mkdirSync, statSync } from '@understudy/os/fs';
 import { planServiceAccounts } from './accounts.ts';
 import { SECRET_FILE_READERS } from './config-files.ts';
 import type { EtcdJoinPlan } from './etcd-join-plan.ts';

@@ -1,7 +1,7 @@
 // Plans the steps of `understudy machine leave`.
 
-import { rmSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { rmSync } from '@understudy/os/fs';
 import { listEtcdMembers } from '../store/etcd/nodes.ts';
 import { removeEtcdNode } from './etcd-nodes.ts';
 import type { MachineConfig, MachineSetupStep } from './files.ts';

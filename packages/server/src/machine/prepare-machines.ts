@@ -2,9 +2,9 @@
 // certificate and secrets.
 
 import { createHash } from 'node:crypto';
-import { chmodSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { chmodSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from '@understudy/os/fs';
 import {
   type CertificateWithKey,
   createCertificateAuthority,

@@ -1,10 +1,10 @@
 // Installs, starts and stops the systemd units of a machine's components.
 
 import { spawnSync } from 'node:child_process';
-import { copyFileSync, existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { copyFileSync, existsSync, readFileSync } from '@understudy/os/fs';
 import type { MachineComponent } from './files.ts';
 
 const SYSTEM_UNIT_DIRECTORY = '/etc/systemd/system';

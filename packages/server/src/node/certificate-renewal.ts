@@ -1,9 +1,9 @@
 // Renews a machine's certificate, if the key of the authority is on that machine.
 
 import { createPublicKey, X509Certificate } from 'node:crypto';
-import { readFile, realpath } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { filterAccessible, replaceFile } from '@understudy/os';
+import { readFile, realpath } from '@understudy/os/fs';
 import { assertUsableCertificate } from '@understudy/postgres/client';
 import { readTlsFiles, type TlsFiles } from '../settings/service.ts';
 import type { ServiceContext } from './member-service.ts';

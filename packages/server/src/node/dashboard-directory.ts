@@ -1,7 +1,7 @@
 // Locates the dashboard's files, which the supervisor and the member service both serve.
 
-import { existsSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
+import { existsSync } from '@understudy/os/fs';
 
 /**
  * Returns the directory of the built dashboard. In a source checkout, the directory is in the dashboard package. In the

@@ -1,9 +1,8 @@
 // Ends a single-machine cluster whose directory was deleted, for example by `git clean`. Its processes would otherwise
 // keep their ports, and no command could find them.
 
-import { readFileSync, watch } from 'node:fs';
-import { readFile } from 'node:fs/promises';
 import { errnoOf, findProcess } from '@understudy/os';
+import { readFile, readFileSync, watch } from '@understudy/os/fs';
 import type { StatusDocument } from '../api/types.ts';
 import { readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { readLockHolderPid } from '../cluster-dir/lock.ts';

@@ -1,10 +1,10 @@
 // Startup of `understudy member`: checks the configuration, locks the directory, waits for the store and then runs the
 // member.
 
-import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { isAccessible } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 import { readAdoptionRecord } from '@understudy/postgres/config';
 import {
   createDirectoryMarker,

@@ -2,7 +2,6 @@
 // processes. `understudy up` gives it a store in a file and all members; `understudy member` gives it etcd and one.
 
 import { X509Certificate } from 'node:crypto';
-import { rm } from 'node:fs/promises';
 import { basename } from 'node:path';
 import {
   type ClusterState,
@@ -17,6 +16,7 @@ import {
 } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
 import { isAccessible, monotonicMs, sleep } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { StatusDocument } from '../api/types.ts';

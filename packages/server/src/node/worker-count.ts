@@ -1,10 +1,10 @@
 // Finds out how many worker threads a proxy starts if `proxy.workers` is not set.
 
 import { lookup } from 'node:dns/promises';
-import { readFile } from 'node:fs/promises';
 import { availableParallelism, networkInterfaces, totalmem } from 'node:os';
 import { dirname, join } from 'node:path';
 import { isLoopback } from '@understudy/core/routing';
+import { readFile } from '@understudy/os/fs';
 import type { ProxyOptions } from '@understudy/proxy/options';
 
 const MAX_WORKERS = 16;

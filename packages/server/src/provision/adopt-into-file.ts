@@ -1,12 +1,12 @@
 // Adopts a running server as the primary of a new single-machine cluster, whose state is in a file.
 
-import { existsSync } from 'node:fs';
 import {
   checkSingleMachineAdoption,
   createAdoptedState,
   selectSettingsInheritedByReplicas,
 } from '@understudy/core/adoption';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { existsSync } from '@understudy/os/fs';
 import { findServerBinDirectory, readInheritedConfig } from '@understudy/postgres/external';
 import { readPostmasterPidFile } from '@understudy/postgres/formats';
 import { writeAdoptedServerFile } from '../cluster-dir/adopted-server.ts';

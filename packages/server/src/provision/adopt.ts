@@ -1,7 +1,6 @@
 // Adopts a running PostgreSQL server: inspects it, checks for problems, and applies the changes. The steps are the same
 // on one machine and on several; an `AdoptionStore` supplies the parts that depend on where the cluster state is kept.
 
-import { realpath } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import {
   type AdoptionCheckResult,
@@ -13,6 +12,7 @@ import {
 } from '@understudy/core/adoption';
 import { type ClusterState, PostgresError, UnderstudyError } from '@understudy/core/cluster';
 import { canAccessDirectory, type OsAccount } from '@understudy/os';
+import { realpath } from '@understudy/os/fs';
 import { type Connection, type Endpoint, withConnection } from '@understudy/postgres/client';
 import { type AdoptionRecord, readAdoptionRecord, writeAdoptionRecord } from '@understudy/postgres/config';
 import {

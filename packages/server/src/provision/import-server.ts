@@ -2,9 +2,9 @@
 // progress and what differs in the copy. With `followsSource`, the import keeps replicating from the source after the
 // initial copy, until the user runs `understudy cluster finish-import` to cut over.
 
-import { appendFile, rm } from 'node:fs/promises';
 import { type CopyDifference, formatNameList, selectSettingsOfCopy } from '@understudy/core/adoption';
 import { formatBytes } from '@understudy/core/cluster';
+import { appendFile, rm } from '@understudy/os/fs';
 import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
 import type { ServerSpec } from '@understudy/postgres/config';
 import type { CloneProgress, ImportStreamingOptions } from '@understudy/postgres/datadir';

@@ -2,12 +2,12 @@
 // SQL files of the setting `init`. This happens before the cluster has a state, so no client sees a half-initialized
 // database, and no directory counts as a member's data until all are complete.
 
-import { readdirSync, statSync } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
 import { pipeline, Readable } from 'node:stream';
 import { createGunzip } from 'node:zlib';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { readChunks, syncTree } from '@understudy/os';
+import { readdirSync, statSync } from '@understudy/os/fs';
 import { formatScriptFailure, ScriptInput, type ScriptLogin, ScriptSession } from '@understudy/postgres/client';
 import type { ServerSpec } from '@understudy/postgres/config';
 import { copyStoppedServer, writeNewDataDirectory } from '@understudy/postgres/datadir';

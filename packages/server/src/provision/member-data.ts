@@ -1,7 +1,7 @@
 // Replaces the data directory of one member whose server is stopped.
 
-import { rename, rm } from 'node:fs/promises';
 import { isAccessible, type OsAccount, syncDirectory } from '@understudy/os';
+import { rename, rm } from '@understudy/os/fs';
 import { copySettingsFiles, resolveDataDirectory } from '@understudy/postgres/config';
 import { saveWalLocation, transferWalLocation } from '@understudy/postgres/datadir';
 import { memberPaths } from '@understudy/postgres/formats';

@@ -1,11 +1,11 @@
 // Prepares the directory of a single-machine cluster before the supervisor starts: validates the settings, takes the
 // lock, cleans up after crashes, and creates or loads the state and the secrets.
 
-import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { type ClusterState, type MemberSpec, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { withFirstPrimary } from '@understudy/core/failover';
 import { chownToAccount, type OsAccount, restrictPermissions } from '@understudy/os';
+import { existsSync, readdirSync, readFileSync, rmSync } from '@understudy/os/fs';
 import { DEFAULT_SETTINGS, hasLocale, type ServerSpec, validateSettings } from '@understudy/postgres/config';
 import { memberPaths, readControlFile } from '@understudy/postgres/formats';
 import type { PostgresProvider } from '@understudy/postgres/install';

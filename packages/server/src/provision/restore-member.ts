@@ -2,12 +2,11 @@
 // and then changes the state in etcd. That one write decides the restore: the member's supervisor swaps the data when
 // it sees the new state, or at its next start.
 
-import { readdirSync } from 'node:fs';
-import { rename, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { beginRestoredTerm, requireRestorableByMember } from '@understudy/core/failover';
 import { syncDirectory } from '@understudy/os';
+import { readdirSync, rename, rm } from '@understudy/os/fs';
 import { isAdopted } from '@understudy/postgres/config';
 import { clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ServiceSettings } from '../settings/service.ts';

@@ -5,13 +5,12 @@
 // the members' data and sets the previous data aside. The restored cluster continues on a timeline that has never been
 // used. On several machines, restore-member.ts takes the place of that last step.
 
-import { copyFileSync, existsSync, readdirSync } from 'node:fs';
-import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { RecoveryTarget } from '@understudy/core/archive';
 import { type ClusterState, type Lsn, lagBytes, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { resetStateForRestore } from '@understudy/core/failover';
 import { chownToAccount, restrictPermissions } from '@understudy/os';
+import { copyFileSync, existsSync, readdirSync, rm } from '@understudy/os/fs';
 import { copySettingsFiles, DEFAULT_SETTINGS, type ServerSpec } from '@understudy/postgres/config';
 import { memberPaths, readControlFile } from '@understudy/postgres/formats';
 import { removeMemberDirectory } from '@understudy/postgres/instance';

@@ -1,7 +1,6 @@
 // Reads the settings that describe a standby cluster's source (the cluster that it replicates from), and checks that
 // the source is reachable and compatible.
 
-import { readFile } from 'node:fs/promises';
 import {
   type ClusterState,
   formatErrorWithDetail,
@@ -15,6 +14,7 @@ import {
   standbyClusterSlotName,
   UnderstudyError,
 } from '@understudy/core/cluster';
+import { readFile } from '@understudy/os/fs';
 import {
   type Credentials,
   deriveAgentLogin,

@@ -1,8 +1,8 @@
 // Reads YAML configuration files and the files that they refer to.
 
-import { readFile } from 'node:fs/promises';
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { readFile } from '@understudy/os/fs';
 import { parseDocument } from 'yaml';
 
 /** The file to look for in the working directory when none is specified. */

@@ -1,7 +1,7 @@
 // Triggers a reload of the settings on SIGHUP and when the configuration file changes.
 
-import { type FSWatcher, watch } from 'node:fs';
 import { basename, dirname } from 'node:path';
+import { type FSWatcher, watch } from '@understudy/os/fs';
 
 /** Editors write a file in several steps, so change events are debounced. */
 const DEBOUNCE_MS = 200;

@@ -1,8 +1,8 @@
 // Reads the `--users` file, which a proxy uses when it runs in front of servers that Understudy does not manage. The
 // file has the format of PgBouncer's auth_file.
 
-import { readFile } from 'node:fs/promises';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { readFile } from '@understudy/os/fs';
 import { parseScramVerifier } from '@understudy/wire';
 
 const MAX_FILE_BYTES = 4 * 1024 * 1024;

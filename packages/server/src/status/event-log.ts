@@ -1,12 +1,12 @@
 // The log of cluster events behind `understudy events` and the API's event stream.
 
-import { readFileSync } from 'node:fs';
 import {
   type ClusterEvent,
   type ClusterState,
   deriveStateChangeEvents,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
+import { readFileSync } from '@understudy/os/fs';
 import { type BackgroundWriter, openLogFile, rotatedLogPath } from '../log/background-writer.ts';
 import { notifyListeners } from '../store/listeners.ts';
 

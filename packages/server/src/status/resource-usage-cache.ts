@@ -2,9 +2,9 @@
 // of etcd.
 
 import { X509Certificate } from 'node:crypto';
-import { readFile, statfs } from 'node:fs/promises';
 import { basename } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
+import { readFile, statfs } from '@understudy/os/fs';
 import type { Endpoint } from '@understudy/postgres/client';
 import { readServerStatistics, type ServerStatistics } from '@understudy/postgres/instance';
 import type { CertificateExpiry, ClusterResourceUsage } from '../api/facade.ts';

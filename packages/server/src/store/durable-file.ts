@@ -1,7 +1,7 @@
 // Crash-safe replacement of small files, such as the cluster state and the file that holds a member's election term.
 
-import { rm } from 'node:fs/promises';
 import { replaceFile } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 
 /** Returns the file that a crash during {@link writeFileDurably} can leave behind. */
 export const getTemporaryPath = (path: string): string => `${path}.new`;

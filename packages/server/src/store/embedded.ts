@@ -1,6 +1,5 @@
 // The store of a single-machine cluster, which keeps the cluster state in a file.
 
-import { readFile, rename, rm, stat, writeFile } from 'node:fs/promises';
 import {
   type ClusterState,
   type CompareAndSwapResult,
@@ -14,6 +13,7 @@ import {
 } from '@understudy/core/cluster';
 import { parseClusterState } from '@understudy/core/schemas';
 import { SerialQueue } from '@understudy/os';
+import { readFile, rename, rm, stat, writeFile } from '@understudy/os/fs';
 import { StoreCache } from './cache.ts';
 import { writeFileDurably } from './durable-file.ts';
 

@@ -4,10 +4,10 @@
 
 import { type ChildProcess, fork } from 'node:child_process';
 import { once } from 'node:events';
-import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { chmodSync, mkdtempSync, rmSync, writeFileSync } from '@understudy/os/fs';
 import type { DetachedSupervisorMessage } from '../cli/up/background-messages.ts';
 import type { GuardianReply, GuardianRequest } from './messages.ts';
 

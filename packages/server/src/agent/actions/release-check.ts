@@ -2,9 +2,9 @@
 // the operation in which Understudy stops managing the server and leaves PostgreSQL running.
 
 import { execFile } from 'node:child_process';
-import { readFile } from 'node:fs/promises';
 import { promisify } from 'node:util';
 import { PostgresError } from '@understudy/core/cluster';
+import { readFile } from '@understudy/os/fs';
 
 /** The values of systemd's KillMode that leave the other processes of a service running when its main process exits. */
 const SAFE_KILL_MODES: ReadonlySet<string> = new Set(['process', 'none']);

@@ -5,7 +5,6 @@
 // rewind, and clones the member again if a rewind is not possible. The old data directory is kept as
 // `<dataDirectory>.replaced` until the clone is complete.
 
-import { rename, rm, stat } from 'node:fs/promises';
 import {
   describeDivergedCommits,
   formatBytes,
@@ -18,6 +17,7 @@ import {
 } from '@understudy/core/cluster';
 import { type AgentAction, memberSlotName } from '@understudy/core/failover';
 import { errnoOf, exists, freeBytesAt } from '@understudy/os';
+import { rename, rm, stat } from '@understudy/os/fs';
 import {
   cloneFromRepository,
   cloneServer,

@@ -8,7 +8,6 @@
 // In the cluster state, `rule.primary` is the elected primary, and `released` is set once Understudy has stopped
 // managing the cluster.
 
-import { readFile } from 'node:fs/promises';
 import {
   type ClusterState,
   type EventKind,
@@ -19,6 +18,7 @@ import {
   type UnsavedEvent,
 } from '@understudy/core/cluster';
 import type { AgentView, ServerProblemAlarmCode } from '@understudy/core/failover';
+import { readFile } from '@understudy/os/fs';
 import { describeExpiry } from '@understudy/postgres/client';
 import { memberTlsFiles } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';

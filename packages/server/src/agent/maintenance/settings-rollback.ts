@@ -1,7 +1,6 @@
 // Rolls back a changed setting that keeps the local server from starting. A setting of the cluster is rolled back for
 // all members. One from the configuration file, which belongs to the operator, is overridden until the file changes.
 
-import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
 import {
@@ -20,6 +19,7 @@ import {
   type SettingSources,
 } from '@understudy/core/failover';
 import { writeFileAtomically } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 import { listReloadableSettings, parseAutoConf, readIfExists } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
 import type { SettingsProposal } from './settings-sync.ts';

@@ -2,8 +2,6 @@
 // an ALTER SYSTEM, and goes into the cluster state. On every member, the cluster's settings then go into the file. The
 // file's other lines are left alone, so they apply to this member only.
 
-import { type FSWatcher, watch } from 'node:fs';
-import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import {
   type ClusterState,
@@ -15,6 +13,7 @@ import {
   withSettingChanges,
 } from '@understudy/core/cluster';
 import { exists, writeFileAtomically } from '@understudy/os';
+import { type FSWatcher, rm, watch } from '@understudy/os/fs';
 import { parseAutoConf, readIfExists, withAutoConfChanges } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
 

@@ -1,8 +1,8 @@
 // Keeps members on the same machine from sharing tablespace directories.
 
-import { type FSWatcher, watch } from 'node:fs';
 import { join } from 'node:path';
 import { hasOpenFilesUnder } from '@understudy/os';
+import { type FSWatcher, watch } from '@understudy/os/fs';
 import {
   listLinkedTablespaces,
   type PostgresServer,

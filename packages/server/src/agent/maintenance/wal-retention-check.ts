@@ -1,10 +1,10 @@
 // Keeps the default limit of WAL retention in step with the disk, and finds the slots that are about to exceed the
 // limit.
 
-import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatBytes } from '@understudy/core/cluster';
 import { freeBytesAt, getDiskSizeBytes } from '@understudy/os';
+import { readdir } from '@understudy/os/fs';
 import { queryPrepared } from '@understudy/postgres/client';
 import { computeWalLimits } from '@understudy/postgres/config';
 import { type MemberPaths, readWalSegmentBytes } from '@understudy/postgres/formats';

@@ -1,8 +1,8 @@
 // Reduces the agent's polling while nothing is written anywhere in the cluster.
 
-import { type FSWatcher, watch } from 'node:fs';
 import { join } from 'node:path';
 import type { Lsn } from '@understudy/core/cluster';
+import { type FSWatcher, watch } from '@understudy/os/fs';
 import type { MemberPaths } from '@understudy/postgres/formats';
 
 /** The agent enters idle mode after the cluster has stayed at one LSN for this long. */

@@ -1,9 +1,9 @@
 // Collects the evidence for which a replica's data may be replaced, and remembers what the last copy was meant to cure.
 
-import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { isRepeatedFault, type LastRebuild, type LocalAgentState } from '@understudy/core/failover';
 import { writeFileAtomically } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 import {
   findDataFault,
   findStreamingError,

@@ -1,6 +1,6 @@
 // Tracks the installed PostgreSQL binaries, so that a minor upgrade is reported and takes effect at the next start.
 
-import { stat } from 'node:fs/promises';
+import { stat } from '@understudy/os/fs';
 import { type PostgresProvider, toServerVersionNum } from '@understudy/postgres/install';
 
 /** The currently installed PostgreSQL binaries. A package upgrade can replace them while the server runs. */

@@ -1,9 +1,9 @@
 // Stores the highest term (election number) that this member has promised. By promising a term, a member agrees to
 // accept no WAL from a primary of a lower term. The stored value plays the role of Raft's persistent `currentTerm`.
 
-import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { existsSync, readFileSync } from '@understudy/os/fs';
 import { writeFileDurably } from '../../store/durable-file.ts';
 
 /**

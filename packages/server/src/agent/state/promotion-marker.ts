@@ -1,8 +1,8 @@
 // A marker file that protects against a promotion that was interrupted by a crash of the agent.
 
-import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { isAccessible } from '@understudy/os';
+import { rm } from '@understudy/os/fs';
 import { writeFileDurably } from '../../store/durable-file.ts';
 
 /**

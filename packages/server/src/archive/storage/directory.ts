@@ -1,9 +1,9 @@
 // Archive storage in a local or network file system.
 
 import { randomBytes } from 'node:crypto';
-import { link, lstat, mkdir, open, readdir, rename, rm, stat } from 'node:fs/promises';
 import { dirname, join, relative, sep } from 'node:path';
 import { errnoOf, exists, isContainedPath, syncDirectory } from '@understudy/os';
+import { link, lstat, mkdir, open, readdir, rename, rm, stat } from '@understudy/os/fs';
 import { ArchiveError, type ArchiveStorage, type StorageOptions, sliceContent } from './storage.ts';
 import { StallGuard } from './timeout.ts';
 

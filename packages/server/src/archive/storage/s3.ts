@@ -1,7 +1,5 @@
 // Archive storage in Amazon S3 or a compatible object store.
 
-import { readFileSync } from 'node:fs';
-import { readFile } from 'node:fs/promises';
 import {
   DeleteObjectCommand,
   GetObjectCommand,
@@ -12,6 +10,7 @@ import {
   type S3Client,
   S3ServiceException,
 } from '@aws-sdk/client-s3';
+import { readFile, readFileSync } from '@understudy/os/fs';
 import { parseS3Address, type S3Address } from './s3-address.ts';
 import { httpStatus, S3Requester } from './s3-requests.ts';
 import { ArchiveError, type ArchiveStorage, type StorageOptions } from './storage.ts';

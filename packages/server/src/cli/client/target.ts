@@ -1,8 +1,8 @@
 // Finds the cluster that a command addresses, through --data or --url, and creates a client for its API.
 
-import { existsSync, readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { type SourceTlsSettings, UnderstudyError } from '@understudy/core/cluster';
+import { existsSync, readFileSync } from '@understudy/os/fs';
 import { findLockHolderPid } from '../../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
 import { listRegisteredClusters } from '../../cluster-dir/registry.ts';

@@ -1,9 +1,9 @@
 // `understudy destroy`: stops a local cluster and deletes its files.
 
-import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { errnoOf } from '@understudy/os';
+import { existsSync, readdirSync, rmdirSync, rmSync } from '@understudy/os/fs';
 import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { removeGitIgnoreFile } from '../../cluster-dir/git-ignore.ts';

@@ -1,7 +1,7 @@
 // `understudy down`: stops a local cluster cleanly.
 
-import { existsSync } from 'node:fs';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { existsSync } from '@understudy/os/fs';
 import { printPlan } from '../client/run-operation.ts';
 import { planClusterStop, stopCluster } from '../client/stop-cluster.ts';
 import { findLocalCluster } from '../client/target.ts';

@@ -1,10 +1,10 @@
 // `understudy fork`: restores a local cluster's archive to a chosen point in time, and starts the result as a separate
 // cluster.
 
-import { existsSync, readdirSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { formatRecoveryTarget } from '@understudy/core/archive';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { existsSync, readdirSync } from '@understudy/os/fs';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { choosePort } from '../../cluster-dir/ports.ts';

@@ -1,8 +1,8 @@
 // `understudy logs`: prints the logs of the PostgreSQL servers on this machine.
 
-import { existsSync, readdirSync } from 'node:fs';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { sleep } from '@understudy/os';
+import { existsSync, readdirSync } from '@understudy/os/fs';
 import { memberPaths } from '@understudy/postgres/formats';
 import { logFileInFormat } from '@understudy/postgres/instance';
 import { memberDirectory } from '../../cluster-dir/paths.ts';

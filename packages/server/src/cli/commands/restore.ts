@@ -1,7 +1,7 @@
 // `understudy restore`: point-in-time restore of a local cluster from its archive.
 
-import { existsSync } from 'node:fs';
 import { type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
+import { existsSync } from '@understudy/os/fs';
 import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import { describeDirectoriesOnOtherDisks } from '../../cluster-dir/other-disks.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';

@@ -1,7 +1,7 @@
 // The `doctor` check of the WAL archive's storage.
 
 import { randomBytes } from 'node:crypto';
-import { existsSync } from 'node:fs';
+import { existsSync } from '@understudy/os/fs';
 import { openArchiveStorage } from '../../archive/storage/open.ts';
 import { EmbeddedStore } from '../../store/embedded.ts';
 import { type DoctorCheck, failedResult, passedResult } from './check.ts';

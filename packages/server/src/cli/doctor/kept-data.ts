@@ -1,9 +1,9 @@
 // The `doctor` check for data that a restore, an upgrade or a repair has kept as a precaution.
 
-import { lstat, readdir } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { formatBytes } from '@understudy/core/cluster';
 import { filterAccessible } from '@understudy/os';
+import { lstat, readdir } from '@understudy/os/fs';
 import { resolveDataDirectory } from '@understudy/postgres/config';
 import { memberPaths } from '@understudy/postgres/formats';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';

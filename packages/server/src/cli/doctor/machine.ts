@@ -1,9 +1,9 @@
 // The `doctor` checks of the machine: Node.js, libc, resource limits, disk space and the clock.
 
-import { existsSync, readdirSync, statfsSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { computeMemorySettings, computeMemoryShare, formatBytes } from '@understudy/core/cluster';
 import { getSharedMemoryBytes } from '@understudy/os';
+import { existsSync, readdirSync, statfsSync, statSync } from '@understudy/os/fs';
 import { listBinarySources } from '../../provision/binaries.ts';
 import { readMemoryFacts } from '../../provision/server-defaults.ts';
 import { type DoctorCheck, failedResult, passedResult, warningResult } from './check.ts';

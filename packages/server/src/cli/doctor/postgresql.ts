@@ -1,9 +1,9 @@
 // The `doctor` checks of what PostgreSQL needs: an account, binaries, a data directory, free ports and psql.
 
-import { existsSync } from 'node:fs';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
 import { choosePostgresOsAccount } from '@understudy/os';
+import { existsSync } from '@understudy/os/fs';
 import { describeOutdatedMinor } from '@understudy/postgres/install';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { formatHostPort, isPortFree } from '../../cluster-dir/ports.ts';

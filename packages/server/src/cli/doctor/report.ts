@@ -1,8 +1,8 @@
 // `understudy doctor --report`: writes a diagnostic file with status, events, state and logs, with secrets redacted.
 
-import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster';
+import { readdirSync, readFileSync, statSync, writeFileSync } from '@understudy/os/fs';
 import { readSecretGenerations } from '../../cluster-dir/secrets.ts';
 import { createRedactingReplacer } from '../../log/redact.ts';
 import { connectToApi, findLocalCluster, findRemoteUrl } from '../client/target.ts';

@@ -1,7 +1,7 @@
 // Follows a log file that its agent rotates by copying it to `.1` and truncating it.
 
-import { open } from 'node:fs/promises';
 import { buffer } from 'node:stream/consumers';
+import { open } from '@understudy/os/fs';
 import { readLogSize } from '@understudy/postgres/instance';
 
 const NEWLINE = 0x0a;

@@ -1,9 +1,9 @@
 // Finds the psql that suits a cluster. In a psql that is older than the server, commands such as `\l` may fail.
 
 import { spawnSync } from 'node:child_process';
-import { existsSync, readdirSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 import { choosePostgresOsAccount } from '@understudy/os';
+import { existsSync, readdirSync } from '@understudy/os/fs';
 import { condaEnvironmentPath } from '@understudy/postgres/install';
 import type { MarkerFileContent } from '../../cluster-dir/directory.ts';
 

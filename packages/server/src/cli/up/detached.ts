@@ -2,9 +2,9 @@
 // runs inside a shell loop, which restarts the supervisor if it is killed.
 
 import { type ChildProcess, spawn } from 'node:child_process';
-import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
+import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmdirSync, rmSync } from '@understudy/os/fs';
 import { ensureTraversableDirectory, inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
 import { buildSupervisorEnvironment } from '../../node/processes/environment.ts';

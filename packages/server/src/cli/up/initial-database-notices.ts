@@ -1,8 +1,8 @@
 // Tells the user when `user`, `password`, `database` and `init` have no effect, because they only apply to a new, empty
 // cluster.
 
-import { existsSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { existsSync } from '@understudy/os/fs';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { readSecrets, selectApplicationLogin } from '../../cluster-dir/secrets.ts';
 import { type LoadedSettings, toFlagName } from '../../settings/load.ts';

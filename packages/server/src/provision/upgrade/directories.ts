@@ -1,11 +1,11 @@
 // The changes that a major upgrade makes to a cluster's directory: swap, roll back and discard. Each can be repeated
 // after a crash at any point.
 
-import { readdir, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { stringifyWithLsns } from '@understudy/core/cluster';
 import { buildRolledBackState, buildUpgradedState, decideUpgradeRecovery } from '@understudy/core/failover';
 import { isAccessible, syncDirectory } from '@understudy/os';
+import { readdir, rename, rm } from '@understudy/os/fs';
 import { memberPaths } from '@understudy/postgres/formats';
 import { killLeftoverServer, removeMemberDirectory } from '@understudy/postgres/instance';
 import {

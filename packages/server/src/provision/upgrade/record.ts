@@ -1,10 +1,10 @@
 // The record of a major upgrade, from which the command and the supervisor learn its current step.
 
-import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
 import { isUpgradeUnconfirmed, type UpgradedData, type UpgradeStep } from '@understudy/core/failover';
 import { isAccessible } from '@understudy/os';
+import { readFile } from '@understudy/os/fs';
 import { DEFAULT_SETTINGS, type ServerSpec } from '@understudy/postgres/config';
 import { memberPaths } from '@understudy/postgres/formats';
 import type { MarkerFileContent } from '../../cluster-dir/directory.ts';

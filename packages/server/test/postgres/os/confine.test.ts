@@ -14,7 +14,6 @@ import { choosePostgresOsAccount, findAccount } from '@understudy/os';
 import { describe, expect, test } from 'vitest';
 import { expectSuccess, run } from '../../../../../test/support/program.ts';
 import { has } from '../../../../../test/support/requirements.ts';
-import { PATH_ARGUMENTS } from '../../../../os/src/root/confine.ts';
 import { clusterPaths } from '../../../src/cluster-dir/paths.ts';
 import { readUpgradeRecord } from '../../../src/provision/upgrade/record.ts';
 import { testDirectory } from '../../store/fixture.ts';
@@ -45,11 +44,12 @@ async function prepare(): Promise<{ at: (path: string) => string; uid: number }>
   return { at, uid };
 }
 
-/** Returns the result or the error code of each expression. The rule changes node:fs, so it needs its own process. */
+/** Returns the result or the error code of each expression. The rule holds for a whole process, so this starts one. */
 async function evaluate(cwd: string, expressions: readonly string[]): Promise<unknown[]> {
   const script = `
-    import * as sync from 'node:fs';
-    import * as fs from 'node:fs/promises';
+    import native from 'node:fs';
+    import { pathToFileURL } from 'node:url';
+    import * as fs from '${compiled('os/dist/fs')}';
     import { rewriteFileAtomically } from '${compiled('postgres/dist/config/rewrite-file')}';
     import { moveWalToSavedLocation } from '${compiled('postgres/dist/datadir/wal-location')}';
     import { confineRootFileAccess } from '${compiled('os/dist/root/confine')}';
@@ -68,6 +68,8 @@ describe.runIf(has('root'))("root in a directory of PostgreSQL's account", () =>
     const { at, uid } = await prepare();
     const calls = [
       "readFile('file')",
+      "readFile(Buffer.from('file'))",
+      "readFile(pathToFileURL('file'))",
       "open('file', 'r')",
       "open('folder/new', 'wx')",
       "writeFile('file', '')",
@@ -84,7 +86,7 @@ describe.runIf(has('root'))("root in a directory of PostgreSQL's account", () =>
       "readFile('../../alias/../n1/file')",
       "readFile('../../proxy/file')",
       "readFile('../../shared/file')",
-    ].flatMap(call => [`fs.${call}`, `sync.${call.replace('(', 'Sync(')}`]);
+    ].flatMap(call => [`fs.${call}`, `fs.${call.replace('(', 'Sync(')}`]);
     calls.push("moveWalToSavedLocation(null, { memberDirectory: '.' }, 'data')");
     expect(await evaluate(at('members/n1'), [...calls, "rewriteFileAtomically('file', '')"])).toEqual([
       ...calls.map(() => 'EACCES'),
@@ -94,7 +96,12 @@ describe.runIf(has('root'))("root in a directory of PostgreSQL's account", () =>
     expect(readFileSync(at('private/00000001'), 'utf8')).toBe('marker');
   });
 
-  test.each(['fs.rm', 'sync.rmSync'])(
+  test('leaves node:fs as it is', async () => {
+    const { at } = await prepare();
+    expect(await evaluate(at('members/n1'), ["native.readFileSync('file', 'utf8')"])).toEqual(['marker']);
+  });
+
+  test.each(['fs.rm', 'fs.rmSync'])(
     'works as the account, stays root elsewhere, and removes both with %s',
     async rm => {
       const { at, uid } = await prepare();
@@ -104,7 +111,7 @@ describe.runIf(has('root'))("root in a directory of PostgreSQL's account", () =>
           "fs.writeFile('alias/new', 'a')",
           append,
           "fs.readFile('alias/new', 'utf8')",
-          "sync.statSync('alias/new').uid",
+          "fs.statSync('alias/new').uid",
           "fs.writeFile('private/new', '')",
           `${rm}('members', { recursive: true })`,
         ]),
@@ -114,36 +121,11 @@ describe.runIf(has('root'))("root in a directory of PostgreSQL's account", () =>
   );
 });
 
-test('the server imports no function of node:fs that takes a path past the rule', () => {
-  const metadata = new Set([
-    'access',
-    'close',
-    'constants',
-    'exists',
-    'fstat',
-    'lstat',
-    'readdir',
-    'readlink',
-    'realpath',
-    'stat',
-    'statfs',
-    'watch',
-  ]);
-  const source = new URL('../../../src/', import.meta.url);
-  const uncovered: string[] = [];
-  for (const file of readdirSync(source, { recursive: true, encoding: 'utf8' }).filter(name => name.endsWith('.ts'))) {
-    const imports = readFileSync(new URL(file, source), 'utf8').matchAll(
-      /^import (?!type)([^;]*) from 'node:fs(\/promises)?'/gm,
-    );
-    for (const [, names, promises] of imports)
-      for (const name of names!.replaceAll(/type \w+/g, '').match(/\w+/g) ?? []) {
-        const base = name.replace(/Sync$/, '');
-        const isWrapped = base in PATH_ARGUMENTS && (promises || base !== name);
-        if (!isWrapped && !metadata.has(base)) uncovered.push(`${file}: ${name}`);
-      }
-  }
-  // The log writer passes a descriptor.
-  expect(uncovered.sort()).toEqual(['log/background-writer.ts: writeFile']);
+test('only functions for metadata and descriptors are exported without the rule', async () => {
+  const native = new Set([await import('node:fs'), await import('node:fs/promises')].flatMap(Object.values));
+  const harmless = /^(access|close|constants|exists|[fl]?stat|readdir|readlink|realpath|statfs|watch|write)(Sync)?$/;
+  const exported = Object.entries(await import('@understudy/os/fs'));
+  expect(exported.filter(([name, value]) => native.has(value) && !harmless.test(name))).toEqual([]);
 });
 
 test("an upgrade's record cannot name a path outside the cluster", async () => {

@@ -1,9 +1,9 @@
 // `understudy config access set` and `reset`: replace or remove the cluster's access rules.
 
-import { readFile } from 'node:fs/promises';
 import { resolve } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { readFile } from '@understudy/os/fs';
 import { connectToApi } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 

@@ -1,9 +1,8 @@
 // Finds the archives that the `backup` subcommands work on.
 
-import { existsSync } from 'node:fs';
-import { stat } from 'node:fs/promises';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { isAccessedAsRoot } from '@understudy/os';
+import { existsSync, stat } from '@understudy/os/fs';
 import { Archive } from '../../../archive/archive.ts';
 import { openArchiveStorage } from '../../../archive/storage/open.ts';
 import { readStateCopy } from '../../../cluster-dir/state-copy.ts';

@@ -2,9 +2,9 @@
 // The new cluster stops replicating from the server that it is importing (the source server) and starts accepting
 // writes.
 
-import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
+import { existsSync } from '@understudy/os/fs';
 import { toErrorResponse } from '../../../api/errors.ts';
 import { readImportCutoverFile, requestImportCutover } from '../../../cluster-dir/import-cutover-file.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from '../../client/connection-info.ts';

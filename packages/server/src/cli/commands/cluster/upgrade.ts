@@ -2,7 +2,6 @@
 // cluster. The command checks, the supervisor converts the data (node/major-upgrade.ts), and the command then waits for
 // it.
 
-import { existsSync, rmSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import {
   EXIT_CODES,
@@ -13,6 +12,7 @@ import {
 } from '@understudy/core/cluster';
 import { findUpgradeStateBlocker, isUpgradeUnconfirmed } from '@understudy/core/failover';
 import { pollUntil, runCommand } from '@understudy/os';
+import { existsSync, rmSync } from '@understudy/os/fs';
 import { formatSessionOptions } from '@understudy/postgres/client';
 import { requireNoManagedAdoptedServer } from '../../../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory, type MarkerFileContent } from '../../../cluster-dir/directory.ts';

@@ -1,8 +1,8 @@
 // `understudy machine leave`: removes this machine from its cluster.
 
-import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ExitCode } from '@understudy/core/cluster';
+import { existsSync } from '@understudy/os/fs';
 import { clusterPaths, memberDirectory } from '../../../cluster-dir/paths.ts';
 import { formatHostPort } from '../../../cluster-dir/ports.ts';
 import { readSecrets } from '../../../cluster-dir/secrets.ts';
