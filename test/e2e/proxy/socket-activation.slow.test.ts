@@ -16,6 +16,7 @@ import { threeMembers } from '../../../packages/server/test/store/fixture.ts';
 import { UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { freePort } from '../../support/free-port.ts';
+import { preload } from '../../support/preload.ts';
 import { type ProcessResult, waitForExit } from '../../support/program.ts';
 import { has } from '../../support/requirements.ts';
 
@@ -67,23 +68,31 @@ describe.runIf(has('etcd'))('a socket-activated proxy', () => {
     return { child, ended: waitForExit(child, null, TIMEOUT_MS) };
   }
 
-  it.each([1, 2])('with %i workers serves clients that connected while it was stopped', async workers => {
-    const { handle, port } = bindPort();
-    const first = start(handle.fd, workers);
-    await waitForStderr(first.child, `Proxy p1 listens on port ${port}, which systemd holds open`);
-    expect(await readResponse(sendSslRequest(port))).toBe(NO_TLS);
-    first.child.kill('SIGTERM');
-    expect(await first.ended).toMatchObject({ code: 0, stdout: '' });
+  it.each([
+    [1, true],
+    [2, true],
+    [2, false],
+  ])(
+    'with %i workers serves clients that connected while it was stopped (private API: %s)',
+    async (workers, hasPrivateApi) => {
+      if (!hasPrivateApi) preload("import net from 'node:net'; delete net._createServerHandle;");
+      const { handle, port } = bindPort();
+      const first = start(handle.fd, workers);
+      await waitForStderr(first.child, `Proxy p1 listens on port ${port}, which systemd holds open`);
+      expect(await readResponse(sendSslRequest(port))).toBe(NO_TLS);
+      first.child.kill('SIGTERM');
+      expect(await first.ended).toMatchObject({ code: 0, stdout: '' });
 
-    const waiting = sendSslRequest(port);
-    await once(waiting, 'connect');
-    const response = readResponse(waiting);
-    const second = start(handle.fd, workers);
-    expect(await response).toBe(NO_TLS);
-    expect(await readResponse(sendSslRequest(port))).toBe(NO_TLS);
-    second.child.kill('SIGTERM');
-    expect((await second.ended).code).toBe(0);
-  });
+      const waiting = sendSslRequest(port);
+      await once(waiting, 'connect');
+      const response = readResponse(waiting);
+      const second = start(handle.fd, workers);
+      expect(await response).toBe(NO_TLS);
+      expect(await readResponse(sendSslRequest(port))).toBe(NO_TLS);
+      second.child.kill('SIGTERM');
+      expect((await second.ended).code).toBe(0);
+    },
+  );
 
   it('reports a descriptor that is not a listening socket', async () => {
     const file = start(openSync(join(directory, 'proxy.yaml'), 'r'), 1);

@@ -55,3 +55,13 @@ test('a paused socket notices a reset', async () => {
   near.write('x');
   expect(await once(far, 'error')).toMatchObject([{ code: 'ECONNRESET' }]);
 });
+
+test('chunks pass through the stream if Node.js lacks the private fields', async () => {
+  const [near, far] = await openPair();
+  Object.defineProperty(Reflect.get(far, '_handle'), 'useUserBuffer', { value: undefined });
+  const seen: string[] = [];
+  consumeSocket(far, chunk => seen.push(`${chunk}`));
+  near.end('streamed');
+  await once(far, 'close');
+  expect(seen).toEqual(['streamed']);
+});

@@ -73,10 +73,11 @@ export function writeOutputInBackground(): void {
   for (const stream of [process.stdout, process.stderr]) {
     if (!fstatSync(stream.fd).isFile()) continue;
     const writer = new BackgroundWriter(outputQueue, text => writeToDescriptor(stream.fd, text));
-    stream._write = (chunk: Buffer, _encoding, done) => {
+    // If Node.js refuses or ignores this method, the stream still writes, but synchronously.
+    Reflect.set(stream, '_write', (chunk: Buffer, _encoding: string, done: () => void) => {
       writer.write(chunk.toString());
       done();
-    };
+    });
   }
 }
 

@@ -6,15 +6,14 @@ import { MessageChannel } from 'node:worker_threads';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { type Address, formatAddress } from '@understudy/core/routing';
 import { SerialQueue, sleep } from '@understudy/os';
-import { type ClientTlsOptions, createSingleWorkerContext } from '@understudy/proxy';
-import { type ProxyOptions, resolveWorkerCount, type VerifierSource } from '@understudy/proxy/options';
+import { type ClientTlsOptions } from '@understudy/proxy';
+import type { ProxyOptions, VerifierSource } from '@understudy/proxy/options';
 import { createPolledTopology, fetchPatroniMembers, type ServerDiscoveryConfig } from '@understudy/router';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../proxy/messages.ts';
-import { WorkerCoordinator, workerThreadUrl } from '../proxy/workers/coordinator.ts';
 import { createMessagePortLink } from '../proxy/workers/port-link.ts';
-import { runProxyWorker } from '../proxy/workers/serve.ts';
+import { startWorkers } from '../proxy/workers/start.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import { openChannel } from '../store/link.ts';
 import { ExternalProxyMonitor } from './external-proxy-monitor.ts';
@@ -104,7 +103,7 @@ async function serveClients(
       listenFd: config.listenFd,
       source: config.source,
     };
-    startWorkers(startMessage, port2, code =>
+    startWorkers(startMessage, createMessagePortLink(port2), code =>
       code === 0 ? resolve() : reject(new UnderstudyError('internal-error', { why: 'the proxy has ended' })),
     );
   });
@@ -134,25 +133,6 @@ async function serveClients(
   } finally {
     port1.close();
   }
-}
-
-/** Runs a single worker in this thread, or several in worker threads. */
-function startWorkers(
-  startMessage: ProxyStartMessage,
-  port: MessageChannel['port2'],
-  onEnd: (code: number) => void,
-): void {
-  const link = createMessagePortLink(port);
-  const workerCount = resolveWorkerCount(startMessage.options);
-  if (workerCount === 1) runProxyWorker(startMessage, link, createSingleWorkerContext(startMessage.listenFd), onEnd);
-  else
-    void new WorkerCoordinator({
-      startMessage,
-      link,
-      workerCount,
-      threadModuleUrl: workerThreadUrl(),
-      exit: onEnd,
-    }).start();
 }
 
 function handleProxyMessage(

@@ -1,9 +1,9 @@
 // systemd socket activation for the proxy. systemd keeps the port open, so clients queue instead of being refused while
 // the proxy restarts.
 
+import { type AddressInfo, Socket } from 'node:net';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
-import { openInheritedSocketHandle } from '../proxy/workers/bound-handle.ts';
 
 /** The environment variables of socket activation; see sd_listen_fds(3). */
 const ACTIVATION_VARIABLES = ['LISTEN_PID', 'LISTEN_FDS', 'LISTEN_FDNAMES', 'LISTEN_PIDFDID'] as const;
@@ -34,12 +34,20 @@ export function takeActivatedSocket(env: Record<string, string | undefined>, pid
   if (count === 0) return null;
   if (count > 1)
     throw new UnderstudyError('bad-socket', { why: `it passes ${count} of them, and a proxy listens on one` });
+  const refuse = (what: string, cause?: unknown): UnderstudyError =>
+    new UnderstudyError('bad-socket', { why: `descriptor ${FIRST_FD} is ${what}` }, { cause });
+  let socket: Socket;
   try {
-    const { address } = openInheritedSocketHandle(FIRST_FD);
-    return { fd: FIRST_FD, host: address.address, port: address.port };
+    // This object only inspects the descriptor, and accepts no client.
+    socket = new Socket({ fd: FIRST_FD, readable: false, writable: false });
   } catch (error) {
-    throw new UnderstudyError('bad-socket', { why: (error as Error).message }, { cause: error });
+    throw refuse('not a TCP socket', error);
   }
+  const { address, port } = socket.address() as Partial<AddressInfo>;
+  if (address === undefined) throw refuse('not a TCP socket');
+  if (socket.remotePort !== undefined) throw refuse('a connection, not a port');
+  if (!port) throw refuse('bound to no port');
+  return { fd: FIRST_FD, host: address, port };
 }
 
 /**

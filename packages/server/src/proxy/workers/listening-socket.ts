@@ -39,9 +39,9 @@ export class SharedListeningSocket {
     return new SharedListeningSocket(handle);
   }
 
-  /** Wraps an inherited descriptor. Throws if it is not a bound TCP socket. */
+  /** Wraps an inherited descriptor. Throws if it is not a socket. */
   static fromInheritedDescriptor(fd: number): SharedListeningSocket {
-    return new SharedListeningSocket(openInheritedSocketHandle(fd).handle);
+    return new SharedListeningSocket(openInheritedSocketHandle(fd));
   }
 
   /**
