@@ -56,7 +56,14 @@ export {
   readServerProcessStats,
   type ServerProcessStats,
 } from './process-stats.ts';
-export { findProcess, hasOpenFilesUnder, listServerProcesses, type ProcessInfo, trySignal } from './processes.ts';
+export {
+  findProcess,
+  hasOpenFilesUnder,
+  isPidInUse,
+  listServerProcesses,
+  type ProcessInfo,
+  trySignal,
+} from './processes.ts';
 export { ProgressTimer, waitWhileProgressing } from './progress.ts';
 export { findControllingAccount } from './root/account-paths.ts';
 export { confineRootFileAccess, exceedsPostgresRights, isAccessedAsRoot } from './root/confine.ts';

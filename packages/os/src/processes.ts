@@ -1,11 +1,15 @@
 // Finds the processes of a PostgreSQL server, through /proc on Linux and through ps and lsof elsewhere.
 
 import { execFile } from 'node:child_process';
+import { isAbsolute } from 'node:path';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { promisify } from 'node:util';
+import { UnderstudyError } from '@understudy/core/cluster';
+import { errnoOf } from './errno.ts';
+import { exists } from './files.ts';
 import { readdir, readFileSync, readlink, realpath } from './fs.ts';
 
-const execFileAsync = promisify(execFile);
+const TOOL_TIMEOUT_MS = 30_000;
+const TOOL_OUTPUT_LIMIT_BYTES = 64 * 1024 * 1024;
 
 /** The number of processes that are read per turn of the event loop. */
 const PROCESSES_PER_TURN = 200;
@@ -26,7 +30,7 @@ export interface ProcessInfo {
 /**
  * Returns all live processes of a server: the PostgreSQL processes that have `dataDirectory` as their working
  * directory, and their descendants, such as archive commands. Matching on the working directory also finds the children
- * of a postmaster that has died.
+ * of a postmaster that has died. Throws `processes-unknown` if the processes cannot be listed.
  */
 export async function listServerProcesses(dataDirectory: string): Promise<readonly ProcessInfo[]> {
   const directory = await realpath(dataDirectory).catch(() => dataDirectory);
@@ -54,15 +58,40 @@ export async function listServerProcesses(dataDirectory: string): Promise<readon
   return [...serverProcesses.values()];
 }
 
-/** Returns the process with this PID, or null if it has exited or is a zombie. */
+/** Returns the process with this PID, or null if it has exited or is a zombie. Throws `processes-unknown`. */
 export async function findProcess(pid: number): Promise<ProcessInfo | null> {
   if (process.platform === 'linux') return readProcess(pid);
   return (await listProcesses()).find(info => info.pid === pid) ?? null;
 }
 
+const createListError = (why: string): UnderstudyError => new UnderstudyError('processes-unknown', { why });
+
+/**
+ * Returns the output of ps or lsof, which depends on neither the user's locale nor the time zone. The exit status 1 is
+ * accepted, because lsof has it whenever a search term matches nothing. Callers must therefore check the output.
+ */
+function runTool(name: string, args: readonly string[], cwd: string): Promise<string> {
+  const PATH = `${process.env['PATH']}:/usr/bin:/bin:/usr/sbin`.split(':').filter(isAbsolute).join(':');
+  const env = { PATH, LC_ALL: 'C', TZ: 'UTC' };
+  return new Promise((resolve, reject) => {
+    const limits = { timeout: TOOL_TIMEOUT_MS, killSignal: 'SIGKILL', maxBuffer: TOOL_OUTPUT_LIMIT_BYTES } as const;
+    execFile(name, args, { cwd, env, ...limits }, (error, stdout) => {
+      if (error === null || error.code === 1) resolve(stdout);
+      else reject(createListError(error.code === 'ENOENT' ? `${name} is not installed` : error.message.trim()));
+    });
+  });
+}
+
 async function listProcesses(): Promise<readonly ProcessInfo[]> {
-  if (process.platform !== 'linux')
-    return parsePsOutput((await execFileAsync('ps', ['-axo', 'pid=,ppid=,state=,lstart=,ucomm='])).stdout);
+  const isLinux = process.platform === 'linux';
+  const found = isLinux
+    ? await readAllProcesses()
+    : parsePsOutput(await runTool('ps', ['-axo', 'pid=,ppid=,state=,lstart=,ucomm='], '/'));
+  if (found.some(({ pid }) => pid === process.pid)) return found;
+  throw createListError(`this process was not found in ${isLinux ? '/proc' : 'the output of ps'}`);
+}
+
+async function readAllProcesses(): Promise<readonly ProcessInfo[]> {
   const pids = (await readdir('/proc')).filter(name => /^\d+$/.test(name)).map(Number);
   const found: ProcessInfo[] = [];
   for (let batchStart = 0; batchStart < pids.length; batchStart += PROCESSES_PER_TURN) {
@@ -133,15 +162,22 @@ async function findPostgresPidsByCwd(
 }
 
 /**
- * Returns the PIDs of the PostgreSQL processes whose working directory is `directory`. The exit status of lsof is
- * ignored, because lsof exits with 1 if it finds nothing or prints a warning.
+ * Returns the PIDs of the PostgreSQL processes whose working directory is `directory`. lsof runs there too, so a
+ * working lsof always finds itself, and its PID is among the results.
  */
 async function findPostgresPidsByCwdWithLsof(directory: string): Promise<ReadonlySet<number>> {
-  const output = await execFileAsync('lsof', ['-t', '-a', '-c', 'postgres', '-d', 'cwd', directory]).then(
-    result => result.stdout,
-    (error: { stdout?: string }) => error.stdout ?? '',
-  );
-  return new Set(output.split('\n').filter(Boolean).map(Number));
+  try {
+    const output = await runTool(
+      'lsof',
+      ['-t', '-a', '-c', 'postgres', '-c', 'lsof', '-d', 'cwd', directory],
+      directory,
+    );
+    if (!/^(\d+\n)+$/.test(output)) throw createListError('lsof does not find its own process');
+    return new Set(output.trim().split('\n').map(Number));
+  } catch (error) {
+    if (await exists(directory)) throw error;
+    return new Set();
+  }
 }
 
 /**
@@ -156,6 +192,15 @@ export async function hasOpenFilesUnder(dataDirectory: string, directory: string
     return await Promise.all(names.map(name => readlink(`/proc/${pid}/fd/${name}`).catch(() => '')));
   });
   return (await Promise.all(files)).flat().some(path => path.startsWith(prefix));
+}
+
+/** True if a process with this PID exists, including a zombie or a process of another account. */
+export function isPidInUse(pid: number): boolean {
+  try {
+    return process.kill(pid, 0);
+  } catch (error) {
+    return errnoOf(error) === 'EPERM';
+  }
 }
 
 /** Sends a signal, and returns false if that fails, as it does when the process has exited. */

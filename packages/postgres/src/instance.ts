@@ -15,7 +15,7 @@ export { fenceServer, killLeftoverServer, removeMemberDirectory } from './instan
 export { logFileInFormat, readLogFromOffset, readLogSize } from './instance/log-file.ts';
 export { createScramVerifier, passwordMatchesVerifier } from './instance/managed-roles.ts';
 export { type ServerObservation } from './instance/observe.ts';
-export { findPostmaster, type PostmasterExit } from './instance/postmaster.ts';
+export { findListeningPostmasterPid, findPostmaster, type PostmasterExit } from './instance/postmaster.ts';
 export { parseStartupProcess, STARTUP_PROCESS_SQL, terminateReaders } from './instance/replay-wait.ts';
 export { PostgresServer } from './instance/server.ts';
 export { RECOVERY_SILENCE_TIMEOUT_MS, runSingleUser } from './instance/single-user.ts';

@@ -62,6 +62,12 @@ export const ERROR_CATALOG = {
     action: 'Free some space or choose another disk with --data.',
     exit: 'error',
   },
+  'no-binaries-without-glibc': {
+    message: 'No PostgreSQL binaries for this Linux without glibc: {why}.',
+    action:
+      "Install the distribution's PostgreSQL (on Alpine: `apk add postgresql postgresql-contrib`), and use --provider system.",
+    exit: 'error',
+  },
   'no-binaries': {
     message: 'No PostgreSQL binaries for {platform}: {why}.',
     action:
@@ -300,6 +306,16 @@ export const ERROR_CATALOG = {
   'state-conflict': {
     message: 'The cluster state could not be updated: {attempts} attempts conflicted with other changes.',
     action: 'Try again. `understudy events` shows what else is changing the cluster.',
+    exit: 'error',
+  },
+  'server-still-running': {
+    message: 'PostgreSQL in {path} is still running, as process {pid}.',
+    action: 'Stop it with `kill -INT {pid}`, and run the command again.',
+    exit: 'error',
+  },
+  'processes-unknown': {
+    message: 'Understudy cannot tell which servers are running: {why}.',
+    action: 'On Linux, mount /proc. On other systems, put a working ps and lsof on the PATH.',
     exit: 'error',
   },
   'timed-out': {

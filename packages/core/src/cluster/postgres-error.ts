@@ -27,7 +27,7 @@ export type PostgresErrorCode =
   | 'not-running'
   | 'start-failed'
   | 'start-timeout'
-  /** A process of the server survived SIGKILL until the timeout, typically because it is blocked on a hung disk. */
+  /** A process of the server cannot be found, or survived SIGKILL until the timeout, as it does on a hung disk. */
   | 'fence-incomplete'
   /** The server did not respond before the timeout. */
   | 'server-unresponsive'

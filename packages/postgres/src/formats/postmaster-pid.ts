@@ -7,6 +7,8 @@ import { readFile } from '@understudy/os/fs';
 /** The contents of postmaster.pid (see pidfile.h in PostgreSQL). */
 export interface PostmasterPidFile {
   readonly pid: number;
+  /** Empty until the postmaster has written it. */
+  readonly dataDirectory: string;
   readonly port: number | null;
   /** The first Unix socket directory. */
   readonly socketDirectory: string | null;
@@ -24,6 +26,7 @@ export function parsePostmasterPidFile(text: string): PostmasterPidFile | null {
   const port = Number(lines[3]);
   return {
     pid,
+    dataDirectory: lines[1] ?? '',
     port: Number.isInteger(port) && port > 0 ? port : null,
     socketDirectory: lines[4]?.trim() || null,
     status: lines[7]?.trim() || null,

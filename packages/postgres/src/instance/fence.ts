@@ -2,10 +2,11 @@
 // is also fenced before its files are removed.
 
 import { PostgresError } from '@understudy/core/cluster';
-import { listServerProcesses, monotonicMs, type ProcessInfo, pollUntil, sleep } from '@understudy/os';
+import { listServerProcesses, monotonicMs, type ProcessInfo, pollUntil, sleep, trySignal } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
 import { memberPaths, stagingDirectoryPath } from '../formats/layout.ts';
 import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
+import { findListeningPostmasterPid } from './postmaster.ts';
 
 const POLL_MS = 5;
 /** A process that outlives SIGKILL for this long waits for a disk, and is then checked only this often. */
@@ -19,7 +20,8 @@ const SLOW_POLL_MS = 250;
  * fork_process.c). The postmaster gets SIGSTOP first, so that it cannot fork while its children are being killed.
  *
  * @throws `fence-incomplete` if a process is still alive after `timeoutMs`. A process that is blocked on a disk dies
- *   only when the disk responds.
+ *   only when the disk responds. Also if the server listens, but the process list lacks it.
+ * @throws `processes-unknown`
  */
 export async function fenceServer(dataDirectory: string, timeoutMs: number): Promise<number> {
   const killed = new Set<string>();
@@ -32,7 +34,9 @@ export async function fenceServer(dataDirectory: string, timeoutMs: number): Pro
       if (remaining.length === 0) return true;
       const postmasterProcess = remaining.find(info => info.pid === pidFile?.pid);
       if (postmasterProcess) trySignal(postmasterProcess.pid, 'SIGSTOP');
-      for (const info of postmasterProcess ? await listServerProcesses(dataDirectory) : remaining) {
+      for (const info of postmasterProcess
+        ? await listServerProcesses(dataDirectory).catch(() => remaining)
+        : remaining) {
         killed.add(`${info.pid} ${info.startedAt}`);
         trySignal(info.pid, 'SIGKILL');
       }
@@ -47,15 +51,13 @@ export async function fenceServer(dataDirectory: string, timeoutMs: number): Pro
       `${remaining.length} processes of ${dataDirectory} did not die within ${timeoutMs} ms: ${remaining.map(info => info.pid).join(', ')}`,
     );
   }
+  const hiddenPid = killed.size === 0 ? await findListeningPostmasterPid(dataDirectory) : null;
+  if (hiddenPid !== null)
+    throw new PostgresError(
+      'fence-incomplete',
+      `the server in ${dataDirectory} is running as process ${hiddenPid}, which the process list lacks`,
+    );
   return killed.size;
-}
-
-function trySignal(pid: number, signal: 'SIGSTOP' | 'SIGKILL'): void {
-  try {
-    process.kill(pid, signal);
-  } catch {
-    // The process has already exited, which the next poll confirms.
-  }
 }
 
 const KILL_TIMEOUT_MS = 10_000;

@@ -2,11 +2,14 @@
 // cases, reports when the postmaster exits.
 
 import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { connect } from 'node:net';
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import {
   filterAccessible,
   findProcess,
+  isPidInUse,
   listServerProcesses,
   type OsAccount,
   type ProcessInfo,
@@ -14,7 +17,7 @@ import {
   spawnOptionsForAccount,
 } from '@understudy/os';
 import { readdir, realpath, rm } from '@understudy/os/fs';
-import { formatSocketDirectories, isSocketFile, socketDirectory } from '../client/unix-socket.ts';
+import { formatSocketDirectories, isSocketFile, socketDirectory, socketPath } from '../client/unix-socket.ts';
 import { dataDirectoryAndConfigArgs, type MemberPaths } from '../formats/layout.ts';
 import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 import type { PostgresProvider } from '../install/provider.ts';
@@ -38,6 +41,7 @@ export interface Postmaster {
 }
 
 const EXIT_POLL_MS = 20;
+const CONNECT_TIMEOUT_MS = 2000;
 
 /**
  * Starts `postgres` directly, without pg_ctl, so that its exit is reported as a child process event. The postmaster
@@ -109,17 +113,37 @@ export async function findPostmaster(dataDirectory: string): Promise<ProcessInfo
   return (await listServerProcesses(directory)).find(info => info.pid === file.pid) ?? null;
 }
 
+/**
+ * Returns the PID in postmaster.pid if that process exists and the socket that the file names is open, or else null.
+ * This evidence does not depend on the process list. The kernel accepts the connection even for a frozen server.
+ */
+export async function findListeningPostmasterPid(dataDirectory: string): Promise<number | null> {
+  const file = await readPostmasterPidFile(dataDirectory).catch(() => null);
+  if (!file?.port || !isPidInUse(file.pid)) return null;
+  // A copy of a running server's directory has the file of that server.
+  if ((await realpath(file.dataDirectory).catch(() => null)) !== (await realpath(dataDirectory))) return null;
+  const path = file.socketDirectory && socketPath(file.socketDirectory, file.port);
+  const socket = path ? connect(path) : connect(file.port, '127.0.0.1');
+  return await once(socket, 'connect', { signal: AbortSignal.timeout(CONNECT_TIMEOUT_MS) })
+    .then(
+      () => file.pid,
+      () => null,
+    )
+    .finally(() => socket.destroy());
+}
+
 /** Attaches to a postmaster that an earlier agent left running. Its exit is detected within 20 ms, by polling. */
-export function attachToPostmaster(postmasterProcess: ProcessInfo): Postmaster {
+export function attachToPostmaster({ pid, startedAt }: ProcessInfo): Postmaster {
+  // Without /proc, each lookup would start ps. Signal 0 also reaches a zombie, which launchd reaps at once.
+  const isRunning = async (): Promise<boolean> =>
+    process.platform === 'linux' ? (await findProcess(pid))?.startedAt === startedAt : isPidInUse(pid);
   const exited = new Promise<PostmasterExit>(resolve => {
-    const timer = setInterval(() => {
-      void findProcess(postmasterProcess.pid).then(info => {
-        if (info?.startedAt === postmasterProcess.startedAt) return;
-        clearInterval(timer);
-        resolve({ pid: postmasterProcess.pid, exitCode: null, signal: null });
-      });
+    const timer = setInterval(async () => {
+      if (await isRunning()) return;
+      clearInterval(timer);
+      resolve({ pid, exitCode: null, signal: null });
     }, EXIT_POLL_MS);
     timer.unref();
   });
-  return { pid: postmasterProcess.pid, exited };
+  return { pid, exited };
 }

@@ -2,7 +2,7 @@
 
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
-import { errnoOf, exists, writeFileAtomically } from '@understudy/os';
+import { exists, isPidInUse, writeFileAtomically } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
 import { reconcileHbaRules, restorePostgresqlConfIncludes } from '../config/managed-hba.ts';
 import { computeStartupArgs } from '../config/recovery-settings.ts';
@@ -78,24 +78,13 @@ async function assertNotStandby(dataDirectory: string): Promise<void> {
  * Clears two kinds of leftovers that would block the start. PostgreSQL clears all others itself.
  *
  * 1. Children of a dead postmaster, which still hold its shared memory.
- * 2. A postmaster.pid whose PID now belongs to an unrelated process or a zombie.
+ * 2. A postmaster.pid whose PID now belongs to an unrelated process or a zombie (CreateLockFile in miscinit.c).
+ *    The fence has established that the postmaster is neither in the process list nor listening.
  */
 async function clearLeftoverProcessesAndPidFile(dataDirectory: string): Promise<void> {
   await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
   const file = await readPostmasterPidFile(dataDirectory);
   if (file && isPidInUse(file.pid)) await rm(join(dataDirectory, 'postmaster.pid'), { force: true });
-}
-
-/**
- * True if a process with this PID exists, including a zombie or a process of another account. Such a PID in
- * postmaster.pid can make PostgreSQL refuse to start (CreateLockFile in miscinit.c).
- */
-function isPidInUse(pid: number): boolean {
-  try {
-    return process.kill(pid, 0);
-  } catch (error) {
-    return errnoOf(error) === 'EPERM';
-  }
 }
 
 /** Classifies a postmaster's exit during startup by its log tail, as `port-in-use`, `disk-full` or `start-failed`. */

@@ -1,10 +1,12 @@
 // Stops PostgreSQL servers that are still running without their supervisor or agent.
 
 import { join } from 'node:path';
+import { UnderstudyError } from '@understudy/core/cluster';
 import { filterAccessible, isAccessible, listServerProcesses, ProgressTimer, sleep } from '@understudy/os';
 import { readdir } from '@understudy/os/fs';
 import { resolveDataDirectory } from '@understudy/postgres/config';
 import { memberPaths, readPostmasterPidFile, stagingDirectoryPath } from '@understudy/postgres/formats';
+import { findListeningPostmasterPid } from '@understudy/postgres/instance';
 import { isProcessAlive } from './lock.ts';
 import { clusterPaths } from './paths.ts';
 
@@ -15,11 +17,30 @@ const POLL_MS = 20;
  * found. A server that makes no progress for `timeoutMs` keeps running, and the next `understudy up` attaches to it.
  */
 export async function stopOrphanedServers(directory: string, timeoutMs = 30_000): Promise<number> {
+  return await stopServersInDirectories(await listMemberDirectories(directory), timeoutMs);
+}
+
+/** Throws `server-still-running` if a server of this cluster listens, whatever the process list says. */
+export async function requireServersStopped(directory: string): Promise<void> {
+  for (const member of await listMemberDirectories(directory))
+    for (const path of await listDataDirectories(member)) {
+      const pid = await findListeningPostmasterPid(path);
+      if (pid !== null) throw new UnderstudyError('server-still-running', { path, pid });
+    }
+}
+
+async function listMemberDirectories(directory: string): Promise<readonly string[]> {
   const { members, upgradeStaging } = clusterPaths(directory);
   const directories: string[] = [];
   for (const parent of await filterAccessible([members, upgradeStaging]))
     directories.push(...(await readdir(parent)).map(id => join(parent, id)));
-  return await stopServersInDirectories(directories, timeoutMs);
+  return directories;
+}
+
+/** Includes the staging directory, in which an unfinished import (`up --from … --follow`) runs its server. */
+async function listDataDirectories(memberDirectory: string): Promise<readonly string[]> {
+  const dataDirectory = await resolveDataDirectory(memberDirectory);
+  return [dataDirectory, stagingDirectoryPath({ ...memberPaths(memberDirectory), dataDirectory })];
 }
 
 /** Like `stopOrphanedServers`, but only for the members in the given directories. */
@@ -29,12 +50,7 @@ export async function stopServersInDirectories(
 ): Promise<number> {
   const postmasters: number[] = [];
   for (const directory of memberDirectories) {
-    const paths = { ...memberPaths(directory), dataDirectory: await resolveDataDirectory(directory) };
-    // Check the staging directory too, because an unfinished import (`up --from … --follow`) runs its PostgreSQL server
-    // in that directory.
-    const processes = (
-      await Promise.all([paths.dataDirectory, stagingDirectoryPath(paths)].map(listServerProcesses))
-    ).flat();
+    const processes = (await Promise.all((await listDataDirectories(directory)).map(listServerProcesses))).flat();
     const pids = new Set(processes.map(p => p.pid));
     for (const { pid, parentPid } of processes) if (!pids.has(parentPid)) postmasters.push(pid);
   }

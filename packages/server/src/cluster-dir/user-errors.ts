@@ -19,13 +19,18 @@ const USER_ERROR_CODES: Partial<Record<PostgresErrorCode, ErrorCode>> = {
   'data-directory-foreign': 'not-our-directory',
 };
 
+/** True on a Linux with musl, where neither the embedded PostgreSQL nor conda-forge's runs. */
+const lacksGlibc = (): boolean =>
+  process.platform === 'linux' &&
+  !(process.report.getReport() as { header: { glibcVersionRuntime?: string } }).header.glibcVersionRuntime;
+
 /** Converts a PostgresError with a listed code into an UnderstudyError. Any other error is returned unchanged. */
 export function toUserError(error: unknown, details: Readonly<Record<string, string | number>>): unknown {
   if (!(error instanceof PostgresError)) return error;
   const code = USER_ERROR_CODES[error.code];
   if (!code) return error;
   return new UnderstudyError(
-    code,
+    code === 'no-binaries' && lacksGlibc() ? 'no-binaries-without-glibc' : code,
     { platform: `${process.platform}-${process.arch}`, why: formatErrorWithDetail(error), ...details },
     { cause: error },
   );

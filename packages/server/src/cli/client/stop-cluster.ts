@@ -4,6 +4,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { pollUntil } from '@understudy/os';
 import type { OperationPlanResponse } from '../../api/types.ts';
 import { findLockHolderPid, signalLockHolder } from '../../cluster-dir/lock.ts';
+import { requireServersStopped, stopOrphanedServers, waitForStoppingServers } from '../../cluster-dir/orphans.ts';
 import { clearRestartRequest, requestRestart } from '../../cluster-dir/restart-request.ts';
 import { GET_TIMEOUT_MS } from './api-client.ts';
 import { createLocalClient, type LocalCluster } from './target.ts';
@@ -20,7 +21,8 @@ export interface StopOutcome {
 
 /**
  * Stops the cluster's supervisor process through its API, or with SIGTERM if the API does not respond. If no supervisor
- * is running, stops any PostgreSQL servers that a killed supervisor left behind. Throws `timed-out`.
+ * is running, stops any PostgreSQL servers that a killed supervisor left behind. Throws `timed-out` or
+ * `server-still-running`.
  */
 export async function stopCluster(cluster: LocalCluster, print: (text: string) => void): Promise<StopOutcome> {
   // A restore that was killed may have left a restart request behind. Remove the request, or the supervisor would
@@ -31,7 +33,8 @@ export async function stopCluster(cluster: LocalCluster, print: (text: string) =
 
 /**
  * Stops the cluster like `stopCluster`, but first writes a restart request. The request makes a running supervisor
- * start the cluster again after the restore has finished. Throws `timed-out`.
+ * start the cluster again after the restore has finished. Throws `timed-out` or
+ * `server-still-running`.
  */
 export async function stopClusterForRestore(cluster: LocalCluster, print: (text: string) => void): Promise<void> {
   if (cluster.supervisorPid !== null) requestRestart(cluster.paths);
@@ -47,13 +50,13 @@ async function stop(cluster: LocalCluster, print: (text: string) => void): Promi
   // process may have reused the PID.
   const hasExited = (): true | null => (findLockHolderPid(paths.lock) === supervisorPid ? null : true);
   while (!(await pollUntil(hasExited, { timeoutMs: STOP_TIMEOUT_MS, intervalMs: POLL_INTERVAL_MS }))) {
-    const { waitForStoppingServers } = await import('../../cluster-dir/orphans.ts');
     if ((await waitForStoppingServers(paths.root, STOP_TIMEOUT_MS)) || hasExited()) continue;
     throw new UnderstudyError('timed-out', {
       what: `The end of the supervisor (process ${supervisorPid})`,
       limitMs: STOP_TIMEOUT_MS,
     });
   }
+  await requireServersStopped(paths.root);
   return { message: `The cluster in ${paths.root} is stopped.`, stopped: true };
 }
 
@@ -92,8 +95,8 @@ async function requestShutdown(cluster: LocalCluster, pid: number): Promise<void
 }
 
 async function stopWithoutSupervisor(directory: string): Promise<StopOutcome> {
-  const { stopOrphanedServers: stopOrphans } = await import('../../cluster-dir/orphans.ts');
-  const stoppedCount = await stopOrphans(directory);
+  const stoppedCount = await stopOrphanedServers(directory);
+  await requireServersStopped(directory);
   if (stoppedCount === 0) return { message: `Nothing is running in ${directory}.`, stopped: false };
   return {
     message: `No supervisor was running. ${stoppedCount} PostgreSQL servers that were still running in ${directory} are stopped.`,
