@@ -420,8 +420,8 @@ export class ProxyServer {
     const { socket, identity, parameters, unreadBytes } = authenticated;
     const components = this.#components;
     if (components === null) throw shutdownError();
-    const { topologyTracker } = components.router.context;
-    const { primary } = topologyTracker.topology;
+    const { topologyTracker, connections } = components.router.context;
+    const { primary, term } = topologyTracker.topology;
     if (primary.kind !== 'open') throw noServerAvailableError(topologyTracker.noPrimaryReason);
     let cancel = (): Promise<void> => Promise.resolve();
     this.#clients.add({
@@ -431,12 +431,14 @@ export class ProxyServer {
       end: () => socket.destroy(),
     });
     socket.once('close', onEnd);
+    const { server } = primary;
+    connections.add({ member: server.id, address: server, term, socket, destroy: () => socket.destroy() }, 'primary');
     cancel = await pipeReplicationClientToPrimary({
       client: socket,
       cancelKey: key,
       buffered: unreadBytes,
       isPrimaryStopping: () => this.#topologySource.current().primary.kind !== 'open',
-      server: primary.server,
+      server,
       parameters,
       credential: identity.credential,
       tls: this.#options.serverTls,

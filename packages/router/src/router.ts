@@ -5,6 +5,7 @@
 
 import { createSessionConsistencyState } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
+import { ConnectionRegistry } from './backend/connection-registry.ts';
 import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';
 import { CommitVisibility } from './freshness/commit-visibility.ts';
@@ -108,7 +109,8 @@ export class Router {
         onEvent(event);
       },
     );
-    const replayGate = new ReplayGate(topologyTracker, options, onEvent, sharedReplays);
+    const connections = new ConnectionRegistry(topologyTracker.topology);
+    const replayGate = new ReplayGate(topologyTracker, options, onEvent, sharedReplays, connections);
     // A flush may take a transaction ID, which the check after a replay would take for a client's write.
     positions.mayFlushWal = () => replayGate.opened === null;
     const pools = new PoolManager(
@@ -118,6 +120,7 @@ export class Router {
         positions.getMonitor(member)?.query(sql) ?? Promise.reject(new Error(`${member} is not monitored`)),
       this.#sessions,
       timer,
+      connections,
     );
     this.poolUsers = new PoolUserRegistry(() => {
       // A login that was not seen before may depend on a recent change to the role on the primary, such as CREATE ROLE.
@@ -128,6 +131,7 @@ export class Router {
     this.context = {
       options,
       topologyTracker,
+      connections,
       replayGate,
       timer,
       positions,
@@ -214,13 +218,12 @@ export class Router {
   }
 
   #applyTopology(): void {
-    const { topologyTracker, positions, pools, lanes, databases } = this.context;
+    const { topologyTracker, positions, pools, connections, databases } = this.context;
     this.context.replayGate.onTopology();
     databases.onTopology();
     positions.onTopology(topologyTracker.topology);
     pools.onTopology(topologyTracker.topology);
-    lanes.onTopology(topologyTracker.topology);
-    for (const session of this.#sessions) session.onTopology();
+    connections.onTopology(topologyTracker.topology);
     this.#primaryStops.onTopology(topologyTracker.topology);
     this.#onTopology();
   }

@@ -4,6 +4,7 @@
 export { decideRecovery } from './decide-recovery.ts';
 export type * from './decisions.ts';
 export type * from './facts.ts';
+export * from './former-servers.ts';
 export {
   type BackendPinReason,
   type CatalogFinding,

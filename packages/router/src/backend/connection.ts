@@ -8,6 +8,7 @@ import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { TLSSocket } from 'node:tls';
+import type { UnfinishedWork } from '@understudy/core/recovery';
 import {
   applyLeftoverEvent,
   type ConnectionLeftovers,
@@ -78,6 +79,8 @@ export interface BackendConnectionOwner {
   onChunkEnd?(from: BackendConnection): void;
   /** Called when the socket can take more bytes. */
   onDrain?(from: BackendConnection): void;
+  /** Returns the work that would fail if the connection were closed now, or null if all could continue elsewhere. */
+  getUnfinishedWork?(on: BackendConnection): UnfinishedWork | null;
   /** Called once, when the connection is lost. */
   onLost?(from: BackendConnection, reason: Error): void;
 }
@@ -312,6 +315,10 @@ class Connection implements FrameHandler {
   /** The cancel requests that the server may not have processed yet. */
   get pendingCancels(): ReadonlySet<Promise<void>> {
     return this.#pendingCancels;
+  }
+
+  get unfinishedWork(): UnfinishedWork | null {
+    return this.#owner.getUnfinishedWork?.(this) ?? null;
   }
 
   joinPool(pool: BackendConnectionPool): void {

@@ -17,6 +17,7 @@ import {
   type SchemaChange,
 } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
+import { FormerServerError } from '../backend/connection-registry.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import { NoRoomForCatalog } from '../pool/catalog-connections.ts';
@@ -51,8 +52,6 @@ const MAX_COPY_AGE_MS = 300_000;
 const USE_RATE_WINDOW_MS = 5_000;
 /** The limit for each query. Loading a large catalog takes many queries. */
 const QUERY_TIMEOUT_MS = 30_000;
-
-const SERVER_REMOVED_ERROR = new Error('the server is no longer part of the cluster');
 
 export interface CatalogPollerOptions {
   /** Returns the servers that can be queried, the primary first. */
@@ -250,15 +249,9 @@ export class CatalogPoller {
     this.#interruptSleep?.();
   }
 
-  /** Drops the connection if its server has left the topology, since that server may never respond. */
+  /** A poll that has failed may succeed on the new servers. */
   onTopology(): void {
     this.#attemptedAtMs = Number.NEGATIVE_INFINITY;
-    const connection = this.#connection;
-    if (
-      connection &&
-      !this.#options.servers().some(server => getServerKey(server) === getServerKey(connection.address))
-    )
-      connection.destroy(SERVER_REMOVED_ERROR);
   }
 
   /**
@@ -340,7 +333,7 @@ export class CatalogPoller {
         this.#onPollSucceeded();
         if (!this.#isPollUrgent) await this.#withTimeout(connection, this.#resultTypes.runIfDue(connection));
       } catch (error) {
-        if (this.#connection?.closeReason.error === SERVER_REMOVED_ERROR) continue;
+        if (this.#connection?.closeReason.error instanceof FormerServerError) continue;
         this.#onPollFailed(error as Error);
       }
       if (!this.#isPollWanted()) this.#closeConnection();

@@ -3,6 +3,7 @@
 // reported to an `InFlightObserver`.
 
 import { performance } from 'node:perf_hooks';
+import type { UnfinishedWork } from '@understudy/core/recovery';
 import {
   BackendMessageType,
   backend,
@@ -95,6 +96,8 @@ export interface InFlightObserver {
   onSessionEnded(): void;
   /** More data can be sent to a backend, because its socket has drained. */
   onBackendDrained(): void;
+  /** See `BackendConnectionOwner.getUnfinishedWork`. */
+  getUnfinishedWork(on: BackendConnection): UnfinishedWork | null;
   /** Returns true if closing this connection would lose any session state. */
   hasStateOn(connection: BackendConnection): boolean;
   /** Returns why a replica's agent has terminated this backend so that replay can continue, or null if it has not. */
@@ -473,6 +476,10 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     if (entry.responseStarted || entry.hasCompletedStatement || closedAtMs - entry.sentAtMs >= LONG_READ_THRESHOLD_MS)
       return false;
     return from.isAwaitingFirstResponse || !hasState || (from.role === 'replica' && entry.statusBefore === 'I');
+  }
+
+  getUnfinishedWork(on: BackendConnection): UnfinishedWork | null {
+    return this.#observer.getUnfinishedWork(on);
   }
 
   onLost(from: BackendConnection, cause: Error): void {

@@ -1,6 +1,7 @@
 // The services that all sessions of one router share, and the messages that routers in different workers exchange.
 
 import type { RouterTableName, SchemaChange } from '@understudy/core/sql';
+import type { ConnectionRegistry } from '../backend/connection-registry.ts';
 import type { DatabaseRegistry } from '../catalog/database-registry.ts';
 import type { RouterFailure } from '../errors.ts';
 import type { CommitVisibility } from '../freshness/commit-visibility.ts';
@@ -62,6 +63,7 @@ export type RouterPeerMessage =
 export interface SessionContext {
   readonly options: RouterOptions;
   readonly topologyTracker: Readonly<TopologyTracker>;
+  readonly connections: ConnectionRegistry;
   readonly replayGate: ReplayGate;
   readonly timer: BackgroundTimer;
   readonly positions: Readonly<PositionTracker>;

@@ -6,7 +6,7 @@
 
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
-import { getServerKey, type RoutableServer, type Topology } from '@understudy/core/routing';
+import { getServerKey, type RoutableServer } from '@understudy/core/routing';
 import type { StatementCacheEntry } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { atEndOfTurn } from '../backend/end-of-turn.ts';
@@ -279,17 +279,6 @@ export class MultiplexedLaneManager {
       this.#lastGroups = new WeakMap();
     }
     if (this.#groups.size === 0) this.#stopSweeper();
-  }
-
-  onTopology(topology: Topology): void {
-    for (const group of this.#groups.values()) {
-      for (const lane of group.lanes.slice()) {
-        const { member, role, term } = lane.connection;
-        const isServerInRole =
-          role === 'primary' ? term >= topology.term : topology.replicas.some(replica => replica.id === member);
-        if (!isServerInRole) lane.destroy(new Error(`${member} is no ${role} any more`));
-      }
-    }
   }
 
   #stopSweeper(): void {

@@ -2,6 +2,7 @@
 
 import { mayPollCatalog } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
+import type { ConnectionRegistry } from '../backend/connection-registry.ts';
 import { type Claimant, type CountedLimit, type Demand, type ServerBudget } from './server-budget.ts';
 import { Waiter, WaitQueue } from './wait-queue.ts';
 
@@ -9,11 +10,13 @@ import { Waiter, WaitQueue } from './wait-queue.ts';
 export class CatalogConnections implements Claimant {
   readonly limits: readonly CountedLimit[];
   readonly #budget: ServerBudget;
+  readonly #connections: ConnectionRegistry;
   readonly #queue = new WaitQueue<Waiter<{ readonly hasRoom: Promise<unknown> }, null>>();
   /** True while the slot that the budget sets aside for a catalog is in use. */
   #usesOwnSlot = false;
 
-  constructor(budget: ServerBudget) {
+  constructor(budget: ServerBudget, connections: ConnectionRegistry) {
+    this.#connections = connections;
     this.#budget = budget;
     this.limits = [budget.catalogLimit, budget.limit];
   }
@@ -34,7 +37,7 @@ export class CatalogConnections implements Claimant {
     if (this.#usesOwnSlot) await this.#waitForSlot(timeoutMs);
     else this.#usesOwnSlot = true;
     try {
-      const connection = await connect();
+      const connection = this.#connections.add(await connect(), 'any');
       connection.socket.once('close', () => this.#freeSlot());
       return connection;
     } catch (error) {

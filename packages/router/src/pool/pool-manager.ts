@@ -12,6 +12,7 @@ import {
   type Topology,
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
+import type { ConnectionRegistry } from '../backend/connection-registry.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import type { RouterOptions } from '../options.ts';
 import { BackgroundTimer } from '../stats/background-timer.ts';
@@ -71,8 +72,7 @@ export class PoolManager {
    * server accepts writes.
    */
   readonly #usersToPrewarm = new Map<string, PoolUser>();
-  /** The pooled connections to external replicas, including those that sessions hold. */
-  readonly #identifiedReplicaConnections = new Set<BackendConnection>();
+  readonly #connections: ConnectionRegistry;
   readonly #revokedLogins: RevokedLogins;
   #idleSweepTimer: NodeJS.Timeout;
 
@@ -82,7 +82,9 @@ export class PoolManager {
     queryServer: QueryServer,
     clients: ReadonlySet<PoolClient>,
     timer: BackgroundTimer,
+    connections: ConnectionRegistry,
   ) {
+    this.#connections = connections;
     this.#timer = timer;
     this.#revokedLogins = new RevokedLogins(this.#pools, this.getPool.bind(this), clients, timer);
     this.#queryServer = queryServer;
@@ -126,11 +128,7 @@ export class PoolManager {
         for (const other of this.#pools.values())
           if (other.key.server.id === key.server.id) other.invalidateConnections();
       },
-      onOpened: connection => {
-        if (key.role !== 'replica' || key.server.identity === undefined) return;
-        this.#identifiedReplicaConnections.add(connection);
-        connection.socket.once('close', () => this.#identifiedReplicaConnections.delete(connection));
-      },
+      onOpened: connection => this.#connections.add(connection, key.role),
       onTerminated: () => this.#revokedLogins.onTerminated(key),
       onLoginRevoked: error => this.#revokedLogins.onRefused(key, error),
     });
@@ -151,7 +149,7 @@ export class PoolManager {
     let server = this.#servers.get(key);
     if (server === undefined) {
       const budget = new ServerBudget(this.#options);
-      server = { budget, catalogs: new CatalogConnections(budget) };
+      server = { budget, catalogs: new CatalogConnections(budget, this.#connections) };
       this.#servers.set(key, server);
     }
     return server;
@@ -192,12 +190,6 @@ export class PoolManager {
         this.#usersToPrewarm.set(user.signature, user);
     }
     const { primary, replicas, term } = topology;
-    // A session judges its connection by the position of the replica with that ID, which may be another server now.
-    for (const connection of this.#identifiedReplicaConnections) {
-      const { member, address } = connection;
-      if (replicas.some(replica => replica.id === member && getServerKey(replica) !== getServerKey(address)))
-        connection.destroy(new Error(`${member} is another server now`));
-    }
     this.#shareBudgetsOf(primary.kind === 'absent' ? replicas : [primary.server, ...replicas]);
     const nextPrimary = primary.kind === 'absent' ? primary.next : primary.server;
     if (nextPrimary !== undefined) this.#prewarm(nextPrimary, term);

@@ -3,6 +3,7 @@
 // `SessionAuditor`, and a lost connection to `recoverFromConnectionLoss`.
 
 import { performance } from 'node:perf_hooks';
+import type { UnfinishedWork } from '@understudy/core/recovery';
 import { routeReason } from '@understudy/core/routing';
 import { type SessionEffect, type SideEffectLevel } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
@@ -289,6 +290,16 @@ export class RequestOutcomeHandler implements InFlightObserver {
   findReplayCancelReason({ member, cancelKey }: BackendConnection): string | null {
     const cancelled = this.#components.context.topologyTracker.topology.cancelledReaders?.[member];
     return cancelled?.pids.some(pid => pid === cancelKey?.processId) ? cancelled.reason : null;
+  }
+
+  getUnfinishedWork(on: BackendConnection): UnfinishedWork | null {
+    const { state, inFlight } = this.#components;
+    const running = inFlight.head?.connection === on ? inFlight.head : null;
+    // A session with advisory locks must be closed before another session can take them on the new primary.
+    if (on.role === 'primary')
+      return running?.commit && running.commit.xid === undefined && !state.pins.has('advisory locks') ? 'commit' : null;
+    if (running?.responseStarted) return 'response';
+    return state.hasSnapshotOnReplica ? 'snapshot' : null;
   }
 
   hasStateOn(connection: BackendConnection): boolean {

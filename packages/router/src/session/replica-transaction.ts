@@ -2,6 +2,7 @@
 // Otherwise the work moves to the primary. `RequestDispatcher` calls this module for each request of a
 // transaction on a replica, and for each continuation of a partly sent request.
 
+import { isPrimary } from '@understudy/core/recovery';
 import {
   type ConsistencyLevel,
   describeRouteReason,
@@ -25,7 +26,6 @@ import { type RequestPlan } from './plan/plan-request.ts';
 import { getConsistencyLevel } from './plan/route.ts';
 import type { PrimaryDispatcher } from './primary-dispatcher.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
-import { isPrimary } from './unlisted-replica.ts';
 
 type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'responder' | 'snapshots'>;
 

@@ -1,5 +1,5 @@
 // One client's session and its main loop. The session parses the client's messages into requests, queues them, and has
-// the dispatcher send them in order. The session also handles cancellation, topology changes and backpressure.
+// the dispatcher send them in order. The session also handles cancellation and backpressure.
 
 import { performance } from 'node:perf_hooks';
 import { describeRouteReason, recordDuration, type SessionConsistencyState } from '@understudy/core/routing';
@@ -40,18 +40,10 @@ import { createSessionState } from '../state/session-state.ts';
 import { ConnectionReleaser } from './connection-releaser.ts';
 import { RequestDispatcher } from './dispatcher.ts';
 import { RequestOutcomeHandler } from './outcome-handler.ts';
-import { UnlistedReplicaHandler } from './unlisted-replica.ts';
 
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([FrontendMessageType.copyData]);
 /** After the session has ended, the client has this long to close its side of the socket before it is disconnected. */
 const LINGER_MS = 5_000;
-/**
- * The longest time that a connection to a former primary stays open to receive the transaction ID of a commit in
- * flight.
- */
-const TRANSACTION_ID_TIMEOUT_MS = 5_000;
-/** Output from a server on the same machine arrives within this time, even under load. */
-const MAX_LOCAL_DELIVERY_MS = 200;
 
 export interface SessionOptions {
   readonly context: SessionContext;
@@ -77,16 +69,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   readonly #components: AllComponents;
   readonly #scanner: FrameScanner;
   readonly #reader: Readonly<RequestReader>;
-  /**
-   * The latest election term in which this session saw a writable primary, and the time at which it first saw that
-   * primary writable.
-   */
-  #writablePrimarySince = { term: 0, atMs: 0 };
   readonly #waiter: Readonly<RequestWaiter>;
   readonly #outcomeHandler: RequestOutcomeHandler;
   readonly #lossHandler: SessionLossHandler;
   readonly #dispatcher: RequestDispatcher;
-  readonly #unlistedReplica: UnlistedReplicaHandler;
   readonly #releaser: ConnectionReleaser;
   readonly #onEnd: () => void;
   #isPaused = false;
@@ -160,7 +146,6 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#outcomeHandler = new RequestOutcomeHandler(this.#components, this.#waiter, this);
     this.#lossHandler = new SessionLossHandler(this.#components, this.#waiter, this);
     inFlight.setObserver(this.#outcomeHandler);
-    this.#unlistedReplica = new UnlistedReplicaHandler(this.#components);
     this.#dispatcher = new RequestDispatcher(this.#components, this.#waiter, this.#outcomeHandler.auditor, this);
     this.#releaser = new ConnectionReleaser(this.#components, this.#waiter, this.#outcomeHandler.auditor, this);
     this.#reader = new RequestReader(
@@ -331,7 +316,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (context.replayGate.sessions.has(state) && !mustRetakeLocks(state)) context.replayGate.leave(state);
     if (!this.#waiter.isWaiting) snapshots.releaseIfUnused();
     if (inFlight.size === 0 && (backends.primary !== null || backends.replica !== null)) this.#releaser.release();
-    if (inFlight.size === 0 && !this.#waiter.isWaiting) this.#unlistedReplica.onIdle();
+    if (backends.replica !== null && inFlight.size === 0 && !this.#waiter.isWaiting)
+      context.connections.onIdle(backends.replica);
     this.#updateBackpressure();
   }
 
@@ -363,21 +349,6 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   // ---- External events
 
-  /**
-   * Handles a topology change. Drops connections to a former primary (one from an earlier election term) and to members
-   * that are no longer replicas.
-   */
-  onTopology(): void {
-    const { context, backends } = this.#components;
-    const { topology } = context.topologyTracker;
-    const isPrimaryWritable = topology.primary.kind === 'open';
-    if (isPrimaryWritable && topology.term !== this.#writablePrimarySince.term)
-      this.#writablePrimarySince = { term: topology.term, atMs: performance.now() };
-    if (backends.primary !== null && backends.primary.term < topology.term)
-      this.#abandonOldPrimary(backends.primary, new Error('the primary has changed'));
-    this.#unlistedReplica.onTopology();
-  }
-
   onPrimaryDraining(): void {
     this.#lossHandler.onPrimaryDraining();
   }
@@ -385,34 +356,6 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   onPrimaryStopped(kind: 'planned' | 'unplanned'): void {
     this.#lossHandler.onPrimaryStopped(kind);
     if (this.#components.state.loss !== null) this.resume();
-  }
-
-  /**
-   * Closes a connection to a former primary. If a commit in flight has not received its transaction ID yet, waits for
-   * the ID first, because the commit's outcome cannot be looked up without it.
-   *
-   * The wait ends when the server sends data or closes the connection, or after `TRANSACTION_ID_TIMEOUT_MS`. The
-   * backend sends the ID before it commits. So if no ID has arrived by the time the new primary accepts writes, the new
-   * primary cannot have the commit.
-   */
-  #abandonOldPrimary(connection: BackendConnection, cause: Error): void {
-    const { head } = this.#components.inFlight;
-    const awaitsTransactionId =
-      head?.connection === connection && head.commit !== null && head.commit.xid === undefined;
-    // A session with advisory locks must be closed before another session can take them on the new primary.
-    if (!awaitsTransactionId || this.#components.state.pins.has('advisory locks')) return connection.destroy(cause);
-    const { isFormerLost, primary } = this.#components.context.topologyTracker.topology;
-    // If the former primary's machine is lost, no more data will arrive. Let the event loop read the data that has
-    // already arrived, and then close the connection.
-    if (isFormerLost && primary.kind === 'open' && !connection.closeReason.isOnSameMachine)
-      setImmediate(() => setImmediate(() => connection.isLost || connection.destroy(cause)));
-    connection.destroyAfterGracePeriod(
-      cause,
-      TRANSACTION_ID_TIMEOUT_MS,
-      () =>
-        performance.now() - this.#writablePrimarySince.atMs > MAX_LOCAL_DELIVERY_MS &&
-        this.#writablePrimarySince.term > connection.term,
-    );
   }
 
   /**

@@ -5,6 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { LostServerRun } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
+import type { ConnectionRegistry } from '../backend/connection-registry.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
 import type { PrimaryRun, SharedReplays } from './shared-replays.ts';
@@ -22,6 +23,7 @@ const WORKER_POLL_MS = 2;
 export class ReplayGate {
   readonly #topologyTracker: Readonly<TopologyTracker>;
   readonly #options: RouterOptions;
+  readonly #connections: ConnectionRegistry;
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #sessions = new Map<object, LostServerRun>();
   readonly sessions: ReadonlyMap<object, LostServerRun> = this.#sessions;
@@ -45,7 +47,9 @@ export class ReplayGate {
     options: RouterOptions,
     onEvent: (event: RouterEvent) => void,
     shared: SharedReplays | null,
+    connections: ConnectionRegistry,
   ) {
+    this.#connections = connections;
     this.#topologyTracker = topologyTracker;
     this.#options = options;
     this.#onEvent = onEvent;
@@ -108,7 +112,9 @@ export class ReplayGate {
     if (this.#observer?.term !== term) this.#closeObserver();
     const observer = (this.#observer ??= {
       term,
-      connection: connectAsRouterRole(topology.primary.server, this.#options),
+      connection: connectAsRouterRole(topology.primary.server, this.#options).then(opened =>
+        this.#connections.add(opened, 'any'),
+      ),
     });
     let timer: NodeJS.Timeout | undefined;
     try {

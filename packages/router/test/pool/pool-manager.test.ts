@@ -1,5 +1,6 @@
-import type { RoutableServer } from '@understudy/core/routing';
+import { type RoutableServer, TOPOLOGY_BEFORE_DISCOVERY } from '@understudy/core/routing';
 import { expect, onTestFinished, test } from 'vitest';
+import { ConnectionRegistry } from '../../src/backend/connection-registry.ts';
 import type { RouterOptions } from '../../src/options.ts';
 import { PoolManager } from '../../src/pool/pool-manager.ts';
 import type { PoolUser } from '../../src/pool/pool-users.ts';
@@ -17,6 +18,7 @@ function setUp() {
     async () => [],
     new Set(),
     new BackgroundTimer(),
+    new ConnectionRegistry(TOPOLOGY_BEFORE_DISCOVERY),
   );
   onTestFinished(() => pools.stop());
   return { options, pools };
