@@ -34,6 +34,7 @@ const PROGRAMS = {
     consistency: ['test/consistency/main.ts', 'stale reads at each consistency level'],
     kubernetes: ['test/kubernetes/main.ts', 'the image and the Helm chart on real Kubernetes, under a workload'],
     large: ['test/large/main.ts', 'a large database under writes: replicas, a backup, an export, failovers, a restore'],
+    links: ['test/machines/links.ts', 'one link at a time drops its packets, beside lock holders and listeners'],
     machines: ['test/machines/main.ts', 'network and machine faults, in network namespaces'],
     mutation: ['test/mutation/main.ts', "deliberate faults in the router's decisions, against their table tests"],
     migrations: ['test/migrations/main.ts', 'random migrations under readers, reports and exports'],

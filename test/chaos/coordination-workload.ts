@@ -51,13 +51,15 @@ export class CoordinationWorkload {
   readonly #ids: DrawnId[] = [];
   readonly #notifications: CommittedNotification[] = [];
   readonly #listeners: { client: Client; listeningAtMs: number; received: string[] }[] = [];
-  readonly #url: string;
+  readonly #urls: readonly string[];
+  #connectionCount = 0;
   readonly #running: Promise<void>[] = [];
   readonly #clients = new Set<Client>();
   #stopped = false;
 
-  constructor(url: string) {
-    this.#url = url;
+  /** New connections use the URLs in turn. */
+  constructor(...urls: readonly string[]) {
+    this.#urls = urls;
   }
 
   async prepare(): Promise<void> {
@@ -99,7 +101,7 @@ export class CoordinationWorkload {
   }
 
   async #connect(): Promise<Client> {
-    const client = new Client({ connectionString: this.#url });
+    const client = new Client({ connectionString: this.#urls[this.#connectionCount++ % this.#urls.length] });
     this.#clients.add(client);
     client.on('error', () => (client.isClosed = true));
     client.connection.on('errorMessage', ({ message }: Error) => {

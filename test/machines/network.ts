@@ -3,6 +3,7 @@
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { chmodSync, mkdtempSync } from 'node:fs';
+import { Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -47,6 +48,31 @@ export class Network {
 
   address(number: number): string {
     return `${this.#subnet}.${number}`;
+  }
+
+  /** Gives this process another address, so that some of its clients can be cut off. `stream` is an option of pg. */
+  addApplication(number: number): { readonly address: string; readonly stream: () => Socket } {
+    const address = this.address(number);
+    ip('addr', 'add', `${address}/24`, 'dev', this.prefix);
+    const stream = (): Socket => {
+      const socket = new Socket();
+      const connect = socket.connect.bind(socket);
+      return Object.assign(socket, {
+        connect: (port: number, host: string) => connect({ port, host, localAddress: address }),
+      });
+    };
+    return { address, stream };
+  }
+
+  /** Makes the machine drop the packets of each connection from `peer` that has been silent for `seconds`. */
+  forgetIdleConnections(address: string, peer: string, seconds: number): void {
+    this.#nft(address, [
+      `add rule inet cut in ip saddr ${peer} ct state invalid drop`,
+      `add rule inet cut out ip daddr ${peer} ct state invalid drop`,
+    ]);
+    const settings = '/proc/sys/net/netfilter/nf_conntrack_tcp';
+    const script = `echo 0 >${settings}_loose && echo ${seconds} >${settings}_timeout_established`;
+    ip('netns', 'exec', this.#namespace(address), 'sh', '-c', script);
   }
 
   /** Adds a machine with this address. */

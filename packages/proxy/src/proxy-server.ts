@@ -5,6 +5,7 @@ import { type AddressInfo, createServer, type Server, type Socket } from 'node:n
 import { performance } from 'node:perf_hooks';
 import type { AccessRule, ClientFilter } from '@understudy/core/cluster';
 import { histogramCount, mergePoolUsage, type RoutableServer, type RouterLoad } from '@understudy/core/routing';
+import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import type { RouterEvent, SessionContext, TopologySource } from '@understudy/router';
 import {
   loadSqlParser,
@@ -62,6 +63,7 @@ export class ProxyServer {
   readonly #peerSockets = new Set<Socket>();
   readonly #pendingSockets: PendingSockets;
   readonly #failedLogins: FailedLoginLog;
+  readonly #log: (line: string) => void;
   #unixServer: Server | null = null;
   #components: {
     readonly server: Server;
@@ -84,6 +86,7 @@ export class ProxyServer {
     this.#clients = new ClientRegistry(workerContext);
     this.#peers = new ProxyPeers(this.#options, workerContext, message => onEvent({ kind: 'warning', message }));
     this.#pendingSockets = new PendingSockets(this.#options);
+    this.#log = log;
     this.#failedLogins = new FailedLoginLog(log);
   }
 
@@ -135,8 +138,8 @@ export class ProxyServer {
       },
     });
     const server = createServer(
-      { noDelay: true, keepAlive: true, pauseOnConnect: true },
-      socket => void this.#serve(socket),
+      { noDelay: true, pauseOnConnect: true },
+      socket => void this.#serve(closeIfPeerIsLost(socket)),
     );
     this.#components = { server, router, verifiers, acceptor };
     this.#worker.setPeerHandler(
@@ -370,6 +373,9 @@ export class ProxyServer {
     const { socket, address, identity, database, protocolMinorVersion } = client;
     // A closed socket emits no further event that would release what is taken below.
     if (socket.destroyed || plainSocket.destroyed) return;
+    socket.once('error', ({ code }: NodeJS.ErrnoException) => {
+      if (code === 'ETIMEDOUT') this.#log(`the client at ${address.host}:${address.port} has stopped answering`);
+    });
     const key = this.#clients.createCancelKey(protocolMinorVersion);
     const onEnd = (): void => {
       this.#clients.remove(key);

@@ -4,6 +4,7 @@
 import type { EventEmitter } from 'node:events';
 import { Socket } from 'node:net';
 import { SERVER_RUN_QUERY } from '@understudy/core/routing';
+import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import type { BackendConnector } from '@understudy/router';
 import {
   ATTEMPTS_PER_SERVER,
@@ -59,7 +60,7 @@ export function createPgConnector(
     { parameters, signal }: Parameters<BackendConnector>[0],
   ): ReturnType<BackendConnector> => {
     const applicationName = parameters.get('application_name');
-    const client = new pg.Client({ ...target, ...(applicationName ? { application_name: applicationName } : {}) });
+    const client = createPgClient({ ...target, ...(applicationName ? { application_name: applicationName } : {}) });
     const { connection } = client as unknown as PgClientInternals;
     // Values are stored as latin1 (one character per byte), as on connections that the router opens itself.
     const reportedParameters = new Map<string, string>();
@@ -97,6 +98,14 @@ export function createPgConnector(
   return request => withPgConfig(config, request.address, request.timeoutMs, target => logIn(target, request));
 }
 
+function createPgClient(config: pg.ClientConfig): pg.Client {
+  // pg's own option would replace the keepalive's delay.
+  const client = new pg.Client({ ...config, keepAlive: false });
+  const { stream } = (client as unknown as PgClientInternals).connection;
+  if (stream instanceof Socket) closeIfPeerIsLost(stream);
+  return client;
+}
+
 type ConnectionConfig = Pick<ResolvedClientConfig, 'pgOptions' | 'libpqTls'>;
 
 /** Calls `attempt` with pg's options for one server, and a second time if `sslmode` allows another transport. */
@@ -123,7 +132,7 @@ export async function queryOnNewConnection(
 ): Promise<unknown> {
   const timeoutMs = config.pgOptions.connectionTimeoutMillis || CONNECT_TIMEOUT_MS;
   const connect = async (target: pg.ClientConfig): Promise<pg.Client> => {
-    const client = new pg.Client(target);
+    const client = createPgClient(target);
     client.on('error', () => undefined);
     await client.connect().catch((error: Error) => Promise.reject(toLoginError(error)));
     return client;

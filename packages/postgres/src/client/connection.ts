@@ -4,6 +4,7 @@
 import type { Socket } from 'node:net';
 import { getInternalSessionSettings, PostgresError, type SourceTlsSettings } from '@understudy/core/cluster';
 import { errnoOf, monotonicMs, type OsAccount, raceTimeout } from '@understudy/os';
+import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import pg from 'pg';
 import { formatSessionOptions } from './conninfo.ts';
 import { AGENT_DATABASE, DEFAULT_SUPERUSER, type RoleCredentials } from './credentials.ts';
@@ -111,6 +112,8 @@ export async function withConnection<T>(
  */
 const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'template1'];
 const TLS_FILES_TIMEOUT_MS = 60_000;
+/** No client waits for these connections, and a copy that has run for hours should outlast a short interruption. */
+const KEEPALIVE_IDLE_MS = 30_000;
 
 /**
  * Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If the
@@ -167,7 +170,7 @@ class ReusableConnection implements Connection {
   constructor(endpoint: Endpoint, ssl: TlsOptions, database: string, applicationName: string = ADMIN_APPLICATION_NAME) {
     this.#endpoint = endpoint;
     this.login = { user: endpoint.user ?? DEFAULT_SUPERUSER, password: endpoint.password, database };
-    this.socket = createPeerAuthSocket(endpoint.peerAccount ?? null);
+    this.socket = closeIfPeerIsLost(createPeerAuthSocket(endpoint.peerAccount ?? null), KEEPALIVE_IDLE_MS);
     this.client = createPgClient(endpoint, ssl, database, applicationName, this.socket);
     // The error needs no further handling here, because the query in progress, if any, rejects with it.
     this.client.on('error', () => {

@@ -12,6 +12,7 @@ import {
   type SourceTlsSettings,
 } from '@understudy/core/cluster';
 import { memberSlotName } from '@understudy/core/failover';
+import { PEER_TIMES } from '@understudy/os/lost-peers';
 import { formatConninfo, formatSessionOptions } from '../client/conninfo.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
 import { type TlsFilePaths, tlsFilePaths } from '../client/tls-files.ts';
@@ -305,9 +306,9 @@ export function renderUnderstudyConf(
     ['max_replication_slots', String(Math.max(MIN_REPLICATION_SLOTS, settings.adopted?.maxReplicationSlots ?? 0))],
     ['wal_keep_size', `${settings.walKeepMb}MB`],
     ['wal_receiver_status_interval', '1s'],
-    ['tcp_keepalives_idle', '5'],
+    ['tcp_keepalives_idle', String(PEER_TIMES.idleMs / 1000)],
     ['tcp_keepalives_interval', '1'],
-    ['tcp_keepalives_count', '3'],
+    ['tcp_keepalives_count', String(PEER_TIMES.serverUnansweredMs / 1000)],
     ['recovery_target_timeline', 'latest'],
     // During an election, a replica must stop receiving WAL so that its reported position is final. The replica must
     // not fetch WAL from an archive either.

@@ -74,7 +74,6 @@ const STALL_TIMEOUT_MS = 60_000;
  * detect a lost machine meanwhile.
  */
 const EXPECTED_SILENCE_TIMEOUT_MS = 15 * 60_000;
-const KEEPALIVE_DELAY_MS = 30_000;
 
 /**
  * Runs BASE_BACKUP on a walsender connection and streams the backup into the sink. The socket is paused while the sink
@@ -112,7 +111,6 @@ export async function streamBaseBackup(
       }
     };
     sink.onDrain(() => stream.isPaused() && stream.resume().setTimeout(STALL_TIMEOUT_MS));
-    connection.socket.setKeepAlive(true, KEEPALIVE_DELAY_MS);
     stream.setTimeout(EXPECTED_SILENCE_TIMEOUT_MS, () => {
       const problem = stream.isPaused()
         ? 'the copy could not be written'

@@ -1,6 +1,7 @@
 // A connection that runs the statements of a script with the simple query protocol, including COPY in both directions.
 
 import { connect, type Socket } from 'node:net';
+import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import pg from 'pg';
 
 export interface ScriptLogin {
@@ -52,6 +53,7 @@ export class ScriptConnection {
   private constructor(login: ScriptLogin) {
     this.login = login;
     this.#client = new pg.Client({ ...login, connectionTimeoutMillis: CONNECT_TIMEOUT_MS });
+    closeIfPeerIsLost(this.#client.connection.stream as Socket);
     // The running or the next statement reports the error.
     this.#client.on('error', () => undefined);
     this.#client.connection.on('readyForQuery', ({ status }: { status: string }) => {

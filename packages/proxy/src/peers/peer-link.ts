@@ -3,6 +3,7 @@
 import { connect, type Socket } from 'node:net';
 import { connect as connectTls } from 'node:tls';
 import type { Address } from '@understudy/core/routing';
+import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import { readNextSocketChunk } from '@understudy/router';
 import {
   derivePeerKey,
@@ -27,7 +28,7 @@ export interface PeerConnection {
 
 /** Opens a connection, which closes after ten seconds without traffic unless its timeout is removed. */
 export function connectToPeer(address: Address, password: string): PeerConnection {
-  const socket = connect({ ...address, noDelay: true });
+  const socket = closeIfPeerIsLost(connect({ ...address, noDelay: true }));
   const fail = (error: Error): void => void socket.destroy(error);
   socket.on('error', fail).setTimeout(IDLE_TIMEOUT_MS, () => socket.destroy());
   socket.write(PEER_PREAMBLE);

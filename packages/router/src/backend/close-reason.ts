@@ -98,6 +98,8 @@ export class CloseReason {
   }
 
   recordSocketError(error: NodeJS.ErrnoException, socket: Socket): void {
+    // The backend may outlive a timeout.
+    if (error.code === 'ETIMEDOUT') return;
     // After a failed write, or while the socket is paused, received data may have been discarded unread.
     if (error.syscall === 'read' && isReadBufferDrained(socket)) this.#endOfInput ??= 'reset';
   }

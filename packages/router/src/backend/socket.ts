@@ -4,6 +4,7 @@ import { Buffer } from 'node:buffer';
 import { connect, Socket } from 'node:net';
 import { Readable } from 'node:stream';
 import type { IdentifiedAddress } from '@understudy/core/routing';
+import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import { MAX_BYTEWISE_COPY } from './write-buffer.ts';
 
 export interface ServerAddress extends IdentifiedAddress {
@@ -16,7 +17,7 @@ export function dialServer({ host, port, socket, identity }: ServerAddress): Soc
   // As in libpq, a host that is a path names the socket directory.
   const path = socket ?? (host.startsWith('/') ? `${host}/.s.PGSQL.${port}` : undefined);
   return path === undefined
-    ? connect({ host: identity?.ip ?? host, port, noDelay: true, keepAlive: true })
+    ? closeIfPeerIsLost(connect({ host: identity?.ip ?? host, port, noDelay: true }))
     : connect({ path });
 }
 

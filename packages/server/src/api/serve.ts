@@ -4,6 +4,7 @@ import { createServer, type RequestListener, type Server } from 'node:http';
 import { createServer as createTlsServer, type Server as TlsServer } from 'node:https';
 import type { AddressInfo, Socket } from 'node:net';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import type { Hono } from 'hono';
 import { type ApiConnectionLimits, DEFAULT_API_CONNECTION_LIMITS, limitConnections } from './connection-limits.ts';
 import { isBearerToken } from './security.ts';
@@ -61,7 +62,7 @@ export async function serveApi(
   // closeAllConnections() would miss a connection in its TLS handshake, and a client that polls could keep that open.
   const sockets = new Set<Socket>();
   server.on('connection', (socket: Socket) => {
-    sockets.add(socket);
+    sockets.add(closeIfPeerIsLost(socket));
     socket.once('close', () => sockets.delete(socket));
   });
   await listen(server, address);

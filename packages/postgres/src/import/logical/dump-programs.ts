@@ -61,6 +61,8 @@ export function buildImportConninfo(
     application_name: 'understudy_copy',
     connect_timeout: '30',
     keepalives_idle: '30',
+    keepalives_interval: '5',
+    keepalives_count: '6',
     options: ['statement_timeout=0', 'role=none', ...settings].map(setting => `-c ${setting}`).join(' '),
     ...(tls && 'mode' in tls ? sourceTlsConnectionOptions(tls) : {}),
   };

@@ -1,6 +1,7 @@
 // Coordinates the agent's background work that is unrelated to failover:
 //
 // - restoring the managed objects (the roles, database and `pg_hba.conf` lines that Understudy needs);
+// - ending the backends of lost clients;
 // - maintaining replication slots and subscriptions;
 // - checking for corruption, collation changes, tablespace directories shared with another member, and anything that
 //   holds back VACUUM.
@@ -24,6 +25,7 @@ import { memberTlsFiles } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
 import { CollationCheck } from './collation-check.ts';
 import { CorruptionCheck } from './corruption-check.ts';
+import { terminateLostClients } from './lost-clients.ts';
 import { PeriodicTask } from './periodic-task.ts';
 import { ServerProblemTracker } from './problem-tracker.ts';
 import { ManagedObjectRepairTask } from './reconciler.ts';
@@ -84,6 +86,7 @@ export class ServerMaintenance {
   constructor(deps: MaintenanceDependencies) {
     const { member, server, now, maintenanceClock, emit } = deps;
     this.#deps = deps;
+    terminateLostClients(server, deps.log);
     this.#problems = new ServerProblemTracker(member, now, emit);
     this.#repairTask = new ManagedObjectRepairTask(server, maintenanceClock, restoredItems =>
       emit(

@@ -3,6 +3,7 @@
 import { request as plainRequest } from 'node:http';
 import { request as secureRequest } from 'node:https';
 import { Readable } from 'node:stream';
+import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 
 /** The subset of `fetch` that the API client needs. */
 export type Fetch = (url: string, init: FetchInit) => Promise<Response>;
@@ -42,6 +43,7 @@ export function createFetchWithCa(ca: string | null): Fetch {
           );
         },
       );
+      outgoing.once('socket', socket => closeIfPeerIsLost(socket));
       outgoing.once('error', error => reject(signal.aborted ? signal.reason : error));
       outgoing.end(body);
     });
