@@ -213,7 +213,9 @@ export class Machines {
     const { directory } = this.network;
     const files = [...this.members, ...this.proxies].map(address => `${address}.log`);
     const data = ['n1', 'n2', 'n3'].flatMap(id => [`data/${id}/events.jsonl`, `data/${id}/log/${id}.log`]);
-    return [...files, ...data, 'data/p1/log/proxy.log'].map(file => `--- ${file}\n${readTail(join(directory, file))}`).join('\n');
+    return [...files, ...data, 'data/p1/log/proxy.log']
+      .map(file => `--- ${file}\n${readTail(join(directory, file))}`)
+      .join('\n');
   }
 
   async stop(): Promise<void> {
