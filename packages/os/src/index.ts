@@ -44,6 +44,7 @@ export {
   syncTree,
   writeFileAtomically,
 } from './files.ts';
+export { ensureIgnoredByGit, GIT_IGNORE_FILE, removeGitIgnoreFile } from './git-ignore.ts';
 export { openPostmasterPipe, type PostmasterPipe } from './postmaster-pipe.ts';
 export {
   cpuWaitMsBetweenSamples,

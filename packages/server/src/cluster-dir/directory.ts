@@ -3,12 +3,11 @@
 
 import { basename, dirname, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
-import { filterAccessible, isAccessible } from '@understudy/os';
+import { ensureIgnoredByGit, filterAccessible, GIT_IGNORE_FILE, isAccessible } from '@understudy/os';
 import { chmod, mkdir, readdir, readFile, statfs } from '@understudy/os/fs';
 import type { PostgresProvider } from '@understudy/postgres/install';
 import * as z from 'zod';
 import { getTemporaryPath, writeFileDurably } from '../store/durable-file.ts';
-import { ensureIgnoredByGit, GIT_IGNORE_FILE } from './git-ignore.ts';
 import type { ClusterPaths } from './paths.ts';
 
 /** The content of the marker file, whose presence identifies a directory as Understudy's. */

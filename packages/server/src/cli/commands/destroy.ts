@@ -2,11 +2,10 @@
 
 import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { errnoOf } from '@understudy/os';
+import { errnoOf, removeGitIgnoreFile } from '@understudy/os';
 import { existsSync, readdirSync, rmdirSync, rmSync } from '@understudy/os/fs';
 import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
-import { removeGitIgnoreFile } from '../../cluster-dir/git-ignore.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { printPlan } from '../client/run-operation.ts';
 import { planClusterStop, stopCluster } from '../client/stop-cluster.ts';

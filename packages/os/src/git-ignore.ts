@@ -1,8 +1,8 @@
 // Keeps a cluster's directory, with its secrets and data, out of the git repository that it may lie in.
 
 import { join } from 'node:path';
-import { isAccessible } from '@understudy/os';
-import { appendFile, readFile, rm } from '@understudy/os/fs';
+import { isAccessible } from './files.ts';
+import { appendFile, readFile, rm } from './fs.ts';
 
 export const GIT_IGNORE_FILE = '.gitignore';
 const CONTENT = '# Written by Understudy: this directory holds passwords and data.\n*\n';
