@@ -134,3 +134,8 @@ test('no pod runs as root', () => {
   });
   expect(new Set(pods.map(pod => pod.securityContext.runAsNonRoot))).toEqual(new Set([true]));
 });
+
+test.each(['server', 'client', 'router'])('the package %s pins the SQL parser to the tested version', name => {
+  const { version } = JSON.parse(read('../package-lock.json')).packages['node_modules/libpg-query'];
+  expect(JSON.parse(read(`../packages/${name}/package.json`)).dependencies['libpg-query']).toBe(version);
+});
