@@ -12,6 +12,7 @@ import { createProcessTerminal } from './context/terminal.ts';
 import { reportFailure } from './output/failure.ts';
 import { packageVersion } from './package-version.ts';
 import { createProgram } from './program/program.ts';
+import { suggestCommand } from './program/suggestions.ts';
 
 /** Runs one command line (without the node and script paths) and returns the exit code. Never throws. */
 export async function runCommandLine(
@@ -56,11 +57,19 @@ function redirectOutput(command: Command, context: CommandContext): void {
 }
 
 function toUsageError(error: CommanderError, argv: readonly string[], program: Command): UnderstudyError {
+  const path = findCommandPath(program, argv);
+  const help = `${path.join(' ')} --help`;
+  if (error.code === 'commander.unknownCommand' && path.length === 1) {
+    const word = program.args[0]!;
+    const suggestion = suggestCommand(program, word);
+    const why = `unknown command '${word}'${suggestion === null ? '' : ` (Did you mean ${suggestion}?)`}`;
+    return new UnderstudyError('bad-usage', { why, help });
+  }
   const why = error.message
     .replace(/^error: /, '')
     .replace(/\n\((.*)\)$/s, ' ($1)')
     .replace(/\.$/, '');
-  return new UnderstudyError('bad-usage', { why, help: `${findCommandPath(program, argv).join(' ')} --help` });
+  return new UnderstudyError('bad-usage', { why, help });
 }
 
 /** Returns the names of `command` and of the subcommands that `argv` begins with. */

@@ -58,6 +58,21 @@ it('--help shows every command once, under the heading of a task', async () => {
 
 describe('usage errors', () => {
   it.each([
+    ['start', 'up'],
+    ['stop', 'down'],
+    ['list', 'status, or cluster list'],
+    ['pause', 'cluster pause'],
+    ['restart', 'cluster restart'],
+    ['history', 'events'],
+    ['reinit', 'replica rebuild'],
+    ['deploy', undefined],
+    ['destory', undefined],
+  ])('the unknown command %s suggests %s', async (word, suggestion) => {
+    const { code, err } = await understudy([word, '--yes']);
+    expect([code, /Did you mean (.*)\?/.exec(err)?.[1]]).toEqual([2, suggestion]);
+  });
+
+  it.each([
     [['up', '--prot', '1'], "error: unknown option '--prot' (Did you mean --port?).", 'understudy up --help'],
     [['statu'], "error: unknown command 'statu' (Did you mean status?).", 'understudy --help'],
     [
