@@ -11,12 +11,15 @@ import { userCacheDirectory } from '@understudy/postgres/install';
 export const copiedBinariesDirectory = (): string =>
   join(process.getuid?.() === 0 ? '/var/lib/understudy' : userCacheDirectory(), 'bin');
 
-/** The paths within one cluster's directory. */
+/** The paths within one cluster's directory. `destroy` removes these, so each entry of the directory must be here. */
 export interface ClusterPaths {
   readonly root: string;
   /** The marker file, which identifies the directory as Understudy's and records the binaries and ports used. */
   readonly marker: string;
   readonly state: string;
+  /** What a member and a proxy last received from etcd (see state-copy.ts). */
+  readonly stateCopy: string;
+  readonly viewCopy: string;
   readonly secrets: string;
   /** Exists if the cluster was built around a server that the user already ran (`understudy cluster adopt`). */
   readonly adoptedServerFile: string;
@@ -68,6 +71,8 @@ export function clusterPaths(root: string): ClusterPaths {
     root,
     marker: join(root, 'understudy.json'),
     state: join(root, 'state.json'),
+    stateCopy: join(root, 'state-copy.json'),
+    viewCopy: join(root, 'view-copy.json'),
     secrets: join(root, 'secrets.json'),
     adoptedServerFile: join(root, 'adopted-server.json'),
     events: join(root, 'events.jsonl'),

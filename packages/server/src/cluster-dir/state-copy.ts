@@ -1,7 +1,6 @@
 // Keeps a copy of the cluster state on each member's disk. If etcd loses its data, `understudy machine recover`
 // restores the state from that copy. A proxy keeps a copy too, so that it can start while etcd is down.
 
-import { join } from 'node:path';
 import {
   type ClusterState,
   type MemberId,
@@ -22,15 +21,13 @@ import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { type ClusterPaths, memberDirectory } from './paths.ts';
 
-const stateCopyPath = ({ root }: ClusterPaths): string => join(root, 'state-copy.json');
-
 /**
  * Watches the store, and writes each new cluster state to disk in the background. Returns a function that stops
  * watching.
  */
 export function mirrorStateToDisk(paths: ClusterPaths, store: Store, log: Pick<Logger, 'warn'>): () => void {
   const writer = new CoalescingWriter<VersionedState>(({ state, revision }) =>
-    writeFileAtomically(null, stateCopyPath(paths), `${JSON.stringify({ ...state, savedRevision: revision })}\n`),
+    writeFileAtomically(null, paths.stateCopy, `${JSON.stringify({ ...state, savedRevision: revision })}\n`),
   );
   return store.watch({
     onState: versioned =>
@@ -57,17 +54,12 @@ export function readStateCopy(paths: ClusterPaths): ClusterState | null {
 
 function readVersionedCopy(paths: ClusterPaths): Omit<PersistedMemberState, 'promisedTerm'> {
   try {
-    const { savedRevision, ...state } = JSON.parse(readFileSync(stateCopyPath(paths), 'utf8')) as Record<
-      string,
-      unknown
-    >;
+    const { savedRevision, ...state } = JSON.parse(readFileSync(paths.stateCopy, 'utf8')) as Record<string, unknown>;
     return { savedState: parseClusterState(state), ...(typeof savedRevision === 'number' && { savedRevision }) };
   } catch {
     return { savedState: null };
   }
 }
-
-const routerViewPath = ({ root }: ClusterPaths): string => join(root, 'view-copy.json');
 
 /** The data that a proxy last received from the store under `prefix`. */
 interface RouterView {
@@ -79,7 +71,7 @@ interface RouterView {
 /** Writes the proxy's view to disk whenever the state or the topology changes. Returns a function that stops that. */
 export function mirrorRouterViewToDisk(paths: ClusterPaths, prefix: string, store: EtcdStore, log: Logger): () => void {
   const writer = new CoalescingWriter<RouterView>(view =>
-    writeFileAtomically(null, routerViewPath(paths), stringifyWithLsns(view)),
+    writeFileAtomically(null, paths.viewCopy, stringifyWithLsns(view)),
   );
   const reports = new Map<MemberId, MemberReport>();
   let savedKey = '';
@@ -104,7 +96,7 @@ export function mirrorRouterViewToDisk(paths: ClusterPaths, prefix: string, stor
 /** Returns the proxy's saved view, or null if it is missing, unreadable or of another cluster. */
 export function readRouterView(paths: ClusterPaths, prefix: string): RouterView | null {
   try {
-    const view = parseJsonWithLsns(readFileSync(routerViewPath(paths), 'utf8')) as RouterView;
+    const view = parseJsonWithLsns(readFileSync(paths.viewCopy, 'utf8')) as RouterView;
     return view.prefix === prefix ? { prefix, state: parseClusterState(view.state), reports: [...view.reports] } : null;
   } catch {
     return null;

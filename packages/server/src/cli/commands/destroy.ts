@@ -61,6 +61,8 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
 
 /** Maximum number of remaining files (those that Understudy did not create) that the output lists. */
 const MAX_LISTED_FILES = 5;
+/** Ends the name of a file's earlier version, or of one that was being written. */
+const VERSION_SUFFIX = /(\.(previous|1|new|[0-9a-f]{8}\.tmp))+$/;
 
 /** Removes an empty directory. A mount point (EBUSY) is left in place. */
 function removeEmptyDirectory(path: string): void {
@@ -77,42 +79,13 @@ function removeEmptyDirectory(path: string): void {
  * can be run again.
  */
 export async function removeClusterFiles(paths: ClusterPaths): Promise<readonly string[]> {
-  const {
-    members,
-    preRestore,
-    restoreStaging,
-    restoreVerification,
-    upgrade,
-    upgradeRecord,
-    tls,
-    run,
-    log,
-    events,
-    secrets,
-    state,
-    adoptedServerFile,
-    marker,
-  } = paths;
-  const files = [state, secrets, events, adoptedServerFile, paths.archiveSequence].flatMap(path => [
-    path,
-    `${path}.previous`,
-    `${path}.1`,
-    `${path}.new`,
-  ]);
-  for (const path of [
-    members,
-    preRestore,
-    restoreStaging,
-    restoreVerification,
-    upgrade,
-    upgradeRecord,
-    tls,
-    run,
-    log,
-    ...files,
-    marker,
-  ])
-    rmSync(path, { recursive: true, force: true });
+  const ownPaths = new Set(Object.values(paths));
+  for (const entry of readdirSync(paths.root, { withFileTypes: true })) {
+    const path = join(paths.root, entry.name);
+    if (path !== paths.marker && ownPaths.has(entry.isFile() ? path.replace(VERSION_SUFFIX, '') : path))
+      rmSync(path, { recursive: true, force: true });
+  }
+  rmSync(paths.marker, { force: true });
   await removeGitIgnoreFile(paths.root);
   const remainingFiles = readdirSync(paths.root);
   if (remainingFiles.length === 0) removeEmptyDirectory(paths.root);
