@@ -1,4 +1,4 @@
-// Keeps a cluster's directory, with its secrets and data, out of the git repository that it may lie in.
+// Keeps a directory with secrets or data out of the git repository that it may lie in.
 
 import { join } from 'node:path';
 import { isAccessible } from './files.ts';

@@ -4,6 +4,7 @@ import { dirname, join } from 'node:path';
 import { formatBytes, type PostgresSettings } from '@understudy/core/cluster';
 import {
   choosePostgresOsAccount,
+  ensureIgnoredByGit,
   freeBytesAt,
   isAccessible,
   makePrivateDirectory,
@@ -110,6 +111,7 @@ async function prepareDirectory(
   // Remove what a killed archiver may have left behind.
   await removeMemberDirectory(memberDirectory);
   for (const path of [directory, memberDirectory]) await makePrivateDirectory(account, path);
+  await ensureIgnoredByGit(memberDirectory);
   const { exitCode } = await runCommand(account, '/bin/sh', ['-c', 'cd "$0"', memberDirectory], { timeoutMs: 60_000 });
   if (exitCode !== 0) throw new Error(`the account that runs PostgreSQL cannot enter ${directory}`);
   const freeBytes = await freeBytesAt(directory);

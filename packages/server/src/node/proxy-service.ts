@@ -3,7 +3,7 @@
 
 import { FEATURES, requireFeatures, type UnsavedEvent } from '@understudy/core/cluster';
 import { parseAddress } from '@understudy/core/routing';
-import { sleep } from '@understudy/os';
+import { ensureIgnoredByGit, sleep } from '@understudy/os';
 import type { BackendTlsCredentials } from '@understudy/router';
 import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
@@ -50,6 +50,7 @@ export async function runProxy(
   // Fail on unreadable secrets before creating directories or waiting for the store.
   await readProxySecretGenerations(config.secretsPath);
   for (const folder of [paths.root, paths.run, paths.log]) await ensureTraversableDirectory(folder);
+  await ensureIgnoredByGit(paths.root);
   await keepCertificateRenewed(config.machineTls, context);
   const lock = await lockDirectory(paths.lock);
   try {

@@ -1,4 +1,4 @@
-import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
@@ -32,6 +32,13 @@ describe('a directory', () => {
     expect(won.filter(Boolean)).toHaveLength(1);
     expect(await storage.read('wal/x')).toEqual(contents[won.indexOf(true)]);
     expect(await storage.list('')).toEqual(['wal/x']);
+  });
+
+  it("ignores itself in git, unless it holds the user's files", async () => {
+    const [own, shared] = [join(directory, 'shared/own'), join(directory, 'shared')];
+    for (const root of [own, shared]) await (await openArchiveStorage(root)).create('archive.json', Buffer.from('{}'));
+    expect([own, shared].map(root => existsSync(join(root, '.gitignore')))).toEqual([true, false]);
+    expect(await (await openArchiveStorage(own)).list('')).toEqual(['archive.json']);
   });
 
   it('is reported as unreachable if its path is not a directory', async () => {

@@ -2,7 +2,7 @@
 
 import { randomBytes } from 'node:crypto';
 import { dirname, join, relative, sep } from 'node:path';
-import { errnoOf, exists, isContainedPath, syncDirectory } from '@understudy/os';
+import { ensureIgnoredByGit, errnoOf, exists, GIT_IGNORE_FILE, isContainedPath, syncDirectory } from '@understudy/os';
 import { link, lstat, mkdir, open, readdir, rename, rm, stat } from '@understudy/os/fs';
 import { ArchiveError, type ArchiveStorage, type StorageOptions, sliceContent } from './storage.ts';
 import { StallGuard } from './timeout.ts';
@@ -31,7 +31,7 @@ export class DirectoryStorage implements ArchiveStorage {
       if (!(await exists(folder))) return [];
       const entries = await readdir(folder, { recursive: true, withFileTypes: true });
       return entries
-        .filter(entry => entry.isFile() && !entry.name.endsWith(TEMP_SUFFIX))
+        .filter(entry => entry.isFile() && entry.name !== GIT_IGNORE_FILE && !entry.name.endsWith(TEMP_SUFFIX))
         .map(entry => relative(this.#root, join(entry.parentPath, entry.name)).replaceAll(sep, '/'));
     });
   }
@@ -92,6 +92,9 @@ export class DirectoryStorage implements ArchiveStorage {
   async #writeTempFile(path: string, content: Buffer, onProgress: () => void): Promise<string> {
     const tempPath = `${path}.${randomBytes(4).toString('hex')}${TEMP_SUFFIX}`;
     await mkdir(dirname(path), { recursive: true, mode: 0o700 });
+    // An archive's first object is at its top. A directory that already has files may be the user's project.
+    if (dirname(relative(this.#root, path)) === '.' && (await readdir(this.#root)).length === 0)
+      await ensureIgnoredByGit(this.#root);
     try {
       const file = await open(tempPath, 'wx', 0o600);
       try {
