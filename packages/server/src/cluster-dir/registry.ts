@@ -21,7 +21,7 @@ export interface ClusterPorts {
 export interface RegisteredCluster {
   /** The cluster's directory, without symbolic links. */
   readonly directory: string;
-  /** The working directory of the last `up`, or null if a flag or a variable named the cluster's directory. */
+  /** The project directory of the last `up`, or null if a flag or a variable named the cluster's directory. */
   readonly project: string | null;
   readonly ports: ClusterPorts;
 }

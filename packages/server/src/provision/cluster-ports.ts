@@ -22,7 +22,7 @@ export async function claimClusterPorts(
   { marker, state }: { readonly marker: MarkerFileContent | null; readonly state: ClusterState | null },
   progress: ProgressListener,
 ): Promise<ClusterPorts> {
-  const { settings, sources } = loadedSettings;
+  const { settings, sources, projectDirectory } = loadedSettings;
   const report = (message: string): void => progress({ kind: 'step', step: 'router', state: 'done', message });
   const choose = async (): Promise<ClusterPorts> => {
     const foreignPorts = await listPortsOfOtherClusters(paths.root);
@@ -44,7 +44,7 @@ export async function claimClusterPorts(
     }
     return { router, http, members };
   };
-  const project = (sources.get('data') ?? 'file') === 'file' ? process.cwd() : null;
+  const project = (sources.get('data') ?? 'file') === 'file' ? projectDirectory : null;
   const entry = await registerCluster(
     paths.root,
     async () => ({ project, ports: await choose() }),

@@ -5,7 +5,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { readFile } from '@understudy/os/fs';
 import { parseDocument } from 'yaml';
 
-/** The file to look for in the working directory when none is specified. */
+/** The file to look for in the project's directory when none is specified. */
 export const DEFAULT_CONFIG_FILE = 'understudy.yaml';
 
 /** Far larger than any hand-written configuration. */

@@ -1,10 +1,16 @@
 // Merges flags, environment variables, the configuration file and defaults into validated settings, and records where
 // each value came from.
 
+import { resolve } from 'node:path';
 import { didYouMean, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { describeSettings, parseSettings, type SettingsIssue } from '@understudy/core/schemas';
 import { settingsFromEnvironment, toEnvironmentVariableName } from './environment.ts';
 import { type ConfigFile, readConfigFile } from './file.ts';
+import { findProjectDirectory } from './project.ts';
+
+/** The settings that name a file or a directory. */
+const PATH_KEY =
+  /^(data|init|socketDir|binDir|tls\.(cert|key|clientCa)|standby\.(secrets|passwordFile)|backups\.(to|testRestoreIn))$/;
 
 export type SettingSource = 'flag' | 'environment' | 'file';
 
@@ -28,6 +34,8 @@ export interface LoadedSettings {
    */
   readonly sources: ReadonlyMap<string, SettingSource>;
   readonly configPath: string | null;
+  /** The directory to which the file's paths and the default `data` are relative. */
+  readonly projectDirectory: string;
 }
 
 /**
@@ -38,32 +46,47 @@ export async function loadSettings(input: SettingsInput, givenFile?: ConfigFile 
   const file = givenFile === undefined ? await readSettingsFile(input) : givenFile;
   const merged: Record<string, unknown> = structuredClone(file?.content ?? {});
   const sources = new Map<string, SettingSource>();
-  recordFileKeys(merged, '', sources);
+  const projectDirectory = await findBaseDirectory(input);
+  const toProjectPath = (path: string): string =>
+    projectDirectory === input.cwd ? path : resolve(projectDirectory, path);
+  for (const [key, value] of listFileEntries(merged, '')) {
+    if (isPath(key, value)) setKey(merged, sources, key, toProjectPath(value), 'file');
+    else sources.set(key, 'file');
+  }
   for (const [key, value] of settingsFromEnvironment(input.env)) setKey(merged, sources, key, value, 'environment');
   for (const [key, value] of Object.entries(input.flags)) {
     if (value !== undefined) setKey(merged, sources, key, value, 'flag');
   }
   const result = parseSettings(merged);
   if (!result.ok) throw toSettingsError(result.issues[0]!, sources, file, input.command);
-  return { settings: result.settings, sources, configPath: file?.path ?? null };
+  const settings = sources.has('data')
+    ? result.settings
+    : { ...result.settings, data: toProjectPath(result.settings.data) };
+  return { settings, sources, configPath: file?.path ?? null, projectDirectory };
 }
 
 /**
- * Reads the file that the flag or the environment names, or else the default file if it exists. Throws `bad-config`.
+ * Reads the file that the flag or the environment names, or else the project's file if it exists. Throws `bad-config`.
  */
-export async function readSettingsFile({ cwd, configPath, env }: SettingsInput): Promise<ConfigFile | null> {
-  return await readConfigFile(cwd, configPath ?? (env['UNDERSTUDY_CONFIG'] || null));
+export async function readSettingsFile(input: SettingsInput): Promise<ConfigFile | null> {
+  return await readConfigFile(await findBaseDirectory(input), getNamedFile(input));
 }
 
-function recordFileKeys(
-  object: Readonly<Record<string, unknown>>,
-  prefix: string,
-  sources: Map<string, SettingSource>,
-): void {
-  for (const [name, value] of Object.entries(object)) {
-    if (isSettingsGroup(value)) recordFileKeys(value, `${prefix}${name}.`, sources);
-    else sources.set(`${prefix}${name}`, 'file');
-  }
+const getNamedFile = ({ configPath, env }: SettingsInput): string | null =>
+  configPath ?? (env['UNDERSTUDY_CONFIG'] || null);
+
+const findBaseDirectory = async (input: SettingsInput): Promise<string> =>
+  getNamedFile(input) === null ? await findProjectDirectory(input.cwd) : input.cwd;
+
+function listFileEntries(object: Readonly<Record<string, unknown>>, prefix: string): [string, unknown][] {
+  return Object.entries(object).flatMap(([name, value]) =>
+    isSettingsGroup(value) ? listFileEntries(value, `${prefix}${name}.`) : [[`${prefix}${name}`, value]],
+  );
+}
+
+function isPath(key: string, value: unknown): value is string {
+  if (typeof value !== 'string' || value === '') return false;
+  return PATH_KEY.test(key) && !(key === 'backups.to' && /^none$|^\w+:\/\//.test(value));
 }
 
 function setKey(

@@ -36,7 +36,7 @@ export function inspectLocalCluster(directory: string): LocalCluster {
 /**
  * Inspects the cluster directory that is set by --data, the environment or the configuration file. If none of them sets
  * a directory, inspects the default one. A file that was changed or broken after `up` does not hide the cluster that
- * was started from the working directory, except from `destroy` and `restore`, which must not guess. An
+ * was started in this project, except from `destroy` and `restore`, which must not guess. An
  * invalid environment variable is only a warning, unless it may be meant to locate the cluster.
  */
 export async function findLocalCluster(
@@ -65,7 +65,9 @@ export async function findLocalCluster(
   if (!mayGuess || cluster.supervisorPid !== null || (loadedSettings.sources.get('data') ?? 'file') !== 'file')
     return cluster;
   if (!isFileBroken && existsSync(cluster.paths.marker)) return cluster;
-  const startedHere = (await listRegisteredClusters()).filter(({ project }) => project === context.cwd);
+  const startedHere = (await listRegisteredClusters()).filter(
+    ({ project }) => project === loadedSettings.projectDirectory,
+  );
   const running = startedHere.map(({ directory }) => inspectLocalCluster(directory));
   return running.find(({ supervisorPid }) => supervisorPid !== null) ?? cluster;
 }

@@ -123,7 +123,7 @@ async function runSupervisorOnce({
       return endClusterProcesses(supervisor.status(), options.isDetachedChild ? EXIT_CODES.ok : EXIT_CODES.error);
     });
     reloadOnSignalOrFileChange(
-      loadedSettings.configPath ?? resolve(context.cwd, DEFAULT_CONFIG_FILE),
+      loadedSettings.configPath ?? resolve(loadedSettings.projectDirectory, DEFAULT_CONFIG_FILE),
       runEnded.signal,
       cause => void supervisor.reload(async () => (await options.reloadSettings()).settings, cause),
     );

@@ -7,6 +7,7 @@ import { Archive } from '../../../archive/archive.ts';
 import { openArchiveStorage } from '../../../archive/storage/open.ts';
 import { readStateCopy } from '../../../cluster-dir/state-copy.ts';
 import { translateArchiveErrors } from '../../../provision/origin.ts';
+import { findProjectDirectory } from '../../../settings/project.ts';
 import { EmbeddedStore } from '../../../store/embedded.ts';
 import { findLocalCluster } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
@@ -31,7 +32,8 @@ export async function resolveBackupLocation(
   named: string | undefined,
 ): Promise<BackupLocation> {
   const clusterArchive = await findClusterArchive(context, options);
-  const address = resolveArchiveUrlOrPath(named ?? clusterArchive ?? DEFAULT_BACKUP_DIRECTORY, context.cwd);
+  const base = named === undefined ? await findProjectDirectory(context.cwd) : context.cwd;
+  const address = resolveArchiveUrlOrPath(named ?? clusterArchive ?? DEFAULT_BACKUP_DIRECTORY, base);
   return { address, isClusterArchive: address === clusterArchive };
 }
 
