@@ -84,12 +84,17 @@ function wantsJson(argv: readonly string[]): boolean {
   return (end === -1 ? argv : argv.slice(0, end)).includes('--json');
 }
 
+/** Matches --password, and a URL or a connection string with a password. */
+const PASSWORD_ARGUMENT = /^--password$|password\s*=|:\/\/[^/]*:.*@/i;
+
 /** Runs this process's command line and exits. */
 export async function main(): Promise<never> {
   // Exit successfully on EPIPE, which only means that the reader closed the pipe, as in `understudy events | head`.
   process.stdout.on('error', error =>
     process.exit((error as NodeJS.ErrnoException).code === 'EPIPE' ? EXIT_CODES.ok : EXIT_CODES.error),
   );
+  // Every account on the machine can read a process's arguments. The title replaces them.
+  if (process.argv.some(arg => PASSWORD_ARGUMENT.test(arg))) process.title = `understudy ${process.argv[2]}`;
   await confineRootFileAccess();
   const context = {
     terminal: createProcessTerminal(),

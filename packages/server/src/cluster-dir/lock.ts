@@ -98,10 +98,11 @@ export function findLockHolderPid(path: string): number | null {
 export function signalLockHolder(path: string, pid: number, signal: NodeJS.Signals): void {
   const lock = lstatSync(path, { throwIfNoEntry: false });
   const holder = statSync(`/proc/${pid}`, { throwIfNoEntry: false });
-  const [, ...args] = (readOrNullSync(`/proc/${pid}/cmdline`) ?? '').split('\0');
+  const [title = '', ...args] = (readOrNullSync(`/proc/${pid}/cmdline`) ?? '').split('\0');
   if (findLockHolderPid(path) !== pid) return;
   const script = args.find(arg => !arg.startsWith('-')) ?? '';
-  if (holder && holder.uid !== lock?.uid && !/understudy(\.mjs)?$/.test(script))
+  const isUnderstudy = /understudy(\.mjs)?$/.test(script) || title.startsWith('understudy ');
+  if (holder && holder.uid !== lock?.uid && !isUnderstudy)
     throw new UnderstudyError('state-corrupt', {
       path,
       why: `it names process ${pid}, which is another user's program`,

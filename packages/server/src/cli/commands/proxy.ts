@@ -56,12 +56,6 @@ async function runForExternalServers(
   context: CommandContext,
   options: ProxyCommandOptions,
 ): Promise<ExitCode> {
-  // Every account on the machine can read a process's arguments.
-  if (
-    options.servers !== undefined &&
-    servers.entries.some(({ parameters }) => parameters?.password ?? parameters?.sslpassword)
-  )
-    process.title = 'understudy proxy';
   const { config, loadedSettings } = await loadExternalProxyConfig(context, options, servers);
   const socket = takeActivatedSocket(process.env, process.pid);
   const { host, port } = await chooseListenAddress(socket, config.settings, loadedSettings.sources.has('port'));
