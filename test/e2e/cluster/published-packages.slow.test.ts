@@ -48,7 +48,7 @@ it.each(['npm', 'pnpm'] as const)('both packages work when %s has installed them
   try {
     const up = await npx('up', '--detach', '--replicas', '1', '--provider', 'embedded');
     expectSuccess(up);
-    expect(up.stdout).toContain('npx understudy psql');
+    expect(up.stdout).toContain('npx pg-understudy psql');
     expectSuccess(await npx('psql', '--', '-c', 'create table t as select 42 as i'));
     for (const path of ['/', '/metrics'])
       expect((await fetch(`http://127.0.0.1:${env.UNDERSTUDY_HTTP_PORT}${path}`)).status).toBe(200);

@@ -59,7 +59,7 @@ describe.runIf(has('psql'))('the tutorial, command by command', () => {
     };
   });
   afterAll(async () => {
-    await runInShell('npx understudy down');
+    await runInShell('npx pg-understudy down');
     rmSync(parent, { recursive: true, force: true });
   });
 

@@ -15,12 +15,12 @@ interface Mention {
   readonly inProse: boolean;
 }
 
-/** Finds `understudy …`, `npx understudy …` and `npm start -- …`, on a line of its own or in backticks. */
+/** Finds `understudy …`, `npx pg-understudy …` and `npm start -- …`, on a line of its own or in backticks. */
 function findMentions(markdown: string): readonly Mention[] {
   const typed = markdown
     .split('\n')
-    .map(line => /^(?: {4})?\$?\s*(?:sudo )?(?:npx )?(?:understudy (.+)|npm start -- (.+))$/.exec(line.trimEnd()));
-  const quoted = [...markdown.matchAll(/`(?:npx )?understudy ([^`…]+)`/g)];
+    .map(line => /^(?: {4})?\$?\s*(?:sudo )?(?:npx pg-)?(?:understudy (.+)|npm start -- (.+))$/.exec(line.trimEnd()));
+  const quoted = [...markdown.matchAll(/`(?:npx pg-)?understudy ([^`…]+)`/g)];
   return [
     ...typed.flatMap(match =>
       match ? [{ line: match[0].trim(), args: words(match[1] ?? `up ${match[2]}`), inProse: false }] : [],
@@ -62,6 +62,7 @@ function findParseError({ args, inProse }: Mention): string | null {
 
 const FOLDERS = ['docs', 'examples', 'packaging'];
 const files = [
+  'packages/server/README.md',
   ...readdirSync(ROOT).filter(name => name.endsWith('.md')),
   ...FOLDERS.flatMap(folder =>
     readdirSync(`${ROOT}${folder}`, { recursive: true, encoding: 'utf8' }).map(name => `${folder}/${name}`),
@@ -84,9 +85,17 @@ describe('every command in the documentation parses', () => {
     expect(inTheClear).toEqual([]);
   });
 
+  it.each([
+    ["runs someone else's package", /npx\s+understudy/],
+    ['has a password among its arguments', /^(?!.*(?:const|export) )[^|].*(?:postgresql:\/\/\w+:\w+@|--password \w)/],
+  ])('no example %s', (_, pattern) => {
+    const lines = files.flatMap(file => readFileSync(`${ROOT}${file}`, 'utf8').split('\n'));
+    expect(lines.filter(line => pattern.test(line))).toEqual([]);
+  });
+
   it('the check detects invalid commands', () => {
     const lines = [
-      '    npx understudy statu',
+      '    npx pg-understudy statu',
       'understudy up --prot 1',
       'see `understudy replica remove`',
       '`understudy replica drop n3`',

@@ -92,7 +92,7 @@ describe('the final output of up', () => {
         terminal,
         env: {},
         cwd: '/',
-        invocation: { program: 'npx understudy', dataDirectory: null },
+        invocation: { program: 'npx pg-understudy', dataDirectory: null },
         confirm: null,
         prompt: null,
         trapInterrupts: () => new AbortController().signal,

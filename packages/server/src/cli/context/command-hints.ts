@@ -18,14 +18,14 @@ export interface CliInvocation {
  * Returns the command by which the user can run this program again, derived from the script path and the working
  * directory.
  *
- * Returns `npx pg-understudy` if npx downloaded the package for a single run. In that case `understudy` is not on PATH,
- * and `npx understudy` would download an unrelated package.
+ * With npx the name is always `pg-understudy`. The user may run a hint in another directory, where npx would download
+ * `understudy`, which is someone else's package.
  */
 export function detectProgramName(scriptPath: string, cwd: string): string {
   if (/[/\\]_npx[/\\]/.test(scriptPath)) return 'npx pg-understudy';
   const [project] = scriptPath.split(/[/\\](?:node_modules|packages[/\\]server)[/\\]/);
   const isProjectLocal = project !== scriptPath && (cwd === project || cwd.startsWith(`${project}${sep}`));
-  return isProjectLocal ? 'npx understudy' : 'understudy';
+  return isProjectLocal ? 'npx pg-understudy' : 'understudy';
 }
 
 /** Returns the value of a flag such as `--data` in a command line, or null. */
@@ -45,7 +45,7 @@ const COMMANDS_WITHOUT_DATA_FLAG = /^(init|cluster list|member|proxy|machine(?! 
 const LOCAL_COMMANDS = /^(up|down|destroy|logs|restore|fork|cluster (adopt|finish-import)|backup (list|verify))\b/;
 
 /**
- * Formats a command as the user would type it: `status --watch` becomes `npx understudy status --data ./west --watch`.
+ * Formats a command as the user types it: `status --watch` becomes `npx pg-understudy status --data ./west --watch`.
  */
 export function formatCommand({ program, dataDirectory, url, ca }: CliInvocation, command: string): string {
   const values = url && !LOCAL_COMMANDS.test(command) ? { url, ca } : { data: dataDirectory };

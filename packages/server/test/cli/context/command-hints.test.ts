@@ -20,8 +20,8 @@ function listLeafCommands(parent: Command, prefix = ''): (readonly [string, Comm
 describe('commands in hints', () => {
   it.each([
     ['/home/me/.npm/_npx/0a1b2c/node_modules/.bin/understudy', '/srv/app', 'npx pg-understudy'],
-    ['/srv/app/node_modules/.bin/understudy', '/srv/app/src', 'npx understudy'],
-    ['/src/understudy/packages/server/bin/understudy.mjs', '/src/understudy', 'npx understudy'],
+    ['/srv/app/node_modules/.bin/understudy', '/srv/app/src', 'npx pg-understudy'],
+    ['/src/understudy/packages/server/bin/understudy.mjs', '/src/understudy', 'npx pg-understudy'],
     ['/home/me/.local/share/pnpm/global/5/node_modules/pg-understudy/bin/understudy.mjs', '/srv/app', 'understudy'],
     ['/usr/local/bin/understudy', '/srv/app', 'understudy'],
   ])('%s in %s is called as %s', (path, cwd, program) => expect(detectProgramName(path, cwd)).toBe(program));
@@ -34,17 +34,17 @@ describe('commands in hints', () => {
   ])('%j names the directory %s', (argv, data) => expect(findFlagValue(argv, '--data')).toBe(data));
 
   it.each([
-    ['status --watch', 'npx understudy status --data ./west --watch'],
-    ['replica add', 'npx understudy replica add --data ./west'],
-    ['replica remove n3', 'npx understudy replica remove --data ./west n3'],
-    ['psql -- -c "select 1"', 'npx understudy psql --data ./west -- -c "select 1"'],
-    ['cluster finish-import', 'npx understudy cluster finish-import --data ./west'],
-    ['config access get', 'npx understudy config access get --data ./west'],
-    ['up --help', 'npx understudy up --help'],
-    ['machine', 'npx understudy machine'],
-    ['init --machines 10.0.0.1', 'npx understudy init --machines 10.0.0.1'],
+    ['status --watch', 'npx pg-understudy status --data ./west --watch'],
+    ['replica add', 'npx pg-understudy replica add --data ./west'],
+    ['replica remove n3', 'npx pg-understudy replica remove --data ./west n3'],
+    ['psql -- -c "select 1"', 'npx pg-understudy psql --data ./west -- -c "select 1"'],
+    ['cluster finish-import', 'npx pg-understudy cluster finish-import --data ./west'],
+    ['config access get', 'npx pg-understudy config access get --data ./west'],
+    ['up --help', 'npx pg-understudy up --help'],
+    ['machine', 'npx pg-understudy machine'],
+    ['init --machines 10.0.0.1', 'npx pg-understudy init --machines 10.0.0.1'],
   ])('%s is formatted as %s', (command, expected) =>
-    expect(formatCommand({ program: 'npx understudy', dataDirectory: './west' }, command)).toBe(expected),
+    expect(formatCommand({ program: 'npx pg-understudy', dataDirectory: './west' }, command)).toBe(expected),
   );
 
   it.each([
