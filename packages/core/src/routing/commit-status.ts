@@ -81,9 +81,9 @@ export function planCommitStatusCheck(
     case 'query-status':
       return restartClassification === 'query-status'
         ? QUERY_STATUS
-        : { kind: 'unknown', reason: 'its server was started again, and nobody knows what it had kept by then' };
+        : { kind: 'unknown', reason: 'the server restarted, and may have reused the transaction ID' };
     case 'unknown':
-      return { kind: 'unknown', reason: 'nobody knows how far the next primary was when it was promoted' };
+      return { kind: 'unknown', reason: 'the new primary may have reused the transaction ID' };
   }
 }
 
@@ -108,7 +108,7 @@ export function planCommitStatusCheckOnSamePrimary(
   restart: PrimaryRestart | undefined,
 ): CommitStatusStep {
   if (serverRun === null)
-    return { kind: 'unknown', reason: 'the server had not told in time which of its lives this was' };
+    return { kind: 'unknown', reason: 'the router does not know whether the server has restarted since the commit' };
   // pg_xact_status() can be trusted only if the server has run without interruption. A crash or restart loses unflushed
   // WAL, and the IDs of the lost transactions are assigned again.
   if (currentRun?.startedAtMs === serverRun.startedAtMs)
@@ -116,7 +116,7 @@ export function planCommitStatusCheckOnSamePrimary(
       ? QUERY_STATUS
       : {
           kind: 'unknown',
-          reason: 'the server has crashed and come back by itself, and nobody knows what it had kept by then',
+          reason: 'the server recovered from a crash, and may have reused the transaction ID',
         };
   if (restart?.before !== serverRun.startedAtMs) return WAIT;
   return BigInt(xid) >= BigInt(restart.xidBoundary) ? ROLLED_BACK : QUERY_STATUS;

@@ -102,7 +102,7 @@ export async function fetchEtcdNodeStatus(
           role,
           version,
           databaseBytes: Number(dbSize),
-          trouble: role === 'none' ? 'it has lost the others' : null,
+          trouble: role === 'none' ? 'no leader is reachable' : null,
         } as const;
       } catch (error) {
         return {

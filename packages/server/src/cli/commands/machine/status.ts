@@ -18,7 +18,7 @@ const COLUMNS: readonly TableColumn<EtcdNodeStatus>[] = [
     cell: ({ databaseBytes }) => (databaseBytes === null ? '-' : formatBytes(databaseBytes)),
   },
   {
-    title: 'TROUBLE',
+    title: 'ERRORS',
     align: 'left',
     dropPriority: 0,
     cell: ({ trouble, alarms }) => [...alarms, ...(trouble === null ? [] : [trouble])].join('; ') || '-',
