@@ -64,6 +64,10 @@ module.exports = {
     forbid('files-are-accessed-through-os/fs', '^packages/(?!os/src/(root/|fs[.]ts|account[.]ts))[^/]+/src/', {
       path: '^(node:)?fs(/promises)?$',
     }),
+    // `npm test` runs every unit test, and must stay short.
+    forbid('unit-tests-start-no-servers', '^packages/[^/]+/test/(?!integration/)', {
+      path: '^test/support/(cluster|unmanaged-cluster|(postgres|proxy|etcd)-fixture)[.]ts',
+    }),
     forbid('wire-does-no-io', '^packages/wire/src/', { path: '^(net|tls|http|https|dgram|fs|child_process)$' }),
     forbid('dashboard-imports-only-api-types', '^packages/dashboard/src/', {
       path: '^packages/server/',

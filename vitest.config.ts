@@ -1,5 +1,5 @@
-// The test projects and their two tiers. `npm test` runs everything except `*.slow.test.ts` and the tests with the tag
-// `slow`, and `npm run test:full` runs everything.
+// The test projects and their two tiers. The quick tier is everything except `*.slow.test.ts` and the tests with the
+// tag `slow`. scripts/test.mjs divides it between `npm test` and `npm run test:more`.
 
 import { availableParallelism } from 'node:os';
 import { defineConfig } from 'vitest/config';
@@ -15,6 +15,9 @@ const SERIAL = [
   'test/{chaos,consistency,machines}/*.test.ts',
   'test/network/jitter.slow.test.ts',
 ];
+
+/** Tests of the tools in test/ and scripts/, which need no server. */
+const TOOLS = 'test/{apps/server-log,chaos/*-checker,e2e/docs/wrap-markdown,suites/compare}.test.ts';
 
 const isQuick = process.env['TEST_TIER'] === 'quick';
 
@@ -53,7 +56,7 @@ export default defineConfig({
   test: {
     globalSetup: ['test/support/global-setup.ts'],
     projects: [
-      project('unit', ['{packages/*,bench,examples/*}/test/**/*.test.ts'], {
+      project('unit', ['{packages/*,bench,examples/*}/test/**/*.test.ts', TOOLS], {
         exclude: ['packages/*/test/{integration,sim}/**'],
         timeoutMs: 30_000,
         isolate: false,
@@ -61,10 +64,10 @@ export default defineConfig({
       project('sim', ['packages/core/test/sim/**/*.test.ts'], { timeoutMs: 600_000, isolate: false }),
       project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000, isolate: false }),
       project('e2e', ['test/{e2e,aged,apps,browser,clients,migrations,network,suites,twin}/**/*.test.ts'], {
-        exclude: [...SERIAL, APPS],
+        exclude: [...SERIAL, APPS, TOOLS],
         timeoutMs: 240_000,
       }),
-      project('e2e-serial', SERIAL, { timeoutMs: 240_000, isSerial: true }),
+      project('e2e-serial', SERIAL, { exclude: [TOOLS], timeoutMs: 240_000, isSerial: true }),
       project('long', ['test/long/*.test.ts'], { timeoutMs: 600_000, isSerial: true }),
       project('apps', [APPS], { timeoutMs: 1_800_000, isSerial: true }),
     ],

@@ -22,12 +22,14 @@ export default class SlowestFilesReporter {
 /**
  * Returns the totals, after one line with the reasons if tests were skipped.
  *
- * @param report Vitest's JSON report, or an empty object if there is none.
+ * @param tests The `assertionResults` of Vitest's JSON reports.
  * @param missing The requirements that tests have asked for in vain, with repetitions.
  */
-export function formatTotals(report, { passed, isFull, missing }) {
-  const { numPassedTests = 0, numFailedTests = 0, numPendingTests = 0, testResults = [] } = report;
-  const slow = testResults.flatMap(file => file.assertionResults).filter(test => !isFull && test.tags.includes('slow'));
+export function formatTotals(tests, { passed, isFull, missing }) {
+  const count = status => tests.filter(test => test.status === status).length;
+  const [numPassedTests, numFailedTests] = [count('passed'), count('failed')];
+  const numPendingTests = tests.length - numPassedTests - numFailedTests;
+  const slow = tests.filter(test => !isFull && test.tags.includes('slow'));
   const others = numPendingTests - slow.length;
   const reasons = [];
   if (slow.length > 0) reasons.push(`${slow.length} slow tests, which \`npm run test:full\` runs`);

@@ -1,6 +1,8 @@
 // Runs the type check, the linters and the tests, and prints a summary.
 //
-//     npm test [-- STAGE… | FILE…]            the quick tier
+//     npm test                                types, lint, the tests without servers, and those of guarantee-tests.mjs
+//     npm run test:more                       the rest of the quick tier
+//     npm test -- STAGE… | FILE…              any part of the quick tier
 //     npm run test:full [-- STAGE… | FILE…]   both tiers
 //     npm run test:apps [-- OPTION…]          the stage `apps`, whose options are in docs/applications.md
 //
@@ -11,6 +13,7 @@ import { exec, spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { GUARANTEE_TESTS, readServerTests } from './guarantee-tests.mjs';
 import { formatTotals } from './test-summary.mjs';
 
 const CHECKS = {
@@ -32,7 +35,8 @@ const APPS_OPTIONS = { stacks: /^[a-z,-]+$/, kills: /^\d+$/, seconds: /^[1-9]\d*
 
 const root = fileURLToPath(new URL('..', import.meta.url));
 const isFull = process.argv.includes('--full');
-const args = process.argv.slice(2).filter(arg => arg !== '--full');
+const isMore = process.argv.includes('--more');
+const args = process.argv.slice(2).filter(arg => arg !== '--full' && arg !== '--more');
 for (const [name, valid] of Object.entries(APPS_OPTIONS)) {
   if (!args.includes(`--${name}`)) continue;
   const [, value = ''] = args.splice(args.indexOf(`--${name}`), 2);
@@ -65,7 +69,7 @@ const env = {
 /** Returns true if the command exits with status 0. */
 function run(stage, [command, ...commandArgs]) {
   const startedAt = Date.now();
-  process.stdout.write(`\n== ${stage}: ${command} ${commandArgs.join(' ')}\n`);
+  process.stdout.write(`\n== ${stage}: ${command}\n`);
   const { status } = spawnSync(command, commandArgs, { cwd: root, stdio: 'inherit', env });
   return reportResult(stage, status === 0, startedAt);
 }
@@ -90,28 +94,54 @@ async function runTogether(stage, commands) {
 }
 
 for (const [stage, commands] of Object.entries(CHECKS)) {
-  const isWanted = args.length === 0 || args.includes(stage);
+  const isWanted = (args.length === 0 && !isMore) || args.includes(stage);
   if (isWanted && !(await runTogether(stage, commands))) process.exit(1);
 }
 if (args.length > 0 && projects.length + files.length === 0) process.exit(0);
 
-const reportFile = join(results, 'report.json');
+/** Returns the runs of Vitest. `npm test` and `npm run test:more` have complementary projects and title patterns. */
+function planRuns() {
+  if (args.length > 0 || isFull) return [{ name: 'report', projects, files }];
+  const withoutServers = ['unit', 'sim'];
+  const withServers = PROJECTS.filter(name => !withoutServers.includes(name));
+  const listed = GUARANTEE_TESTS.map(title => title.replaceAll(/[^\w ]/g, '\\$&')).join('|');
+  if (isMore) return [{ name: 'more', projects: withServers, pattern: `^(?!.*(?:${listed}))` }];
+  const listedFiles = readServerTests().filter(({ text }) => GUARANTEE_TESTS.some(title => text.includes(title)));
+  return [
+    { name: 'without-servers', projects: withoutServers },
+    { name: 'guarantees', projects: withServers, files: listedFiles.map(({ file }) => file), pattern: listed },
+  ];
+}
+
+/** Returns whether the run passed, and the selected tests from its report, which is test-results/NAME.json. */
+function runVitest({ name, projects, files = [], pattern = '' }) {
+  const reportFile = join(results, `${name}.json`);
+  rmSync(reportFile, { force: true });
+  const passed = run('tests', [
+    'vitest',
+    'run',
+    ...projects.flatMap(project => ['--project', project]),
+    ...(isFull ? [] : ['--tags-filter=!slow']),
+    ...(pattern === '' ? [] : [`--testNamePattern=${pattern}`]),
+    '--reporter=default',
+    '--reporter=./scripts/test-summary.mjs',
+    '--reporter=json',
+    `--outputFile.json=${reportFile}`,
+    ...files,
+  ]);
+  const { testResults = [] } = existsSync(reportFile) ? JSON.parse(readFileSync(reportFile, 'utf8')) : {};
+  return {
+    passed,
+    tests: testResults.flatMap(file => file.assertionResults).filter(test => test.fullName.match(pattern)),
+  };
+}
+
 mkdirSync(results, { recursive: true });
 writeFileSync(missingFile, '');
-rmSync(reportFile, { force: true });
-const passed = run('tests', [
-  'vitest',
-  'run',
-  ...projects.flatMap(name => ['--project', name]),
-  ...(isFull ? [] : ['--tags-filter=!slow']),
-  '--reporter=default',
-  '--reporter=./scripts/test-summary.mjs',
-  '--reporter=json',
-  `--outputFile.json=${reportFile}`,
-  ...files,
-]);
-
-const report = existsSync(reportFile) ? JSON.parse(readFileSync(reportFile, 'utf8')) : {};
+const runs = planRuns().map(runVitest);
+const passed = runs.every(each => each.passed);
+const tests = runs.flatMap(each => each.tests);
 const missing = readFileSync(missingFile, 'utf8').split('\n').filter(Boolean);
-process.stdout.write(`\n${formatTotals(report, { passed, isFull, missing })}`);
+if (runs.length > 1) process.stdout.write('\n`npm run test:more` runs more tests with servers.');
+process.stdout.write(`\n${formatTotals(tests, { passed, isFull, missing })}`);
 process.exit(passed ? 0 : 1);

@@ -27,4 +27,4 @@ jobs:
         with:
           node-version: "24"
       - run: npm test
-      - run: npm test -- integration/processes e2e/cluster/other-platforms
+      - run: npm run test:more

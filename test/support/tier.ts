@@ -1,4 +1,4 @@
-// Lets a test do less in `npm test` than in `npm run test:full`.
+// Lets a test do less in the quick tier than in `npm run test:full`.
 
 /** Returns the value for the running tier, such as a number of seeds or a list of cases. */
 export function byTier<T>(values: { readonly quick: T; readonly full: T }): T {

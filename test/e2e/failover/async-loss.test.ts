@@ -61,7 +61,7 @@ describe('durability async', () => {
     const { terms } = await getJson<{ terms: TermRecord[] }>('/history');
     const record = terms.find(t => t.term === after.term)!;
     await client.end().catch(() => undefined);
-    return { record, archived, folder };
+    return { record, archived, folder, timeline: old.timeline };
   }
 
   it('G7: a failover loses the WAL that the replica lacked; the loss is reported exactly and that WAL is saved', async () => {
@@ -71,11 +71,13 @@ describe('durability async', () => {
   });
 
   it('G7: the WAL is also saved when the old primary cannot start and is cloned again', async () => {
-    const { archived, folder } = await loseRows('memos', old =>
+    const { archived, folder, timeline } = await loseRows('memos', old =>
       rmSync(join(old, 'data', 'pg_notify'), { recursive: true }),
     );
     expect(archived?.inputs['bytes']).toBeGreaterThan(0);
-    expect(readdirSync(join(folder, 'diverged'), { recursive: true }).join()).toMatch(/\/00000002[0-9A-F]{16}/);
+    expect(readdirSync(join(folder, 'diverged'), { recursive: true }).join()).toMatch(
+      new RegExp(`/0000000${timeline}[0-9A-F]{16}`),
+    );
   });
 
   it('G7: a data directory without pg_control is left alone; one event gives the remedy, which brings the member back', async () => {
