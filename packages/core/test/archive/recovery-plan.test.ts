@@ -118,7 +118,7 @@ describe('planRecovery', () => {
     const restored: ArchiveListing = {
       ...LISTING,
       wal: [...LISTING.wal, wal(13, 3), wal(13, 4, 0, 50)],
-      histories: new Map([...LISTING.histories, [13, history]]),
+      histories: new Map(LISTING.histories).set(13, history),
       inPlaceRestores: [{ timeline: 13, atMs: 6000 }],
       position: { timeline: 13, lsn: lsn(4, 50), history, atMs: 9000, sinceLsn: lsn(2) },
     };

@@ -10,6 +10,12 @@ function at(lsn: bigint, ...ends: readonly (readonly [timeline: number, endLsn: 
   return { timeline: (ends.at(-1)?.[0] ?? 0) + 1, lsn, history };
 }
 
+const promoted = (nextId: string, lsn: bigint): WalPosition => ({
+  timeline: 12,
+  lsn,
+  history: [{ timeline: 1, endLsn: 100n, nextId }],
+});
+
 const cases: readonly (readonly [name: string, a: WalPosition, b: WalPosition, common: bigint])[] = [
   ['the same timeline', at(80n), at(120n), 80n],
   ['before the fork', at(80n), at(150n, [1, 100n]), 80n],
@@ -24,6 +30,15 @@ const cases: readonly (readonly [name: string, a: WalPosition, b: WalPosition, c
     { timeline: 3, lsn: 300n, history: [{ timeline: 1, endLsn: 100n }] },
     100n,
   ],
+  [
+    'one number for timelines with different parents',
+    at(300n, [1, 100n], [2, 200n]),
+    { ...at(400n, [1, 100n]), timeline: 3 },
+    100n,
+  ],
+  ['two promotions at one point', promoted('a', 150n), promoted('b', 160n), 100n],
+  ['one promotion', promoted('a', 150n), promoted('a', 160n), 150n],
+  ['a history that has lost its ID', promoted('a', 150n), { ...at(160n, [1, 100n]), timeline: 12 }, 150n],
   ['nothing in common', { timeline: 5, lsn: 10n, history: [] }, at(20n), 0n],
 ];
 

@@ -1,11 +1,9 @@
 // Determines from a stopped server's files whether its WAL has diverged from the primary's.
 
-import { findLastCommonLsn, type Lsn, type WalPosition } from '@understudy/core/cluster';
+import { findForkPoint, type Lsn, type WalPosition, wholeTimeline } from '@understudy/core/cluster';
 import { readControlFile } from '../formats/control-file.ts';
 import { readDataFilesTimeline, readTimelineHistory } from '../formats/timeline-files.ts';
 import { readWalEndFromFiles } from '../formats/wal-reader.ts';
-
-const MAX_LSN = 2n ** 64n;
 
 /**
  * The part of a stopped server's WAL that the primary lacks. `fromLsn` is the fork point. `endLsn` is the end of the
@@ -25,9 +23,9 @@ export async function findDivergedWalRange(
   primary: Omit<WalPosition, 'lsn'>,
 ): Promise<DivergedWalRange | null> {
   const timeline = await readDataFilesTimeline(dataDirectory, await readControlFile(dataDirectory));
-  if (timeline === primary.timeline) return null;
-  const history = await readTimelineHistory(dataDirectory, timeline);
-  const fromLsn = findLastCommonLsn({ timeline, history, lsn: MAX_LSN }, { ...primary, lsn: MAX_LSN });
+  const own = wholeTimeline({ timeline, history: await readTimelineHistory(dataDirectory, timeline) });
+  const fromLsn = findForkPoint(own, wholeTimeline(primary));
+  if (fromLsn === null) return null;
   const end = await readWalEndFromFiles(dataDirectory).catch(() => null);
   if (end !== null && (end.timeline !== timeline || end.lsn <= fromLsn)) return null;
   return { fromLsn, endLsn: end?.lsn ?? null };

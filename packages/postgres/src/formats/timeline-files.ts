@@ -1,5 +1,6 @@
 // Reads timeline history files, and controls which timeline number a promotion takes.
 
+import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
 import { formatLsn, PostgresError, parseLsn, type TimelineEnd, type TimelineHistory } from '@understudy/core/cluster';
 import { isTimelineHistoryFileName, timelineHistoryFileName } from '@understudy/core/wal';
@@ -7,17 +8,23 @@ import { errnoOf, type OsAccount, writeFileAtomically } from '@understudy/os';
 import { readdir, readFile, rm } from '@understudy/os/fs';
 import type { ControlFile } from './control-file.ts';
 
+/** Begins the comment that gives the `nextId` of the following line. */
+const ID_COMMENT = '# understudy: the next timeline has the ID ';
+
 /**
  * Parses a NNNNNNNN.history file (timeline.c), which has one line per ancestor, oldest first: `number TAB switch LSN
  * TAB reason`. Throws RangeError on a malformed line.
  */
 export function parseTimelineHistory(text: string): TimelineHistory {
   const history: TimelineEnd[] = [];
+  let nextId: string | null = null;
   for (const line of text.split('\n')) {
+    if (line.startsWith(ID_COMMENT)) nextId = line.slice(ID_COMMENT.length);
     if (line.trim() === '' || line.trimStart().startsWith('#')) continue;
     const match = /^\s*(\d+)\s+([0-9A-Fa-f]+\/[0-9A-Fa-f]+)(?:\s|$)/.exec(line);
     if (!match?.[1] || !match[2]) throw new RangeError(`not a line of a timeline history: ${JSON.stringify(line)}`);
-    history.push({ timeline: Number(match[1]), endLsn: parseLsn(match[2]) });
+    history.push({ timeline: Number(match[1]), endLsn: parseLsn(match[2]), ...(nextId && { nextId }) });
+    nextId = null;
   }
   return history;
 }
@@ -25,7 +32,10 @@ export function parseTimelineHistory(text: string): TimelineHistory {
 /** Returns the content of a history file, for one that was lost. */
 export function formatTimelineHistory(history: TimelineHistory): string {
   return history
-    .map(({ timeline, endLsn }) => `${timeline}\t${formatLsn(endLsn)}\tno recovery target specified\n`)
+    .flatMap(({ timeline, endLsn, nextId }) => [
+      ...(nextId ? [ID_COMMENT + nextId] : []),
+      `${timeline}\t${formatLsn(endLsn)}\tno recovery target specified\n`,
+    ])
     .join('\n');
 }
 
@@ -55,7 +65,9 @@ export async function readTimelineHistory(dataDirectory: string, timeline: numbe
 export function withoutUnreachedTimelines(history: TimelineHistory): TimelineHistory {
   const endLsn = history.at(-1)?.endLsn ?? 0n;
   const index = history.findIndex(end => end.endLsn > endLsn);
-  return index === -1 ? history : [...history.slice(0, index), { timeline: history[index]!.timeline, endLsn }];
+  return index === -1
+    ? history
+    : [...history.slice(0, index), { ...history.at(-1)!, timeline: history[index]!.timeline }];
 }
 
 /** Applies `withoutUnreachedTimelines` to the newest history file of a server that was promoted and has stopped. */
@@ -64,7 +76,7 @@ export async function correctPromotedHistory(account: OsAccount | null, dataDire
   const history = await readTimelineHistory(dataDirectory, newestTimeline);
   const corrected = withoutUnreachedTimelines(history);
   if (corrected === history) return;
-  const text = corrected.map(({ timeline, endLsn }) => `${timeline}\t${formatLsn(endLsn)}\trestored\n`).join('');
+  const text = formatTimelineHistory(corrected);
   await writeFileAtomically(account, join(dataDirectory, 'pg_wal', timelineHistoryFileName(newestTimeline)), text);
 }
 
@@ -136,6 +148,8 @@ export async function readDataFilesTimeline(
 
 /**
  * Writes placeholder history files, so that the next promotion of a server on `currentTimeline` takes `targetTimeline`.
+ * If that skips numbers, the new timeline also gets a random ID (see `TimelineEnd.nextId`).
+ *
  * Throws `timeline-unavailable` unless `targetTimeline` is above `currentTimeline` and above every timeline with a real
  * history file.
  */
@@ -152,6 +166,12 @@ export async function reservePromotionTimeline(
       'timeline-unavailable',
       `timeline ${targetTimeline} cannot follow timeline ${highestKnown}`,
     );
+  if (targetTimeline === highestKnown + 1) return;
+  // A promotion starts the new history file with a copy of its parent's, including comments (writeTimeLineHistory in
+  // timeline.c). No replica can therefore fetch the new file without the ID.
+  const parentPath = join(dataDirectory, 'pg_wal', timelineHistoryFileName(highestKnown));
+  const parentText = (await readIfExists(parentPath)) ?? '';
+  await writeFileAtomically(account, parentPath, `${parentText}${ID_COMMENT}${randomBytes(8).toString('hex')}\n`);
   for (let timeline = highestKnown + 1; timeline < targetTimeline; timeline += 1) {
     await writeFileAtomically(
       account,

@@ -52,9 +52,6 @@ export interface SourceServerObservation {
   readonly server: ObservedSourceServer;
 }
 
-/** The histories fetched so far, by timeline. A timeline's history never changes, so each is fetched only once. */
-type HistoryCache = Map<number, TimelineHistory>;
-
 const observeSql = (slot: string): string => `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery,
     pg_catalog.current_setting('server_version_num') AS version;
   SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')});
@@ -68,7 +65,6 @@ export async function observeSourceServer(
   connection: Connection,
   address: SourceServerAddress,
   requirements: SourceServerRequirements,
-  histories: HistoryCache,
 ): Promise<SourceServerObservation> {
   const [identity] = await connection.query('IDENTIFY_SYSTEM');
   const row = identity?.[0];
@@ -103,23 +99,17 @@ export async function observeSourceServer(
       role: server?.[0]?.['in_recovery'] === 'f' ? 'primary' : 'replica',
       timeline,
       lsn: parseLsn(row?.['xlogpos'] ?? ''),
-      history: await fetchHistory(connection, timeline, histories),
+      history: await fetchHistory(connection, timeline),
       slotLsn: slotLsn ? parseLsn(slotLsn) : null,
     },
   };
 }
 
-async function fetchHistory(
-  connection: Connection,
-  timeline: number,
-  histories: HistoryCache,
-): Promise<TimelineHistory> {
-  const cachedHistory = timeline === 1 ? [] : histories.get(timeline);
-  if (cachedHistory) return cachedHistory;
+/** The result is not cached: after a new copy, the server can have another timeline of the same number. */
+async function fetchHistory(connection: Connection, timeline: number): Promise<TimelineHistory> {
+  if (timeline === 1) return [];
   const [rows] = await connection.query(`TIMELINE_HISTORY ${timeline}`);
-  const history = parseTimelineHistory(rows?.[0]?.['content'] ?? '');
-  histories.set(timeline, history);
-  return history;
+  return parseTimelineHistory(rows?.[0]?.['content'] ?? '');
 }
 
 /** Thrown if a source server responds, but this cluster cannot stream from it. Retrying does not help. */

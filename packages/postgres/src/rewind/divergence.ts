@@ -3,7 +3,7 @@
 // reads the diverged WAL, and checks that rewinding is safe.
 
 import { join } from 'node:path';
-import { findLastCommonLsn, formatLsn, type Lsn } from '@understudy/core/cluster';
+import { findLastCommonLsn, formatLsn, type Lsn, wholeTimeline } from '@understudy/core/cluster';
 import type { WalRecord } from '@understudy/core/wal';
 import { exists } from '@understudy/os';
 import { type ControlFile, readControlFile } from '../formats/control-file.ts';
@@ -32,7 +32,6 @@ export interface Divergence {
   readonly changes: RelationChanges;
 }
 
-const MAX_LSN = 2n ** 64n;
 /** The offset of fullPageWrites in struct CheckPoint (pg_control.h). */
 const FULL_PAGE_WRITES_OFFSET = 16;
 
@@ -54,7 +53,9 @@ export async function analyzeDivergence(directory: string, major: number, source
   const timeline = await readDataFilesTimeline(directory, control);
   const history = await readTimelineHistory(directory, timeline);
   if (timeline === source.timeline) throw rewindImpossibleError('it is on the timeline of the source');
-  const forkLsn = findLastCommonLsn({ timeline, history, lsn: MAX_LSN }, { ...source, lsn: MAX_LSN });
+  // Recovery would aim for the timeline of the last checkpoint in pg_control (InitWalRecovery in xlogrecovery.c).
+  if (timeline > source.timeline) throw rewindImpossibleError('it is on a higher timeline than the source');
+  const forkLsn = findLastCommonLsn(wholeTimeline({ timeline, history }), wholeTimeline(source));
 
   const wal = new WalDirectory(
     join(directory, 'pg_wal'),
@@ -113,7 +114,7 @@ export async function verifySourceWal(
  * checkpoints after its last restartpoint, but the standby may not have flushed the changes that those checkpoints
  * cover.
  */
-async function findCheckpointBefore(
+export async function findCheckpointBefore(
   wal: WalDirectory,
   { checkpointLsn }: ControlFile,
   forkLsn: Lsn,

@@ -23,7 +23,16 @@ import {
   walArchivePrefix,
   walObjectName,
 } from '@understudy/core/archive';
-import { type ClusterState, formatLsn, type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/cluster';
+import {
+  type ClusterState,
+  formatLsn,
+  type Lsn,
+  parseLsn,
+  type TimelineHistory,
+  type WalPositionJson,
+  walPositionFromJson,
+  walPositionToJson,
+} from '@understudy/core/cluster';
 import { timelineHistoryFileName, walSegmentStart } from '@understudy/core/wal';
 import { freeBuffer } from '@understudy/os';
 import { parseTimelineHistory } from '@understudy/postgres/formats';
@@ -508,29 +517,22 @@ async function unpackWal({ name, startLsn, endLsn }: WalArchiveObject, compresse
   throw new ArchiveError('archive-damaged', `${name} holds ${content.length} bytes instead of ${endLsn - startLsn}`);
 }
 
-interface PositionJson {
-  readonly timeline: number;
-  readonly lsn: string;
-  readonly history: readonly { readonly timeline: number; readonly endLsn: string }[];
+interface PositionJson extends WalPositionJson {
   readonly atMs: number;
   /** The archive has no gap from this LSN on. This key is stored in `position.json`. */
   readonly sinceLsn: string;
   readonly writer?: ArchiveWriter;
 }
 
-const positionToJson = ({ timeline, lsn, history, atMs, sinceLsn, writer }: ArchivedPosition): PositionJson => ({
-  timeline,
-  lsn: formatLsn(lsn),
-  history: history.map(end => ({ timeline: end.timeline, endLsn: formatLsn(end.endLsn) })),
+const positionToJson = ({ atMs, sinceLsn, writer, ...position }: ArchivedPosition): PositionJson => ({
+  ...walPositionToJson(position),
   atMs,
   sinceLsn: formatLsn(sinceLsn),
   ...(writer && { writer }),
 });
 
-const positionFromJson = ({ timeline, lsn, history, atMs, sinceLsn, writer }: PositionJson): ArchivedPosition => ({
-  timeline,
-  lsn: parseLsn(lsn) satisfies Lsn,
-  history: history.map(end => ({ timeline: end.timeline, endLsn: parseLsn(end.endLsn) })),
+const positionFromJson = ({ atMs, sinceLsn, writer, ...position }: PositionJson): ArchivedPosition => ({
+  ...walPositionFromJson(position),
   atMs,
   sinceLsn: parseLsn(sinceLsn),
   ...(writer && { writer }),

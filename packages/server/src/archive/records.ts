@@ -51,7 +51,7 @@ const SCHEMAS: Readonly<Record<RecordKind, z.ZodMiniType>> = {
   position: z.looseObject({
     timeline,
     lsn,
-    history: z.array(z.looseObject({ timeline, endLsn: lsn })),
+    history: z.array(z.looseObject({ timeline, endLsn: lsn, nextId: z.optional(matching(/^\w+$/)) })),
     atMs: timeMs,
     sinceLsn: lsn,
     writer: z.optional(z.looseObject({ directory: z.string(), fingerprint: z.string(), sequence: count })),

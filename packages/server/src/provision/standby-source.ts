@@ -156,7 +156,7 @@ export async function checkSourceCluster(
     source.hosts.map(async (address): Promise<SourceServerFault | null> => {
       try {
         await withConnection({ ...address, ...login }, { timeoutMs: CHECK_TIMEOUT_MS }, connection =>
-          observeSourceServer(connection, address, requirements, new Map()),
+          observeSourceServer(connection, address, requirements),
         );
         return null;
       } catch (error) {

@@ -16,7 +16,6 @@ import {
   type SourceConnectionSpec,
   type SourceServerAddress,
   standbyClusterSlotName,
-  type TimelineHistory,
 } from '@understudy/core/cluster';
 import type { ObservedSourceCluster } from '@understudy/core/failover';
 import { type Connection, ConnectionCache } from '@understudy/postgres/client';
@@ -83,7 +82,6 @@ export class SourceClusterMonitor {
   readonly #onChange: () => void;
   readonly #log: (line: string) => void;
   readonly #connections = new Map<string, ConnectionCache>();
-  readonly #timelineHistories = new Map<string, Map<number, TimelineHistory>>();
   #source: SourceConnectionSpec | null = null;
   #slotName = '';
   /**
@@ -227,15 +225,11 @@ export class SourceClusterMonitor {
     address: SourceServerAddress,
     requirements: SourceServerRequirements,
   ): Promise<ObservationResult> {
-    const name = formatSourceAddress(address);
-    let histories = this.#timelineHistories.get(name);
-    if (!histories) this.#timelineHistories.set(name, (histories = new Map()));
-    const timelineHistories = histories;
     try {
       return {
         kind: 'seen',
         ...(await this.#withConnection(source, address, connection =>
-          observeSourceServer(connection, address, requirements, timelineHistories),
+          observeSourceServer(connection, address, requirements),
         )),
       };
     } catch (error) {
