@@ -20,7 +20,8 @@ export {
 } from './datadir/pg-upgrade.ts';
 export { postRestoreStatements, restoreAsNewClusterStatements } from './datadir/restore.ts';
 export { unpackArchiveStream, unpackInPlaceTablespace } from './datadir/unpack.ts';
-export { findDivergedWalRange } from './datadir/wal-fork.ts';
+export { findDivergedWalRange, readLastCheckpointPosition } from './datadir/wal-fork.ts';
 export { saveWalLocation, transferWalLocation } from './datadir/wal-location.ts';
 export { retainWal } from './datadir/wal-retention.ts';
+export { findLostChange } from './rewind/lost-changes.ts';
 export { rewindServer } from './rewind/rewind.ts';

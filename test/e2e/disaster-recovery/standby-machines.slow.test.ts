@@ -1,17 +1,21 @@
-import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
+import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { fenceServer } from '@understudy/postgres/instance';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';
-import { expectSuccess } from '../../support/program.ts';
+import { expectSuccess, run } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
 
 useRelaxedTimeouts();
+
+const toConninfo = (members: readonly MemberService[]): string =>
+  `host=${members.map(() => '127.0.0.1').join(',')} port=${members.map(({ port }) => port).join(',')}`;
 
 /**
  * Two regions of member services, each with its own etcd, that trust the same authority. What differs from the
@@ -40,7 +44,7 @@ describe.runIf(has('etcd'))('a standby cluster of services', () => {
       'a healthy source',
       ({ verdict, members }) => verdict === 'healthy' && members.length === 2,
     );
-    const of = `host=${east.map(() => '127.0.0.1').join(',')} port=${east.map(({ port }) => port).join(',')}`;
+    const of = toConninfo(east);
     const westSettings = { cluster: 'west', etcd: { endpoints: westEtcd.endpoints }, standby: { of } };
     west = [await services.write('w1', null, westSettings), await services.write('w2', null, westSettings)];
     for (const member of west) member.start();
@@ -111,5 +115,67 @@ describe.runIf(has('etcd'))('a standby cluster of services', () => {
     const newPrimary = west.find(({ name }) => name === promoted.primary)!;
     await queryMember(newPrimary, 'insert into t values (0)');
     expect(await queryMember(newPrimary, 'select count(*)::int as n from t')).toEqual([{ n: 1001 }]);
+  });
+
+  const demote = (region: MemberService[], source: MemberService[], ...flags: string[]) =>
+    region[0]!.operate('standby', 'demote', '--yes', '--standby-of', toConninfo(source), ...flags);
+
+  async function waitForPrimary(region: MemberService[]): Promise<MemberService> {
+    const { primary } = await region[0]!.waitForStatus('a primary', s => s.primary !== null && s.verdict === 'healthy');
+    return region.find(({ name }) => name === primary)!;
+  }
+
+  async function waitForRows(count: number): Promise<void> {
+    for (const member of [...east, ...west])
+      await until(`${count} rows at ${member.name}`, async () =>
+        (await queryMember(member, 'table t').catch(() => [])).length === count ? true : null,
+      );
+    for (const [member] of [east, west]) await member!.waitForStatus('health', s => s.verdict === 'healthy');
+  }
+
+  it('G8: is followed by a former source that is on a higher timeline, and swaps back with all writes', async () => {
+    await etcds[0]!.request(0, 'kv/deleterange', { key: btoa('/'), range_end: btoa('0') });
+    const files = dirname(east[0]!.file);
+    // `machine recover` reads these files, but an etcd without TLS does not use them.
+    for (const name of ['ca.crt', 'machine.crt', 'machine.key']) writeFileSync(join(files, name), '');
+    expectSuccess(await run(process.execPath, [UNDERSTUDY_BIN, 'machine', 'recover', '--files', files]));
+    for (const member of east) member.start();
+    await queryMember(await waitForPrimary(east), 'analyze');
+
+    for (const flags of [['--dry-run'], []])
+      expect(await demote(west, east, ...flags)).toMatchObject({
+        code: 6,
+        stderr: expect.stringContaining('a transaction committed here'),
+      });
+    expectSuccess(await demote(east, west));
+    await waitForRows(1001);
+    expectSuccess(await demote(west, east));
+    expect(await east[0]!.operate('standby', 'promote', '--yes')).toMatchObject({
+      code: 0,
+      stdout: expect.stringContaining('nothing is lost.'),
+    });
+    await queryMember(await waitForPrimary(east), 'insert into t values (0)');
+    await waitForRows(1002);
+  });
+
+  it('G8: a demoted cluster keeps the writes that its source was promoted without, until they are given up', async () => {
+    expectSuccess(await west[0]!.operate('cluster', 'pause'));
+    const { standby } = await west[0]!.waitForStatus('a leader', s => s.standby?.leader != null);
+    const leader = west.find(({ name }) => name === standby!.leader)!;
+    const [receiver] = await queryMember<{ pid: number }>(leader, 'select pid from pg_stat_wal_receiver');
+    process.kill(receiver!.pid, 'SIGSTOP');
+    await queryMember(await waitForPrimary(east), 'insert into t values (0)');
+    expectSuccess(await demote(east, west));
+    for (const member of east) await member.stop();
+    await fenceServer(leader.data, 60_000);
+    expectSuccess(await west[0]!.operate('cluster', 'resume'));
+    await west[0]!.waitForStatus('the alarm', s => s.alarms.some(({ code }) => code === 'source-unreachable'));
+    expectSuccess(await west[0]!.operate('standby', 'promote', '--yes', '--accept-data-loss'));
+
+    for (const member of east) member.start();
+    await east[0]!.waitForStatus('the alarm', s => s.alarms.some(({ code }) => code === 'source-diverged'));
+    expect(await demote(east, west)).toMatchObject({ code: 6 });
+    expectSuccess(await demote(east, west, '--accept-data-loss'));
+    await waitForRows(1002);
   });
 });

@@ -287,9 +287,15 @@ describe('a standby cluster', () => {
     await source.waitUntilHealthy();
     await runQueries(source, 'insert into t values (3000000)');
 
-    expect(
-      (await standby.command('standby', 'demote', '--standby-of', toConninfo(await source.status()), '--yes')).code,
-    ).toBe(0);
+    const demote = ['standby', 'demote', '--standby-of', toConninfo(await source.status()), '--yes'] as const;
+    expect(await standby.command(...demote)).toMatchObject({
+      code: 6,
+      stderr: expect.stringContaining('a transaction committed here'),
+    });
+    expect(await standby.command(...demote, '--accept-data-loss')).toMatchObject({
+      code: 0,
+      stdout: expect.stringContaining('LOST'),
+    });
     expect((await standby.up('--consistency', 'eventual')).code).toBe(0);
     await standby.waitUntilHealthy();
     await waitForCatchUp(standby, source);

@@ -193,6 +193,12 @@ export const ERROR_CATALOG = {
     action: 'Nothing was touched. See `understudy status`.',
     exit: 'refused',
   },
+  'demotion-loses-data': {
+    message: 'This cluster may have writes that the other cluster lacks: {why}.',
+    action:
+      'Nothing was discarded. To keep these writes, copy them over first, or demote the other cluster instead. To give them up, run `understudy standby demote` with `--accept-data-loss`; their WAL is then saved.',
+    exit: 'refused',
+  },
   'not-a-standby': {
     message: 'The cluster in {path} is not a standby cluster. --standby-of only works for a new cluster.',
     action: 'To turn it into a standby cluster, run `understudy standby demote`. Nothing was touched.',

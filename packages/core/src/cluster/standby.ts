@@ -1,7 +1,7 @@
 // Types for a standby cluster, and the parser for its connection string. A standby cluster replicates another cluster,
 // which is called the source throughout this file.
 
-import type { Lsn } from './lsn.ts';
+import type { WalPosition, WalPositionJson } from './timeline.ts';
 
 /** The address of one server of the source cluster. */
 export interface SourceServerAddress {
@@ -38,6 +38,18 @@ export interface StandbyClusterSpec {
   readonly source: SourceConnectionSpec;
   /** When the cluster became a standby. Wall-clock time, for display only. */
   readonly sinceMs: number;
+  /** Absent if the cluster was created as a standby. */
+  readonly demotion?: DemotionRecord | undefined;
+}
+
+/** Which WAL a demoted cluster had as its own, and how much of it the members may discard. */
+export interface DemotionRecord {
+  /** The primary's position when the demotion was checked. Later WAL on this timeline is the cluster's own too. */
+  readonly ownWal: WalPositionJson;
+  /** The LSN from which the source has other WAL, and the own WAL is given up. Null if none is given up. */
+  readonly forkLsn: string | null;
+  /** If false, that WAL was given up only because it changed no data. */
+  readonly isLossAccepted: boolean;
 }
 
 /** The maximum number of hosts in a source's connection string. */
@@ -148,12 +160,9 @@ export interface SourceServerFault extends SourceServerAddress {
   readonly why: string;
 }
 
-/** The last observed state of a server of the source. */
-export interface SourceServerStatus extends SourceServerAddress {
+/** The last observed role and end of WAL of a server of the source. */
+export interface SourceServerStatus extends SourceServerAddress, WalPosition {
   readonly role: 'primary' | 'replica';
-  readonly timeline: number;
-  /** The end of the server's durable WAL. */
-  readonly lsn: Lsn;
 }
 
 /** The state of the source cluster, as observed by one member of the standby cluster. */
@@ -166,12 +175,12 @@ export interface SourceClusterReport {
    * The furthest WAL position that this member's agent has ever seen on the source, and the age of that observation.
    * Null if it has seen none.
    */
-  readonly newest: { readonly timeline: number; readonly lsn: Lsn; readonly ageMs: number } | null;
+  readonly newest: (WalPosition & { readonly ageMs: number }) | null;
   /** Milliseconds since this agent last saw a primary on the source, or null if it never has. */
   readonly primarySeenMs: number | null;
   /**
-   * True if this member's WAL ends with a shutdown checkpoint, which shows that the source's primary wrote no further
-   * WAL. Null if the current end of WAL has not been checked, or the check was inconclusive. The check is skipped while
+   * True if this member's WAL ends with a shutdown checkpoint, which either cluster may have written.
+   * Null if the current end of WAL has not been checked, or the check was inconclusive. The check is skipped while
    * the source's primary still responds or has only just stopped.
    */
   readonly endsWithShutdown: boolean | null;

@@ -15,6 +15,7 @@ import type { SlotHandover } from './replication-slot.ts';
 import type { QuorumRule } from './rule.ts';
 import type { ServerReport } from './server-report.ts';
 import type { SourceClusterReport, StandbyClusterSpec } from './standby.ts';
+import { type WalPositionJson } from './timeline.ts';
 
 /** The reasons for which a new term can start. */
 export const ELECTION_TRIGGERS = [
@@ -182,6 +183,11 @@ export interface ClusterState {
    * part in elections. See `failover/operations/restore.ts`.
    */
   readonly restoredTimeline?: number | undefined;
+  /**
+   * The standby leader's WAL when this cluster was promoted. Timeline numbers up to `lastTimeline` come from two
+   * clusters, so a member can have a higher one than that leader, and still lack its writes.
+   */
+  readonly promotedFrom?: { readonly wal: WalPositionJson; readonly lastTimeline: number } | undefined;
   /**
    * Which generation of the passwords and API token in secrets.json is in use. Each rotation adds a generation. Absent
    * means 0.

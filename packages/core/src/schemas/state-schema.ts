@@ -20,6 +20,12 @@ import {
 } from '../cluster/state.ts';
 
 const term = z.number().int().positive();
+const lsnText = z.string().regex(/^[0-9A-F]{1,8}\/[0-9A-F]{1,8}$/);
+const walPosition = z.looseObject({
+  timeline: term,
+  lsn: lsnText,
+  history: z.array(z.looseObject({ timeline: term, endLsn: lsnText, nextId: z.string().optional() })),
+});
 const memberId = z.string().regex(/^[a-z][a-z0-9]{0,15}$/);
 
 const KNOWN_OPERATOR_REQUEST_KINDS: ReadonlySet<string> = new Set([
@@ -71,9 +77,8 @@ const standby = z.looseObject({
       .nullable(),
   }),
   sinceMs: z.number(),
+  demotion: z.looseObject({ ownWal: walPosition, forkLsn: lsnText.nullable(), isLossAccepted: z.boolean() }).optional(),
 });
-
-const lsnText = z.string().regex(/^[0-9A-F]{1,8}\/[0-9A-F]{1,8}$/);
 
 /**
  * During a rolling upgrade, the state may have been written by a newer version. Unknown keys are therefore preserved
@@ -195,6 +200,7 @@ const schema = z.looseObject({
     .optional(),
   id: z.string().optional(),
   recoveredFromTerm: term.optional(),
+  promotedFrom: z.looseObject({ wal: walPosition, lastTimeline: term }).optional(),
   restoredTimeline: z.number().int().positive().optional(),
   secretsGeneration: z.number().int().nonnegative().optional(),
   history: z

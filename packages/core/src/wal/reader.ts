@@ -6,7 +6,17 @@ import type { Lsn } from '../cluster/index.ts';
 import { crc32c } from './crc32c.ts';
 
 /** Resource manager IDs (rmgrlist.h). IDs from 128 on belong to extensions. */
-export const RMGR = { xlog: 0, transaction: 1, storage: 2, database: 4, tablespace: 5, firstCustom: 128 } as const;
+export const RMGR = {
+  xlog: 0,
+  transaction: 1,
+  storage: 2,
+  database: 4,
+  tablespace: 5,
+  heap2: 9,
+  heap: 10,
+  sequence: 15,
+  firstCustom: 128,
+} as const;
 
 /** Offsets in XLogRecord, the header of a record. */
 export const RECORD_HEADER = { xid: 4, previous: 8, info: 16, resourceManager: 17, crc: 20, bytes: 24 } as const;

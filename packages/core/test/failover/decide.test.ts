@@ -377,8 +377,8 @@ describe('asynchronous durability', () => {
   const rule = { ...DEFAULT_RULE, cohort: [], acks: 0 };
   const at = (lsn: bigint): readonly MemberReport[] => [
     report('n1', primary()),
-    vote('n2', { walEnd: { timeline: 4, lsn, history: [] } }),
-    vote('n3', { walEnd: { timeline: 4, lsn, history: [] } }),
+    vote('n2', { walEnd: { timeline: 4, lsn, history: DEFAULT_HISTORY } }),
+    vote('n3', { walEnd: { timeline: 4, lsn, history: DEFAULT_HISTORY } }),
   ];
   const state = { ...ELECTION, durability, rule };
   const local = { primaryFlush: { term: 7, lsn: 1000n } };

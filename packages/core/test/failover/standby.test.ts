@@ -8,14 +8,19 @@ import type {
   ServerReport,
   SourceClusterReport,
 } from '../../src/cluster/index.ts';
-import { formatCascadingApplicationName, formatStandbyLeaderApplicationName } from '../../src/cluster/index.ts';
+import {
+  findForkPoint,
+  formatCascadingApplicationName,
+  formatStandbyLeaderApplicationName,
+  walPositionToJson,
+} from '../../src/cluster/index.ts';
 import {
   checkClusterPromotion,
   chooseSourceServer,
   createDemotedClusterState,
   createPromotedClusterState,
   decideNextActions,
-  findForkPoint,
+  findDemotionFork,
   hasLeaderCheckedSourceSinceRequest,
   type ObservedSourceCluster,
   type ObservedSourceServer,
@@ -60,6 +65,17 @@ const seen = (change: Partial<ObservedSourceServer> = {}): ObservedSourceServer 
   history: DEFAULT_HISTORY,
   slotLsn: 900n,
   ...change,
+});
+const OWN_WAL = { timeline: 4, lsn: 1000n, history: DEFAULT_HISTORY };
+/** A primary whose timeline has a lower number than `OWN_WAL`, and shares its WAL up to 0/64. */
+const LOWER_BRANCH = seen({ timeline: 3, history: [{ ...DEFAULT_HISTORY[0]!, endLsn: 100n }] });
+const demoted = (forkLsn: string | null) => ({
+  ...STANDBY,
+  standby: {
+    source: SOURCE,
+    sinceMs: 0,
+    demotion: { ownWal: walPositionToJson(OWN_WAL), forkLsn, isLossAccepted: false },
+  },
 });
 const observation = (
   servers: readonly ObservedSourceServer[],
@@ -338,7 +354,7 @@ describe('a new standby cluster', () => {
 });
 
 describe('a promotion', () => {
-  const newest = { timeline: 4, lsn: 1500n, ageMs: 2000 };
+  const newest = { timeline: 4, lsn: 1500n, history: DEFAULT_HISTORY, ageMs: 2000 };
   const source = (change: Partial<SourceClusterReport> = {}): SourceClusterReport => ({
     servers: [],
     faults: [],
@@ -356,7 +372,7 @@ describe('a promotion', () => {
   const state = buildState(STANDBY);
   const check = (of: SourceClusterReport | null, options = PLAIN_PROMOTION) =>
     checkClusterPromotion(state, reportsWith(of), options);
-  const writable = source({ servers: [{ host: 'a.test', port: 5432, role: 'primary', timeline: 4, lsn: 1500n }] });
+  const writable = source({ servers: [seen({ lsn: 1500n })] });
 
   test('is refused while the source accepts writes, even if data loss is accepted', () => {
     expect(check(writable)).toMatchObject({ kind: 'refused', reason: expect.stringContaining('a.test:5432') });
@@ -378,7 +394,21 @@ describe('a promotion', () => {
   });
 
   test('loses nothing if the WAL ends with a shutdown checkpoint', () => {
-    expect(check(source({ endsWithShutdown: true }))).toMatchObject({ kind: 'ready', loss: 'nothing-lost' });
+    const ended = source({ endsWithShutdown: true, newest: { ...newest, lsn: 1000n } });
+    const servers = SOURCE.hosts.map(address => seen({ ...address, role: 'replica' }));
+    expect(check({ ...ended, servers })).toMatchObject({ kind: 'ready', loss: 'nothing-lost' });
+    expect(check(ended)).toMatchObject({ kind: 'ready', loss: 'none-until-shutdown' });
+    // The source was seen to write after that checkpoint, or on a lower timeline that forked earlier.
+    expect(check({ ...ended, newest }).kind).toBe('wait');
+    expect(check({ ...ended, servers: [{ ...LOWER_BRANCH, role: 'replica' }] }).kind).toBe('refused');
+    // The checkpoint is the cluster's own, so the whole source must answer.
+    const checkDemoted = (of: SourceClusterReport) =>
+      checkClusterPromotion(buildState(demoted(null)), reportsWith(of), PLAIN_PROMOTION).kind;
+    expect([ended, { ...ended, servers: servers.slice(1) }, { ...ended, servers }].map(checkDemoted)).toEqual([
+      'refused',
+      'refused',
+      'ready',
+    ]);
     expect(check({ ...writable, endsWithShutdown: true }).kind).toBe('refused');
     // A switchover on the source starts the same way.
     const recent = source({ endsWithShutdown: true, primarySeenMs: 1000 });
@@ -388,7 +418,7 @@ describe('a promotion', () => {
 
   test('waits for proof of a clean shutdown, and for WAL that a replica of the source still has', () => {
     expect(check(source()).kind).toBe('wait');
-    const left = source({ servers: [{ host: 'b.test', port: 5432, role: 'replica', timeline: 4, lsn: 1200n }] });
+    const left = source({ servers: [seen({ host: 'b.test', role: 'replica', lsn: 1200n })] });
     expect(check(left)).toMatchObject({ kind: 'wait', reason: expect.stringContaining('b.test:5432') });
     expect(check(source({ ageMs: null })).kind).toBe('wait');
     expect(check(source({ ageMs: 11_000, endsWithShutdown: true })).kind).toBe('wait');
@@ -446,7 +476,7 @@ describe('a promotion', () => {
 });
 
 test('a demotion makes the primary the standby leader of a new term without acknowledgements', () => {
-  const next = createDemotedClusterState(buildState(), SOURCE, 5);
+  const next = createDemotedClusterState(buildState(), SOURCE, demoted(null).standby.demotion, 5);
   expect(next).toMatchObject({ standby: { source: SOURCE, sinceMs: 5 }, intent: null });
   expect(next.rule).toEqual({ ...STANDBY_RULE, term: 8 });
 });
@@ -455,4 +485,48 @@ test('a leaving standby leader is replaced, and then leaves', () => {
   const members = { ...buildState().members, n1: { ...buildState().members['n1']!, lifecycle: 'leaving' as const } };
   expect(nextRule({ self: 'n2', state: { members } })?.primary).toBe('n2');
   expect(kinds({ self: 'n1', state: { members, rule: { ...STANDBY_RULE, primary: 'n2' } } })).toEqual(['leave']);
+});
+
+describe('G8: the WAL that a demoted cluster wrote itself', () => {
+  const higherBranch = { ...LOWER_BRANCH, timeline: 9 };
+  const { timeline, history } = LOWER_BRANCH;
+
+  test('is given up only for a primary on another timeline', () => {
+    expect(findDemotionFork(OWN_WAL, seen({ role: 'replica', lsn: 1200n }))).toBeNull();
+    expect(findDemotionFork(OWN_WAL, LOWER_BRANCH)).toBe(100n);
+    expect(() => findDemotionFork(OWN_WAL, { ...higherBranch, role: 'replica' })).toThrow('does not follow it');
+    expect(() => findDemotionFork(OWN_WAL, seen())).toThrow('cannot be compared');
+  });
+
+  test.each([LOWER_BRANCH, higherBranch])(
+    'is discarded for timeline $timeline only as far as it was given up',
+    branch => {
+      const leader = { self: 'n1', servers: { n1: replica() }, source: observation([branch]) };
+      const follower = {
+        self: 'n2',
+        servers: { n1: streamingAs('leader', { timeline: branch.timeline, history }), n2: replica() },
+      };
+      const local = { dataFault: { symptom: 'the WAL has already been removed', isRepeated: false } };
+      const situations = [leader, follower, { ...leader, local }, { ...follower, local }];
+      const actions = (forkLsn: string | null) =>
+        situations.flatMap(each => kinds({ ...each, state: demoted(forkLsn) }));
+      expect(actions('0/64')).toEqual(['copy-source', 'rejoin', 'copy-source', 'clone']);
+      for (const forkLsn of [null, '0/65']) expect(actions(forkLsn)).toEqual(situations.map(() => 'source-diverged'));
+    },
+  );
+
+  test('does not make a member the leader or the primary once it was given up', () => {
+    const state = demoted('0/64');
+    const copied = replica({ timeline, history, walEnd: LOWER_BRANCH });
+    expect(nextRule({ self: 'n1', state, servers: { n1: { kind: 'absent' } } })).toBeNull();
+    expect(nextRule({ self: 'n3', state, servers: { n3: copied }, silent: ['n1'] })?.primary).toBe('n3');
+
+    const reports = [copied, replica(), replica()].map((server, i) => report(`n${i + 1}`, server, { promisedTerm: 9 }));
+    const promoted = createPromotedClusterState(buildState(state), new Map([['n1', reports[0]!]]), 0);
+    const observed = { proposalAtMs: NOW_MS - 1000, ruleAtMs: 0, intentAtMs: 0, primaryActiveAtMs: 0 };
+    const view = buildView({ self: 'n1', state: promoted, reports, local: { promisedTerm: 9, observed } });
+    expect(decideNextActions(view, NOW_MS)[0]?.action).toMatchObject({
+      nextState: { rule: { term: 9, primary: 'n1' } },
+    });
+  });
 });

@@ -22,11 +22,17 @@ export async function findDivergedWalRange(
   dataDirectory: string,
   primary: Omit<WalPosition, 'lsn'>,
 ): Promise<DivergedWalRange | null> {
-  const timeline = await readDataFilesTimeline(dataDirectory, await readControlFile(dataDirectory));
-  const own = wholeTimeline({ timeline, history: await readTimelineHistory(dataDirectory, timeline) });
+  const own = wholeTimeline(await readLastCheckpointPosition(dataDirectory));
   const fromLsn = findForkPoint(own, wholeTimeline(primary));
   if (fromLsn === null) return null;
   const end = await readWalEndFromFiles(dataDirectory).catch(() => null);
-  if (end !== null && (end.timeline !== timeline || end.lsn <= fromLsn)) return null;
+  if (end !== null && (end.timeline !== own.timeline || end.lsn <= fromLsn)) return null;
   return { fromLsn, endLsn: end?.lsn ?? null };
+}
+
+/** Returns a position that a stopped server's WAL is certain to reach. Throws if its files cannot be read. */
+export async function readLastCheckpointPosition(dataDirectory: string): Promise<WalPosition> {
+  const control = await readControlFile(dataDirectory);
+  const timeline = await readDataFilesTimeline(dataDirectory, control);
+  return { timeline, history: await readTimelineHistory(dataDirectory, timeline), lsn: control.checkpointLsn };
 }

@@ -249,7 +249,7 @@ function toOperationRequest(
       return { kind, acceptDataLoss: acceptDataLoss === 'true', split: split === 'true' };
     case 'demote':
       if (standbyOf === undefined) throw new UnderstudyError('bad-request', { why: 'standbyOf is missing' });
-      return { kind, standbyOf };
+      return { kind, standbyOf, acceptDataLoss: acceptDataLoss === 'true' };
     case 'add-replica':
       return { kind, applyDelayMs, follows: follows ?? null };
     case 'pause':

@@ -143,7 +143,7 @@ function readOnlyPaths(): Json {
           required: true,
         },
         queryParameter('member', 'The member that is meant.'),
-        queryParameter('acceptDataLoss', 'For failover.', { enum: ['true', 'false'] }),
+        queryParameter('acceptDataLoss', 'For failover, promote and demote.', { enum: ['true', 'false'] }),
         queryParameter('to', 'For move: the member that takes the place.'),
         queryParameter('all', 'For restart: every server.', { enum: ['true', 'false'] }),
         queryParameter('applyDelayMs', 'For add-replica: a delayed one.', integer),

@@ -111,8 +111,8 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
   defineOperation(
     'post /demote',
     'Make the cluster the standby of another one.',
-    z.strictObject({ standbyOf: z.string().min(1).max(4096), timeoutMs }),
-    ({ standbyOf }) => ({ kind: 'demote', standbyOf }),
+    z.strictObject({ standbyOf: z.string().min(1).max(4096), acceptDataLoss: optionalBoolean, timeoutMs }),
+    ({ standbyOf, acceptDataLoss }) => ({ kind: 'demote', standbyOf, acceptDataLoss }),
   ),
   defineOperation(
     'post /failover',

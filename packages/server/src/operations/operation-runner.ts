@@ -6,12 +6,18 @@ import { setTimeout } from 'node:timers/promises';
 import {
   type ClusterEvent,
   type ClusterState,
+  type DemotionRecord,
   type MemberId,
   type Settings,
   type SoftwareList,
   standbyClusterSlotName,
 } from '@understudy/core/cluster';
-import { describeLostLogicalSlots, type OperationPlan } from '@understudy/core/failover';
+import {
+  describeDemotion,
+  describeLostLogicalSlots,
+  type OperationPlan,
+  requireWalToDemote,
+} from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
 import type { TlsFilePaths } from '@understudy/postgres/client';
 import { validateSettings } from '@understudy/postgres/config';
@@ -29,7 +35,7 @@ import type {
 import { StatusSampler } from '../api/status-samples.ts';
 import type { StatusDocument, StatusSample } from '../api/types.ts';
 import { type AdoptedServer, readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
-import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
+import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } from '../provision/standby-source.ts';
@@ -54,7 +60,12 @@ import {
   type SetDataAside,
 } from './replica-operations.ts';
 import { RollingRestart } from './rolling-restart.ts';
-import { demoteToStandbyCluster, promoteStandbyCluster, waitForPromotionVerdict } from './standby-operations.ts';
+import {
+  checkDemotion,
+  demoteToStandbyCluster,
+  promoteStandbyCluster,
+  waitForPromotionVerdict,
+} from './standby-operations.ts';
 import { readStatementStatistics } from './statement-statistics.ts';
 import { TestActionRunner } from './test-actions.ts';
 
@@ -222,7 +233,8 @@ export class OperationRunner implements ClusterFacade {
 
   async plan(request: OperationRequest): Promise<OperationPlanWithWarnings> {
     const plan = await this.#check(request, Number.POSITIVE_INFINITY);
-    return { ...plan, warnings: await this.#listWarnings(request, plan) };
+    const outcome = request.kind === 'demote' ? [describeDemotion(await this.#checkDemotion(request))] : [];
+    return { ...plan, steps: [...plan.steps, ...outcome], warnings: await this.#listWarnings(request, plan) };
   }
 
   async perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult> {
@@ -264,7 +276,7 @@ export class OperationRunner implements ClusterFacade {
       case 'promote':
         return promoteStandbyCluster(this.#context, request, timeoutMs);
       case 'demote':
-        return demoteToStandbyCluster(this.#context, request.standbyOf, timeoutMs);
+        return demoteToStandbyCluster(this.#context, request.standbyOf, await this.#checkDemotion(request), timeoutMs);
       case 'shutdown':
         setImmediate(() => this.#deps.stop());
         return this.#context.buildResult('The cluster is stopping.');
@@ -281,9 +293,7 @@ export class OperationRunner implements ClusterFacade {
     // restart, or could restart the primary while some replicas still run the old version.
     if (request.kind === 'upgrade') await setTimeout(MAX_VERSION_REPORT_DELAY_MS);
     if (request.kind === 'promote') await waitForPromotionVerdict(context, request, timeoutMs);
-    const plan = await context.checkWithCurrentReports(request);
-    if (request.kind === 'demote') await this.#checkSourceCluster(request.standbyOf);
-    return plan;
+    return await context.checkWithCurrentReports(request);
   }
 
   /**
@@ -304,16 +314,26 @@ export class OperationRunner implements ClusterFacade {
   /**
    * Checks from this machine that the source cluster is reachable and compatible. Some of its servers may be reachable
    * only from the member that will stream from them. One reachable server is enough, because any server reveals an
-   * incompatibility.
+   * incompatibility. Then checks that following the source loses no write.
    */
-  async #checkSourceCluster(standbyOf: string): Promise<void> {
+  async #checkDemotion({
+    standbyOf,
+    acceptDataLoss = false,
+  }: Extract<OperationRequest, { kind: 'demote' }>): Promise<DemotionRecord> {
     const { secrets, settings, machineTls, major } = this.#deps;
     const { systemId, name } = this.state();
     const password = (await readStandbySourcePassword(settings)).source ?? secrets().replication;
-    await checkSourceCluster(parseStandbyOfOption(standbyOf), {
+    const { status } = await checkSourceCluster(parseStandbyOfOption(standbyOf), {
       password,
       tls: machineTls,
       requirements: { systemId, major, standbyLimits: null, slotName: standbyClusterSlotName(name) },
+    });
+    const { state, reports } = this.#context;
+    const directory = memberDirectory(this.#paths, this.#deps.localMember ?? state.rule!.primary);
+    return await checkDemotion(requireWalToDemote(state, reports, status), status, {
+      directory,
+      major,
+      acceptDataLoss,
     });
   }
 }

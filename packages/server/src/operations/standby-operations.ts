@@ -1,16 +1,28 @@
 // Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby cluster. A standby
 // cluster replicates from another cluster, called its source.
 
-import { formatSourceHosts } from '@understudy/core/cluster';
+import {
+  type DemotionRecord,
+  formatSourceHosts,
+  type SourceServerStatus,
+  UnderstudyError,
+  type WalPosition,
+} from '@understudy/core/cluster';
 import {
   type ClusterPromotionOptions,
   checkClusterPromotion,
   createDemotedClusterState,
   createPromotedClusterState,
+  describeDemotion,
+  findDemotionFork,
   hasLeaderCheckedSourceSinceRequest,
   planPromotion,
   requireDemotable,
+  requireSafeDemotion,
 } from '@understudy/core/failover';
+import { readAdoptionRecord } from '@understudy/postgres/config';
+import { findLostChange } from '@understudy/postgres/datadir';
+import { memberPaths } from '@understudy/postgres/formats';
 import type { OperationResult } from '../api/facade.ts';
 import type { StatusDocument } from '../api/types.ts';
 import type { OperationContext } from './context.ts';
@@ -36,9 +48,8 @@ export async function waitForPromotionVerdict(
     const [state, reports] = [context.state, context.reports];
     const { kind } = checkClusterPromotion(state, reports, options);
     return (
-      kind === 'ready' ||
-      (kind === 'refused' &&
-        hasLeaderCheckedSourceSinceRequest(state, reportsAtRequest, reports, performance.now() - requestedAtMs))
+      kind !== 'wait' &&
+      hasLeaderCheckedSourceSinceRequest(state, reportsAtRequest, reports, performance.now() - requestedAtMs)
     );
   };
   await context.waitUntil(isDecided, 'A verdict', Math.min(timeoutMs, CHECK_TIMEOUT_MS)).catch(() => undefined);
@@ -70,21 +81,44 @@ export async function promoteStandbyCluster(
 }
 
 /**
+ * Compares the cluster's WAL, `own`, with a server of the source, and reads what the source lacks from the files of
+ * the member in `directory`. Throws `demotion-refused` or `demotion-loses-data`.
+ */
+export async function checkDemotion(
+  own: WalPosition,
+  source: SourceServerStatus,
+  {
+    directory,
+    major,
+    acceptDataLoss,
+  }: { readonly directory: string; readonly major: number; readonly acceptDataLoss: boolean },
+): Promise<DemotionRecord> {
+  const forkLsn = findDemotionFork(own, source);
+  const { dataDirectory } = (await readAdoptionRecord(directory)) ?? memberPaths(directory);
+  const lostChange =
+    forkLsn === null || acceptDataLoss ? null : await findLostChange(dataDirectory, major, own, forkLsn);
+  return requireSafeDemotion(own, forkLsn, lostChange, acceptDataLoss);
+}
+
+/**
  * Makes a writable cluster a standby of another cluster: the primary shuts down cleanly and then streams from the
- * source, which the caller must have checked. Throws the errors of `checkOperation`, or `timed-out`.
+ * source. `demotion` comes from `checkDemotion`. Throws the errors of `checkOperation`, or `timed-out`.
  */
 export async function demoteToStandbyCluster(
   context: OperationContext,
   standbyOf: string,
+  demotion: DemotionRecord,
   timeoutMs: number,
 ): Promise<OperationResult> {
   const source = requireDemotable(context.state, standbyOf);
   await context.updateState(
     state => {
       context.check({ kind: 'demote', standbyOf }, state);
-      return createDemotedClusterState(state, source, Date.now());
+      if (!state.standby && state.rule?.timeline !== demotion.ownWal.timeline)
+        throw new UnderstudyError('demotion-refused', { why: 'its primary has just changed' });
+      return createDemotedClusterState(state, source, demotion, Date.now());
     },
-    `An operator made this cluster a read-only standby of the cluster at ${formatSourceHosts(source)}. It accepts no more writes.`,
+    `An operator made this cluster a read-only standby of the cluster at ${formatSourceHosts(source)}. It accepts no more writes. ${describeDemotion(demotion)}`,
   );
   const hasSteppedDown = (): boolean => {
     const serverKinds = new Set([...context.reports.values()].map(({ server }) => server.kind));
@@ -93,7 +127,7 @@ export async function demoteToStandbyCluster(
   await context.waitUntil(hasSteppedDown, 'The end of the primary', timeoutMs);
   const { rule } = context.state;
   return {
-    message: `The cluster is a standby of ${formatSourceHosts(source)} and takes no writes. ${rule?.primary} is the standby leader.`,
+    message: `The cluster is a standby of ${formatSourceHosts(source)} and takes no writes. ${rule?.primary} is the standby leader.\n${describeDemotion(demotion)}`,
     member: rule?.primary ?? null,
     term: rule?.term ?? null,
   };

@@ -14,6 +14,7 @@ import {
   standbyClusterSlotName,
   UnderstudyError,
 } from '@understudy/core/cluster';
+import { chooseSourceServer, type ObservedSourceServer } from '@understudy/core/failover';
 import { readFile } from '@understudy/os/fs';
 import {
   type Credentials,
@@ -107,7 +108,7 @@ export async function requireUsableStandbySource(
   const { source, secrets } = await readStandbySourceAndSecrets(settings);
   if (source === null || secrets === null) return;
   const password = (await readStandbySourcePassword(settings)).source ?? secrets.replication;
-  const server = await checkSourceCluster(source, {
+  const { endpoint: server } = await checkSourceCluster(source, {
     password,
     tls: null,
     requirements: {
@@ -144,20 +145,22 @@ interface SourceCheckOptions {
 }
 
 /**
- * Returns the endpoint of a server of the source cluster that accepts a connection. Throws `source-unusable` if none
- * does, or if any of its servers is incompatible.
+ * Returns the server of the source cluster that a standby would stream from. Throws `source-unusable` if none accepts
+ * a connection, or if any is incompatible.
  */
 export async function checkSourceCluster(
   source: SourceConnectionSpec,
   { password, tls, requirements }: SourceCheckOptions,
-): Promise<Endpoint> {
+): Promise<{ readonly endpoint: Endpoint; readonly status: ObservedSourceServer }> {
+  const servers: ObservedSourceServer[] = [];
   const login = { user: source.user ?? REPLICATION_ROLE, password, tls: source.tls ?? tls };
   const faults = await Promise.all(
     source.hosts.map(async (address): Promise<SourceServerFault | null> => {
       try {
-        await withConnection({ ...address, ...login }, { timeoutMs: CHECK_TIMEOUT_MS }, connection =>
+        const { server } = await withConnection({ ...address, ...login }, { timeoutMs: CHECK_TIMEOUT_MS }, connection =>
           observeSourceServer(connection, address, requirements),
         );
+        servers.push(server);
         return null;
       } catch (error) {
         return toSourceServerFault(address, error);
@@ -165,13 +168,13 @@ export async function checkSourceCluster(
     }),
   );
   const incompatible = faults.find(fault => fault !== null && fault.code !== 'unreachable' && fault.code !== 'login');
-  const usable = source.hosts[faults.indexOf(null)];
+  const usable = chooseSourceServer(servers, null);
   const faultToReport = incompatible ?? (usable ? null : faults[0]);
   if (faultToReport)
     throw new UnderstudyError('source-unusable', {
       why: `${formatSourceAddress(faultToReport)}: ${faultToReport.why}`,
     });
-  return { ...usable!, ...login };
+  return { endpoint: { host: usable!.host, port: usable!.port, ...login }, status: usable! };
 }
 
 /**

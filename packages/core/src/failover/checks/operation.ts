@@ -22,7 +22,7 @@ export type OperationRequest =
   /** Promotes a standby cluster so that it accepts writes. */
   | ({ readonly kind: 'promote' } & ClusterPromotionOptions)
   /** Turns the cluster into a standby of the cluster at the connection string `standbyOf`. */
-  | { readonly kind: 'demote'; readonly standbyOf: string }
+  | { readonly kind: 'demote'; readonly standbyOf: string; readonly acceptDataLoss?: boolean | undefined }
   | { readonly kind: 'shutdown' };
 
 /** A rolling restart. */

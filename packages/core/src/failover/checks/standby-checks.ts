@@ -56,8 +56,10 @@ export function planDemotion(inputs: OperationInputs, standbyOf: string): Operat
   return {
     member: primary,
     steps: [
-      `The router refuses writes. ${primary} shuts down cleanly, and open transactions are rolled back.`,
-      'The members follow the source as replicas. Writes that the source does not have are saved first, and an event names their range.',
+      ...(inputs.state.standby
+        ? []
+        : [`The router refuses writes. ${primary} shuts down cleanly, and open transactions are rolled back.`]),
+      'The members follow the source as replicas.',
     ],
   };
 }
@@ -76,7 +78,6 @@ export function requireDemotable(state: ClusterState, standbyOf: string): Source
 }
 
 function findDemotionBlocker(state: ClusterState, source: SourceConnectionSpec): string | null {
-  if (state.standby) return `it is already a standby of ${formatSourceHosts(state.standby.source)}`;
   if (state.rule === null || !state.rule.established || state.systemId === null)
     return 'it has no primary that accepts writes';
   if (state.intent !== null) return `a ${state.intent.kind} is in progress`;
@@ -106,13 +107,14 @@ function formatPromotionWarnings(
 ): readonly string[] {
   switch (loss) {
     case 'nothing-lost':
+    case 'none-until-shutdown':
       return [
-        'The source was shut down cleanly, and its last WAL record is here: nothing is lost.',
+        `The source was shut down cleanly, and its last WAL record is here: nothing is lost${loss === 'nothing-lost' ? '' : ', unless one of its servers that do not answer has taken writes since'}.`,
         `Make sure that ${source} takes no more writes. It can come back as a standby of this cluster (\`understudy standby demote\`).`,
       ];
     case 'unknown':
       return [
-        'Later writes of the source are LOST to this cluster, unless the source comes back.',
+        'Later writes of the source are LOST to this cluster, unless the source comes back. If the source has an archive, a restore from that may have more of them.',
         `MAKE SURE THAT THE SOURCE STAYS OFF: if ${source} takes writes again, you have two different clusters.`,
       ];
     case 'split':

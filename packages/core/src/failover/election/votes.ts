@@ -5,7 +5,14 @@
 // and its timeline.
 
 import type { MemberId, MemberReport, QuorumRule, WalPosition } from '../../cluster/index.ts';
-import { compareWalPositions, findLastCommonLsn, lagBytes, maxLsn } from '../../cluster/index.ts';
+import {
+  compareWalPositions,
+  findForkPoint,
+  findLastCommonLsn,
+  lagBytes,
+  maxLsn,
+  walPositionFromJson,
+} from '../../cluster/index.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   getMemberReport,
@@ -65,12 +72,19 @@ export function collectVotes(view: AgentView, term: number, nowMs: number): read
         : [
             {
               id,
-              walEnd: vote.walEnd,
+              walEnd: rankAbandonedWalLast(view, vote.walEnd),
               isPromotableNow: vote.isRunning && isMemberLive(view, id, nowMs),
               hasFreeSpace: !isDiskFull(report),
             },
           ];
     });
+}
+
+/** Returns `walEnd` on timeline 0 if it has diverged from the WAL with which a standby cluster was promoted. */
+function rankAbandonedWalLast({ state: { promotedFrom } }: AgentView, walEnd: WalPosition): WalPosition {
+  if (!promotedFrom || walEnd.timeline > promotedFrom.lastTimeline) return walEnd;
+  const hasDiverged = findForkPoint(walEnd, walPositionFromJson(promotedFrom.wal)) !== null;
+  return hasDiverged ? { ...walEnd, timeline: 0, history: [] } : walEnd;
 }
 
 export function getVoterIds(votes: readonly ElectionVote[]): ReadonlySet<MemberId> {

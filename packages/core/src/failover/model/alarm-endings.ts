@@ -30,6 +30,7 @@ const LEADER_ALARMS: ReadonlySet<AlarmCode> = new Set([
   'source-unreachable',
   'source-unfit',
   'source-silent',
+  'source-diverged',
   'standby-leader-missing',
 ]);
 

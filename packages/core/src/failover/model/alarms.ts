@@ -41,6 +41,7 @@ export type AlarmCode =
   | 'source-unreachable'
   | 'source-unfit'
   | 'source-silent'
+  | 'source-diverged'
   | 'standby-leader-missing'
   | 'data-unreadable'
   | 'store-unheard'
@@ -371,6 +372,13 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     effect: STANDBY_STALE,
     remedy: 'Remove the cause. The connection is retried automatically, and no data was changed.',
     cleared: 'The source cluster is no longer reported as unusable for replication.',
+  },
+  'source-diverged': {
+    problem: '{member} does not follow the source cluster, because it would have to discard WAL that the source lacks.',
+    effect: STANDBY_STALE,
+    remedy:
+      'Make sure that the current primary of the source can be reached. To give up that WAL, run `understudy standby demote --standby-of … --accept-data-loss` here. To keep it instead, stop the source, and run `understudy standby promote --accept-data-loss`.',
+    cleared: '{member} no longer holds back WAL that the source cluster lacks.',
   },
   'source-silent': {
     problem: 'This standby cluster receives no WAL, although its source cluster answers and has newer WAL.',

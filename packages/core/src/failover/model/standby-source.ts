@@ -2,13 +2,12 @@
 // source, and chooses the source server to stream from.
 
 import {
-  findLastCommonLsn,
-  isWalAncestor,
+  compareWalPositions,
+  findForkPoint,
   type Lsn,
   type SourceServerAddress,
   type SourceServerFault,
   type SourceServerStatus,
-  type TimelineHistory,
   type WalPosition,
 } from '../../cluster/index.ts';
 
@@ -17,7 +16,6 @@ import {
  * that only the member itself needs.
  */
 export interface ObservedSourceServer extends SourceServerStatus {
-  readonly history: TimelineHistory;
   /**
    * The LSN from which this cluster's slot retains WAL on the server. Null if the slot does not exist or has been
    * invalidated.
@@ -58,11 +56,18 @@ export function isSameAddress(a: SourceServerAddress, b: SourceServerAddress): b
 }
 
 /**
- * Returns the LSN at which the local WAL diverged from the upstream's history, or null if it has not diverged. An
- * upstream that is behind on the same timeline, or is on an older timeline, does not count as divergence, because that
- * upstream only has to catch up.
+ * Returns the furthest position among `servers`, or null if it is behind `previous`, the furthest one so far. A
+ * position on another branch is not behind, because the source may have given up a higher timeline.
  */
-export function findForkPoint(localWalEnd: WalPosition, upstreamWalEnd: WalPosition): Lsn | null {
-  if (localWalEnd.timeline >= upstreamWalEnd.timeline || isWalAncestor(localWalEnd, upstreamWalEnd)) return null;
-  return findLastCommonLsn(localWalEnd, upstreamWalEnd);
+export function findNewerSourcePosition(
+  previous: WalPosition | null,
+  servers: readonly WalPosition[],
+): WalPosition | null {
+  const furthest = servers.toSorted(compareWalPositions).at(-1);
+  if (
+    !furthest ||
+    (previous && compareWalPositions(furthest, previous) < 0 && findForkPoint(furthest, previous) === null)
+  )
+    return null;
+  return { timeline: furthest.timeline, lsn: furthest.lsn, history: furthest.history };
 }

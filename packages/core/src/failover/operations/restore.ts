@@ -27,7 +27,7 @@ const NO_PENDING_WORK = {
 /** Returns the state of a stopped single-machine cluster in which only one member has data, the restored data. */
 export function resetStateForRestore(state: ClusterState, systemId: string): ClusterState {
   const noPrimary = { proposal: null, rule: null, history: [], paused: null, standby: undefined, released: undefined };
-  return { ...state, ...NO_PENDING_WORK, ...noPrimary, systemId };
+  return { ...state, ...NO_PENDING_WORK, ...noPrimary, promotedFrom: undefined, systemId };
 }
 
 /** Throws `restore-refused` or `cluster-paused` unless `member` may restore its multi-machine cluster now. */

@@ -6,6 +6,7 @@
 // no upstream.
 
 import {
+  findForkPoint,
   formatCascadingApplicationName,
   formatLsn,
   type QuorumRule,
@@ -14,7 +15,6 @@ import {
 } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
-import { findForkPoint } from '../model/standby-source.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   createDecision,
@@ -31,6 +31,7 @@ import {
   decideToStreamFromMember,
   findSymptomToRebuildFor,
 } from '../replication/follow.ts';
+import { keepsOwnWal } from './own-wal.ts';
 import { getReplicaWalPosition } from './succession.ts';
 
 /** Returns the next steps that make this member stream from the standby leader. */
@@ -41,7 +42,9 @@ export function followStandbyLeader(view: AgentView, rule: QuorumRule, nowMs: nu
     : null;
   const symptom = findSymptomToRebuildFor(view, nowMs);
   if (symptom !== null && leaderPosition !== null)
-    return [decideToRebuild(view, rule.primary, symptom), ...decideRepairAlarm(view)];
+    return keepsOwnWal(view.state, getReplicaWalPosition(getLocalMemberReport(view)), leaderPosition)
+      ? [decideToRebuild(view, rule.primary, symptom), ...decideRepairAlarm(view)]
+      : [createAlarmDecision('source-diverged')];
   switch (server?.kind) {
     case 'absent':
       return leaderPosition !== null && hasRepairBackoffElapsed(view, nowMs)
@@ -98,13 +101,15 @@ function streamFromLeader(
       ? []
       : decideToStreamFromMember(view, rule, leader, null, reason);
   const forkLsn = findForkPoint(walEnd, leaderPosition);
+  if (forkLsn !== null && !keepsOwnWal(view.state, walEnd, leaderPosition))
+    return [createAlarmDecision('source-diverged')];
   if (forkLsn !== null) return rewindOrReclone(view, rule, walEnd, forkLsn, nowMs);
   return hasUpstream ? decideRepairAlarm(view) : decideToStreamFromMember(view, rule, leader, walEnd, reason);
 }
 
 /**
- * Rewinds or clones a diverged replica. Discarding the replica's WAL after the fork point is safe: that WAL is not in
- * the leader's timeline history, which comes from the source cluster.
+ * Rewinds or clones a replica that has diverged from the leader. Waits until the leader streams, because only that
+ * shows that the leader, and not this replica, has the source's history.
  */
 function rewindOrReclone(
   view: AgentView,
@@ -114,7 +119,9 @@ function rewindOrReclone(
   nowMs: number,
 ): readonly AgentDecision[] {
   const spec = view.state.members[rule.primary];
-  if (spec === undefined || !hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
+  const leader = getMemberReport(view, rule.primary)?.server;
+  const isLeaderStreaming = leader?.kind === 'replica' && leader.receiver?.streaming;
+  if (spec === undefined || !isLeaderStreaming || !hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
   const action = {
     kind: 'rejoin',
     primary: rule.primary,

@@ -2,8 +2,9 @@
 
 export {
   chooseSourceServer,
-  findForkPoint,
+  findNewerSourcePosition,
   type ObservedSourceCluster,
   type ObservedSourceServer,
 } from '../model/standby-source.ts';
+export * from './demotion.ts';
 export * from './promotion.ts';

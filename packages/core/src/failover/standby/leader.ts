@@ -5,27 +5,37 @@
 // application_name that it streams under, and `followsAt` is the address of its upstream.
 
 import {
+  findForkPoint,
   formatLsn,
   formatSourceAddress,
   formatStandbyLeaderApplicationName,
+  isWalAncestor,
   type QuorumRule,
   type ReplicaServerReport,
   type ServerReport,
   standbyClusterSlotName,
+  type WalPosition,
+  wholeTimeline,
 } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import {
   chooseSourceServer,
-  findForkPoint,
   isSameAddress,
   type ObservedSourceCluster,
   type ObservedSourceServer,
 } from '../model/standby-source.ts';
 import type { AgentView } from '../model/view.ts';
-import { createDecision, getWalEndIfNoUpstream, hasRepairBackoffElapsed } from '../model/view-queries.ts';
+import {
+  createDecision,
+  getLocalMemberReport,
+  getWalEndIfNoUpstream,
+  hasRepairBackoffElapsed,
+} from '../model/view-queries.ts';
 import { decideRepairAlarm, describeRebuildReason, findSymptomToRebuildFor } from '../replication/follow.ts';
 import { startStandbyMember } from './follower.ts';
+import { hasAbandonedWal, keepsOwnWal } from './own-wal.ts';
+import { getReplicaWalPosition } from './succession.ts';
 
 /** The source counts as silent if it sends no WAL for `replicaTimeoutMs` multiplied by this number. */
 const WAL_WAIT_TIMEOUT_MULTIPLIER = 6;
@@ -39,11 +49,15 @@ export function decideToStreamFromSource(
 ): readonly AgentDecision[] {
   const symptom = findSymptomToRebuildFor(view, nowMs);
   const source = chooseSourceServer(view.local.sourceCluster?.servers ?? [], null);
-  if (symptom !== null && source !== null)
+  if (symptom !== null && source !== null) {
+    const position = getReplicaWalPosition(getLocalMemberReport(view));
+    if (!mayReplaceWithSource(view, position, source)) return [createAlarmDecision('source-diverged')];
+    const forkLsn = position && findForkPoint(position, source);
     return [
-      createSourceCloneDecision(view, source, null, describeRebuildReason(symptom), { symptom }),
+      createSourceCloneDecision(view, source, forkLsn, describeRebuildReason(symptom), { symptom }),
       ...decideRepairAlarm(view),
     ];
+  }
   switch (server.kind) {
     case 'absent':
       return cloneSourceOrAlarm(view, null, 'It has no data yet.', nowMs);
@@ -91,6 +105,7 @@ function keepLeaderStreaming(
   const walEnd = server.walEnd;
   if (walEnd === null) return [];
   const forkLsn = findForkPoint(walEnd, source);
+  if (forkLsn !== null && !mayReplaceWithSource(view, walEnd, source)) return [createAlarmDecision('source-diverged')];
   if (forkLsn !== null)
     return cloneSourceOrAlarm(
       view,
@@ -116,6 +131,16 @@ function keepLeaderStreaming(
       inputs,
     ),
   ];
+}
+
+/**
+ * Returns true if the leader may give up its WAL, `local`, for that of `source`. Null means that it is unknown. WAL
+ * that came from the source is given up only for a later timeline, because a replaced primary may still answer.
+ */
+function mayReplaceWithSource({ state }: AgentView, local: WalPosition | null, source: WalPosition): boolean {
+  if (!keepsOwnWal(state, local, source)) return false;
+  if (local === null || isWalAncestor(local, wholeTimeline(source))) return true;
+  return hasAbandonedWal(state, local) || source.timeline > local.timeline;
 }
 
 /**

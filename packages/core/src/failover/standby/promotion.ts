@@ -1,5 +1,5 @@
-// Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby. Each is a single
-// change of the cluster state. Before a promotion, `checkClusterPromotion` guards against data loss and split brain.
+// Promotes a standby cluster to a writable cluster, by a single change of the cluster state. Before that,
+// `checkClusterPromotion` guards against data loss and split brain.
 //
 // A standby cluster replicates another cluster, its source. The member that streams from the source is the standby
 // leader, and is named by `rule.primary` in the cluster state.
@@ -8,22 +8,25 @@ import {
   type ClusterState,
   formatLsn,
   formatSourceAddress,
+  isWalAncestor,
   lagBytes,
   type MemberId,
   type MemberReport,
   maxLsn,
   type SourceClusterReport,
-  type SourceConnectionSpec,
   type SourceServerStatus,
+  type WalPosition,
+  walPositionToJson,
+  wholeTimeline,
 } from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
 import { getHighestTerm } from '../model/view-queries.ts';
-import { buildStateWithNewStandbyLeader, getReplicaWalPosition } from './succession.ts';
+import { getOwnWal, hasAbandonedWal, keepsOwnWal } from './own-wal.ts';
+import { getReplicaWalPosition } from './succession.ts';
 
 /**
  * The number of timelines by which a promotion jumps past the highest known timeline. A source that is still running
- * may keep failing over, and so use the next timeline numbers. If both clusters used the same number, their histories
- * could not be told apart when the source returns.
+ * may keep failing over, and so use the next timeline numbers. It can later be rewound only onto a higher timeline.
  */
 const TIMELINE_GAP = 10;
 
@@ -39,6 +42,9 @@ const SOURCE_FAILOVER_GRACE_MS = 5_000;
 /** The advice shown to the operator when the source cluster cannot be reached. */
 export const SOURCE_CLUSTER_LOST_ADVICE =
   'Bring the source back and shut it down cleanly. If it is lost and stays off, run `understudy standby promote --accept-data-loss`. Nothing was touched.';
+
+const DIVERGED_ADVICE =
+  'The two histories have diverged. To keep the writes of the source, start or promote the source, and wait until `understudy status` here is healthy. To give them up, add `--accept-data-loss`. Nothing was touched.';
 
 /** The risks that the operator accepts for a promotion. */
 export interface ClusterPromotionOptions {
@@ -64,10 +70,15 @@ export interface LagBehindSource {
 
 export type ClusterPromotionCheck =
   /**
-   * The promotion may proceed. `loss` is `nothing-lost` if the source was shut down cleanly and all its WAL has
-   * arrived, `unknown` if the operator accepts data loss, and `split` if the source still accepts writes.
+   * The promotion may proceed. `loss` is `nothing-lost` if every server of the source answers and all their WAL has
+   * arrived, `none-until-shutdown` if the WAL up to the source's clean shutdown has, `unknown` if the operator accepts
+   * data loss, and `split` if the source still accepts writes.
    */
-  | { readonly kind: 'ready'; readonly lag: LagBehindSource; readonly loss: 'nothing-lost' | 'unknown' | 'split' }
+  | {
+      readonly kind: 'ready';
+      readonly lag: LagBehindSource;
+      readonly loss: 'nothing-lost' | 'none-until-shutdown' | 'unknown' | 'split';
+    }
   /** The promotion cannot proceed yet, but may become possible without any action by the operator. */
   | { readonly kind: 'wait'; readonly reason: string }
   | { readonly kind: 'refused'; readonly reason: string; readonly remedy: string };
@@ -101,19 +112,48 @@ export function checkClusterPromotion(
   );
   if (primarySeenAgoMs < SOURCE_FAILOVER_GRACE_MS)
     return { kind: 'wait', reason: 'the source had a primary a moment ago, and may be in the middle of a failover' };
-  if (source.endsWithShutdown) return { kind: 'ready', lag, loss: 'nothing-lost' };
-  const serverWithMoreWal = source.servers.find(server => server.lsn > position.lsn);
-  if (serverWithMoreWal && !options.acceptDataLoss)
-    return {
-      kind: 'wait',
-      reason: `${formatSourceAddress(serverWithMoreWal)} has WAL up to ${formatLsn(serverWithMoreWal.lsn)}, and not all of it is here`,
-    };
+  const objection = findMissingWal(state, position, reports);
+  if (objection === null && source.endsWithShutdown) {
+    const hasWholeSourceAnswered = source.servers.length === standby.source.hosts.length;
+    if (hasWholeSourceAnswered) return { kind: 'ready', lag, loss: 'nothing-lost' };
+    // A shutdown record from before the demotion is this cluster's own, and says nothing about the source.
+    const own = getOwnWal(state);
+    if (!own || !isWalAncestor(position, wholeTimeline(own)))
+      return { kind: 'ready', lag, loss: 'none-until-shutdown' };
+  }
   if (options.acceptDataLoss) return { kind: 'ready', lag, loss: 'unknown' };
+  if (objection !== null && (source.servers.length > 0 || source.endsWithShutdown)) return objection;
   const reason =
-    'the source has no primary that answers, and it was not shut down cleanly: its last writes may be missing here';
+    'the source has no primary that answers, and no record of its clean shutdown has arrived: its last writes may be missing here';
   const isNoMoreWalComing =
-    source.endsWithShutdown === false && leader.server.kind === 'replica' && !leader.server.receiver?.streaming;
+    source.endsWithShutdown !== null && leader.server.kind === 'replica' && !leader.server.receiver?.streaming;
   return isNoMoreWalComing ? refused(reason, SOURCE_CLUSTER_LOST_ADVICE) : { kind: 'wait', reason };
+}
+
+/** Returns an objection if either cluster is known to have WAL that `position`, the leader's, does not contain. */
+function findMissingWal(
+  state: ClusterState,
+  position: WalPosition,
+  reports: LiveMemberReports,
+): ClusterPromotionCheck | null {
+  const holders = new Map<WalPosition, string>();
+  for (const server of reports.get(state.rule!.primary)!.source!.servers)
+    holders.set(server, formatSourceAddress(server));
+  for (const [id, report] of reports) {
+    if (report.source?.newest) holders.set(report.source.newest, 'the source');
+    const wal = getReplicaWalPosition(report);
+    if (wal && (isWalAncestor(position, wal) ? !hasAbandonedWal(state, wal) : !keepsOwnWal(state, wal, position)))
+      holders.set(wal, id);
+  }
+  if (!keepsOwnWal(state, null, position)) holders.set(getOwnWal(state)!, 'the former primary');
+  for (const [wal, holder] of holders) {
+    if (isWalAncestor(wal, position)) continue;
+    const reason = `${holder} has WAL up to ${formatLsn(wal.lsn)} on timeline ${wal.timeline}, and not all of it is here`;
+    return isWalAncestor(position, wal)
+      ? { kind: 'wait', reason }
+      : { kind: 'refused', reason, remedy: DIVERGED_ADVICE };
+  }
+  return null;
 }
 
 /**
@@ -147,7 +187,7 @@ function checkPromotionWithWritableSource(
     kind: 'refused',
     reason: `The source takes writes: its primary answers at ${formatSourceAddress(primary)}.`,
     remedy:
-      'Shut it down cleanly first (`understudy down` there), or make it a standby (`understudy standby demote`); then nothing is lost. `--split` promotes anyway; two clusters then take writes.',
+      'Shut it down cleanly first (`understudy down` there), or make it a standby (`understudy standby demote`). `--split` promotes anyway; two clusters then take writes.',
   };
 }
 
@@ -202,23 +242,7 @@ export function createPromotedClusterState(
   // raised timeline, and no server is promoted in it. The election is held for the second.
   const term = getHighestTerm(state) + 1;
   const proposal = { term: term + 1, by: rule.primary, trigger: 'promotion', atMs: wallMs, noticedMs: 0 } as const;
-  return { ...state, standby: null, intent: null, rule: { ...rule, term, timeline }, proposal };
-}
-
-/**
- * Returns the state in which a writable cluster has become a standby of `source`. Its primary becomes the standby
- * leader.
- */
-export function createDemotedClusterState(
-  state: ClusterState,
-  source: SourceConnectionSpec,
-  wallMs: number,
-): ClusterState {
-  const { rule } = state;
-  const standby = { source, sinceMs: wallMs };
-  if (!rule) return { ...state, standby };
-  const reason = `The cluster became a standby, with ${rule.primary} as its standby leader.`;
-  const demoted = buildStateWithNewStandbyLeader(state, rule.primary, 'demotion', reason, wallMs);
-  // The source's timelines are unrelated to an earlier restore of this cluster.
-  return { ...demoted, standby, intent: null, restoredTimeline: undefined };
+  const wal = getReplicaWalPosition(reports.get(rule.primary) ?? null);
+  const promotedFrom = wal ? { wal: walPositionToJson(wal), lastTimeline: timeline } : undefined;
+  return { ...state, standby: null, intent: null, promotedFrom, rule: { ...rule, term, timeline }, proposal };
 }

@@ -25,6 +25,7 @@ import {
   isDiskFull,
   isMemberLive,
 } from '../model/view-queries.ts';
+import { hasAbandonedWal } from './own-wal.ts';
 
 /**
  * Returns how far a replica has received WAL according to its report, or null if the report is missing or is not a
@@ -40,7 +41,8 @@ export function getReplicaWalPosition(report: MemberReport | null): WalPosition 
 
 /**
  * Returns the member that should replace the standby leader, or null if there is none. The live replica with the most
- * advanced WAL is chosen, so that all other replicas can stream from it.
+ * advanced WAL is chosen, so that all other replicas can stream from it. A replica with WAL that a demotion gave up
+ * comes last whatever its timeline, and replaces only a leader that is gone or leaving.
  */
 export function chooseNextStandbyLeader(view: AgentView, rule: QuorumRule, nowMs: number): MemberId | null {
   const candidates = Object.values(view.state.members).flatMap(spec => {
@@ -58,7 +60,9 @@ export function chooseNextStandbyLeader(view: AgentView, rule: QuorumRule, nowMs
         : getReplicaWalPosition(report);
     return walEnd === null ? [] : [{ spec, walEnd }];
   });
-  const best = candidates.toSorted(
+  const current = candidates.filter(({ walEnd }) => !hasAbandonedWal(view.state, walEnd));
+  const canLeaderStay = isMemberLive(view, rule.primary, nowMs) && canBecomePrimary(view.state.members[rule.primary]);
+  const best = (current.length > 0 || canLeaderStay ? current : candidates).toSorted(
     (a, b) =>
       compareWalPositions(b.walEnd, a.walEnd) || b.spec.priority - a.spec.priority || (a.spec.id < b.spec.id ? -1 : 1),
   )[0];

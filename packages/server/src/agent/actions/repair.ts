@@ -14,6 +14,7 @@ import {
   type MemberOperation,
   PostgresError,
   type SourceConnectionSpec,
+  UnderstudyError,
 } from '@understudy/core/cluster';
 import { type AgentAction, memberSlotName } from '@understudy/core/failover';
 import { errnoOf, exists, freeBytesAt } from '@understudy/os';
@@ -22,6 +23,7 @@ import {
   cloneFromRepository,
   cloneServer,
   findDivergedWalRange,
+  findLostChange,
   rewindServer,
   saveDivergedWalFiles,
   saveWalLocation,
@@ -75,8 +77,7 @@ export async function replaceDataWithClone(
 /**
  * In a standby cluster, rewinds or clones this member so that it can stream from the source cluster, which is the
  * external cluster being replicated. If `forkLsn` is set, the diverged WAL is saved first and a rewind may be tried.
- * Otherwise the member is always cloned. The old data is kept until the clone is complete. Replacing the data is safe,
- * because the agent has just observed the source cluster, whose data is authoritative.
+ * Otherwise the member is always cloned. The old data is kept until the clone is complete.
  */
 export async function resyncFromSourceCluster(
   context: ActionContext,
@@ -99,6 +100,7 @@ export async function resyncFromSourceCluster(
   // cannot be queried.
   const serverReport = monitor.report();
   if (forkLsn !== null) {
+    await requireNoWriteSinceDemotion(context, forkLsn);
     const endLsn = serverReport?.kind === 'replica' ? (serverReport.walEnd?.lsn ?? null) : null;
     if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
     await saveDivergedWal(context, { fromLsn: forkLsn, primary: upstream.from }, endLsn);
@@ -106,7 +108,12 @@ export async function resyncFromSourceCluster(
     // same credentials as this cluster's members.
     const hasSameCredentials =
       source.user === null && source.tls === null && server.spec.credentials.source === undefined;
-    if (hasSameCredentials && (await tryRewind(context, upstream, { slotName: slot, timeoutFactor, signal }))) return;
+    if (
+      hasSameCredentials &&
+      symptom === undefined &&
+      (await tryRewind(context, upstream, { slotName: slot, timeoutFactor, signal }))
+    )
+      return;
   }
   await moveDataDirectoryAside(context, symptom);
   await runClone(context, upstream, signal, onProgress, { upstream: source, slot });
@@ -219,6 +226,7 @@ export async function rewindOrClone(
 ): Promise<void> {
   const { server } = context;
   const upstream: CloneUpstream = { from: action.primary, host: action.host, port: action.port, reason: action.reason };
+  await requireNoWriteSinceDemotion(context, action.fromLsn);
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
   await saveDivergedWal(context, action, action.walEndLsn);
   const options = { slotName: memberSlotName(context.member), timeoutFactor: action.timeoutFactor, signal };
@@ -226,6 +234,26 @@ export async function rewindOrClone(
   // The data directory may already have been moved aside by an interrupted rewind. This call then does nothing.
   await moveDataDirectoryAside(context);
   await runClone(context, upstream, signal, onProgress);
+}
+
+/**
+ * Throws if a demotion gave up the WAL from `forkLsn` on because it changed no data, and now it does. The primary took
+ * writes for a moment after that check.
+ */
+async function requireNoWriteSinceDemotion(
+  { server, monitor, clusterState }: ActionContext,
+  forkLsn: Lsn,
+): Promise<void> {
+  const demotion = clusterState()?.standby?.demotion;
+  if (demotion?.forkLsn !== formatLsn(forkLsn) || demotion.isLossAccepted) return;
+  const report = monitor.report();
+  if (report?.kind !== 'replica') throw new PostgresError('not-running', 'the end of its WAL is not known');
+  const { paths, provider } = server.spec;
+  const end = { ...report, lsn: report.replayLsn ?? forkLsn };
+  const why = await findLostChange(paths.dataDirectory, provider.version.major, end, forkLsn);
+  if (why === null) return;
+  const { message, action } = new UnderstudyError('demotion-loses-data', { why });
+  throw new Error(`${message} ${action.slice(0, -1)}`);
 }
 
 async function saveDivergedWal(

@@ -16,8 +16,9 @@ import {
   type SourceConnectionSpec,
   type SourceServerAddress,
   standbyClusterSlotName,
+  type WalPosition,
 } from '@understudy/core/cluster';
-import type { ObservedSourceCluster } from '@understudy/core/failover';
+import { findNewerSourcePosition, type ObservedSourceCluster } from '@understudy/core/failover';
 import { type Connection, ConnectionCache } from '@understudy/postgres/client';
 import { readDefaultHotStandbyLimits } from '@understudy/postgres/config';
 import {
@@ -100,7 +101,7 @@ export class SourceClusterMonitor {
   #observationStartedAtMs = Number.NEGATIVE_INFINITY;
   #isQueryingSource = false;
   #slotsMaintainedAtMs = Number.NEGATIVE_INFINITY;
-  #newestPosition: { readonly timeline: number; readonly lsn: Lsn; readonly atMs: number } | null = null;
+  #newestPosition: { readonly wal: WalPosition; readonly atMs: number } | null = null;
   #shutdownCheck: ShutdownCheck = NOT_CHECKED;
   #primarySeenAtMs: number | null = null;
 
@@ -130,16 +131,10 @@ export class SourceClusterMonitor {
     const newest = this.#newestPosition;
     const { lsn, isShutdownRecord } = this.#shutdownCheck;
     return {
-      servers: (this.#observation?.servers ?? []).map(({ host, port, role, timeline, lsn }) => ({
-        host,
-        port,
-        role,
-        timeline,
-        lsn,
-      })),
+      servers: (this.#observation?.servers ?? []).map(({ slotLsn: _, ...status }) => status),
       faults: this.#observation?.faults ?? [],
       ageMs: this.#observedAtMs === null ? null : Math.round(now - this.#observedAtMs),
-      newest: newest && { timeline: newest.timeline, lsn: newest.lsn, ageMs: Math.round(now - newest.atMs) },
+      newest: newest && { ...newest.wal, ageMs: Math.round(now - newest.atMs) },
       primarySeenMs: this.#primarySeenAtMs === null ? null : Math.round(now - this.#primarySeenAtMs),
       // The result of the shutdown checkpoint check is valid only if the local WAL has not grown since that check.
       endsWithShutdown: lsn !== null && lsn === durableLsn(server) ? isShutdownRecord : null,
@@ -260,12 +255,8 @@ export class SourceClusterMonitor {
   }
 
   #updateNewestPosition(atMs: number): void {
-    for (const { timeline, lsn } of this.#observation?.servers ?? []) {
-      const previous = this.#newestPosition;
-      const isNewer =
-        !previous || timeline > previous.timeline || (timeline === previous.timeline && lsn >= previous.lsn);
-      if (isNewer) this.#newestPosition = { timeline, lsn, atMs };
-    }
+    const wal = findNewerSourcePosition(this.#newestPosition?.wal ?? null, this.#observation?.servers ?? []);
+    if (wal) this.#newestPosition = { wal, atMs };
   }
 
   /**
@@ -275,6 +266,8 @@ export class SourceClusterMonitor {
   #checkForShutdownRecord(report: ServerReport): void {
     const hasPrimary = this.#observation?.servers.some(({ role }) => role === 'primary');
     const localLsn = durableLsn(report);
+    // After a new copy, another record can end at the same LSN.
+    if (localLsn === null && !this.#shutdownCheck.isRunning) this.#shutdownCheck = NOT_CHECKED;
     if (hasPrimary || localLsn === null || this.#shutdownCheck.lsn === localLsn) return;
     if (this.#shutdownCheck.isRunning || this.#now() - this.#shutdownCheck.checkedAtMs < SHUTDOWN_CHECK_INTERVAL_MS)
       return;

@@ -9,6 +9,7 @@ import { findClusterDirectory } from '../options/data-dir.ts';
 
 export interface DemoteOptions extends OperationCliOptions {
   readonly standbyOf?: string;
+  readonly acceptDataLoss?: boolean;
 }
 
 /**
@@ -16,7 +17,7 @@ export interface DemoteOptions extends OperationCliOptions {
  * file instead, so that the cluster starts as a standby without first accepting any writes.
  */
 export async function run(context: CommandContext, options: DemoteOptions): Promise<ExitCode> {
-  const { standbyOf } = options;
+  const { standbyOf, acceptDataLoss } = options;
   if (standbyOf === undefined)
     throw new UnderstudyError('bad-usage', {
       why: 'Name the cluster to follow: --standby-of "host=…"',
@@ -36,13 +37,15 @@ export async function run(context: CommandContext, options: DemoteOptions): Prom
   }
   return await runOperation(context, options, {
     command: 'standby demote',
-    body: { standbyOf },
+    body: { standbyOf, acceptDataLoss },
     progressText: 'Turning the cluster into a standby',
-    confirmationPrompt:
-      'This cluster will no longer take writes. Writes that the other cluster does not have are saved in a separate directory. Continue?',
-    planQuery: { kind: 'demote', standbyOf },
+    confirmationPrompt: `This cluster will no longer take writes. ${formatQuestion(options)}`,
+    planQuery: { kind: 'demote', standbyOf, acceptDataLoss: acceptDataLoss?.toString() },
   });
 }
+
+const formatQuestion = ({ acceptDataLoss }: DemoteOptions): string =>
+  acceptDataLoss ? 'Its writes that the other cluster lacks will be lost. Continue?' : 'Continue?';
 
 async function confirmAndDemoteOffline(
   context: CommandContext,
@@ -52,13 +55,13 @@ async function confirmAndDemoteOffline(
 ): Promise<ExitCode> {
   const { demoteStoppedCluster } = await import('../../operations/demote-offline.ts');
   if (options.dryRun) {
-    const steps = [await demoteStoppedCluster(path, standbyOf, true)];
+    const steps = [await demoteStoppedCluster(path, standbyOf, options)];
     return printPlan(context, options, { allowed: true, member: null, steps, refusal: null });
   }
-  const question = `The cluster in ${path} is not running. It will start as a standby next time. Continue?`;
+  const question = `The cluster in ${path} is not running. It will start as a standby next time. ${formatQuestion(options)}`;
   if (!options.yes && !options.json && context.confirm !== null && !(await context.confirm(question)))
     throw new UnderstudyError('not-confirmed', { what: '`understudy standby demote`' });
-  const message = await demoteStoppedCluster(path, standbyOf, false);
+  const message = await demoteStoppedCluster(path, standbyOf, options);
   context.terminal.out(options.json ? `${JSON.stringify({ message })}\n` : `${message}\n`);
   return EXIT_CODES.ok;
 }

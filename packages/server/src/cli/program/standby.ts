@@ -24,6 +24,7 @@ export function addStandbyCommands(program: Command, define: DefineCommand): voi
     () => import('../commands/demote.ts'),
   )
     .option('--standby-of <conninfo>', 'the cluster to follow, e.g. "host=10.1.0.1,10.1.0.2 port=5433"')
+    .option('--accept-data-loss', 'give up the writes of this cluster that the other one lacks')
     .option(...YES_OPTION)
     .option(...DRY_RUN_OPTION);
 }
