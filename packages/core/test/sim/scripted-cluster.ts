@@ -7,7 +7,7 @@ import type { SimPostgres } from './cluster/postgres.ts';
 import { type FaultKind, healAllFaults, injectFault } from './faults.ts';
 import { SimWorld, type SimWorldOptions } from './world.ts';
 
-const QUORUM: DurabilitySettings = {
+export const QUORUM: DurabilitySettings = {
   mode: 'quorum',
   acks: 1,
   whenAlone: 'continue',

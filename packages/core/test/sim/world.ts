@@ -49,12 +49,16 @@ export interface SimWorldOptions {
    * acknowledged by the source.
    */
   readonly standby?: true;
+  /** A cluster in another region, whose clock and network this one shares. The members are then named w1, w2, … */
+  readonly peer?: SimWorld;
+  readonly checker?: typeof InvariantChecker;
 }
 
 /** A whole cluster in virtual time. */
 export class SimWorld {
-  readonly events = new EventQueue();
-  readonly network = new SimNetwork(() => this.events.nowMs);
+  readonly events: EventQueue;
+  readonly network: SimNetwork;
+  peer: SimWorld | undefined;
   readonly random: SeededRandom;
   readonly mutation: Mutation;
   readonly config: FailoverConfig;
@@ -80,13 +84,17 @@ export class SimWorld {
   isLossAccepted = false;
 
   constructor(options: SimWorldOptions) {
+    this.peer = options.peer;
+    if (options.peer) options.peer.peer = this;
+    this.events = options.peer?.events ?? new EventQueue();
+    this.network = options.peer?.network ?? new SimNetwork(() => this.events.nowMs);
     this.random = new SeededRandom(options.seed, 1);
     this.mutation = options.mutation ?? NO_MUTATION;
     this.#slowdown = options.slowdown;
     this.#trace = options.trace ?? false;
     this.config = { ...DEFAULT_FAILOVER_CONFIG, replicaTimeoutMs: 2500, drainTimeoutMs: 600, ...options.config };
-    this.checks = new InvariantChecker(this);
-    const ids = Array.from({ length: options.members }, (_, i) => `n${i + 1}`);
+    this.checks = new (options.checker ?? InvariantChecker)(this);
+    const ids = Array.from({ length: options.members }, (_, i) => `${options.peer ? 'w' : 'n'}${i + 1}`);
     this.store = new SimStore(this, emptyState(ids, options));
     for (const id of ids) {
       const server = new SimPostgres(this, id);
@@ -108,6 +116,11 @@ export class SimWorld {
 
   get now(): number {
     return this.events.nowMs;
+  }
+
+  /** Returns a server of either region. */
+  findServer(id: MemberId): SimPostgres | undefined {
+    return this.servers.get(id) ?? this.peer?.servers.get(id);
   }
 
   /** Returns the factor by which the next action is slower than usual. Each order of magnitude is equally likely. */

@@ -133,9 +133,10 @@ export class SimActionExecutor {
       case 'isolate':
         return this.#runOperation({ kind: 'reconfiguring' }, world.drawDurationMs(5, 40), () => this.#isolate());
       case 'follow':
+      case 'follow-source':
         return this.#runOperation({ kind: 'reconfiguring' }, world.drawDurationMs(5, 30), () => {
           if (postgres.process !== 'up' || postgres.role !== 'replica') return;
-          postgres.upstream = action.from;
+          postgres.upstream = action.host;
           postgres.followsAs = action.applicationName;
         });
       case 'promote':
@@ -167,6 +168,8 @@ export class SimActionExecutor {
       case 'clone':
         if (action.primaryTimeline !== undefined) agent.world.checks.savesDivergedWal(agent);
         return this.#clone(action.from);
+      case 'copy-source':
+        return this.#rejoin(action.host);
       case 'slots':
         agent.slots = action.ensure;
         return agent.scheduleStep();
@@ -181,9 +184,6 @@ export class SimActionExecutor {
       // The simulator has no logical slots.
       case 'replace-logical-slots':
       case 'set-standby-slots':
-      // The simulator has no source cluster.
-      case 'follow-source':
-      case 'copy-source':
         return;
       default:
         return action satisfies never;
@@ -347,6 +347,7 @@ export class SimActionExecutor {
 
   #source(primary: MemberId): SimAgent['postgres'] | null {
     const { world, id } = this.#agent;
+    if (this.#agent.state?.standby) return this.#copySource(primary);
     const source = world.servers.get(primary);
     return source?.alive && source.isPrimary && world.network.isConnected(id, primary) ? source : null;
   }
@@ -354,7 +355,7 @@ export class SimActionExecutor {
   /** A running replica can be cloned, too. */
   #copySource(from: MemberId): SimAgent['postgres'] | null {
     const { world, id } = this.#agent;
-    const source = world.servers.get(from);
+    const source = world.findServer(from);
     return source?.alive && source.data === 'whole' && world.network.isConnected(id, from) ? source : null;
   }
 

@@ -9,6 +9,7 @@ import type { SimWorld } from '../world.ts';
 import { SimActionExecutor } from './action-executor.ts';
 import { SimPeerProbe } from './peer-probe.ts';
 import type { SimPostgres } from './postgres.ts';
+import { SimSourceMonitor } from './source-monitor.ts';
 import type { StoredReport, StoreSnapshot } from './store.ts';
 import { SimXidTracker } from './xid-tracker.ts';
 
@@ -23,6 +24,7 @@ export class SimAgent {
   readonly executor: SimActionExecutor;
   readonly peerProbe: SimPeerProbe;
   readonly xidTracker: SimXidTracker;
+  #sourceMonitor: SimSourceMonitor | null = null;
   alive = false;
   frozen = false;
   generation = 0;
@@ -119,6 +121,7 @@ export class SimAgent {
     this.alarms = [];
     this.#published = '';
     this.#publishedAtMs = -1e9;
+    this.#sourceMonitor = null;
     this.executor.reset();
     this.peerProbe.reset();
     this.xidTracker.reset();
@@ -246,6 +249,9 @@ export class SimAgent {
     if (this.openGeneration !== postgres.generation) this.open = null;
     if (this.namesInForceSince !== null && this.openGeneration !== postgres.generation) this.namesInForceSince = null;
     this.openGeneration = postgres.generation;
+    this.#sourceMonitor =
+      state?.standby && this.world.peer ? (this.#sourceMonitor ?? new SimSourceMonitor(this)) : null;
+    this.#sourceMonitor?.observeIfDue();
     this.xidTracker.observe();
     this.executor.afterObservation();
     if (postgres.followsAs !== this.#followsAs) this.cascade.followingSinceMs = this.monotonicMs;
@@ -280,6 +286,7 @@ export class SimAgent {
         serverVersion: null,
         openTerm: this.open?.confirmed ? this.open.term : null,
         alarms: this.alarms,
+        source: this.#sourceMonitor?.report ?? null,
         noProgressMs: this.postgres.noProgressMs,
         sight: this.peerProbe.sight,
         unansweredMs: this.monotonicMs - this.storeSyncedAtMs,
@@ -309,6 +316,7 @@ export class SimAgent {
       routersDrained: this.world.routersDrained,
       managedSlots: this.slots,
       slots: [],
+      sourceCluster: this.#sourceMonitor?.observation ?? null,
       dataFault: this.postgres.isDamaged && this.repair.attempts > 0 ? { symptom: 'damaged', isRepeated: false } : null,
       isReconfiguredAsUnmanaged: false,
     };

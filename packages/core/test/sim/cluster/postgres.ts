@@ -239,7 +239,8 @@ export class SimPostgres {
     this.receiver?.close(this.id);
     this.receiver = null;
     this.followsAs = null;
-    this.history = [...this.history, { timeline: this.timeline, endLsn: walEndLsn(this.wal) }];
+    const nextId = timeline > this.timeline + 1 ? `${this.id}_${this.generation}` : undefined;
+    this.history = [...this.history, { timeline: this.timeline, endLsn: walEndLsn(this.wal), nextId }];
     this.timeline = timeline;
     this.xidAtPromotion = nextXid(this.wal);
     this.role = 'primary';
@@ -415,6 +416,7 @@ export class SimPostgres {
             },
       replayPaused: false,
       followsAs: this.followsAs,
+      followsAt: this.#world.peer?.store.state.members[this.upstream ?? ''] ?? null,
     };
   }
 

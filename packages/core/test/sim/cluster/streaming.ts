@@ -169,7 +169,7 @@ export function runWalReceiver(world: SimWorld, replica: SimPostgres): void {
     replica.receiver !== null
   )
     return;
-  const primary = world.servers.get(upstream);
+  const primary = world.findServer(upstream);
   if (!primary?.alive || primary.shuttingDown || !world.network.isConnected(replica.id, upstream)) return;
   if (replica.systemId !== primary.systemId || !primary.canStreamTo(replica)) return;
   primary.connections.get(replica.id)?.close(primary.id);
