@@ -309,6 +309,12 @@ export const ERROR_CATALOG = {
     action: 'Bring back {missing}, or accept the loss: `understudy failover --accept-data-loss`.',
     exit: 'refused',
   },
+  'archive-ahead': {
+    message: 'Nothing was promoted, because the archive {path} may have commits that would be lost: {why}.',
+    action:
+      "To keep them, restore the archive: `understudy up --data NEW --from '{path}'`, or on several machines `understudy init --machines … --from '{path}'`. To give them up, add `--ignore-archive`.",
+    exit: 'refused',
+  },
   'state-conflict': {
     message: 'The cluster state could not be updated: {attempts} attempts conflicted with other changes.',
     action: 'Try again. `understudy events` shows what else is changing the cluster.',

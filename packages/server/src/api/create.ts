@@ -228,13 +228,13 @@ async function respondWithPlan(facade: ClusterFacade, request: OperationRequest)
 
 function toOperationRequest(
   member: string | null,
-  { kind, acceptDataLoss, all, to, applyDelayMs, follows, split, standbyOf }: PlanQueryParameters,
+  { kind, acceptDataLoss, ignoreArchive, all, to, applyDelayMs, follows, split, standbyOf }: PlanQueryParameters,
 ): OperationRequest {
   switch (kind) {
     case 'switchover':
       return { kind, to: member };
     case 'failover':
-      return { kind, to: member, acceptDataLoss: acceptDataLoss === 'true' };
+      return { kind, to: member, acceptDataLoss: acceptDataLoss === 'true', ignoreArchive: ignoreArchive === 'true' };
     case 'remove-replica':
     case 'rebuild-replica':
       if (member === null) throw new UnderstudyError('bad-request', { why: 'member is missing' });
@@ -246,7 +246,12 @@ function toOperationRequest(
         throw new UnderstudyError('bad-request', { why: 'member or to is missing' });
       return { kind, from: member, to };
     case 'promote':
-      return { kind, acceptDataLoss: acceptDataLoss === 'true', split: split === 'true' };
+      return {
+        kind,
+        acceptDataLoss: acceptDataLoss === 'true',
+        ignoreArchive: ignoreArchive === 'true',
+        split: split === 'true',
+      };
     case 'demote':
       if (standbyOf === undefined) throw new UnderstudyError('bad-request', { why: 'standbyOf is missing' });
       return { kind, standbyOf, acceptDataLoss: acceptDataLoss === 'true' };

@@ -105,8 +105,18 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
   defineOperation(
     'post /promote',
     'Make a standby cluster take writes.',
-    z.strictObject({ acceptDataLoss: optionalBoolean, split: optionalBoolean, timeoutMs }),
-    ({ acceptDataLoss = false, split = false }) => ({ kind: 'promote', acceptDataLoss, split }),
+    z.strictObject({
+      acceptDataLoss: optionalBoolean,
+      ignoreArchive: optionalBoolean,
+      split: optionalBoolean,
+      timeoutMs,
+    }),
+    ({ acceptDataLoss = false, ignoreArchive, split = false }) => ({
+      kind: 'promote',
+      acceptDataLoss,
+      ignoreArchive,
+      split,
+    }),
   ),
   defineOperation(
     'post /demote',
@@ -117,8 +127,18 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
   defineOperation(
     'post /failover',
     'Promote a replica now.',
-    z.strictObject({ to: memberIdSchema.nullish(), acceptDataLoss: optionalBoolean, timeoutMs }),
-    ({ to, acceptDataLoss = false }, resolveMember) => ({ kind: 'failover', to: resolveMember(to), acceptDataLoss }),
+    z.strictObject({
+      to: memberIdSchema.nullish(),
+      acceptDataLoss: optionalBoolean,
+      ignoreArchive: optionalBoolean,
+      timeoutMs,
+    }),
+    ({ to, acceptDataLoss = false, ignoreArchive }, resolveMember) => ({
+      kind: 'failover',
+      to: resolveMember(to),
+      acceptDataLoss,
+      ignoreArchive,
+    }),
   ),
   defineOperation(
     'post /replicas',

@@ -31,6 +31,7 @@ export interface PlanQueryParameters {
   /** The new primary for `switchover` and `failover`. Otherwise the member to remove, rebuild, restart or move. */
   readonly member?: string | undefined;
   readonly acceptDataLoss?: 'true' | 'false' | undefined;
+  readonly ignoreArchive?: 'true' | 'false' | undefined;
   readonly all?: 'true' | 'false' | undefined;
   /** For `move`: the member that replaces `member`. */
   readonly to?: string | undefined;
@@ -46,6 +47,7 @@ export const planQuerySchema: z.ZodType<PlanQueryParameters> = z.strictObject({
   kind: z.enum(PLANNABLE_OPERATIONS),
   member: memberIdSchema.optional(),
   acceptDataLoss: z.enum(['true', 'false']).optional(),
+  ignoreArchive: z.enum(['true', 'false']).optional(),
   all: z.enum(['true', 'false']).optional(),
   to: memberIdSchema.optional(),
   applyDelayMs: z.coerce.number().pipe(applyDelayMsSchema).optional(),

@@ -44,6 +44,7 @@ import { type InfrastructureProbes, ResourceUsageCache } from '../status/resourc
 import { Tour } from '../tour/tour.ts';
 import { ClusterActivity } from './activity.ts';
 import { addExtension } from './add-extension.ts';
+import { requireNoArchivedLoss } from './archive-check.ts';
 import { ClusterAccessController } from './cluster-access.ts';
 import { ClusterSettingsController } from './cluster-settings.ts';
 import { ConnectionUrls } from './connection-urls.ts';
@@ -293,7 +294,9 @@ export class OperationRunner implements ClusterFacade {
     // restart, or could restart the primary while some replicas still run the old version.
     if (request.kind === 'upgrade') await setTimeout(MAX_VERSION_REPORT_DELAY_MS);
     if (request.kind === 'promote') await waitForPromotionVerdict(context, request, timeoutMs);
-    return await context.checkWithCurrentReports(request);
+    const plan = await context.checkWithCurrentReports(request);
+    await requireNoArchivedLoss(context, request);
+    return plan;
   }
 
   /**

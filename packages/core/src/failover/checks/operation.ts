@@ -7,7 +7,7 @@ import type { ClusterPromotionOptions } from '../standby/promotion.ts';
 /** An operation that an operator requests. */
 export type OperationRequest =
   | { readonly kind: 'switchover'; readonly to: MemberId | null }
-  | { readonly kind: 'failover'; readonly to: MemberId | null; readonly acceptDataLoss: boolean }
+  | ({ readonly kind: 'failover'; readonly to: MemberId | null; readonly acceptDataLoss: boolean } & ArchiveOption)
   | { readonly kind: 'pause' }
   | { readonly kind: 'resume' }
   | { readonly kind: 'add-replica'; readonly applyDelayMs?: number | undefined; readonly follows?: MemberId | null }
@@ -20,10 +20,15 @@ export type OperationRequest =
   /** Stops managing the cluster, and leaves all PostgreSQL servers running without Understudy. */
   | { readonly kind: 'release' }
   /** Promotes a standby cluster so that it accepts writes. */
-  | ({ readonly kind: 'promote' } & ClusterPromotionOptions)
+  | ({ readonly kind: 'promote' } & ClusterPromotionOptions & ArchiveOption)
   /** Turns the cluster into a standby of the cluster at the connection string `standbyOf`. */
   | { readonly kind: 'demote'; readonly standbyOf: string; readonly acceptDataLoss?: boolean | undefined }
   | { readonly kind: 'shutdown' };
+
+interface ArchiveOption {
+  /** Extends `acceptDataLoss` to writes that the archive has, or may have. */
+  readonly ignoreArchive?: boolean | undefined;
+}
 
 /** A rolling restart. */
 export type RestartRequest =

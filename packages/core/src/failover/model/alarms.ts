@@ -83,7 +83,8 @@ const PLACEHOLDER_DEFAULTS: Readonly<Record<string, string>> = {
   leader: 'one server',
 };
 
-const ACCEPT_LOSS = '`understudy failover --accept-data-loss` promotes a replica, and may lose the latest commits';
+const ACCEPT_LOSS =
+  '`understudy failover --accept-data-loss` promotes a replica, and may lose the latest commits. If the archive has more of them, it refuses and names the restore';
 const NO_PRIMARY = 'Writes are not possible, nor are reads that must see the latest commits.';
 const NOT_AFFECTED = 'Writes and reads are not affected.';
 const PRIMARY_BACK = 'The primary {primary} is back, and was not replaced.';

@@ -22,18 +22,25 @@ export function buildSwitchoverOperation({ to }: { readonly to?: string }): CliO
 export function buildFailoverOperation({
   to,
   acceptDataLoss = false,
+  ignoreArchive,
 }: {
   readonly to?: string;
   readonly acceptDataLoss?: boolean;
+  readonly ignoreArchive?: boolean;
 }): CliOperation {
   return {
     command: 'failover',
-    body: { to, acceptDataLoss },
+    body: { to, acceptDataLoss, ignoreArchive },
     progressText: 'Failing over',
     confirmationPrompt: acceptDataLoss
       ? 'A replica will be promoted. Acknowledged writes may be permanently lost. Continue?'
       : 'A replica will be promoted, even if the primary does not respond. Continue?',
-    planQuery: { kind: 'failover', acceptDataLoss: String(acceptDataLoss), member: to },
+    planQuery: {
+      kind: 'failover',
+      acceptDataLoss: String(acceptDataLoss),
+      ignoreArchive: ignoreArchive?.toString(),
+      member: to,
+    },
   };
 }
 
@@ -95,21 +102,28 @@ export function buildStopManagingServersOperation(): CliOperation {
  */
 export function buildPromoteOperation({
   acceptDataLoss = false,
+  ignoreArchive,
   split = false,
 }: {
   readonly acceptDataLoss?: boolean;
+  readonly ignoreArchive?: boolean;
   readonly split?: boolean;
 }): CliOperation {
   return {
     command: 'standby promote',
-    body: { acceptDataLoss, split },
+    body: { acceptDataLoss, ignoreArchive, split },
     progressText: 'Promoting the standby cluster',
     confirmationPrompt: split
       ? 'Two clusters will take writes, and each will have writes that the other lacks. Continue?'
       : acceptDataLoss
         ? 'The last writes of the source may be lost. Have you made sure that the source takes no more writes?'
         : 'This cluster will take writes. Its source must no longer take any. Continue?',
-    planQuery: { kind: 'promote', acceptDataLoss: String(acceptDataLoss), split: String(split) },
+    planQuery: {
+      kind: 'promote',
+      acceptDataLoss: String(acceptDataLoss),
+      ignoreArchive: ignoreArchive?.toString(),
+      split: String(split),
+    },
   };
 }
 

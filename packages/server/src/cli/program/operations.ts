@@ -44,6 +44,7 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
   )
     .option('--to <id>', 'the new primary (default: the replica with the newest data)')
     .option('--accept-data-loss', 'promote even if acknowledged writes would be lost')
+    .option('--ignore-archive', 'with --accept-data-loss: also if the archive has more writes, or cannot be read')
     .option(...YES_OPTION)
     .option(...DRY_RUN_OPTION);
 }

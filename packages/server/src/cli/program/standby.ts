@@ -14,6 +14,7 @@ export function addStandbyCommands(program: Command, define: DefineCommand): voi
     createOperationLoader('buildPromoteOperation'),
   )
     .option('--accept-data-loss', 'promote even if the last writes of a lost source may be missing')
+    .option('--ignore-archive', 'with --accept-data-loss: also if the archive has more writes, or cannot be read')
     .option('--split', 'promote even while the source takes writes; you then have two different clusters')
     .option(...YES_OPTION)
     .option(...DRY_RUN_OPTION);
