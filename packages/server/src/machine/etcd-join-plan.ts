@@ -21,6 +21,8 @@ export interface LocalEtcdNode {
 export type EtcdJoinPlan =
   | { readonly kind: 'no-change' }
   | { readonly kind: 'join-existing'; readonly nodeToRemove: EtcdMember | null; readonly mustAdd: boolean }
+  /** The node has its data, but the other nodes know it by the address of a former machine. */
+  | { readonly kind: 'change-address'; readonly existingNode: EtcdMember }
   /** The node cannot join, because its name is registered for another machine, and that machine may come back. */
   | { readonly kind: 'name-conflict'; readonly existingNode: EtcdMember };
 
@@ -33,14 +35,16 @@ export function planEtcdJoin(
   members: readonly EtcdMember[] | null,
   mayReplace: boolean,
 ): EtcdJoinPlan {
-  if (local.hasData || members === null) return { kind: 'no-change' };
+  if (members === null) return { kind: 'no-change' };
   const samePeerUrl = members.find(({ peerURLs }) => peerURLs.includes(local.peerUrl));
   if (samePeerUrl) {
+    if (local.hasData) return { kind: 'no-change' };
     const hasStartedBefore = (samePeerUrl.clientURLs ?? []).length > 0;
     return { kind: 'join-existing', nodeToRemove: hasStartedBefore ? samePeerUrl : null, mustAdd: hasStartedBefore };
   }
   const sameName = members.find(({ name }) => name === local.name);
   if (sameName && !mayReplace) return { kind: 'name-conflict', existingNode: sameName };
+  if (local.hasData) return sameName ? { kind: 'change-address', existingNode: sameName } : { kind: 'no-change' };
   return { kind: 'join-existing', nodeToRemove: sameName ?? null, mustAdd: true };
 }
 

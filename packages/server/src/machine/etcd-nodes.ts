@@ -23,11 +23,7 @@ export async function planEtcdJoinFromLiveMembership(
 ): Promise<EtcdJoinPlan> {
   if (etcdNode === null) return { kind: 'no-change' };
   const otherEndpoints = etcdEndpoints.filter(endpoint => endpoint !== etcdNode.clientUrl);
-  return planEtcdJoin(
-    etcdNode,
-    etcdNode.hasData ? null : await listEtcdMembers(otherEndpoints, credentials),
-    mayReplace,
-  );
+  return planEtcdJoin(etcdNode, await listEtcdMembers(otherEndpoints, credentials), mayReplace);
 }
 
 /**
@@ -64,6 +60,20 @@ export async function registerEtcdNode(
       body: { peerURLs: [peerUrl] },
       isDone: members => members.some(({ peerURLs }) => peerURLs.includes(peerUrl)),
     });
+}
+
+/** Tells the other nodes where to reach the node with this etcd member ID. Throws `store-unreachable`. */
+export async function changeEtcdPeerUrl(
+  endpoints: readonly string[],
+  credentials: EtcdCredentials,
+  id: string,
+  peerUrl: string,
+): Promise<void> {
+  await applyMembershipChange(endpoints, credentials, {
+    path: 'cluster/member/update',
+    body: { ID: id, peerURLs: [peerUrl] },
+    isDone: members => members.some(({ ID, peerURLs }) => ID === id && peerURLs.includes(peerUrl)),
+  });
 }
 
 /** Removes the node with this etcd member ID. Throws `store-unreachable`. */

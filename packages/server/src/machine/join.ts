@@ -7,7 +7,7 @@ import { chmodSync, existsSync, mkdirSync, statSync } from '@understudy/os/fs';
 import { planServiceAccounts } from './accounts.ts';
 import { SECRET_FILE_READERS } from './config-files.ts';
 import type { EtcdJoinPlan } from './etcd-join-plan.ts';
-import { joinEtcd, planEtcdJoinFromLiveMembership } from './etcd-nodes.ts';
+import { changeEtcdPeerUrl, joinEtcd, planEtcdJoinFromLiveMembership } from './etcd-nodes.ts';
 import type { EtcdNodeConfig, MachineConfig, MachineSetupStep } from './files.ts';
 import {
   checkUnitFiles,
@@ -42,7 +42,7 @@ export async function planMachineJoin(machine: MachineConfig, mayReplace: boolea
     });
   const preparationSteps = [
     ...(hasSystemd() ? planServiceAccounts(machine) : filePermissionSteps(machine)),
-    ...(etcdNode && etcdPlan.kind === 'join-existing' ? [etcdJoinStep(machine, etcdNode, etcdPlan)] : []),
+    ...(etcdNode && etcdPlan.kind !== 'no-change' ? [etcdJoinStep(machine, etcdNode, etcdPlan)] : []),
   ];
   if (!hasSystemd())
     return {
@@ -108,8 +108,15 @@ function makeTraversableDirectory(path: string): void {
 function etcdJoinStep(
   machine: MachineConfig,
   node: EtcdNodeConfig,
-  etcdPlan: Extract<EtcdJoinPlan, { kind: 'join-existing' }>,
+  etcdPlan: Extract<EtcdJoinPlan, { kind: 'join-existing' | 'change-address' }>,
 ): MachineSetupStep {
+  if (etcdPlan.kind === 'change-address') {
+    const otherEndpoints = machine.etcdEndpoints.filter(endpoint => endpoint !== node.clientUrl);
+    return {
+      description: `Change the peer address of ${node.name} in etcd to ${node.peerUrl}.`,
+      run: () => changeEtcdPeerUrl(otherEndpoints, machine.credentials, etcdPlan.existingNode.ID, node.peerUrl),
+    };
+  }
   const { nodeToRemove, mustAdd } = etcdPlan;
   const replacementText = nodeToRemove
     ? ` in the place of ${nodeToRemove.name || 'one'} at ${nodeToRemove.peerURLs.join(', ')}, which is taken out`

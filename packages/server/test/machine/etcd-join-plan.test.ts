@@ -51,6 +51,12 @@ describe('planning how a machine joins etcd', () => {
     expect(planEtcdJoin(moved, ALL, true)).toEqual({ kind: 'join-existing', nodeToRemove: node(2), mustAdd: true });
   });
 
+  test('a node whose data has moved to another machine gets its new address only if replacing is allowed', () => {
+    const moved = own({ peerUrl: peer(4), hasData: true });
+    expect(planEtcdJoin(moved, ALL, false)).toEqual({ kind: 'name-conflict', existingNode: node(2) });
+    expect(planEtcdJoin(moved, ALL, true)).toEqual({ kind: 'change-address', existingNode: node(2) });
+  });
+
   test('an additional machine is added', () => {
     expect(planEtcdJoin(own({ name: 'e4', peerUrl: peer(4) }), ALL, false)).toEqual({
       kind: 'join-existing',
