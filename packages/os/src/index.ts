@@ -19,6 +19,7 @@ export {
   spawnOptionsForAccount,
   withSystemPath,
 } from './command.ts';
+export { explainDeniedAccess } from './denied-access.ts';
 export {
   assertRoomFor,
   countCompletedWrites,

@@ -37,6 +37,12 @@ export const ERROR_CATALOG = {
     action: 'Use the provider that created it (--provider, --bin-dir), or dump and restore. Nothing was touched.',
     exit: 'error',
   },
+  'wrong-owner': {
+    message:
+      'Understudy may not access {path} because of its owner or mode; as root, run `chown -R {owner} {directory}`.',
+    action: 'Change the owner, and try again. Nothing needs to be restored.',
+    exit: 'error',
+  },
   'state-corrupt': {
     message: 'The state file {path} cannot be read: {why}.',
     action: 'Restore it from {path}.previous or a backup. Nothing was touched; PostgreSQL data is not affected.',

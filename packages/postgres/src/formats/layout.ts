@@ -3,7 +3,7 @@
 
 import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
-import { canAccessDirectory, exists, type OsAccount } from '@understudy/os';
+import { canAccessDirectory, errnoOf, exists, type OsAccount } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
 import type { PostgresProvider } from '../install/provider.ts';
 
@@ -107,7 +107,10 @@ export async function chooseClusterDirectory(options: {
 export async function hasDataDirectory(paths: MemberPaths, provider: PostgresProvider): Promise<boolean> {
   const [isPresent, version, isManaged] = await Promise.all([
     exists(paths.dataDirectory),
-    readFile(join(paths.dataDirectory, 'PG_VERSION'), 'utf8').catch(() => null),
+    readFile(join(paths.dataDirectory, 'PG_VERSION'), 'utf8').catch((error: unknown) => {
+      if (errnoOf(error) === 'EACCES') throw error;
+      return null;
+    }),
     exists(join(paths.dataDirectory, 'understudy.conf')),
   ]);
   if (!isPresent) return false;

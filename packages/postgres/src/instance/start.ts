@@ -33,7 +33,7 @@ export const FENCE_TIMEOUT_MS = 10_000;
 
 /**
  * Prepares a data directory for starting a postmaster in this role. Returns additional command-line arguments for the
- * postmaster. Throws `standby-data-directory`.
+ * postmaster. Throws `standby-data-directory`, `data-directory-corrupt` and file system errors.
  */
 export async function prepareServerStart(spec: ServerSpec, startRole: ServerStartRole): Promise<readonly string[]> {
   const { account, paths } = spec;
@@ -41,8 +41,7 @@ export async function prepareServerStart(spec: ServerSpec, startRole: ServerStar
   if (startRole.role === 'primary') await assertNotStandby(dataDirectory);
   await clearLeftoverProcessesAndPidFile(dataDirectory);
   await removeUnusedTimelinePlaceholders(dataDirectory);
-  // If a file is damaged and PostgreSQL needs it, PostgreSQL's own error leads to the right repair.
-  if (startRole.role === 'replica') await removeIncompleteFirstSegments(dataDirectory).catch(() => undefined);
+  if (startRole.role === 'replica') await removeIncompleteFirstSegments(dataDirectory);
   await Promise.all([reconcileHbaRules(spec), restorePostgresqlConfIncludes(spec)]);
   await writeReplicationSettings(spec, {
     synchronousNames: startRole.role === 'primary' ? startRole.synchronousNames : { kind: 'blocked' },

@@ -114,6 +114,8 @@ test.each(availableProviders())(
     const [from, to] = [n2, n3].map(({ spec }) => join(spec.paths.dataDirectory, 'pg_wal')) as [string, string];
     const name = (await readdir(from)).sort().find(each => /^00000002\w{16}$/.test(each))!;
     await writeFile(join(to, name), (await readFile(join(from, name))).fill(0, 8192));
+    await writeFile(join(to, '00000002.history'), 'damaged');
+    await expect(n3.server.start({ role: 'replica', upstream: null })).rejects.toThrow('history of timeline 2');
     await writeFile(join(to, '00000002.history'), await readFile(join(from, '00000002.history')));
 
     await n3.server.start({ role: 'replica', upstream: null });

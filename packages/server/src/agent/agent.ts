@@ -35,7 +35,7 @@ import {
   shouldBeStreaming,
   shouldLetLeaseExpire,
 } from '@understudy/core/failover';
-import { monotonicMs, readCpuWaitMs, WakeSignal } from '@understudy/os';
+import { explainDeniedAccess, monotonicMs, readCpuWaitMs, WakeSignal } from '@understudy/os';
 import {
   findExitCause,
   findReplayFailure,
@@ -439,14 +439,19 @@ export class Agent {
    * Emits an event for a failed observation, unless the previous observation failed with the same message. A persistent
    * failure would otherwise produce four events per second and push all other events out of the event log.
    */
-  #recordObserveResult(failure: Error | null): void {
+  #recordObserveResult(error: Error | null): void {
+    const failure = error && explainDeniedAccess(error, this.#options.directory);
     if (failure !== null && failure.message !== this.#lastObserveError?.message) {
       const { member } = this.#options;
       const code: AlarmCode = 'data-unreadable';
       // The agent can publish no report without the control file, so the event itself carries the alarm.
       if (failure instanceof PostgresError && failure.code === 'data-directory-corrupt')
         this.#emit('alarm', formatAlarm(code, { member, why: failure.message }), { code });
-      else this.#emit('action-failed', `PostgreSQL on ${member} could not be checked: ${failure.message}.`);
+      else
+        this.#emit(
+          'action-failed',
+          `PostgreSQL on ${member} could not be checked: ${failure.message.replace(/\.$/, '')}.`,
+        );
     }
     this.#lastObserveError = failure;
   }

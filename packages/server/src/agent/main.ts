@@ -5,6 +5,7 @@ import { dirname } from 'node:path';
 import {
   becomeAccount,
   choosePostgresOsAccount,
+  explainDeniedAccess,
   findControllingAccount,
   makePrivateDirectory,
   type OsAccount,
@@ -47,7 +48,7 @@ function main(): void {
     switch (command.kind) {
       case 'begin':
         agent = startAgent(command.options, store, requestMachineFiles(openChannel(link, 'files')), send);
-        agent.catch((error: Error) => exitWithError(error, send));
+        agent.catch((error: Error) => exitWithError(explainDeniedAccess(error, command.options.directory), send));
         return;
       case 'drained':
         void agent?.then(startedAgent => startedAgent.onRoutersDrained(command.intentId));

@@ -3,7 +3,13 @@
 
 import { basename, dirname, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
-import { ensureIgnoredByGit, filterAccessible, GIT_IGNORE_FILE, isAccessible } from '@understudy/os';
+import {
+  ensureIgnoredByGit,
+  explainDeniedAccess,
+  filterAccessible,
+  GIT_IGNORE_FILE,
+  isAccessible,
+} from '@understudy/os';
 import { chmod, mkdir, readdir, readFile, statfs } from '@understudy/os/fs';
 import type { PostgresProvider } from '@understudy/postgres/install';
 import * as z from 'zod';
@@ -74,7 +80,10 @@ async function readMarker(path: string): Promise<MarkerFileContent> {
     return schema.parse(value);
   } catch (error) {
     if (error instanceof UnderstudyError) throw error;
-    throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
+    throw explainDeniedAccess(
+      new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error }),
+      dirname(path),
+    );
   }
 }
 

@@ -2,7 +2,7 @@
 
 import { randomBytes } from 'node:crypto';
 import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
-import { isAccessible } from '@understudy/os';
+import { errnoOf, explainDeniedAccess, isAccessible } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
 import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
 import * as z from 'zod';
@@ -179,6 +179,7 @@ async function readSecretsFile<Content>(path: string, schema: z.ZodType<Content>
     if (!(await isAccessible(path))) throw new Error('it is missing');
     return schema.parse(JSON.parse(await readFile(path, 'utf8')));
   } catch (error) {
+    if (errnoOf(error) === 'EACCES') throw explainDeniedAccess(error as Error, path);
     // Do not pass on a JSON.parse error message, because it quotes the file and would leak secrets.
     throw new UnderstudyError('state-corrupt', {
       path,

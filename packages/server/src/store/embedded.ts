@@ -1,5 +1,6 @@
 // The store of a single-machine cluster, which keeps the cluster state in a file.
 
+import { dirname } from 'node:path';
 import {
   type ClusterState,
   type CompareAndSwapResult,
@@ -12,7 +13,7 @@ import {
   type VersionedState,
 } from '@understudy/core/cluster';
 import { parseClusterState } from '@understudy/core/schemas';
-import { SerialQueue } from '@understudy/os';
+import { explainDeniedAccess, SerialQueue } from '@understudy/os';
 import { readFile, rename, rm, stat, writeFile } from '@understudy/os/fs';
 import { StoreCache } from './cache.ts';
 import { writeFileDurably } from './durable-file.ts';
@@ -121,7 +122,10 @@ export async function readStateFile(path: string): Promise<VersionedState> {
   try {
     document = parseJsonWithLsns(await readFile(path, 'utf8'));
   } catch (error) {
-    throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
+    throw explainDeniedAccess(
+      new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error }),
+      dirname(path),
+    );
   }
   const { revision, state } = (document ?? {}) as { revision?: unknown; state?: { schema?: unknown } };
   if (typeof state?.schema === 'number' && state.schema > 1)

@@ -15,7 +15,7 @@ import {
   parseReplicaApplicationName,
 } from '@understudy/core/cluster';
 import type { AgentAction, AgentDecision } from '@understudy/core/failover';
-import { isDiskFullError, raceTimeout } from '@understudy/os';
+import { explainDeniedAccess, isDiskFullError, raceTimeout } from '@understudy/os';
 import { withConnection } from '@understudy/postgres/client';
 import { toSynchronousStandbyNames, type Upstream } from '@understudy/postgres/config';
 import { initializeDataDirectory } from '@understudy/postgres/datadir';
@@ -202,8 +202,10 @@ export class ActionExecutor {
     await this.#context.server.disk.freeReservedSpace();
   }
 
-  #recordFailure(action: AgentAction, error: unknown): void {
-    const { localState, now, emit, member } = this.#context;
+  #recordFailure(action: AgentAction, cause: unknown): void {
+    const { localState, now, emit, member, server, dataFaults } = this.#context;
+    const error = explainDeniedAccess(cause as Error, server.spec.paths.memberDirectory);
+    if (action.kind === 'start-isolated') dataFaults.recordFailedStart(error);
     const count = (this.#failures.get(action.kind)?.count ?? 0) + 1;
     this.#failures.set(action.kind, {
       count,
@@ -211,8 +213,8 @@ export class ActionExecutor {
     });
     if (isRepairAction(action)) localState.recordRepairOutcome('failed', now());
     if (isRepairAction(action) || action.kind === 'initdb')
-      localState.recordFailureMessage(formatErrorWithDetail(error as Error));
-    const message = describeFailedAction(action.kind, member, error as Error);
+      localState.recordFailureMessage(formatErrorWithDetail(error));
+    const message = describeFailedAction(action.kind, member, error);
     emit(action.kind === 'clone' || action.kind === 'copy-source' ? 'clone-failed' : 'action-failed', message, {
       failed: action.kind,
     });

@@ -31,5 +31,5 @@ const ACTIVITIES: Readonly<Record<AgentAction['kind'], string>> = {
 };
 
 export function describeFailedAction(kind: AgentAction['kind'], member: MemberId, error: Error): string {
-  return `${ACTIVITIES[kind]} failed on ${member}, and will be retried: ${formatErrorWithDetail(error)}.`;
+  return `${ACTIVITIES[kind]} failed on ${member}, and will be retried: ${formatErrorWithDetail(error).replace(/\.$/, '')}.`;
 }

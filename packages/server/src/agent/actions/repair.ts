@@ -253,7 +253,7 @@ async function requireNoWriteSinceDemotion(
   const why = await findLostChange(paths.dataDirectory, provider.version.major, end, forkLsn);
   if (why === null) return;
   const { message, action } = new UnderstudyError('demotion-loses-data', { why });
-  throw new Error(`${message} ${action.slice(0, -1)}`);
+  throw new Error(`${message} ${action}`);
 }
 
 async function saveDivergedWal(

@@ -2,7 +2,7 @@
 
 import { join } from 'node:path';
 import { isRepeatedFault, type LastRebuild, type LocalAgentState } from '@understudy/core/failover';
-import { writeFileAtomically } from '@understudy/os';
+import { errnoOf, writeFileAtomically } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
 import {
   findDataFault,
@@ -62,7 +62,16 @@ export class DataFaultTracker {
 
   /** Records an exit that Understudy did not cause, with the end of that postmaster's log. */
   recordExit(log: string): void {
-    const symptom = findDataFault(log);
+    this.#recordSymptom(findDataFault(log));
+  }
+
+  /** Records a start that failed before PostgreSQL ran. Only a file that cannot be parsed counts against the data. */
+  recordFailedStart(error: Error): void {
+    if (errnoOf(error) === 'data-directory-corrupt' && error.cause instanceof RangeError)
+      this.#recordSymptom(error.message);
+  }
+
+  #recordSymptom(symptom: string | null): void {
     this.#exits = symptom === null ? null : { symptom, count: (this.#exits?.count ?? 0) + 1 };
   }
 

@@ -1,6 +1,7 @@
 // `understudy member`: runs one member of a multi-machine cluster until it is stopped.
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
+import { explainDeniedAccess } from '@understudy/os';
 import { runMemberService } from '../../node/run-member.ts';
 import { type ServiceSettings } from '../../settings/service.ts';
 import type { CommandContext } from '../context/command-context.ts';
@@ -9,6 +10,10 @@ import { createServiceContext, loadServiceConfig, type ServiceOptions } from '..
 export async function run(context: CommandContext, options: ServiceOptions): Promise<ExitCode> {
   const reloadSettings = (): Promise<ServiceSettings> => loadServiceConfig(context, options, 'member');
   const settings = await reloadSettings();
-  await runMemberService(settings, createServiceContext(context, settings, 'member'), reloadSettings);
+  await runMemberService(settings, createServiceContext(context, settings, 'member'), reloadSettings).catch(
+    (error: Error) => {
+      throw explainDeniedAccess(error, settings.settings.data);
+    },
+  );
   return EXIT_CODES.ok;
 }

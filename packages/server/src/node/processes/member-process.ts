@@ -134,7 +134,7 @@ export class MemberProcess {
             createUnsavedEvent(
               'alarm',
               spec.id,
-              `Understudy cannot manage PostgreSQL on ${spec.id}. Cause: ${received.message}. A server that is running keeps serving writes and reads, but is neither restarted nor promoted. What to do: Remove the cause; Understudy keeps trying.`,
+              `Understudy cannot manage PostgreSQL on ${spec.id}. Cause: ${received.message.replace(/\.$/, '')}. A server that is running keeps serving writes and reads, but is neither restarted nor promoted. What to do: Remove the cause; Understudy keeps trying.`,
             ),
           );
           return;
