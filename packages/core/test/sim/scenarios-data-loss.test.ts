@@ -214,3 +214,19 @@ describe('known causes of data loss in failover systems', () => {
     expect([cluster.term, cluster.primary]).toEqual([1, 'n1']);
   });
 });
+
+it.each([{ data: 'none' }, { isMisconfigured: true }] as const)(
+  'a forced failover replaces a lone primary whose agent runs, but whose server cannot (%o)',
+  fault => {
+    const cluster = new ScriptedCluster({ members: 2 });
+    cluster.inject('n2', 'crash-host');
+    cluster.waitFor('no synchronous standby', () => cluster.state.rule!.acks === 0);
+    Object.assign(cluster.server('n1'), fault);
+    cluster.server('n1').kill(true);
+    cluster.agent('n2').start();
+    cluster.advance(5000);
+    cluster.request('failover', null, true);
+    cluster.waitForFailover(30_000);
+    expect(cluster.primary).toBe('n2');
+  },
+);

@@ -286,6 +286,7 @@ function chooseWinnerWithDataLoss(
   if (!isLossAccepted && !isFullyAsync(view, rule)) return null;
   if (
     !getVoterIds(votes).has(rule.primary) &&
+    !(isLossAccepted && isOldPrimaryUnableToVote(view, rule, nowMs)) &&
     msSinceLastReport(view, rule.primary) < view.config.leaseMs + getLeaseClockDriftMarginMs(view)
   )
     return null;
@@ -320,6 +321,17 @@ function chooseWinnerWithDataLoss(
     isLossless: false,
     justification: `asynchronous durability allows the loss of ${lostBytes} bytes`,
   };
+}
+
+/**
+ * Returns true if the old primary has no data, or has not started within `electionTimeoutMs` of the operator's request.
+ * Its agent keeps the lease alive, but has promised the new term, and so will not start the server as a primary.
+ */
+function isOldPrimaryUnableToVote(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
+  const report = getMemberReport(view, rule.primary);
+  if (report?.promisedTerm !== getHighestTerm(view.state) || report.operation !== null) return false;
+  const hasHadTimeToStart = nowMs - view.local.observed.intentAtMs >= view.config.electionTimeoutMs;
+  return report.server.kind === 'absent' || (report.server.kind === 'stopped' && hasHadTimeToStart);
 }
 
 /** Returns true if durability is `async` and neither this rule nor those in `rule.before` need acknowledgements. */
