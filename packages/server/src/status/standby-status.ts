@@ -81,12 +81,16 @@ export function computeStandbyHealth(
 }
 
 /**
- * Returns true if all members are running and the only problem is that the leader cannot reach the source. A command
+ * Returns true if all members are running and the only problem is that the leader cannot follow the source. A command
  * that waits for a healthy cluster stops waiting then, because the source may be lost and the operator may need to
- * promote the cluster.
+ * promote the cluster, or to decide about diverged WAL.
  */
 export function isStandbyClusterHealthyIgnoringSource({ standby, members, alarms }: StatusDocument): boolean {
-  if (!standby || standby.streamsFrom !== null || !alarms.some(({ code }) => code === 'source-unreachable'))
+  if (
+    !standby ||
+    standby.streamsFrom !== null ||
+    !alarms.some(({ code }) => code === 'source-unreachable' || code === 'source-diverged')
+  )
     return false;
   return members.every(member => isRunningReplica(member) && (member.standbyLeader || member.detail === null));
 }
