@@ -1,10 +1,10 @@
 // Finds out whether discarding a server's WAL from some point on would lose data. A primary without clients still
 // writes WAL: checkpoints, Understudy's test commits, and the results of ANALYZE.
 
-import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatLsn, type Lsn, type WalPosition } from '@understudy/core/cluster';
 import { RMGR, transactionRecordKind, type WalRecord } from '@understudy/core/wal';
+import { readdir } from '@understudy/os/fs';
 import { readControlFile } from '../formats/control-file.ts';
 import { WalDirectory } from '../formats/wal-reader.ts';
 import { readWalSegmentBytes } from '../formats/wal-segments.ts';

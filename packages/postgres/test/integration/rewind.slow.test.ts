@@ -95,7 +95,7 @@ describe('a rewind with the embedded provider', () => {
     await takeOver(old, next, 2);
     await writer.query('COMMIT');
     await next.server.fence();
-    await expect(rewindFrom(old, next)).rejects.toThrow('older than');
+    await expect(rewindFrom(old, next)).rejects.toThrow('higher timeline');
     await next.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await next.server.waitUntilReady(TIMEOUT_MS);
     await old.server.stop(TIMEOUT_MS);
@@ -105,5 +105,10 @@ describe('a rewind with the embedded provider', () => {
     });
     await start(old, null);
     expect(await sql(old, 'SELECT i FROM goes')).toEqual([{ i: 1 }, { i: 2 }]);
+    // The same holds if the source is the side that committed.
+    await old.server.setSynchronousNames({ kind: 'none' }, TIMEOUT_MS);
+    await old.server.promote(3, AbortSignal.timeout(TIMEOUT_MS));
+    await next.server.fence();
+    await expect(rewindFrom(old, next)).rejects.toThrow('older than');
   });
 });

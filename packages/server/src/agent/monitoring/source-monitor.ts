@@ -131,7 +131,7 @@ export class SourceClusterMonitor {
     const newest = this.#newestPosition;
     const { lsn, isShutdownRecord } = this.#shutdownCheck;
     return {
-      servers: (this.#observation?.servers ?? []).map(({ slotLsn: _, ...status }) => status),
+      servers: (this.#observation?.servers ?? []).map(({ slotLsn: _slotLsn, ...status }) => status),
       faults: this.#observation?.faults ?? [],
       ageMs: this.#observedAtMs === null ? null : Math.round(now - this.#observedAtMs),
       newest: newest && { ...newest.wal, ageMs: Math.round(now - newest.atMs) },

@@ -10,5 +10,7 @@ test.runIf(has('etcd'))('an etcd node keeps its ID when it gets a new peer addre
   const credentials = { tls: null, login: null };
   const [{ ID } = { ID: '' }] = (await listEtcdMembers(etcd.endpoints, credentials)) ?? [];
   await changeEtcdPeerUrl(etcd.endpoints, credentials, ID, 'http://127.0.0.2:2380');
-  expect(await listEtcdMembers(etcd.endpoints, credentials)).toMatchObject([{ ID, peerURLs: ['http://127.0.0.2:2380'] }]);
+  expect(await listEtcdMembers(etcd.endpoints, credentials)).toMatchObject([
+    { ID, peerURLs: ['http://127.0.0.2:2380'] },
+  ]);
 });
