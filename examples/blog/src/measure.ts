@@ -15,7 +15,8 @@ import type { TrafficPlan } from './traffic.ts';
 
 const { values } = parseArgs({ options: { seconds: { type: 'string', default: '8' } } });
 const SECONDS = Number(values.seconds);
-const NORMAL_TRAFFIC: TrafficPlan = { visitors: 40, thinkMs: 100, readsPerWrite: 100, cookies: true };
+/** The visitors pause long enough that their number, and not the latency, determines the load. */
+const NORMAL_TRAFFIC: TrafficPlan = { visitors: 40, thinkMs: 500, readsPerWrite: 100, cookies: true };
 
 const log = (line: string): void => void process.stdout.write(`${line}\n`);
 
@@ -57,6 +58,8 @@ async function measureDoubledTraffic(cluster: TestCluster, site: BlogSite): Prom
     `\nWhere writes and reads go, and what a replica more helps when traffic doubles (a hundred reads for a write; ${await findPrimary(cluster)} is the primary)`,
   );
   const viral = { ...NORMAL_TRAFFIC, visitors: NORMAL_TRAFFIC.visitors * 2 };
+  // The first run would otherwise include the compilation of the code and the opening of connections.
+  await site.run(viral, () => sleep(6_000));
   await measure(cluster, site, '1 replica, 40 visitors', NORMAL_TRAFFIC);
   await measure(cluster, site, '1 replica, 80 visitors', viral);
   await cluster.addReplica();
@@ -76,7 +79,7 @@ async function measureFailover(cluster: TestCluster, site: BlogSite): Promise<vo
   const longest = Math.max(...stats.latenciesMs);
   const { reads, failedReads, writes, retriedWrites, failedWrites, stale } = stats;
   log(
-    `${reads} pages, ${failedReads} failed, the longest took ${longest.toFixed(0)} ms; ${writes} writes, ${retriedWrites} of them made once more, ${failedWrites} in vain; stale ${stale}`,
+    `${reads} pages, ${failedReads} failed, the longest took ${longest.toFixed(0)} ms; ${writes} writes, ${retriedWrites} retried, ${failedWrites} failed; stale ${stale}`,
   );
   log(await describeLastFailover(cluster));
 }
