@@ -8,7 +8,7 @@ import type { Workload } from './workload.ts';
 const primaryPod = async (): Promise<string> => podOf((await status()).primary!);
 const nodeOf = (pod: string): Promise<string> => get(`pod/${pod}`, '.spec.nodeName');
 
-/** Returns the node of one of the pool's connections, which need not be the writer's. A pod's address tells its node. */
+/** Returns the node of one of the pool's connections, not always the writer's. A pod's address tells its node. */
 async function findNodeOfOwnProxy(): Promise<string> {
   const connections = await sh('conntrack -L -p tcp --dport 5432 --state ESTABLISHED');
   const [port] = /(?<=:)\d+(?= +\S+:5432)/.exec(await sh('ss -Htn state established dport 5432'))!;
