@@ -91,11 +91,14 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
 async function openClusterArchive(client: ApiClient, address: string): Promise<Archive> {
   const refusal = (why: string): UnderstudyError =>
     new UnderstudyError('backup-failed', { why: `${why}. With --into, the backup goes to another place` });
-  const readArchiverStatus = async () => {
+  // A failure without an alarm may be over already: the archiver's first attempt can precede the server's start.
+  const readSettledStatus = async () => {
     const { archive } = await client.status();
-    return archive === undefined || archive.state === 'starting' ? null : archive;
+    return archive?.state === 'archiving' || archive?.alarm ? archive : null;
   };
-  const archiver = await pollUntil(readArchiverStatus, { timeoutMs: ARCHIVER_START_TIMEOUT_MS, intervalMs: POLL_MS });
+  const archiver =
+    (await pollUntil(readSettledStatus, { timeoutMs: ARCHIVER_START_TIMEOUT_MS, intervalMs: POLL_MS })) ??
+    (await client.status()).archive;
   if (archiver?.state !== 'archiving')
     throw refusal(`the cluster is not archiving: ${archiver?.why ?? 'its archiver has not started on this machine'}`);
   const archive = await requireArchive(address);
