@@ -23,5 +23,5 @@ export { unpackArchiveStream, unpackInPlaceTablespace } from './datadir/unpack.t
 export { findDivergedWalRange, readLastCheckpointPosition } from './datadir/wal-fork.ts';
 export { saveWalLocation, transferWalLocation } from './datadir/wal-location.ts';
 export { retainWal } from './datadir/wal-retention.ts';
-export { findLostChange } from './rewind/lost-changes.ts';
+export { findLostChange, findLostCommit } from './rewind/lost-changes.ts';
 export { rewindServer } from './rewind/rewind.ts';

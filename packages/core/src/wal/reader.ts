@@ -15,6 +15,7 @@ export const RMGR = {
   heap2: 9,
   heap: 10,
   sequence: 15,
+  logicalMessage: 21,
   firstCustom: 128,
 } as const;
 

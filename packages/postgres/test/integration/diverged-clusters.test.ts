@@ -73,6 +73,7 @@ test.each(availableProviders())('G8: WAL counts as lost only if it commits a cha
     ['', "COPY t FROM PROGRAM 'echo 1'", true],
     ['', "SELECT setval('t_i_seq', 99)", true],
     ['', 'TRUNCATE t', true],
+    ['', "SELECT pg_logical_emit_message(true, 'outbox', 'order 1')", true],
   ] as const) {
     await client.query(beforeFork);
     const fork = await flushWal(member);

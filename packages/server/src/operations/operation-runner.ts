@@ -65,6 +65,7 @@ import {
   checkDemotion,
   demoteToStandbyCluster,
   promoteStandbyCluster,
+  requireNoWriteDuringDemotion,
   waitForPromotionVerdict,
 } from './standby-operations.ts';
 import { readStatementStatistics } from './statement-statistics.ts';
@@ -276,8 +277,13 @@ export class OperationRunner implements ClusterFacade {
           : stopManagingAllMembers(this.#context, timeoutMs);
       case 'promote':
         return promoteStandbyCluster(this.#context, request, timeoutMs);
-      case 'demote':
-        return demoteToStandbyCluster(this.#context, request.standbyOf, await this.#checkDemotion(request), timeoutMs);
+      case 'demote': {
+        const demotion = await this.#checkDemotion(request);
+        const directory = this.#walMemberDirectory;
+        const result = await demoteToStandbyCluster(this.#context, request.standbyOf, demotion, timeoutMs);
+        await requireNoWriteDuringDemotion(demotion, directory, this.#deps.major);
+        return result;
+      }
       case 'shutdown':
         setImmediate(() => this.#deps.stop());
         return this.#context.buildResult('The cluster is stopping.');
@@ -332,12 +338,16 @@ export class OperationRunner implements ClusterFacade {
       requirements: { systemId, major, standbyLimits: null, slotName: standbyClusterSlotName(name) },
     });
     const { state, reports } = this.#context;
-    const directory = memberDirectory(this.#paths, this.#deps.localMember ?? state.rule!.primary);
     return await checkDemotion(requireWalToDemote(state, reports, status), status, {
-      directory,
+      directory: this.#walMemberDirectory,
       major,
       acceptDataLoss,
     });
+  }
+
+  /** The directory of the member on this machine whose WAL a demotion reads. */
+  get #walMemberDirectory(): string {
+    return memberDirectory(this.#paths, this.#deps.localMember ?? this.state().rule!.primary);
   }
 }
 

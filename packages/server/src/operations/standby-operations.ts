@@ -3,10 +3,13 @@
 
 import {
   type DemotionRecord,
+  formatLsn,
   formatSourceHosts,
+  parseLsn,
   type SourceServerStatus,
   UnderstudyError,
   type WalPosition,
+  walPositionFromJson,
 } from '@understudy/core/cluster';
 import {
   type ClusterPromotionOptions,
@@ -21,7 +24,7 @@ import {
   requireSafeDemotion,
 } from '@understudy/core/failover';
 import { readAdoptionRecord } from '@understudy/postgres/config';
-import { findLostChange } from '@understudy/postgres/datadir';
+import { findLostChange, findLostCommit } from '@understudy/postgres/datadir';
 import { memberPaths } from '@understudy/postgres/formats';
 import type { OperationResult } from '../api/facade.ts';
 import type { StatusDocument } from '../api/types.ts';
@@ -98,6 +101,25 @@ export async function checkDemotion(
   const lostChange =
     forkLsn === null || acceptDataLoss ? null : await findLostChange(dataDirectory, major, own, forkLsn);
   return requireSafeDemotion(own, forkLsn, lostChange, acceptDataLoss);
+}
+
+/**
+ * Throws `demotion-loses-data` if the primary committed a write between `checkDemotion` and its shutdown. Each agent
+ * makes the same check before it discards WAL, so WAL that a rewind has already removed is no error here.
+ */
+export async function requireNoWriteDuringDemotion(
+  { ownWal, forkLsn, isLossAccepted }: DemotionRecord,
+  directory: string,
+  major: number,
+): Promise<void> {
+  if (forkLsn === null || isLossAccepted) return;
+  const { dataDirectory } = (await readAdoptionRecord(directory)) ?? memberPaths(directory);
+  const own = walPositionFromJson(ownWal);
+  const lsn = await findLostCommit(dataDirectory, major, own, parseLsn(forkLsn)).catch(() => null);
+  if (lsn !== null)
+    throw new UnderstudyError('demotion-loses-data', {
+      why: `during the demotion, a transaction committed here at ${formatLsn(lsn)}. This cluster now takes no writes, but does not follow the other yet`,
+    });
 }
 
 /**

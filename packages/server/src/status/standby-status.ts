@@ -89,7 +89,7 @@ export function isStandbyClusterHealthyIgnoringSource({ standby, members, alarms
   if (
     !standby ||
     standby.streamsFrom !== null ||
-    !alarms.some(({ code }) => code === 'source-unreachable' || code === 'source-diverged')
+    !alarms.some(({ code }) => code === 'source-unreachable' || code === 'source-diverged' || code === 'repair-failed')
   )
     return false;
   return members.every(member => isRunningReplica(member) && (member.standbyLeader || member.detail === null));

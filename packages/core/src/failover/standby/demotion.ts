@@ -53,7 +53,7 @@ export function findDemotionFork(own: WalPosition, source: SourceServerStatus): 
   // Unlike a primary, a replica may have WAL that its own cluster is about to discard.
   if (source.role === 'replica' && findForkPoint(own, source) !== null)
     throw new UnderstudyError('demotion-refused', {
-      why: `${address} lacks this cluster's WAL from ${formatLsn(findLastCommonLsn(own, source))} on, and does not follow it. Wait until the other cluster is healthy, and list all its servers`,
+      why: `${address} lacks this cluster's WAL from ${formatLsn(findLastCommonLsn(own, source))} on, and does not follow it. Wait until the other cluster is healthy, and list all its servers. If it is a standby cluster, promote it first with --split`,
     });
   if (isWalAncestor(wholeTimeline(source), wholeTimeline(own)))
     throw new UnderstudyError('demotion-refused', {
