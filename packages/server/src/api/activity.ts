@@ -25,6 +25,9 @@ export const stopActivitySchema: z.ZodType<
     'give either an ID or, to terminate, a role or database',
   );
 
+export const describeClientFilter = ({ role, database }: ClientFilter): string =>
+  [role && `role ${role}`, database && `database ${database}`].filter(Boolean).join(' in ');
+
 export function addActivityRoutes(app: Hono, facade: ClusterFacade): void {
   const guards = createOperationGuards(facade);
   app.get('/activity', ...guards, async c => c.json(await facade.activity.list()));

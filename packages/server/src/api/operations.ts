@@ -186,7 +186,7 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
 
 /** Returns the middleware that rejects cross-site requests, requires the token, and limits the body. */
 export function createOperationGuards(
-  facade: ClusterFacade,
+  facade: Pick<ClusterFacade, 'token'>,
 ): readonly [MiddlewareHandler, MiddlewareHandler, MiddlewareHandler] {
   return [
     rejectCrossSiteRequests(),

@@ -119,6 +119,8 @@ function generateProxyConfig(layout: ClusterLayout, address: string, name: strin
     ...commonSettings(layout, address, name, { user: ETCD_PROXY_USER, passwordFile: 'etcd-proxy.password' }),
     secrets: 'proxy-secrets.json',
     port: 5432,
+    httpHost: address,
+    httpTls: 'machine',
   });
 }
 

@@ -3,7 +3,7 @@
 import { lookup } from 'node:dns/promises';
 import { isIP } from 'node:net';
 import { hostname, networkInterfaces } from 'node:os';
-import { isLoopback } from '@understudy/core/routing';
+import { type Address, formatAddress, isLoopback } from '@understudy/core/routing';
 import { isWildcardAddress } from '../cluster-dir/tls.ts';
 
 const ALL_INTERFACES = '0.0.0.0';
@@ -31,3 +31,7 @@ export function findReachableHost(host: string): string {
   const addresses = Object.values(networkInterfaces()).flatMap(list => list ?? []);
   return addresses.find(({ family, address }) => family === 'IPv4' && !isLoopback(address))?.address ?? hostname();
 }
+
+/** Returns `host:port` for connecting from this machine to a service that listens on the address. */
+export const toConnectable = ({ host, port }: Address): string =>
+  formatAddress({ host: host === ALL_INTERFACES ? '127.0.0.1' : host === '::' ? '::1' : host, port });

@@ -7,19 +7,29 @@ import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '@understudy/proxy/opti
 import type { BackendTlsCredentials } from '@understudy/router';
 import { hasOverlappingAuthority } from '../cluster-dir/tls.ts';
 
-/**
- * Builds the proxy's options. `tls` applies to client connections, and `serverTls` to connections to the servers. Null
- * means that those connections are not encrypted. Throws `bad-config`.
- */
+/** How the router logs in to the servers. For external servers, also what the startup checks have decided. */
+export type ServerAccess = Pick<ProxyOptions, 'router' | 'serverTls'> &
+  Partial<Pick<ProxyOptions, 'secrets' | 'maxServerConnections'>>;
+
+/** The first of `generations` is the current one. During a rotation, a server may expect any of them. */
+export function buildClusterAccess(
+  generations: readonly { readonly router: string }[],
+  serverTls: BackendTlsCredentials | null,
+): ServerAccess {
+  const [password = '', ...otherPasswords] = generations.map(({ router }) => router);
+  const databases = { database: AGENT_DATABASE, otherDatabases: ['postgres'] };
+  return { router: { user: ROUTER_ROLE, password, otherPasswords, ...databases }, serverTls };
+}
+
+/** Builds the proxy's options. Without `tls`, the connections of clients are not encrypted. Throws `bad-config`. */
 export function buildProxyOptions(
   settings: Settings,
-  port: number,
-  routerPassword: string,
   tls: ClientTlsOptions | null,
-  serverTls: BackendTlsCredentials | null,
+  access: ServerAccess,
 ): ProxyOptions {
+  const { serverTls } = access;
   // Members admit a machine's certificate without a password where an access rule has the method `cert`.
-  if (tls?.clientCa && serverTls && hasOverlappingAuthority(tls.clientCa, serverTls.ca))
+  if (tls?.clientCa && serverTls && 'ca' in serverTls && hasOverlappingAuthority(tls.clientCa, serverTls.ca))
     throw new UnderstudyError('bad-config', {
       path: 'of the router',
       why: 'tls.clientCa must be independent of the authority in machineTls, because the members would accept the certificate of a client as that of a router',
@@ -27,11 +37,9 @@ export function buildProxyOptions(
   return {
     ...DEFAULT_PROXY_OPTIONS,
     host: settings.host,
-    port,
+    port: settings.port,
     socketDirectory: settings.socketDir,
     tls,
-    serverTls,
-    router: { user: ROUTER_ROLE, password: routerPassword, database: AGENT_DATABASE, otherDatabases: ['postgres'] },
     consistency: settings.consistency,
     maxLagMs: settings.routing.maxLagMs,
     freshWaitMs: settings.routing.freshWaitMs,
@@ -71,5 +79,6 @@ export function buildProxyOptions(
     idleTimeoutMs: settings.proxy.idleTimeoutMs,
     idleInTransactionTimeoutMs: settings.proxy.idleInTransactionTimeoutMs,
     queryTimeoutMs: settings.proxy.queryTimeoutMs,
+    ...access,
   };
 }

@@ -27,7 +27,7 @@ import { formatHostPort } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
-import { isWildcardAddress, loadRouterTls } from '../cluster-dir/tls.ts';
+import { isWildcardAddress } from '../cluster-dir/tls.ts';
 import { flushLogs } from '../log/background-writer.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
@@ -54,13 +54,12 @@ import { resolveListenAddress } from './listen-address.ts';
 import { PostgresSettingsReloader } from './postgres-reloader.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
 import { createUnsavedEvent, MemberProcess } from './processes/member-process.ts';
-import { ProxyProcess, STARTING_ROUTER_STATUS } from './processes/proxy-process.ts';
+import { STARTING_ROUTER_STATUS } from './processes/proxy-process.ts';
 import { ProgressReporter } from './progress-reporter.ts';
-import { buildProxyOptions } from './proxy-options.ts';
+import { buildClusterAccess } from './proxy-options.ts';
 import type { RouterRegistry } from './router-registry.ts';
-import { RouterSettingsReloader } from './router-reloader.ts';
+import { RouterService } from './router-service.ts';
 import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from './stall-timeout.ts';
-import { withWorkerCount } from './worker-count.ts';
 
 /** How long PostgreSQL gets to shut down cleanly when the cluster stops. */
 const SHUTDOWN_TIMEOUT_MS = 20_000;
@@ -123,10 +122,11 @@ export class Supervisor {
   readonly #pendingWork = new Map<MemberId, Promise<void>>();
   readonly #progress: ProgressReporter;
   readonly #startedAtMs = Date.now();
-  #proxy: ProxyProcess | null = null;
+  #router: RouterService | null = null;
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
-  readonly #routerReloader: RouterSettingsReloader;
+  /** The reader of the latest reload. */
+  #readSettings = async (): Promise<Settings> => this.#options.settings;
   readonly #postgresReloader: PostgresSettingsReloader;
   #settingsWarning: string | null = null;
   #api: ApiServer | null = null;
@@ -152,14 +152,6 @@ export class Supervisor {
     this.#view = new ClusterView(store, settings);
     this.#stopWatchers.push(options.events.subscribe(event => this.#view.recordEvent(event)));
     this.#progress = new ProgressReporter(options.progress ?? (() => undefined));
-    this.#routerReloader = new RouterSettingsReloader({
-      settings,
-      port: ports.router,
-      routerPassword: options.secrets().router,
-      tlsDirectory: paths.tls,
-      serverTls: async () => null,
-      onEvent: event => this.#emit(event),
-    });
     this.#postgresReloader = new PostgresSettingsReloader(settings.postgres, {
       validatePostgresSettings: next => requireValidPostgresSettings(options, next, options.configPath),
       members: () => [...this.#members.values()],
@@ -189,8 +181,9 @@ export class Supervisor {
       wakeAgents: () => {
         for (const member of this.#members.values()) member.wake();
       },
-      askRouters: options.askRemoteRouters ?? (async request => this.#proxy?.askClients(request) ?? UNKNOWN_CLIENTS),
-      watchStatements: listener => this.#proxy?.watchStatements(listener) ?? (() => undefined),
+      askRouters:
+        options.askRemoteRouters ?? (async request => this.#router?.process.askClients(request) ?? UNKNOWN_CLIENTS),
+      watchStatements: listener => this.#router?.process.watchStatements(listener) ?? (() => undefined),
     });
   }
 
@@ -209,10 +202,10 @@ export class Supervisor {
       await this.#startApi();
       this.#stopWatchers.push(store.watch(this.#createStoreListener()));
       await this.#runtimeFileWrites.put();
-      if (remoteRouters === null) await this.#startProxy();
+      if (remoteRouters === null) await this.#startRouter();
       this.#reportStep('api', `the API listens on port ${this.#api?.port}`);
-      if (this.#proxy === null) return;
-      await this.#proxy.listening;
+      if (this.#router === null) return;
+      await this.#router.process.listening;
       this.#reportStep('router', `the router listens on port ${ports.router}`);
     } catch (error) {
       await this.stop();
@@ -224,7 +217,7 @@ export class Supervisor {
     const { remoteRouters, apiTls, ports, paths, storeContact } = this.#options;
     const status = this.#view.status({
       agentPids: new Map([...this.#members].flatMap(([id, { pid }]) => (pid === null ? [] : [[id, pid] as const]))),
-      router: remoteRouters?.status ?? this.#proxy?.status() ?? STARTING_ROUTER_STATUS,
+      router: remoteRouters?.status ?? this.#router?.process.status() ?? STARTING_ROUTER_STATUS,
       endpoints: {
         router: this.operator.url('router'),
         http: `${apiTls ? 'https' : 'http'}://${formatHostPort(this.#apiHost, ports.http)}`,
@@ -236,10 +229,11 @@ export class Supervisor {
     const unconfirmedUpgrade = this.#unconfirmedUpgrade;
     // Not every file system notifies of the record's removal.
     if (unconfirmedUpgrade) void this.#upgradeRecordReads.put();
+    const settingsWarning = this.#postgresReloader.problem ?? this.#router?.problem ?? this.#settingsWarning;
     return {
       ...status,
       ...(remoteRouters && { versions: groupByVersion(this.#listSoftware()) }),
-      ...(this.#settingsWarning !== null && { settingsWarning: this.#settingsWarning }),
+      ...(settingsWarning !== null && { settingsWarning }),
       ...(unconfirmedUpgrade && { unconfirmedUpgrade }),
     };
   }
@@ -319,11 +313,9 @@ export class Supervisor {
       latest = await readSettings();
       return latest;
     });
-    if (this.#proxy !== null) await this.#routerReloader.reload(this.#proxy, readSettings, cause);
-    this.#settingsWarning =
-      this.#postgresReloader.problem ??
-      this.#routerReloader.problem ??
-      describeUnappliedSettings(settings, latest, configPath ?? DEFAULT_CONFIG_FILE);
+    this.#readSettings = readSettings;
+    await this.#router?.reload(cause);
+    this.#settingsWarning = describeUnappliedSettings(settings, latest, configPath ?? DEFAULT_CONFIG_FILE);
   }
 
   /**
@@ -377,7 +369,7 @@ export class Supervisor {
   async #stop(): Promise<void> {
     try {
       await this.#options.beforeStop();
-      await this.#proxy?.stop();
+      await this.#router?.stop(0);
       await this.#stopMembers();
       // By now the archiver has been sent all of the primary's WAL.
       await this.#archiver?.stop();
@@ -563,23 +555,27 @@ export class Supervisor {
     return result;
   }
 
-  async #startProxy(): Promise<void> {
+  async #startRouter(): Promise<void> {
     const { store, paths, secrets, ports, settings } = this.#options;
-    const tls = await loadRouterTls(settings, paths.tls, Date.now());
-    const options = buildProxyOptions(settings, ports.router, secrets().router, tls, null);
-    this.#proxy = new ProxyProcess({
-      // A cluster that only this machine can reach is usually for development or tests.
-      proxy: isLoopback(settings.host) ? options : await withWorkerCount(options, ['localhost']),
-      failover: settings.failover,
-      viewTtlMs: null,
-      // With an adopted server the router connects by TCP. The user's pg_hba.conf usually requires `peer`
-      // authentication on Unix sockets, which would reject the connections that the router opens for its clients.
-      membersDirectory: this.#adoptedServer === null ? paths.members : null,
+    // With an adopted server the router connects by TCP. The user's pg_hba.conf usually requires `peer` authentication
+    // on Unix sockets, which would reject the connections that the router opens for its clients.
+    const membersDirectory = this.#adoptedServer === null ? paths.members : null;
+    this.#router = await RouterService.start({
+      source: {
+        topology: { kind: 'store', store, failover: settings.failover, viewTtlMs: null, membersDirectory },
+        // A cluster that only this machine can reach is usually for development or tests.
+        serverHosts: isLoopback(settings.host) ? null : ['localhost'],
+        logDirectory: paths.log,
+        readAccess: async () => buildClusterAccess([secrets()], null),
+        onEvent: event => this.#emit(event),
+        onDrained: operationId => this.notifyDrained(operationId),
+      },
+      settings,
+      readSettings: () => this.#readSettings(),
+      host: settings.host,
+      port: ports.router,
+      tlsDirectory: paths.tls,
       listenFd: null,
-      store,
-      logDirectory: paths.log,
-      onEvent: event => this.#emit(event),
-      onDrained: operationId => this.notifyDrained(operationId),
     });
   }
 

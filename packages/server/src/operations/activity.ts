@@ -6,6 +6,7 @@ import { type Endpoint, type QueryRow, redactStatement, withConnection } from '@
 import { parseStartupProcess, STARTUP_PROCESS_SQL } from '@understudy/postgres/instance';
 import type { BackendClient } from '@understudy/proxy';
 import pg from 'pg';
+import { describeClientFilter } from '../api/activity.ts';
 import type { ActivityController, OperationResult } from '../api/facade.ts';
 import type { ActivityAction, ActivityResponse, MemberStatus, SessionActivity } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
@@ -94,7 +95,7 @@ export class ClusterActivity implements ActivityController {
 
   async terminateClients(filter: ClientFilter): Promise<OperationResult> {
     const { role, database } = filter;
-    const id = [role && `role ${role}`, database && `database ${database}`].filter(Boolean).join(' in ');
+    const id = describeClientFilter(filter);
     const refusal = (why: string): UnderstudyError => new UnderstudyError('clients-not-terminated', { id, why });
     if (OWN_ROLES.includes(role ?? '')) throw refusal('the role belongs to Understudy');
     // The routers come first, because they would open new connections for their clients.
@@ -103,16 +104,23 @@ export class ClusterActivity implements ActivityController {
       name === undefined ? 'true' : `${column} = ${pg.escapeLiteral(name)}`;
     const sql = `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
       WHERE backend_type IN ('client backend', 'walsender') AND ${IS_USERS_ROLE_SQL} AND pid <> pg_backend_pid()
-        AND ${matches('usename', role)} AND ${matches('datname', database)}`;
+        AND ${matches('usename', role)} AND ${matches('datname', database)};
+      SELECT 'role' AS kind WHERE NOT EXISTS (SELECT FROM pg_roles WHERE ${matches('rolname', role)})
+      UNION ALL SELECT 'database' WHERE NOT EXISTS (SELECT FROM pg_database WHERE ${matches('datname', database)})`;
     const { members } = this.#context.status;
     const results = await Promise.allSettled(members.map(member => this.#query(member, sql)));
-    const backends = results.flatMap(each => (each.status === 'fulfilled' ? each.value[0]! : [])).length;
+    const answers = results.flatMap(each => (each.status === 'fulfilled' ? [each.value] : []));
+    const backends = answers.flatMap(([ended = []]) => ended).length;
     const counts = `clients of routers: ${terminated}, server processes: ${backends}`;
     const missing = members.filter((_, i) => results[i]!.status === 'rejected').map(member => member.id);
     if (!isComplete) missing.push('a router');
     if (missing.length > 0)
       throw refusal(`${missing.join(' and ')} did not answer. The others have ended theirs (${counts})`);
-    return this.#context.buildResult(`The sessions of ${id} were terminated (${counts}).`);
+    if (terminated + backends > 0)
+      return this.#context.buildResult(`The sessions of ${id} were terminated (${counts}).`);
+    const unknown = answers.map(([, rows]) => rows?.[0]?.['kind']);
+    if (unknown.every(Boolean)) throw refusal(`nothing matched, and there is no such ${unknown[0]}`);
+    return this.#context.buildResult(`Nothing matched: there is no session of ${id}.`);
   }
 
   #query(member: MemberStatus, sql: string): Promise<readonly (readonly QueryRow[])[]> {

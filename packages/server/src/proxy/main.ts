@@ -12,7 +12,7 @@ function main(): void {
   let started = false;
   openChannel(link, 'control').onMessage(message => {
     const received = message as MessageToProxy;
-    if (started || (received.kind !== 'begin' && received.kind !== 'begin-polling')) return;
+    if (started || received.kind !== 'begin') return;
     started = true;
     startWorkers(received, link, process.exit);
   });

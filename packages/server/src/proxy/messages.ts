@@ -7,37 +7,34 @@ import type { BackendClient, ProxyStats } from '@understudy/proxy';
 import type { ProxyOptions } from '@understudy/proxy/options';
 import type { ServerDiscoveryConfig } from '@understudy/router';
 
+/** The topology comes from the store, over the IPC link. */
+export interface StoreTopologyConfig {
+  readonly kind: 'store';
+  readonly failover: FailoverConfig;
+  /**
+   * How long the topology stays valid after the store last confirmed it. Null if the store cannot become unreachable
+   * while the proxy runs.
+   */
+  readonly viewTtlMs: number | null;
+  /** The directory with one subdirectory per member on this machine. If null, servers are reached over TCP only. */
+  readonly membersDirectory: string | null;
+}
+
 /** The first message to a proxy: its options, where it gets the topology from, and the socket to listen on. */
-export type ProxyStartMessage = {
+export interface ProxyStartMessage {
+  readonly kind: 'begin';
   readonly options: ProxyOptions;
+  readonly topology: StoreTopologyConfig | ServerDiscoveryConfig;
   /**
    * The file descriptor of an already bound socket that the proxy process should listen on. If null, the proxy binds
    * the address in its options.
    */
   readonly listenFd: number | null;
-} & (
-  | {
-      /** The topology comes from the store, over the IPC link. */
-      readonly kind: 'begin';
-      readonly failover: FailoverConfig;
-      /**
-       * How long the topology stays valid after the store last confirmed it. Null if the store cannot become
-       * unreachable while the proxy runs.
-       */
-      readonly viewTtlMs: number | null;
-      /** The directory with one subdirectory per member on this machine. If null, servers are reached over TCP only. */
-      readonly membersDirectory: string | null;
-    }
-  /** The topology comes from polling the servers. */
-  | { readonly kind: 'begin-polling'; readonly source: ServerDiscoveryConfig }
-);
+}
 
 export type MessageToProxy =
   | ProxyStartMessage
-  /**
-   * New options for a running proxy. A reload cannot change the listen address, the number of workers or the PostgreSQL
-   * role that the router logs in as.
-   */
+  /** New options for a running proxy. A reload cannot change the listen address or the number of workers. */
   | { readonly kind: 'reload'; readonly options: ProxyOptions }
   /**
    * Confirms that all store updates up to the time `atNs` have been delivered. `atNs` is read from this machine's

@@ -12,7 +12,7 @@ type ConfigKind = 'up' | 'member' | 'proxy';
 const UNUSED_BY_MEMBER =
   /^(port|socketDir|replicas|user|password|database|init$|consistency|logLevel|logFormat|routing\.|proxy\.|tls\.|standby\.secrets$|cluster$|data$|host$)/;
 const UNUSED_BY_PROXY =
-  /^(httpHost|httpPort|memberPort|replicas|user|password|database|init$|provider|binDir|durability|acks|whenAlone|maxLossBytes|standby\.|logLevel|logFormat|cluster$|data$|host$)/;
+  /^(httpPort|memberPort|replicas|user|password|database|init$|provider|binDir|durability|acks|whenAlone|maxLossBytes|standby\.|logLevel|logFormat|cluster$|data$|host$)/;
 
 const API_TLS_EXAMPLE = `# The API as HTTPS, with the certificate of machineTls; off: plain HTTP.
 httpTls: machine
@@ -36,7 +36,7 @@ machineTls:
   ca: ca.crt
   cert: machine.crt
   key: machine.key
-${kind === 'member' ? API_TLS_EXAMPLE : ''}etcd:
+${API_TLS_EXAMPLE}etcd:
   # Every node; the one that failed last is asked last.
   endpoints: ["https://10.0.0.1:2379", "https://10.0.0.2:2379", "https://10.0.0.3:2379"]
   ca: ca.crt

@@ -135,6 +135,8 @@ export interface ServiceSettings {
    * covers the traffic between clients and a router.)
    */
   readonly machineTls: TlsFiles | null;
+  /** True if the file or the environment sets `httpPort`. */
+  readonly hasHttpPort: boolean;
   /** TLS for the API: `machine` uses the certificate of `machineTls`, and `off` is plain HTTP. */
   readonly httpTls: 'off' | 'machine';
   /**
@@ -235,6 +237,7 @@ export async function loadServiceSettings(
       password: (await readReferencedFile(resolvePath(application.passwordFile))).replace(/\n$/, ''),
     },
     configPath: file,
+    hasHttpPort: 'httpPort' in commonKeys,
     secretsPath: resolvePath(secrets),
     etcd: {
       endpoints: etcd.endpoints,

@@ -7,7 +7,7 @@ import { parseSettings } from '@understudy/core/schemas';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { createCertificateAuthority } from '../../src/certificates/authority.ts';
 import { loadRouterTls } from '../../src/cluster-dir/tls.ts';
-import { buildProxyOptions } from '../../src/node/proxy-options.ts';
+import { buildClusterAccess, buildProxyOptions } from '../../src/node/proxy-options.ts';
 
 describe("the router's certificate", () => {
   let directory: string;
@@ -53,7 +53,8 @@ describe("the router's certificate", () => {
   test("the clients' authority must be independent of the machines' authority", async () => {
     const tls = (await material({ tls: { mode: 'on' } }))!;
     const machineTls = { ca: readFileSync(file('ca.crt'), 'utf8'), cert: tls.cert, key: tls.key };
-    const build = (clientCa: string) => () => buildProxyOptions(settings({}), 1, '', { ...tls, clientCa }, machineTls);
+    const build = (clientCa: string) => () =>
+      buildProxyOptions(settings({}), { ...tls, clientCa }, buildClusterAccess([], machineTls));
     const { cert: independent } = await createCertificateAuthority('clients', Date.now());
     expect(build(independent)).not.toThrow();
     for (const clientCa of [machineTls.ca, `${independent}\n${machineTls.ca}`, tls.cert])

@@ -184,7 +184,11 @@ export const METRICS = {
     help: 'Duration of each phase of the last change of the primary.',
   },
 
-  router_up: { type: 'gauge', labels: [], help: '1 while the router process runs.' },
+  router_up: {
+    type: 'gauge',
+    labels: [],
+    help: '1 while a router runs. On several machines, the members export it for all proxies together.',
+  },
   router_clients: { type: 'gauge', labels: [], help: 'Client connections.' },
   router_sessions: { type: 'gauge', labels: ['state'], help: 'Clients by state: active, idle, in-transaction.' },
   router_pinned_sessions: {
@@ -250,7 +254,7 @@ export const METRICS = {
     labels: [],
     help: 'Reads that got the response of an identical read of another client. No server ran them, so the other read counters leave them out.',
   },
-  router_workers: { type: 'gauge', labels: [], help: 'Threads that serve clients, in all proxies.' },
+  router_workers: { type: 'gauge', labels: [], help: 'Threads that serve clients.' },
   router_event_loop_utilization_ratio: {
     type: 'gauge',
     labels: [],

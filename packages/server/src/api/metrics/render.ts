@@ -68,14 +68,27 @@ export async function renderMetrics({
   addResourceMetrics(exposition, resourceUsage);
   addHistoryMetrics(exposition, history);
   addFailoverMetrics(exposition, failoverMetrics, history);
+  exposition.setGauge('router_replicas_unused', {}, Number(status.reads?.warning !== undefined));
+  // Only a router of this supervisor has a PID. The others export their own metrics.
+  if (status.router.pid !== null) addRouterMetrics(exposition, status);
+  return await exposition.text();
+}
+
+/** Returns a proxy's own metrics. If `cluster` is null, they include those of its external servers. */
+export async function renderProxyMetrics(
+  status: ExternalProxyStatus,
+  cluster: string | null,
+  version: string,
+): Promise<string> {
+  const exposition = new MetricsExposition();
+  exposition.setGauge('info', { cluster: cluster ?? 'external', version }, 1);
+  if (cluster === null) addExternalServerMetrics(exposition, status);
   addRouterMetrics(exposition, status);
   return await exposition.text();
 }
 
-/** Returns the metrics that apply to a proxy for external servers, under the same names as a cluster's. */
-export async function renderExternalProxyMetrics(status: ExternalProxyStatus, version: string): Promise<string> {
-  const exposition = new MetricsExposition();
-  exposition.setGauge('info', { cluster: 'external', version }, 1);
+/** The metrics have the same names as a cluster's. */
+function addExternalServerMetrics(exposition: MetricsExposition, status: ExternalProxyStatus): void {
   addVerdictMetrics(exposition, status);
   for (const { id: member, role, timeline, lagBytes } of status.members) {
     exposition.setGauge('member_up', { member }, 1);
@@ -85,12 +98,12 @@ export async function renderExternalProxyMetrics(status: ExternalProxyStatus, ve
   }
   for (const { code, member } of status.alarms)
     if (code === 'address-unreachable') exposition.setGauge('member_up', { member }, 0);
-  addRouterMetrics(exposition, status);
-  return await exposition.text();
 }
 
 function addVerdictMetrics(exposition: MetricsExposition, status: StatusDocument | ExternalProxyStatus): void {
   for (const verdict of HEALTH_STATES) exposition.setGauge('verdict', { verdict }, Number(verdict === status.verdict));
+  // A router on another machine has no local PID, so it counts as up once it has reported traffic.
+  exposition.setGauge('router_up', {}, Number(status.router.pid !== null || status.router.traffic !== undefined));
   exposition.setGauge('term', {}, status.term);
   exposition.setGauge('alarms', {}, status.alarms.length);
   for (const { code, member } of status.alarms) exposition.setGauge('alarm_active', { code, member }, 1);
@@ -228,8 +241,6 @@ function addRouterMetrics(
   exposition: MetricsExposition,
   { router, reads }: Pick<StatusDocument, 'router' | 'reads'>,
 ): void {
-  // A router on another machine has no local PID, so it counts as up once it has reported traffic.
-  exposition.setGauge('router_up', {}, Number(router.pid !== null || router.traffic !== undefined));
   exposition.setGauge('router_clients', {}, router.clients);
   exposition.setGauge('router_held', {}, router.held);
   exposition.addToCounter('router_writes_total', {}, router.writes);
@@ -237,7 +248,6 @@ function addRouterMetrics(
     exposition.addToCounter('router_reads_total', { member }, readCount);
   if (router.traffic) addTrafficMetrics(exposition, router.traffic);
   if (reads?.replicaShare != null) exposition.setGauge('router_replica_read_ratio', {}, reads.replicaShare);
-  exposition.setGauge('router_replicas_unused', {}, Number(reads?.warning !== undefined));
 }
 
 function addTrafficMetrics(exposition: MetricsExposition, traffic: RouterTraffic): void {

@@ -1,13 +1,16 @@
 // `understudy proxy`: runs a proxy for a multi-machine cluster, or for external PostgreSQL servers (servers that
 // Understudy does not manage).
 
+import { randomBytes } from 'node:crypto';
 import { EXIT_CODES, type ExitCode, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { choosePort } from '../../cluster-dir/ports.ts';
+import { registerProxy } from '../../cluster-dir/running-proxies.ts';
 import { ROUTER_SETUP_SQL } from '../../machine/setup-sql.ts';
-import { type ExternalProxyConfig, runProxyForExternalServers } from '../../node/external-proxy.ts';
-import { runProxy } from '../../node/proxy-service.ts';
-import { type ActivatedSocket, takeActivatedSocket } from '../../node/socket-activation.ts';
-import { type ServiceSettings } from '../../settings/service.ts';
+import { keepCertificateRenewed } from '../../node/certificate-renewal.ts';
+import { openClusterSource } from '../../node/cluster-source.ts';
+import { openExternalSource } from '../../node/external-source.ts';
+import { runProxy } from '../../node/run-proxy.ts';
+import { type ActivatedSocket, takeActivatedSocket, withActivatedSocketAddress } from '../../node/socket-activation.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import {
   type ExternalServers,
@@ -44,12 +47,23 @@ export async function run(context: CommandContext, options: ProxyCommandOptions)
     const why = `--${unexpectedOption.replaceAll(/[A-Z]/g, letter => `-${letter.toLowerCase()}`)} can only be used with --servers or --patroni; otherwise set it in the configuration file`;
     throw new UnderstudyError('bad-usage', { why, help: 'understudy proxy --help' });
   }
-  const reloadSettings = (): Promise<ServiceSettings> => loadServiceConfig(context, options, 'proxy');
-  const settings = await reloadSettings();
+  const config = await loadServiceConfig(context, options, 'proxy');
   const socket = takeActivatedSocket(process.env, process.pid);
-  await runProxy(settings, { ...createServiceContext(context, settings, 'proxy'), socket }, reloadSettings);
+  const service = createServiceContext(context, config, 'proxy');
+  await keepCertificateRenewed(config.machineTls, service);
+  const proxy = {
+    ...config,
+    readSettings: async () => (await loadServiceConfig(context, options, 'proxy')).settings,
+    token: chooseToken(context),
+    apiTls: config.httpTls === 'machine' ? config.machineTls : null,
+    socket,
+  };
+  const settings = withActivatedSocketAddress(config.settings, socket);
+  await runProxy(proxy, service, proxyContext => openClusterSource({ ...config, settings }, proxyContext));
   return EXIT_CODES.ok;
 }
+
+const chooseToken = ({ env }: CommandContext): string => env['UNDERSTUDY_TOKEN'] || randomBytes(32).toString('hex');
 
 async function runForExternalServers(
   servers: ExternalServers,
@@ -59,28 +73,29 @@ async function runForExternalServers(
   const { config, loadedSettings } = await loadExternalProxyConfig(context, options, servers);
   const socket = takeActivatedSocket(process.env, process.pid);
   const { host, port } = await chooseListenAddress(socket, config.settings, loadedSettings.sources.has('port'));
-  const { httpHost, httpPort: wantedPort } = config.settings;
-  const explicit = loadedSettings.sources.has('httpPort');
   const service = createServiceContext(context, { settings: config.settings, name: `${host}:${port}` }, 'proxy');
-  for (const takenPorts = new Set([port]); ; ) {
-    const httpPort = await choosePort(httpHost, { port: wantedPort, explicit, flag: '--http-port' }, takenPorts);
-    const withAddress = (proxyConfig: ExternalProxyConfig): ExternalProxyConfig => ({
-      ...proxyConfig,
-      listenFd: socket?.fd ?? null,
-      settings: { ...proxyConfig.settings, host, port, httpPort },
-    });
-    const reload = async (): Promise<ExternalProxyConfig> =>
-      withAddress((await loadExternalProxyConfig(context, options, servers)).config);
-    try {
-      await runProxyForExternalServers(withAddress(config), service, reload);
-      return EXIT_CODES.ok;
-    } catch (error) {
-      // Another proxy that starts at the same moment may have chosen the same port.
-      if (!(error instanceof UnderstudyError && error.code === 'port-taken' && error.details['port'] === httpPort))
-        throw error;
-      takenPorts.add(httpPort);
-    }
-  }
+  const readConfig = async () => (await loadExternalProxyConfig(context, options, servers)).config;
+  const proxy = {
+    name: null,
+    settings: { ...config.settings, port },
+    readSettings: async () => {
+      const { settings } = await readConfig();
+      return settings.port === config.settings.port ? { ...settings, port } : settings;
+    },
+    configPath: loadedSettings.configPath,
+    hasHttpPort: loadedSettings.sources.has('httpPort'),
+    token: chooseToken(context),
+    apiTls: null,
+    socket,
+  };
+  await runProxy(proxy, service, async proxyContext => {
+    await registerProxy({ pid: process.pid, cwd: context.cwd, url: proxyContext.apiUrl, token: proxy.token }).then(
+      proxyContext.defer,
+      (error: Error) => service.log.warn(`\`understudy status\` will need --url: ${error.message}`),
+    );
+    return await openExternalSource(config, readConfig, proxyContext);
+  });
+  return EXIT_CODES.ok;
 }
 
 /**

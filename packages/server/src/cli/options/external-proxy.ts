@@ -5,7 +5,7 @@ import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { formatAddress, PATRONI_PORT, parseAddresses } from '@understudy/core/routing';
 import type { ServerDiscoveryConfig } from '@understudy/router';
-import { type ExternalProxyConfig } from '../../node/external-proxy.ts';
+import { type ExternalProxyConfig } from '../../node/external-source.ts';
 import { type LoadedSettings, loadSettings } from '../../settings/load.ts';
 import { readUsersFile } from '../../settings/users-file.ts';
 import type { CommandContext } from '../context/command-context.ts';
@@ -102,12 +102,8 @@ export async function loadExternalProxyConfig(
     source,
     ...login,
     hasConnectionLimit: loadedSettings.sources.has('proxy.maxServerConnections'),
-    token: context.env['UNDERSTUDY_TOKEN'] || null,
-    cwd: context.cwd,
     passwords: options.users === undefined ? null : await readUsersFile(resolve(context.cwd, options.users)),
     settings: { ...loadedSettings.settings, data: resolve(context.cwd, loadedSettings.settings.data) },
-    listenFd: null,
-    file: loadedSettings.configPath,
   };
   return { config, loadedSettings };
 }

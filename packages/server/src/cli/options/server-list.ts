@@ -34,6 +34,9 @@ export function parseServerList(text: string, env: CommandContext['env']): reado
   });
 }
 
+/** A running proxy reads the password file again every few seconds. */
+const shownWarnings = new Set<string>();
+
 /**
  * Determines how the proxy logs in to the servers. Flags come first, then the URLs, `UNDERSTUDY_ROUTER_PASSWORD`, and
  * libpq's variables and files. Without a URL, that variable selects the role of `--setup-sql`. The password is empty if
@@ -59,15 +62,16 @@ export async function resolveServerLogin(
   const isOtherRole = user !== (fromUrls('user') ?? user);
   let password = (isOtherRole ? undefined : fromUrls('password')) ?? routerPassword ?? defaults.password ?? null;
   const passfile = fromUrls('passfile');
-  const warnings = new Set<string>();
   for (const address of entries.flatMap(({ addresses }) => addresses))
     password ??= await readPasswordFile(
       passfile === undefined ? defaults : { passfile },
       { ...address, database, user },
       locations,
-      message => warnings.add(message),
+      message => {
+        if (!shownWarnings.has(message)) terminal.err(`${message}\n`);
+        shownWarnings.add(message);
+      },
     );
-  for (const message of warnings) terminal.err(`${message}\n`);
 
   const byAddress: Record<string, LibpqTls> = {};
   for (const { addresses, parameters } of entries) {

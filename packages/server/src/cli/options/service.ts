@@ -8,6 +8,9 @@ import type { CommandContext, CommonCliOptions } from '../context/command-contex
 import { createTerminalLog } from '../output/terminal-log.ts';
 import { packageVersion } from '../package-version.ts';
 
+/** The default port of a proxy's API leaves the usual one to a member on the same machine. */
+const PROXY_HTTP_PORT = 8018;
+
 export interface ServiceOptions extends CommonCliOptions {
   readonly config?: string;
 }
@@ -24,7 +27,9 @@ export async function loadServiceConfig(
       why: 'A configuration file is missing',
       help: `understudy ${command} --help`,
     });
-  return await loadServiceSettings(context.cwd, file, context.env);
+  const config = await loadServiceSettings(context.cwd, file, context.env);
+  if (command !== 'proxy' || config.hasHttpPort) return config;
+  return { ...config, settings: { ...config.settings, httpPort: PROXY_HTTP_PORT } };
 }
 
 /** Creates the context of a service, which logs to stderr and stops on SIGINT or SIGTERM. */

@@ -5,18 +5,20 @@ import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import { join } from 'node:path';
 import { isDeepStrictEqual } from 'node:util';
-import { type FailoverConfig, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
+import { type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
 import { formatAlarm } from '@understudy/core/failover';
-import type { Address, StatementSample } from '@understudy/core/routing';
+import type { Address, ExternalClusterStatus, StatementSample } from '@understudy/core/routing';
 import { describeExpiry } from '@understudy/postgres/client';
 import type { ProxyStats } from '@understudy/proxy';
 import type { ProxyOptions } from '@understudy/proxy/options';
+import type { ServerDiscoveryConfig } from '@understudy/router';
 import type { RouterStatus } from '../../api/types.ts';
 import {
   type ClientsRequest,
   type MessageFromProxy,
   type MessageToProxy,
   type RouterClients,
+  type StoreTopologyConfig,
   UNKNOWN_CLIENTS,
 } from '../../proxy/messages.ts';
 import { Watchdog } from '../../proxy/watchdog.ts';
@@ -42,27 +44,20 @@ export const STARTING_ROUTER_STATUS: RouterStatus = {
 
 export interface ProxyProcessOptions {
   readonly proxy: ProxyOptions;
-  readonly failover: FailoverConfig;
-  /**
-   * How long the router may rely on its copy of the cluster state after the store last confirmed that the copy is
-   * current. Null if the store is local and therefore always reachable.
-   */
-  readonly viewTtlMs: number | null;
-  /** The directory of this machine's members, for Unix socket connections. Null to connect by address only. */
-  readonly membersDirectory: string | null;
+  readonly topology: (StoreTopologyConfig & { readonly store: Store }) | ServerDiscoveryConfig;
   /**
    * The descriptor of an already bound socket, which the proxy process inherits each time it starts. Null if the proxy
    * binds the port itself.
    */
   readonly listenFd: number | null;
-  readonly store: Store;
-  readonly logDirectory: string;
+  /** With null, the proxy's output goes to this process's standard error. */
+  readonly logDirectory: string | null;
   readonly onEvent: (event: UnsavedEvent) => void;
   /**
    * Called when the router has no open transaction left on the primary. `intentId` identifies the operator request that
    * was waiting for those transactions to end.
    */
-  readonly onDrained: (intentId: string) => void;
+  readonly onDrained?: (intentId: string) => void;
 }
 
 /** Runs the proxy in a separate process, so that a busy proxy never delays an agent. */
@@ -97,7 +92,9 @@ export class ProxyProcess {
     this.#child = new SupervisedProcess({
       name: 'proxy',
       programPath: 'proxy/main',
-      logFile: join(options.logDirectory, 'proxy.log'),
+      logFile: options.logDirectory && join(options.logDirectory, 'proxy.log'),
+      // The certificates of external servers may be verified against the system's authorities.
+      env: options.topology.kind === 'store' ? {} : { NODE_EXTRA_CA_CERTS: process.env['NODE_EXTRA_CA_CERTS'] },
       inheritedFds: options.listenFd === null ? [] : [options.listenFd],
       onStart: link => this.#onStart(link),
       onExit: cause => {
@@ -117,6 +114,11 @@ export class ProxyProcess {
     });
   }
 
+  /** The router's view of external servers, or null before its first report. */
+  get externalCluster(): ExternalClusterStatus | null {
+    return this.#stats?.externalCluster ?? null;
+  }
+
   status(): RouterStatus {
     const { pid } = this.#child;
     if (!this.#isListening) return { ...STARTING_ROUTER_STATUS, pid };
@@ -124,7 +126,7 @@ export class ProxyProcess {
       ? { outages: ['The router does not respond.'] }
       : this.#hasUnresponsiveWorker && { outages: ['A worker of the router does not respond.'] };
     if (this.#stats === null) return { clients: 0, reads: {}, writes: 0, held: 0, pid, ...outages };
-    const { clients, reads, writes, held, listening: _, ...traffic } = this.#stats;
+    const { clients, reads, writes, held, listening: _address, externalCluster: _servers, ...traffic } = this.#stats;
     return {
       clients,
       reads,
@@ -154,8 +156,8 @@ export class ProxyProcess {
   }
 
   /**
-   * Sends new options to the running proxy, and keeps them for when the proxy is restarted. Changes to the address, the
-   * number of workers and the router's login are ignored.
+   * Sends new options to the running proxy, and keeps them for when the proxy is restarted. Changes to the address and
+   * the number of workers are ignored.
    */
   reload(options: ProxyOptions): void {
     this.#proxyOptions = {
@@ -163,7 +165,6 @@ export class ProxyProcess {
       host: this.#proxyOptions.host,
       port: this.#proxyOptions.port,
       workers: this.#proxyOptions.workers,
-      router: this.#proxyOptions.router,
       discoveredPeers: this.#proxyOptions.discoveredPeers,
     };
     this.#controlChannel?.send({ kind: 'reload', options: this.#proxyOptions } satisfies MessageToProxy);
@@ -172,23 +173,15 @@ export class ProxyProcess {
 
   /** An unknown name is not an error, because the member may join later. */
   async #warnOfUnknownRoleReplicas(): Promise<void> {
-    const { store, onEvent } = this.#options;
+    const { topology, onEvent } = this.#options;
     const entries = Object.entries(this.#proxyOptions.roleReplicas);
-    const current = entries.length === 0 ? null : await store.read().catch(() => null);
+    const current =
+      entries.length === 0 || topology.kind !== 'store' ? null : await topology.store.read().catch(() => null);
     for (const [role, member] of entries) {
       if (current === null || Object.hasOwn(current.state.members, member)) continue;
       const message = `routing.roleReplicas names ${member}, which is not a member. The reads of ${role} use the other replicas.`;
       onEvent(createUnsavedEvent('router-warning', null, message));
     }
-  }
-
-  /**
-   * Sets the password of the router's role. During a rotation a server may expect an older or newer password, so the
-   * router also tries `otherPasswords`.
-   */
-  setPasswords(password: string, otherPasswords: readonly string[]): void {
-    this.#proxyOptions = { ...this.#proxyOptions, router: { ...this.#proxyOptions.router, password, otherPasswords } };
-    this.reload(this.#proxyOptions);
   }
 
   /** Sets the addresses of the cluster's other proxies. */
@@ -232,21 +225,14 @@ export class ProxyProcess {
   }
 
   #onStart(link: IpcLink): void {
-    const { failover, viewTtlMs, membersDirectory, store } = this.#options;
+    const { store, ...topology } = { store: null, ...this.#options.topology };
     const listenFd = this.#options.listenFd === null ? null : FIRST_INHERITED_FD;
     const control = openChannel(link, 'control');
     this.#controlChannel = control;
     control.onMessage(message => this.#onMessage(message as MessageFromProxy));
     // This must be the first message, because the proxy cannot process any other message without its options.
-    control.send({
-      kind: 'begin',
-      options: this.#proxyOptions,
-      listenFd,
-      failover,
-      viewTtlMs,
-      membersDirectory,
-    } satisfies MessageToProxy);
-    serveStore(store, openChannel(link, 'store'));
+    control.send({ kind: 'begin', options: this.#proxyOptions, listenFd, topology } satisfies MessageToProxy);
+    if (store !== null) serveStore(store, openChannel(link, 'store'));
     this.#watchdog = new Watchdog({
       ping: () => control.send({ kind: 'ping' } satisfies MessageToProxy),
       onHung: () => {
@@ -261,7 +247,7 @@ export class ProxyProcess {
 
   #rejectListening(reason: string): void {
     this.#listeningResolvers?.reject(
-      new UnderstudyError('supervisor-failed', { why: reason, log: this.#options.logDirectory }),
+      new UnderstudyError('supervisor-failed', { why: reason, log: this.#options.logDirectory ?? 'the output above' }),
     );
   }
 
@@ -291,7 +277,7 @@ export class ProxyProcess {
         onEvent(message.event);
         return;
       case 'drained':
-        onDrained(message.intentId);
+        onDrained?.(message.intentId);
         return;
       case 'reload-failed':
         onEvent(

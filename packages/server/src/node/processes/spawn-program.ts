@@ -33,9 +33,9 @@ export function discardSpares(): void {
  * Returns a child in a session of its own, with an IPC channel and with pipes for its output. It inherits
  * `inheritedFds` as the descriptors after those. Throws or emits `error` like `fork`.
  */
-export function spawnProgram(program: string, inheritedFds: readonly number[]): ChildProcess {
+export function spawnProgram(program: string, inheritedFds: readonly number[], env?: NodeJS.ProcessEnv): ChildProcess {
   const [spare] = [...spares].find(([, path]) => path === program && inheritedFds.length === 0) ?? [];
-  if (spare === undefined) return forkProgram(program, inheritedFds);
+  if (spare === undefined) return forkProgram(program, inheritedFds, env);
   spares.delete(spare);
   return spare;
 }
@@ -46,13 +46,13 @@ export function spawnProgram(program: string, inheritedFds: readonly number[]): 
  * Source maps are not enabled, because reading them takes a fifth of a process's startup time. Stack traces therefore
  * show positions in the compiled code, though with the original function names.
  */
-function forkProgram(program: string, inheritedFds: readonly number[]): ChildProcess {
+function forkProgram(program: string, inheritedFds: readonly number[], env?: NodeJS.ProcessEnv): ChildProcess {
   const stdio: StdioOptions = ['ignore', 'pipe', 'pipe', 'ipc', ...inheritedFds];
   return fork(fileURLToPath(programUrl(program)), [], {
     serialization: 'advanced',
     stdio,
     execArgv: import.meta.url.endsWith('.ts') ? ['--import', 'tsx', '--conditions=source'] : [],
-    env: buildChildEnvironment(program, process.env),
+    env: { ...buildChildEnvironment(program, process.env), ...env },
     detached: true,
   });
 }

@@ -20,7 +20,10 @@ export interface SupervisedProcessOptions {
   readonly name: string;
   /** The program's path relative to the source root, without extension, such as `agent/main`. */
   readonly programPath: string;
-  readonly logFile: string;
+  /** With null, the child's output goes to this process's standard error. */
+  readonly logFile: string | null;
+  /** Variables that replace those of `buildChildEnvironment`. */
+  readonly env?: NodeJS.ProcessEnv;
   /** Descriptors that the child inherits each time it starts, numbered from {@link FIRST_INHERITED_FD}. */
   readonly inheritedFds?: readonly number[];
   /**
@@ -35,7 +38,7 @@ export interface SupervisedProcessOptions {
 /** A child process that is restarted whenever it exits, with exponential backoff if it keeps failing. */
 export class SupervisedProcess {
   readonly #options: SupervisedProcessOptions;
-  readonly #log: BackgroundWriter;
+  readonly #log: Pick<BackgroundWriter, 'write'>;
   #process: ChildProcess | null = null;
   #recentRestarts = 0;
   #restartTimer: NodeJS.Timeout | null = null;
@@ -44,7 +47,7 @@ export class SupervisedProcess {
 
   constructor(options: SupervisedProcessOptions) {
     this.#options = options;
-    this.#log = openLogFile(options.logFile);
+    this.#log = options.logFile === null ? process.stderr : openLogFile(options.logFile);
     this.#start();
   }
 
@@ -102,9 +105,9 @@ export class SupervisedProcess {
    * synchronously or later.
    */
   #fork(onFailure: (cause: string) => void): ChildProcess | null {
-    const { programPath, inheritedFds = [] } = this.#options;
+    const { programPath, inheritedFds = [], env } = this.#options;
     try {
-      const child = spawnProgram(programPath, inheritedFds);
+      const child = spawnProgram(programPath, inheritedFds, env);
       if (child.pid === undefined) {
         child.once('error', error => onFailure(error.message));
         return null;

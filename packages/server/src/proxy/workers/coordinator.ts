@@ -122,7 +122,6 @@ export class WorkerCoordinator {
   #onSupervisorMessage(incoming: MessageToProxy): void {
     switch (incoming.kind) {
       case 'begin':
-      case 'begin-polling':
         return;
       case 'reload':
         this.#options = incoming.options;

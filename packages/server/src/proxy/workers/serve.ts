@@ -22,6 +22,7 @@ import type {
   MessageToProxy,
   ProxyStartMessage,
   RouterClients,
+  StoreTopologyConfig,
 } from '../messages.ts';
 import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
 import { StoreTopologySource } from '../topology/store-topology.ts';
@@ -44,8 +45,12 @@ export function runProxyWorker(
   const control = openChannel(link, 'control');
   const send = (message: MessageFromProxy): void => control.send(message);
   const sampling: SamplingControl = { active: false, apply: (_active: boolean): void => undefined };
-  let { options } = startMessage;
-  const topology = createTopologySource(startMessage, link, () => options);
+  // A reload changes this object in place, so that the topology's own connections use the current credentials.
+  const options = { ...startMessage.options };
+  const topology =
+    startMessage.topology.kind === 'store'
+      ? createStoreTopology(startMessage.topology, new RemoteStore(openChannel(link, 'store')), options)
+      : createPolledTopology(options, startMessage.topology);
   const runningProxy = startProxy(startMessage, topology, workerContext, send, sampling);
   runningProxy.catch((error: Error) => {
     send({ kind: 'failed', message: error.message });
@@ -56,10 +61,9 @@ export function runProxyWorker(
     const incoming = message as MessageToProxy;
     switch (incoming.kind) {
       case 'begin':
-      case 'begin-polling':
         return;
       case 'reload':
-        options = incoming.options;
+        Object.assign(options, incoming.options);
         runningProxy
           .then(server => server.reload(incoming.options))
           .catch((error: Error) => send({ kind: 'reload-failed', message: error.message }));
@@ -104,32 +108,17 @@ interface RunningProxy {
   stop(drainMs: number): Promise<void>;
 }
 
-function createTopologySource(
-  startMessage: ProxyStartMessage,
-  link: IpcLink,
-  options: () => ProxyOptions,
-): ProxyTopologySource {
-  switch (startMessage.kind) {
-    case 'begin':
-      return createStoreTopology(startMessage, new RemoteStore(openChannel(link, 'store')), options);
-    case 'begin-polling':
-      return createPolledTopology(startMessage.options, startMessage.source);
-    default:
-      return startMessage satisfies never;
-  }
-}
-
 /**
  * Creates the topology source that reads the cluster state from the store. `viewTtlMs` is set if the store can become
  * unreachable while this process runs. In that case the topology counts as stale once the store has not confirmed it
  * for `viewTtlMs`.
  */
 function createStoreTopology(
-  { failover, viewTtlMs, membersDirectory }: Extract<ProxyStartMessage, { kind: 'begin' }>,
+  { failover, viewTtlMs, membersDirectory }: StoreTopologyConfig,
   store: RemoteStore,
-  options: () => ProxyOptions,
+  options: ProxyOptions,
 ): StoreTopologySource {
-  const leadershipCheck = new PrimaryLeadershipCheck(options);
+  const leadershipCheck = new PrimaryLeadershipCheck(() => options);
   const isStillPrimary = leadershipCheck.isStillPrimary.bind(leadershipCheck);
   return new StoreTopologySource(store, failover, monotonicMs, {
     membersDirectory,

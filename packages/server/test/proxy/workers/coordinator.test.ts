@@ -36,9 +36,7 @@ class FakeSupervisor {
       kind: 'begin',
       options,
       listenFd,
-      failover: DEFAULT_FAILOVER_CONFIG,
-      viewTtlMs: null,
-      membersDirectory: null,
+      topology: { kind: 'store', failover: DEFAULT_FAILOVER_CONFIG, viewTtlMs: null, membersDirectory: null },
     } as const;
     void new WorkerCoordinator({
       startMessage,

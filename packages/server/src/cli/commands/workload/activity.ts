@@ -8,7 +8,7 @@ import {
   formatMeasuredDuration,
 } from '@understudy/core/cluster';
 import type { ActivityAction, SessionActivity } from '../../../api/types.ts';
-import { connectToApi } from '../../client/target.ts';
+import { connectToClusterOrProxy } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import { formatTable, type TableColumn } from '../../output/table.ts';
 
@@ -49,7 +49,7 @@ export async function run(
 ): Promise<ExitCode> {
   const { terminal } = context;
   const { action, id, role, database, json } = options;
-  const client = await connectToApi(context, options, 'activity');
+  const client = await connectToClusterOrProxy(context, options, 'activity');
   if (action !== undefined) {
     const result = await client.performOperation('POST', '/activity', { action, id, role, database }, TIMEOUT_MS);
     terminal.out(`${json ? JSON.stringify(result) : result.message}\n`);

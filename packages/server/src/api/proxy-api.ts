@@ -1,0 +1,132 @@
+// The HTTP API of `understudy proxy`. Every proxy has health checks and its own metrics. In a cluster, the members offer
+// the status and the operations; a proxy for external servers offers its own.
+
+import { type ClientFilter, UnderstudyError } from '@understudy/core/cluster';
+import { type ExternalClusterStatus, findCapacityLimit, summarizeReads } from '@understudy/core/routing';
+import { Hono } from 'hono';
+import { describeClientFilter, stopActivitySchema } from './activity.ts';
+import { type ApiOptions, listGuardedReadPaths } from './create.ts';
+import { asUnderstudyError, httpStatusForError, toErrorResponse } from './errors.ts';
+import type { ExternalProxyStatus } from './external-proxy-status.ts';
+import { createOperationGuards, readJsonBody, validateRequest } from './operations.ts';
+import { isBearerToken, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
+import type { RouterStatus } from './types.ts';
+
+export interface ProxyFacade {
+  readonly token: string;
+  /** The name of the proxy's cluster, or null for external servers. */
+  readonly cluster: string | null;
+  status(): RouterStatus;
+  /** The address for clients, or null while the proxy stops. */
+  address(): string | null;
+  /** The router's view of external servers, or null before its first report. */
+  servers(): ExternalClusterStatus | null;
+  /** Returns a URL with which a client can log in to the proxy, or null while it starts. */
+  url(): string | null;
+  /** Disconnects the matching clients. */
+  terminate(filter: ClientFilter): Promise<{ readonly terminated?: number; readonly isComplete: boolean }>;
+}
+
+const STARTING: ExternalClusterStatus = {
+  term: 0,
+  primary: null,
+  servers: [],
+  alarms: [{ code: 'no-primary', member: '', message: 'The proxy is starting.' }],
+};
+
+/** Builds the status. Without `showsStatements`, it has no examples of the application's SQL. */
+function buildStatus(facade: ProxyFacade, showsStatements: boolean): ExternalProxyStatus {
+  const { servers, ...cluster } = facade.servers() ?? STARTING;
+  const router = facade.status();
+  const { traffic, outages } = router;
+  const verdict =
+    cluster.primary === null ? 'no-primary' : cluster.alarms.length > 0 || outages ? 'degraded' : 'healthy';
+  const listening = outages ? null : facade.address();
+  const status = { kind: 'proxy', verdict, listening, ...cluster, members: servers, router } as const;
+  if (traffic === undefined) return status;
+  const { total, recent } = traffic.readRoutes;
+  const limit = traffic.load && findCapacityLimit(traffic.load, []);
+  return {
+    ...status,
+    ...(limit && { limit }),
+    router: { ...router, traffic: { ...traffic, readRoutes: { total, recent } } },
+    reads: summarizeReads(showsStatements ? traffic.readRoutes : { recent }),
+  };
+}
+
+type HealthChecks = Readonly<Record<string, (status: ExternalProxyStatus) => boolean>>;
+
+/**
+ * Readiness does not depend on the primary: during a failover the proxy must keep its clients, whose statements wait.
+ */
+const ROUTER_CHECKS: HealthChecks = {
+  liveness: () => true,
+  router: ({ listening }) => listening !== null,
+  readiness: ({ listening }) => listening !== null,
+  health: ({ listening }) => listening !== null,
+};
+const EXTERNAL_CHECKS: HealthChecks = {
+  ...ROUTER_CHECKS,
+  health: ({ listening, members }) => listening !== null && members.length > 0,
+  primary: ({ listening, primary }) => listening !== null && primary !== null,
+  replica: ({ listening, members }) => listening !== null && members.some(({ servesReads }) => servesReads),
+};
+
+export function createProxyApi(facade: ProxyFacade, options: Pick<ApiOptions, 'host' | 'reads' | 'version'>): Hono {
+  const { cluster } = facade;
+  const app = new Hono({ strict: false });
+  app.use(rejectDnsRebinding(options.host));
+  app.onError((error, c) => {
+    const understudyError = asUnderstudyError(error);
+    return c.json(toErrorResponse(understudyError), httpStatusForError(understudyError.code));
+  });
+  app.notFound(c => c.json(toErrorResponse(new UnderstudyError('no-such-path', { path: c.req.path })), 404));
+  for (const [path, check] of Object.entries(cluster === null ? EXTERNAL_CHECKS : ROUTER_CHECKS))
+    app.on(['GET', 'OPTIONS'], `/${path}`, c => {
+      const status = buildStatus(facade, false);
+      return c.json(
+        cluster === null ? { verdict: status.verdict } : { listening: status.listening },
+        check(status) ? 200 : 503,
+      );
+    });
+  for (const path of listGuardedReadPaths(options)) app.get(path, requireToken(facade));
+  app.get('/metrics', async c => {
+    const { METRICS_CONTENT_TYPE, renderProxyMetrics } = await import('./metrics/render.ts');
+    const body = await renderProxyMetrics(buildStatus(facade, false), cluster, options.version);
+    return c.body(body, 200, { 'Content-Type': METRICS_CONTENT_TYPE });
+  });
+  if (cluster === null) addExternalRoutes(app, facade);
+  else
+    app.all('*', () =>
+      refuse('this is a proxy of a cluster, with only health checks and /metrics. Use the URL of a member'),
+    );
+  return app;
+}
+
+function refuse(why: string): never {
+  throw new UnderstudyError('bad-request', { why });
+}
+
+function addExternalRoutes(app: Hono, facade: ProxyFacade): void {
+  app.get('/status', c => c.json(buildStatus(facade, isBearerToken(c.req.header('authorization'), facade.token))));
+  app.get('/url', rejectCrossSiteRequests(), requireToken(facade), c => {
+    if ((c.req.query('role') ?? 'router') !== 'router') refuse('a proxy for external servers has only its own URL');
+    return c.json({ url: facade.url() ?? refuse('the proxy still waits for its servers') });
+  });
+  const onlyByName =
+    'a proxy for external servers only terminates by --role or --database. `SHOW understudy.clients` lists its clients';
+  app.get('/activity', () => refuse(onlyByName));
+  app.post('/activity', ...createOperationGuards(facade), async c => {
+    const { id, role, database } = validateRequest(stopActivitySchema, await readJsonBody(c));
+    if (id !== undefined) refuse(onlyByName);
+    const subject = describeClientFilter({ role, database });
+    const { terminated = 0, isComplete } = await facade.terminate({ role, database });
+    if (!isComplete)
+      throw new UnderstudyError('clients-not-terminated', { id: subject, why: 'the router did not answer' });
+    const message =
+      terminated === 0
+        ? `Nothing matched: this proxy has no session of ${subject}.`
+        : `The sessions of ${subject} were terminated (clients of this proxy: ${terminated}).`;
+    return c.json({ message });
+  });
+}

@@ -1,0 +1,134 @@
+// Connects a proxy to a cluster on several machines: the topology comes from etcd, and the router's report goes there.
+
+import { FEATURES, requireFeatures } from '@understudy/core/cluster';
+import { parseAddress } from '@understudy/core/routing';
+import { ensureIgnoredByGit, sleep } from '@understudy/os';
+import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
+import { lockDirectory } from '../cluster-dir/lock.ts';
+import { clusterPaths } from '../cluster-dir/paths.ts';
+import { readProxySecretGenerations } from '../cluster-dir/secrets.ts';
+import { mirrorRouterViewToDisk, readRouterView } from '../cluster-dir/state-copy.ts';
+import { etcdOptionsWithCurrentCertificates, watchEtcdCertificate } from '../provision/etcd-certificate.ts';
+import { formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
+import { readTlsFiles, type ServiceSettings } from '../settings/service.ts';
+import { EtcdStore } from '../store/etcd/store.ts';
+import { findReachableHost } from './listen-address.ts';
+import { MachineSecrets } from './machine-secrets.ts';
+import { buildClusterAccess } from './proxy-options.ts';
+import { serveRouterClients } from './router-clients.ts';
+import { ROUTERS_TOPIC, RouterRegistry, type RouterReport } from './router-registry.ts';
+import type { RouterService } from './router-service.ts';
+import type { ProxyContext, ProxySource } from './run-proxy.ts';
+
+/**
+ * How often the router publishes its report. Each response from the store also confirms that the router's copy of the
+ * cluster state is current, so the reports go on while clients drain.
+ */
+const REPORT_INTERVAL_MS = 250;
+
+/** Resolves to null if the proxy is stopped while it waits for etcd. Throws UnderstudyError. */
+export async function openClusterSource(config: ServiceSettings, context: ProxyContext): Promise<ProxySource | null> {
+  const { name, settings, viewTtlMs, machineTls, advertiseHost, etcd } = config;
+  const { log, version, stopSignal } = context;
+  const store = await openStore(config, context);
+  if (store === null) return null;
+  const secrets = await MachineSecrets.open(config.secretsPath, store, readProxySecretGenerations);
+  const software = { version, features: FEATURES };
+  const requireKnownFeatures = (): void =>
+    requireFeatures(store.current.state.requiredFeatures ?? [], [[name, software]]);
+  requireKnownFeatures();
+  const ownHost = findReachableHost(settings.host);
+  let router: RouterService | null = null;
+  let drained: string | null = null;
+  let lastProblem: string | null = null;
+
+  const publishReport = async (): Promise<void> => {
+    if (router === null) return;
+    const report: RouterReport = {
+      host: advertiseHost ?? ownHost,
+      ...(advertiseHost !== null && { ownHost }),
+      software,
+      port: settings.port,
+      drained,
+      status: router.process.status(),
+      secretsGeneration: secrets.newestGeneration,
+    };
+    try {
+      await store.publishTopicMessage(ROUTERS_TOPIC, name, report);
+      lastProblem = null;
+    } catch (error) {
+      const { message } = error as Error;
+      if (store.contact.problem !== lastProblem && !stopSignal.aborted)
+        log.warn(`Proxy ${name} serves only while the last known primary commits, because etcd fails: ${message}`);
+      lastProblem = store.contact.problem;
+    }
+    if (Number.isFinite(store.syncedAtMs))
+      router.process.confirmClusterStateCurrent(performance.now() - store.syncedAtMs);
+  };
+
+  const run = async (started: RouterService, ended: AbortSignal): Promise<void> => {
+    router = started;
+    const routers = new RouterRegistry();
+    const stopWatchers = [
+      secrets.watch(log, () => void started.reload('file')),
+      serveRouterClients(store, name, request => started.process.askClients(request)),
+      store.watchTopicMessages(message => {
+        if (message.topic !== ROUTERS_TOPIC) return;
+        routers.onTopicMessage(message);
+        started.process.setPeers(routers.listPeers(name));
+      }),
+    ];
+    for (const stopWatcher of stopWatchers) ended.addEventListener('abort', stopWatcher);
+    while (!ended.aborted) {
+      await publishReport();
+      // A feature may have come into use while this proxy could not report.
+      requireKnownFeatures();
+      await sleep(REPORT_INTERVAL_MS, ended);
+    }
+  };
+
+  return {
+    topology: { kind: 'store', store, failover: settings.failover, viewTtlMs, membersDirectory: null },
+    serverHosts: [...Object.values(store.current.state.members), ...etcd.endpoints.map(url => parseAddress(url))].map(
+      ({ host }) => host,
+    ),
+    logDirectory: clusterPaths(settings.data).log,
+    readAccess: async () =>
+      buildClusterAccess(
+        [secrets.current, ...secrets.otherGenerations],
+        machineTls && (await readTlsFiles(machineTls)),
+      ),
+    onEvent: event => {
+      log.event(event);
+      store.broadcast(name, event);
+    },
+    onDrained: switchoverId => {
+      drained = switchoverId;
+      void publishReport();
+    },
+    run,
+  };
+}
+
+async function openStore(config: ServiceSettings, context: ProxyContext): Promise<EtcdStore | null> {
+  const { log, defer, stopSignal, info } = context;
+  const paths = clusterPaths(config.settings.data);
+  // Fail on unreadable secrets before creating directories or waiting for the store.
+  await readProxySecretGenerations(config.secretsPath);
+  for (const folder of [paths.root, paths.run, paths.log]) await ensureTraversableDirectory(folder);
+  await ensureIgnoredByGit(paths.root);
+  const lock = await lockDirectory(paths.lock);
+  defer(() => lock.release());
+  // The router uses a saved view only after etcd or a commit on the primary has confirmed it.
+  const saved = readRouterView(paths, config.etcd.prefix);
+  const store = saved
+    ? await EtcdStore.resume(await etcdOptionsWithCurrentCertificates(config), saved.state, saved.reports)
+    : await openStoreWithRetry(config, { kind: 'wait', reason: 'there is no cluster in it yet' }, stopSignal, reason =>
+        info(formatStoreWaitMessage(config, reason)),
+      );
+  if (!store) return null;
+  defer(() => store.close());
+  defer(watchEtcdCertificate(store, config, message => log.warn(message)));
+  defer(mirrorRouterViewToDisk(paths, config.etcd.prefix, store, log));
+  return store;
+}

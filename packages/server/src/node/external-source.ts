@@ -1,0 +1,125 @@
+// Connects a proxy to PostgreSQL servers that Understudy does not manage (`proxy --servers` or `--patroni`). The proxy
+// finds the primary and the replicas by querying the servers. It stores no state and changes nothing on them.
+
+import type { Settings } from '@understudy/core/cluster';
+import type { Address } from '@understudy/core/routing';
+import { sleep } from '@understudy/os';
+import type { ProxyOptions, VerifierSource } from '@understudy/proxy/options';
+import { createPolledTopology, fetchPatroniMembers, type ServerDiscoveryConfig } from '@understudy/router';
+import { logAlarmsAndReads } from './external-proxy-monitor.ts';
+import { buildProxyOptions, type ServerAccess } from './proxy-options.ts';
+import type { ProxyContext, ProxySource } from './run-proxy.ts';
+import { checkExternalServer, chooseConnectionLimit, decideProxyReadiness } from './server-check.ts';
+import { describeFindings, type Findings } from './server-findings.ts';
+
+const RETRY_MS = 500;
+
+/** The configuration of a proxy for external servers. */
+export interface ExternalProxyConfig {
+  /** How the servers are found: from a list of addresses, or through Patroni. */
+  readonly source: ServerDiscoveryConfig;
+  readonly router: ProxyOptions['router'];
+  readonly serverTls: ProxyOptions['serverTls'];
+  /** True if the user has set `proxy.maxServerConnections`. Otherwise the servers' own limits may lower it. */
+  readonly hasConnectionLimit: boolean;
+  /**
+   * The roles that may log in, with their passwords. If null, clients are authenticated against the roles defined on
+   * the servers.
+   */
+  readonly passwords: Readonly<Record<string, string>> | null;
+  /** Only the `routing`, `proxy` and `tls` settings and the listen addresses are used. */
+  readonly settings: Settings;
+}
+
+/** The results of the startup checks. A reload keeps them. */
+interface StartupDecisions {
+  readonly secrets: Findings['secrets'];
+  readonly connectionLimit: number;
+}
+
+/**
+ * Resolves to null if the proxy is stopped while it waits for a server. If the servers are unsuitable, throws
+ * `router-refused`, `server-unusable`, `no-user-secrets`, `different-clusters` or `server-too-old`.
+ */
+export async function openExternalSource(
+  config: ExternalProxyConfig,
+  readConfig: () => Promise<ExternalProxyConfig>,
+  { stopSignal, info, log }: ProxyContext,
+): Promise<ProxySource | null> {
+  const decisions = await waitForServers(config, stopSignal, info);
+  if (decisions === null) return null;
+  const servers = await discoverServerAddresses(config.source);
+  return {
+    topology: config.source,
+    serverHosts: typeof servers === 'string' ? [] : servers.map(({ host }) => host),
+    logDirectory: null,
+    access: toAccess(config, decisions),
+    readAccess: async () => toAccess(await readConfig(), decisions),
+    onEvent: ({ kind, message }) => (kind === 'router-warning' ? log.warn(message) : info(message)),
+    run: (router, ended) => logAlarmsAndReads(router.process, log, ended),
+  };
+}
+
+function toAccess(
+  { router, serverTls, passwords, hasConnectionLimit }: ExternalProxyConfig,
+  decisions: StartupDecisions,
+): ServerAccess {
+  const secrets: VerifierSource =
+    decisions.secrets === 'users' || decisions.secrets === 'own-role'
+      ? { kind: 'users', passwords: passwords ?? { [router.user]: router.password } }
+      : { kind: decisions.secrets };
+  return {
+    router,
+    serverTls,
+    secrets,
+    ...(!hasConnectionLimit && { maxServerConnections: decisions.connectionLimit }),
+  };
+}
+
+/**
+ * Checks the servers until one responds, reports the findings, and returns what follows from them. Returns null if
+ * `stop` is aborted first.
+ */
+async function waitForServers(
+  config: ExternalProxyConfig,
+  stop: AbortSignal,
+  info: (message: string) => void,
+): Promise<StartupDecisions | null> {
+  const ceiling = config.settings.proxy.maxServerConnections;
+  const options = buildProxyOptions(config.settings, null, { router: config.router, serverTls: config.serverTls });
+  let lastMessage = '';
+  while (!stop.aborted) {
+    const addresses = await discoverServerAddresses(config.source);
+    if (typeof addresses !== 'string') {
+      const checks = await Promise.all(addresses.map(address => checkExternalServer(address, options)));
+      const result = decideProxyReadiness(checks, config.router, config.passwords !== null);
+      if (result.kind === 'ready') {
+        const { secrets } = result;
+        const servers = checks.filter(check => check.kind === 'connected');
+        const decisions = { secrets, connectionLimit: chooseConnectionLimit(servers, secrets === 'own-role', ceiling) };
+        const topology = createPolledTopology(options, { kind: 'addresses', addresses });
+        await topology.start();
+        const findings = { servers, secrets, cluster: topology.describeServers() };
+        topology.stop();
+        for (const line of describeFindings({ ...findings, options: { ...options, ...toAccess(config, decisions) } }))
+          info(line);
+        return decisions;
+      }
+      lastMessage = logIfChanged(`Waiting for a server (${result.reason})`, lastMessage, info);
+    } else lastMessage = logIfChanged(`Waiting for Patroni (${addresses})`, lastMessage, info);
+    await sleep(RETRY_MS, stop);
+  }
+  return null;
+}
+
+function logIfChanged(message: string, previousMessage: string, info: (message: string) => void): string {
+  if (message !== previousMessage) info(message);
+  return message;
+}
+
+/** Returns the servers' addresses, or an error message if Patroni cannot be queried. */
+async function discoverServerAddresses(discovery: ServerDiscoveryConfig): Promise<readonly Address[] | string> {
+  return discovery.kind === 'addresses'
+    ? discovery.addresses
+    : await fetchPatroniMembers(discovery.apis).catch((error: Error) => error.message);
+}
