@@ -52,7 +52,7 @@ groups:
           description: Going back takes longer the older the last one is. See `backup-failed` in `understudy events`.
           runbook: docs/runbook.md#understudynobackup
       - alert: UnderstudyAlarm
-        expr: understudy_alarm_active == 1
+        expr: understudy_alarm_active{code!~"proxy-missing|etcd-node-down"} == 1
         for: 15s
         labels: { severity: critical }
         annotations:
@@ -96,15 +96,23 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: The router has not run for 15 s.
+          summary: No router has run for 15 s.
           description: Clients cannot connect. See `understudy events` and log/proxy.log in the data directory.
           runbook: docs/runbook.md#understudyrouterdown
+      - alert: UnderstudyProxyDown
+        expr: up{job="understudy-proxy"} == 0 or understudy_alarm_active{code="proxy-missing"} == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: A proxy has not run for 2 minutes.
+          description: Its clients need another proxy. `understudy status` names it, unless it was stopped on purpose.
+          runbook: docs/runbook.md#understudyproxydown
       - alert: UnderstudyRouterBusy
         expr: avg_over_time(understudy_router_event_loop_utilization_ratio[2m]) > 0.8
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A worker of the routers is almost never idle.
+          summary: A worker of {{ $labels.instance }} is almost never idle.
           description: Statements wait in the router. Raise `proxy.workers` where cores are idle, or add proxies.
           runbook: docs/runbook.md#understudyrouterbusy
       - alert: UnderstudyPoolShort

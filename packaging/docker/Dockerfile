@@ -27,7 +27,7 @@ ENV PATH=$PATH:/opt/postgresql/bin \
     UNDERSTUDY_BIN_DIR=/opt/postgresql/bin \
     UNDERSTUDY_DATA=/var/lib/postgresql/data/understudy
 WORKDIR /etc/understudy
-EXPOSE 5432 5433 8008
+EXPOSE 5432 5433 8008 8018
 HEALTHCHECK --interval=10s --start-period=60s CMD ["healthcheck.sh"]
 ENTRYPOINT ["tini", "--", "entrypoint.sh"]
 COPY packaging/docker/*.sh /usr/local/bin/

@@ -99,6 +99,7 @@ data:
       manageRoles: true
       passwordFile: etcd.password
       user: root
+    expectsProxy: true
     httpHost: 0.0.0.0
     httpTls: machine
     machineTls:
@@ -133,6 +134,7 @@ data:
       manageRoles: true
       passwordFile: etcd.password
       user: root
+    expectsProxy: true
     httpHost: 0.0.0.0
     httpTls: machine
     machineTls:
@@ -169,6 +171,8 @@ data:
       passwordFile: etcd.password
       user: proxy
     host: 0.0.0.0
+    httpHost: 0.0.0.0
+    httpPort: 8018
     machineTls:
       ca: ca.crt
       cert: machine.crt
@@ -349,7 +353,7 @@ spec:
         app.kubernetes.io/instance: understudy
         app.kubernetes.io/component: proxy
       annotations:
-        checksum/config: 000fb1070e0c54761d605af09939d12d2af30a46a3617ff3d5d10ddf12e265ac
+        checksum/config: 2fa63e68ecd5daa55fa0896f766bf736ae619ad65622a8909d24b1c49b910fd4
     spec:
       enableServiceLinks: false
       securityContext:
@@ -401,8 +405,8 @@ spec:
             - { name: UNDERSTUDY_CA, value: /etc/understudy/ca.crt }
             - name: UNDERSTUDY_TOKEN
               valueFrom: { secretKeyRef: { name: understudy-passwords, key: status-token } }
-          ports: [{ name: postgresql, containerPort: 5432 }]
-          readinessProbe: { tcpSocket: { port: postgresql }, periodSeconds: 2 }
+          ports: [{ name: postgresql, containerPort: 5432 }, { name: metrics, containerPort: 8018 }]
+          readinessProbe: { httpGet: { path: /readiness, port: metrics }, periodSeconds: 2, timeoutSeconds: 5 }
           lifecycle:
             preStop: { exec: { command: [sleep, "10"] } }
           volumeMounts:
@@ -559,7 +563,7 @@ spec:
         app.kubernetes.io/instance: understudy
         app.kubernetes.io/component: member
       annotations:
-        checksum/config: 63f24d4da2698d9f7d3ab44dab3dfc316afa5c9f56d96ea99e47a88269862e54
+        checksum/config: dfb4f1739d2f15ecb332e2a7415b188bf660af6a7e89413187fad44f342785a0
     spec:
       enableServiceLinks: false
       securityContext:
@@ -678,7 +682,7 @@ spec:
         app.kubernetes.io/instance: understudy
         app.kubernetes.io/component: replica
       annotations:
-        checksum/config: 44eda5cf1f1a857dbe70266aa2101a7410f17559aceb5fb4c1ea2a3c714bdd1e
+        checksum/config: 890ac8ccf8212a1fa0a5f59263048f5cd49d2e1c39a1540ab6a691a03230227e
     spec:
       enableServiceLinks: false
       securityContext:

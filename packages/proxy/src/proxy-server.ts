@@ -34,7 +34,6 @@ import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
 import { drainClients } from './drain.ts';
 import type { ProxyOptions } from './options.ts';
 import { ProxyPeers } from './peers/proxy-peers.ts';
-import { authenticatePeer } from './peers/serve-peer.ts';
 import type { ProxyStats } from './proxy-stats.ts';
 import { listenOnUnixSocket } from './unix-listener.ts';
 import { WorkerPeerHandler } from './workers/peer-handler.ts';
@@ -128,12 +127,12 @@ export class ProxyServer {
     );
     const acceptor = new ClientAcceptor({
       options: this.#options,
-      tls: this.#options.tls === null ? null : await ClientTls.create(this.#options.tls),
+      tls: await createClientTls(this.#options),
       verifiers,
       accessRules: () => this.#topologySource.accessRules?.() ?? null,
       clients: this.#clients,
       onRefusedLogin: (address, user) => {
-        this.#stats.refusedLogins += 1;
+        this.#stats.totals.refusedLogins += 1;
         this.#worker.broadcast({ kind: 'login-failed', address, user });
       },
     });
@@ -168,7 +167,7 @@ export class ProxyServer {
    * nothing changes.
    */
   async reload(newOptions: ProxyOptions): Promise<void> {
-    const tls = newOptions.tls === null ? null : await ClientTls.create(newOptions.tls);
+    const tls = await createClientTls(newOptions);
     const { host, port, workers } = this.#options;
     Object.assign(this.#options, newOptions, { host, port, workers } satisfies Partial<ProxyOptions>);
     const components = this.#components;
@@ -241,12 +240,9 @@ export class ProxyServer {
       held: context?.topologyTracker.heldCount ?? 0,
       writes: this.#stats.writes,
       reads: Object.fromEntries(this.#stats.reads),
-      laneReads: this.#stats.laneReads,
+      ...this.#stats.totals,
       lanes: context?.lanes.count ?? 0,
-      sharedReads: this.#stats.sharedReads,
       retries: Object.fromEntries(this.#stats.retries),
-      refusedLogins: this.#stats.refusedLogins,
-      cancels: this.#stats.cancels,
       sessions: this.#clients.countByActivity(),
       pools: mergePoolUsage(context?.pools.getUsage() ?? []),
       tenants: context?.pools.getTopTenants() ?? [],
@@ -258,6 +254,7 @@ export class ProxyServer {
       holdFailures: this.#stats.holdFailures,
       unreadableCatalogs: context?.databases.unreadableCount || undefined,
       stallingReplicas: context?.freshness.stallingReplicas,
+      unreachableServers: context?.positions.unreachableServers,
       readRoutes: this.#stats.readRoutes.report(performance.now()),
       listening: components?.server.listening ? this.#address(components.server) : null,
     };
@@ -327,7 +324,7 @@ export class ProxyServer {
           // Like PostgreSQL, close the connection without a response once the cancel has been sent.
           return result.socket.destroySoon();
         case 'peer':
-          return await this.#admitPeer(socket);
+          return this.#admitPeer(socket, result.socket);
         case 'closed':
           return void socket.destroy();
         default:
@@ -345,9 +342,8 @@ export class ProxyServer {
     await this.#peers.ask({ kind: 'cancel', processId: key.processId, secret });
   }
 
-  async #admitPeer(plainSocket: Socket): Promise<void> {
-    const socket = await authenticatePeer(plainSocket, this.#options.router);
-    if (socket === null || socket.destroyed || !this.#components?.server.listening) return void plainSocket.destroy();
+  #admitPeer(plainSocket: Socket, socket: Socket): void {
+    if (socket.destroyed || !this.#components?.server.listening) return void plainSocket.destroy();
     // Beyond this number, a connection stays pending, and so ends like an unfinished login.
     if (this.#peerSockets.size < this.#options.maxClients) {
       this.#pendingSockets.remove(plainSocket);
@@ -452,6 +448,9 @@ export class ProxyServer {
     });
   }
 }
+
+const createClientTls = ({ tls, serverTls }: ProxyOptions): Promise<ClientTls> | null =>
+  tls && ClientTls.create(tls, serverTls && 'ca' in serverTls ? serverTls.ca : '');
 
 function toClientInfo(
   { socket, address, identity, database, parameters }: AuthenticatedClient,

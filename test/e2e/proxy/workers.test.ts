@@ -221,6 +221,11 @@ describe('several workers act as one proxy', () => {
     expect((await cluster.command('activity', 'terminate', '--role', 'guest')).stdout).toContain('routers: 6');
     expect(await errors).toEqual(guests.map(() => '57P01'));
     await Promise.all([a.query('SELECT'), b.query('SELECT')]);
+    const misspelled = await cluster.command('activity', 'terminate', '--role', 'gest');
+    expect(misspelled).toMatchObject({ code: 1, stderr: expect.stringContaining('no such role') });
+    expect((await cluster.command('activity', 'terminate', '--role', 'pg_monitor')).stdout).toContain(
+      'Nothing matched',
+    );
 
     await tryQuery({ ...login, password: 'wrong' });
     await expect

@@ -49,8 +49,8 @@ export function countAndPublishRoute(
 export function getRouteCounts({ stats, countsByReason }: SharedRouter): RouteCounts {
   return {
     reads: Object.fromEntries(stats.reads),
-    shared: stats.laneReads,
-    sharedReads: stats.sharedReads,
+    shared: stats.totals.laneReads,
+    sharedReads: stats.totals.sharedReads,
     writes: stats.writes,
     reasons: Object.fromEntries(countsByReason),
     retries: Object.fromEntries(stats.retries),

@@ -19,6 +19,7 @@ export * from './member.ts';
 export * from './memory-sizing.ts';
 export * from './postgres-error.ts';
 export * from './postgres-settings.ts';
+export * from './proxy-roster.ts';
 export * from './replication-slot.ts';
 export * from './rule.ts';
 export * from './server-report.ts';

@@ -168,6 +168,7 @@ const schema = z.looseObject({
     })
     .optional(),
   crashRestart: z.looseObject({ timeline: term, checkpointLsn: lsnText }).optional(),
+  proxies: z.array(z.string()).optional(),
   requiredFeatures: z.array(z.string()).optional(),
   upgradingTo: z.number().int().optional(),
   paused: z.looseObject({ atMs: z.number() }).nullable(),

@@ -20,7 +20,8 @@ import {
 } from '@understudy/router';
 import { type BackendCancelKey, backend, negotiateProtocol, ProtocolError } from '@understudy/wire';
 import type { ProxyOptions } from '../options.ts';
-import { checkAccess, type LoginRequest } from './access-check.ts';
+import { authenticatePeer } from '../peers/serve-peer.ts';
+import { accessDeniedError, checkAccess, type LoginRequest } from './access-check.ts';
 import { isInNetwork, normalizeAddress } from './addresses.ts';
 import { type AuthenticationResult, authenticateClient } from './authenticate.ts';
 import type { ClientTls } from './client-tls.ts';
@@ -54,7 +55,7 @@ export type AcceptResult =
   | ({ readonly kind: 'session' } & AuthenticatedClient)
   | ({ readonly kind: 'replication' } & AuthenticatedClient)
   | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendCancelKey }
-  | { readonly kind: 'peer' }
+  | { readonly kind: 'peer'; readonly socket: Socket }
   | { readonly kind: 'refused'; readonly socket: Socket; readonly attempt: LoginAttempt; readonly error: Error }
   | { readonly kind: 'closed' };
 
@@ -117,8 +118,9 @@ export class ClientAcceptor {
       switch (handshake.kind) {
         case 'startup':
           return await this.#login(handshake, address);
-        case 'cancel':
         case 'peer':
+          return await this.#loginPeer(socket, address.host);
+        case 'cancel':
           return handshake;
         case 'refused':
           return refuseUnnamed(handshake.socket, address, handshake.failure);
@@ -131,6 +133,33 @@ export class ClientAcceptor {
       if (!(error instanceof ProtocolError)) throw error;
       return refuseUnnamed(socket, peer, protocolViolationError(error.message));
     }
+  }
+
+  /**
+   * A peer's key is derived from the router's password, so a wrong one counts as a failed login of the router's role.
+   */
+  async #loginPeer(plainSocket: Socket, host: string): Promise<AcceptResult> {
+    const { router, peers, discoveredPeers } = this.#options;
+    const { user } = router;
+    const refuse = (error: Error, socket = plainSocket): AcceptResult => ({
+      kind: 'refused',
+      socket,
+      attempt: { host, user, database: '' },
+      error,
+    });
+    const isBlocked = (): boolean => this.#throttle.isBlocked(host, user, performance.now());
+    if (peers.length + discoveredPeers.length === 0) return refuse(protocolViolationError('this proxy has no peers'));
+    if (isBlocked()) return refuse(tooManyFailedLoginsError());
+    // The handshake shows its result at once, so the delay for earlier failures comes first.
+    await sleep(this.#throttle.getDelayMs(host, user, performance.now()));
+    const transport = this.#tls === null ? plainSocket : await this.#tls.upgradePeer(plainSocket);
+    if (transport === null)
+      return refuse(accessDeniedError('a peer requires a valid client certificate'), plainSocket.destroy());
+    const socket = await authenticatePeer(transport, router, isBlocked);
+    if (socket !== 'refused') return socket === null ? CLOSED : { kind: 'peer', socket };
+    this.#onRefusedLogin(host, user);
+    this.#throttle.recordFailure(host, user, performance.now());
+    return refuse(wrongPasswordError(user), plainSocket.destroy());
   }
 
   async #login(

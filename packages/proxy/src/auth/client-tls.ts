@@ -2,6 +2,7 @@
 
 import type { Socket } from 'node:net';
 import { createServer, type Server, type TLSSocket } from 'node:tls';
+import { PEER_NEEDS_CERTIFICATE } from '../peers/peer-protocol.ts';
 
 /** The proxy's TLS configuration for clients. Certificates and keys are in PEM. */
 export interface ClientTlsOptions {
@@ -23,6 +24,8 @@ export class ClientTls {
    * function (Ed25519).
    */
   readonly channelBinding: Buffer | null;
+  /** Null unless every client needs a certificate. Asks for one too, but leaves the verdict to `upgradePeer`. */
+  #forPeers: ClientTls | null = null;
   readonly #server: Server;
   readonly #pendingHandshakes = new Map<string, (tlsSocket: TLSSocket) => void>();
 
@@ -46,11 +49,31 @@ export class ClientTls {
     this.#server.on('tlsClientError', (_error, tlsSocket) => tlsSocket.destroy());
   }
 
-  /** Rejects if the certificate or key is invalid. */
-  static async create(options: ClientTlsOptions): Promise<ClientTls> {
+  /**
+   * `machineCa` has signed the certificates of the cluster's other proxies. Rejects if a certificate or key is invalid.
+   */
+  static async create(options: ClientTlsOptions, machineCa = ''): Promise<ClientTls> {
     // The module is loaded lazily because the X.509 library that it imports is large.
     const { computeChannelBindingData } = await import('./channel-binding.ts');
-    return new ClientTls(options, computeChannelBindingData(options.cert));
+    const tls = new ClientTls(options, computeChannelBindingData(options.cert));
+    if (options.clientCa !== null && !options.isClientCertOptional)
+      tls.#forPeers = new ClientTls(
+        { ...options, clientCa: `${options.clientCa}\n${machineCa}`, isClientCertOptional: true },
+        null,
+      );
+    return tls;
+  }
+
+  /**
+   * If clients need a certificate, demands one of another proxy too: a client's, a machine's, or this proxy's own.
+   * Resolves to the socket on which the login continues, or to null without such a certificate.
+   */
+  async upgradePeer(plainSocket: Socket): Promise<Socket | null> {
+    if (this.#forPeers === null) return plainSocket;
+    plainSocket.write(PEER_NEEDS_CERTIFICATE);
+    const socket = await this.#forPeers.upgrade(plainSocket, Buffer.alloc(0), 'alpn-optional');
+    const [own, presented] = [socket?.getX509Certificate(), socket?.getPeerX509Certificate()];
+    return socket?.authorized || (own && presented?.raw.equals(own.raw)) ? socket : null;
   }
 
   /**

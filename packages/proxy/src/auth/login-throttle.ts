@@ -62,7 +62,14 @@ export class LoginThrottle {
     const bucket = this.#buckets.get(key);
     const failures = (bucket === undefined ? 0 : this.#remainingFailures(bucket, nowMs)) + 1;
     this.#buckets.set(key, { failures, atMs: nowMs });
-    return backoffMs(Math.ceil(failures) - 1, this.#options.delayMs, this.#options.maxDelayMs);
+    return this.getDelayMs(address, user, nowMs);
+  }
+
+  /** Returns the delay that the recorded failures call for, in milliseconds. */
+  getDelayMs(address: string, user: string, nowMs: number): number {
+    const bucket = this.#buckets.peek(bucketKey(address, user));
+    const failures = bucket === undefined ? 0 : Math.ceil(this.#remainingFailures(bucket, nowMs));
+    return failures === 0 ? 0 : backoffMs(failures - 1, this.#options.delayMs, this.#options.maxDelayMs);
   }
 
   #remainingFailures(bucket: FailureBucket, nowMs: number): number {

@@ -5,10 +5,12 @@ import { connect as connectTls } from 'node:tls';
 import type { Address } from '@understudy/core/routing';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import { readNextSocketChunk } from '@understudy/router';
+import type { ProxyOptions } from '../options.ts';
 import {
   derivePeerKey,
   MAX_PENDING_REQUESTS,
   PEER_ACCEPTED,
+  PEER_NEEDS_CERTIFICATE,
   PEER_PREAMBLE,
   PEER_TLS_OPTIONS,
   type PeerRequest,
@@ -27,25 +29,36 @@ export interface PeerConnection {
 }
 
 /** Opens a connection, which closes after ten seconds without traffic unless its timeout is removed. */
-export function connectToPeer(address: Address, password: string): PeerConnection {
+export function connectToPeer(
+  address: Address,
+  { router, tls, serverTls }: Pick<ProxyOptions, 'router' | 'tls' | 'serverTls'>,
+): PeerConnection {
   const socket = closeIfPeerIsLost(connect({ ...address, noDelay: true }));
   const fail = (error: Error): void => void socket.destroy(error);
   socket.on('error', fail).setTimeout(IDLE_TIMEOUT_MS, () => socket.destroy());
   socket.write(PEER_PREAMBLE);
   const authenticated = new Promise<Socket>(resolve => {
-    const startTls = (answer: Buffer | null): void => {
-      if (!answer?.equals(PEER_ACCEPTED)) throw new Error('it does not accept requests from other proxies');
+    const startTls = async (): Promise<void> => {
+      let transport = socket;
+      let answer = await readNextSocketChunk(socket);
+      if (answer?.equals(PEER_NEEDS_CERTIFICATE)) {
+        const { cert, key } = (serverTls && 'cert' in serverTls ? serverTls : tls) ?? {};
+        // The pre-shared key authenticates the other side.
+        transport = connectTls({ socket, cert, key, rejectUnauthorized: false }).on('error', fail);
+        answer = await readNextSocketChunk(transport);
+      }
+      if (!answer?.equals(PEER_ACCEPTED)) throw new Error('it has refused this proxy; its log says why');
       const secure = connectTls({
         ...PEER_TLS_OPTIONS,
-        socket,
-        pskCallback: () => derivePeerKey(password),
+        socket: transport,
+        pskCallback: () => derivePeerKey(router.password),
         // A server that shows a certificate instead of using the key is refused, whoever has signed it.
         checkServerIdentity: (_, { raw }) => (raw ? new Error("it does not know the router's password") : undefined),
       });
       secure.on('error', fail).on('close', () => socket.destroy());
       secure.once('secureConnect', () => resolve(secure));
     };
-    readNextSocketChunk(socket).then(startTls).catch(fail);
+    startTls().catch(fail);
   });
   return { socket, authenticated };
 }

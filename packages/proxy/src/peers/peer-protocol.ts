@@ -2,6 +2,7 @@
 //
 // The caller sends a preamble, and the other side answers `S`. Both then start TLS with a pre-shared key, derived from
 // the router's password, which authenticates each to the other. After that, each line is a message in JSON.
+// A proxy that demands certificates of its clients first answers `C`, and the rest runs inside TLS with a certificate.
 //
 // The caller sends the requests, unless its first message is `STOPPING`. A stopping proxy no longer listens, so it
 // calls its peers and answers their requests on those connections.
@@ -13,6 +14,7 @@ import type { ClientSignal } from '@understudy/router';
 /** Has the form of an SSLRequest, with a code that PostgreSQL does not use. */
 export const PEER_PREAMBLE: Buffer = Buffer.from('0000000804d27573', 'hex');
 export const PEER_ACCEPTED: Buffer = Buffer.from('S');
+export const PEER_NEEDS_CERTIFICATE: Buffer = Buffer.from('C');
 export const PEER_TLS_OPTIONS = { minVersion: 'TLSv1.3' } as const;
 /** The most requests that may be unanswered on one connection. */
 export const MAX_PENDING_REQUESTS = 1000;

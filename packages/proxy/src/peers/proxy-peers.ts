@@ -22,7 +22,7 @@ const MAX_PEERS = 256;
 /** Logins need the queue between the workers too, so unknown cancel keys must not fill it. */
 const MAX_RELAYED_REQUESTS = 100;
 
-type PeerOptions = Pick<ProxyOptions, 'peers' | 'discoveredPeers' | 'port' | 'router'>;
+type PeerOptions = Pick<ProxyOptions, 'peers' | 'discoveredPeers' | 'port' | 'router' | 'tls' | 'serverTls'>;
 /** The role of the client that a request names, or null if there is no such client. */
 type Answer = Promise<string | null>;
 
@@ -92,7 +92,7 @@ export class ProxyPeers {
     let hasEnded = false;
     const connect = (name: string, address: Address): void => {
       if (hasEnded || sockets.has(name)) return;
-      const { socket, authenticated } = connectToPeer(address, this.#options.router.password);
+      const { socket, authenticated } = connectToPeer(address, this.#options);
       socket.once('close', () => sockets.delete(name));
       sockets.set(name, socket);
       void authenticated.then(secure => {
@@ -123,8 +123,7 @@ export class ProxyPeers {
 
   #getLink(name: string, address: Address): PeerLink {
     const link =
-      this.#links.get(name) ??
-      new PeerLink(connectToPeer(address, this.#options.router.password), () => this.#links.delete(name));
+      this.#links.get(name) ?? new PeerLink(connectToPeer(address, this.#options), () => this.#links.delete(name));
     this.#links.set(name, link);
     return link;
   }

@@ -16,20 +16,29 @@ import {
 } from './peer-protocol.ts';
 
 /**
- * Call this after the preamble. Resolves to null if the peer does not know the router's password. The caller is
- * responsible for the timeout.
+ * Call this after the preamble. Resolves to `refused` if the peer does not know the router's password, and to null if
+ * it disconnects. No key is accepted while `isBlocked`. The caller is responsible for the timeout.
  */
-export function authenticatePeer(plainSocket: Socket, router: ProxyOptions['router']): Promise<Socket | null> {
+export function authenticatePeer(
+  plainSocket: Socket,
+  router: ProxyOptions['router'],
+  isBlocked: () => boolean,
+): Promise<Socket | 'refused' | null> {
   // Anybody could derive the key of an empty password.
   const keys = [router.password, ...(router.otherPasswords ?? [])].filter(Boolean).map(derivePeerKey);
   if (plainSocket.destroyed) return Promise.resolve(null);
   plainSocket.write(PEER_ACCEPTED);
-  const options: TlsOptions = { pskCallback: (_, name) => keys.find(({ identity }) => identity === name)?.psk ?? null };
+  const options: TlsOptions = {
+    pskCallback: (_, name) => keys.find(({ identity }) => identity === name && !isBlocked())?.psk ?? null,
+  };
   // Without a certificate, no handshake can succeed except with one of the keys.
   const secureContext = createSecureContext(PEER_TLS_OPTIONS);
   const socket = new TLSSocket(plainSocket, { ...options, isServer: true, secureContext });
   return new Promise(resolve => {
-    socket.on('error', () => socket.destroy());
+    socket.on('error', ({ code }: NodeJS.ErrnoException) => {
+      if (code?.startsWith('ERR_SSL')) resolve('refused');
+      socket.destroy();
+    });
     socket.once('close', () => resolve(null));
     socket.once('secure', () => resolve(socket));
   });

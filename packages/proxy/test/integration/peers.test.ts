@@ -14,9 +14,14 @@ import {
   testProxyOptions,
 } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
+import { createCertificateAuthority, issueMachineCertificate } from '../../../server/src/certificates/authority.ts';
 import { MAX_PENDING_REQUESTS } from '../../src/peers/peer-protocol.ts';
 import { ProxyPeers } from '../../src/peers/proxy-peers.ts';
+import { ProxyServer } from '../../src/proxy-server.ts';
 import { createSingleWorkerContext } from '../../src/workers/worker-context.ts';
+
+/** The only peer is gone. */
+const HAS_PEERS = { peers: ['127.0.0.1:1'] };
 
 describe('G10: two proxies behind one load balancer', () => {
   let first: ProxyFixture;
@@ -24,7 +29,7 @@ describe('G10: two proxies behind one load balancer', () => {
   const keyOf = (client: pg.Client): { processID: number; secretKey: number } => client as never;
 
   beforeAll(async () => {
-    first = await startProxyFixture(0);
+    first = await startProxyFixture(0, HAS_PEERS);
     await sql(first.primary, "CREATE TABLE t (i int); CREATE ROLE other LOGIN PASSWORD 'secret'");
     // The list has a proxy that is gone, and the proxy itself.
     const port = await freePort();
@@ -106,10 +111,57 @@ describe('G10: two proxies behind one load balancer', () => {
     await client.query('SELECT');
     const rotating = { ...router, password: CREDENTIALS.router, otherPasswords: ['next'] };
     // A proxy on the load balancer's machine sends no PROXY header.
-    await first.proxy.reload(testProxyOptions({ router: rotating, trustedProxies: ['127.0.0.1'] }));
+    await first.proxy.reload(testProxyOptions({ ...HAS_PEERS, router: rotating, trustedProxies: ['127.0.0.1'] }));
     expect(await peers.ask(request)).toBe('postgres');
-    await first.proxy.reload(testProxyOptions({}));
+    await first.proxy.reload(testProxyOptions(HAS_PEERS));
     peers.stop();
+  });
+
+  /** Starts a proxy. `admits` says whether it answers a peer with the given options. */
+  async function startEntrance(change: Partial<ProxyOptions>) {
+    const lines: string[] = [];
+    const proxy = new ProxyServer(testProxyOptions(change), first.topology, undefined, undefined, line =>
+      lines.push(line),
+    );
+    const address = await proxy.start();
+    first.extraProxies.push(proxy);
+    const admits = async (own: Partial<ProxyOptions>): Promise<boolean> => {
+      const { peers, warnings } = createPeers({ discoveredPeers: [address], ...own });
+      await peers.ask({ kind: 'signal', processId: 1, signal: null });
+      peers.stop();
+      return warnings.length === 0;
+    };
+    return { proxy, lines, admits };
+  }
+
+  test('G16: a proxy without peers admits none', async () => {
+    const { lines, admits } = await startEntrance({});
+    expect(await admits({})).toBe(false);
+    expect(lines).toEqual([expect.stringMatching(/login failed: .*has no peers/)]);
+  });
+
+  test("G16: a peer's wrong key is logged, counted and throttled like a failed login", async () => {
+    const { proxy, lines, admits } = await startEntrance(HAS_PEERS);
+    const guess = () => admits({ router: { ...testProxyOptions({}).router, password: 'wrong' } });
+    expect(await guess()).toBe(false);
+    expect(await until('the line', () => lines[0] ?? null)).toMatch(/login failed: address=127.0.0.1 code=28P01/);
+    expect(proxy.stats().refusedLogins).toBe(1);
+    await until('even the right key is refused', async () => {
+      await Promise.all(Array.from({ length: 30 }, guess));
+      return (await admits({})) ? null : true;
+    });
+  });
+
+  test('G16: a peer needs a certificate if clients do', async () => {
+    const issue = async () => {
+      const authority = await createCertificateAuthority('test', Date.now());
+      const pair = await issueMachineCertificate(authority, '127.0.0.1', Date.now());
+      return { ...pair, ca: authority.cert, clientCa: null, required: true };
+    };
+    const [own, client, machine, stranger] = [await issue(), await issue(), await issue(), await issue()];
+    const { admits } = await startEntrance({ ...HAS_PEERS, tls: { ...own, clientCa: client.ca }, serverTls: machine });
+    const results = [{ tls: own }, { tls: client }, { serverTls: machine }, { tls: stranger }, {}].map(admits);
+    expect(await Promise.all(results)).toEqual([true, true, true, false, false]);
   });
 
   test('the requests that wait for one peer are limited, with one warning', async () => {

@@ -75,6 +75,8 @@ const CLOCK_SAMPLE_INTERVAL_MS = 190;
 /** The first PostgreSQL version that supports WAIT FOR LSN. */
 const WAIT_FOR_LSN_MIN_VERSION = 19;
 const RECONNECT_DELAY_MS = 200;
+/** A restart or a failover is over sooner, or shows in the topology. */
+const UNREACHABLE_AFTER_MS = 5_000;
 
 /** The replay position of a replica, and whether replay is paused. */
 export interface ReplayStatus {
@@ -110,6 +112,8 @@ export class WalPositionMonitor {
   #soleBackend: string | null = null;
   #opening: Promise<BackendConnection> | null = null;
   #lastCloseOrFailureAtMs = Number.NEGATIVE_INFINITY;
+  /** The failed logins since the last successful one: the time of the first, and the time and error of the last. */
+  #failures: { readonly sinceMs: number; readonly atMs: number; readonly reason: string } | null = null;
   #ended = false;
   #lastClockSampleAtMs = Number.NEGATIVE_INFINITY;
   /** Number of queries that the server has not answered yet. */
@@ -213,6 +217,14 @@ export class WalPositionMonitor {
     return text === null || text === undefined
       ? null
       : { lsn: parseLsn(text), paused: row?.[1] === 't', startTime: row?.[2] ?? '' };
+  }
+
+  /** Returns the last error if all logins have failed for some seconds, and are still being tried. Otherwise null. */
+  get lastingFailure(): string | null {
+    if (this.#failures === null) return null;
+    const { sinceMs, atMs, reason } = this.#failures;
+    const isCurrent = performance.now() - atMs < 2 * this.#options.connectTimeoutMs;
+    return isCurrent && atMs - sinceMs >= UNREACHABLE_AFTER_MS ? reason : null;
   }
 
   /** False if the server is older than PostgreSQL 19, or not connected yet. */
@@ -325,11 +337,13 @@ export class WalPositionMonitor {
         this.#lastCloseOrFailureAtMs = performance.now();
       });
       this.#connectionCount += 1;
+      this.#failures = null;
       if (this.#ended) connection.end();
       else this.#connection = connection;
       return connection;
     } catch (error) {
-      this.#lastCloseOrFailureAtMs = performance.now();
+      const atMs = (this.#lastCloseOrFailureAtMs = performance.now());
+      this.#failures = { sinceMs: this.#failures?.sinceMs ?? atMs, atMs, reason: (error as Error).message };
       throw error;
     }
   }

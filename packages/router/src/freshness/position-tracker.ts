@@ -125,6 +125,14 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     return (this.primaryProber?.server.id === id ? this.primaryProber : this.#pollers.get(id))?.monitor ?? null;
   }
 
+  /** See `RouterTraffic.unreachableServers`. */
+  get unreachableServers(): Readonly<Record<MemberId, string>> | undefined {
+    const entries = [this.primaryProber, ...this.#pollers.values()].flatMap(each =>
+      each?.monitor.lastingFailure == null ? [] : [[each.monitor.server.id, each.monitor.lastingFailure]],
+    );
+    return entries.length === 0 ? undefined : Object.fromEntries(entries);
+  }
+
   /** Returns the floor for reads that began before a probe was sent, or null until it is answered. 0 needs no floor. */
   getProbeResult(probeId: number): LsnFloor | null {
     if (probeId === 0) return NO_LSN_FLOOR;

@@ -39,7 +39,7 @@ export function completeRequest(
   if (role === 'replica') freshness.recordReplicaRead(member, state.consistencyState);
   else if (!describeRequest(request).isOnlySetOrShow) freshness.recordPrimaryRead(state.consistencyState);
   if (isStandalone) state.applyStandaloneRead(request, completion.failed);
-  if (execution === null) return void (stats.sharedReads += 1);
+  if (execution === null) return void (stats.totals.sharedReads += 1);
 
   const nowMs = performance.now();
   const runMs = nowMs - execution.sentAtMs;

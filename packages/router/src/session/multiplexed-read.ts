@@ -165,7 +165,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     const { context, client, state } = this.#components;
     const { request } = read;
     this.read = null;
-    context.stats.laneReads += 1;
+    context.stats.totals.laneReads += 1;
     if (request.effects.length > 0) {
       for (const name of describeRequest(request).checkout.definedSettingNames) state.customSettingNames.add(name);
       state.transaction?.recordStandaloneSetup(request, digestResponse(read.response));

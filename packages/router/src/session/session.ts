@@ -442,7 +442,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    */
   async cancel(): Promise<void> {
     const { context, inFlight, queue } = this.#components;
-    context.stats.cancels += 1;
+    context.stats.totals.cancels += 1;
     queue.cancelQueryParts();
     (inFlight.head?.request ?? queue.head)?.progress.recordCancel();
     if (this.#dispatcher.cancelRead()) this.resume();

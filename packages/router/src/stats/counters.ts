@@ -4,7 +4,10 @@ import {
   createHistogram,
   type Histogram,
   histogramCount,
+  mapRouterCounters,
+  ROUTER_COUNTERS,
   type RouteReasonCode,
+  type RouterCounterName,
   recordDuration,
 } from '@understudy/core/routing';
 import { ReadRouteCounter } from './read-route-counter.ts';
@@ -24,12 +27,7 @@ export class RouterCounters {
   /** Number of retries and other recovery outcomes by cause, such as `lost`, `given-up` or a replica's SQLSTATE. */
   readonly retries: Map<string, number> = new Map();
   writes = 0;
-  /** Reads served on lanes, which are connections that multiplex the reads of many sessions. */
-  laneReads = 0;
-  /** Reads that got the response of an identical read. No server ran them, so no other counter includes them. */
-  sharedReads = 0;
-  refusedLogins = 0;
-  cancels = 0;
+  readonly totals: Record<RouterCounterName, number> = mapRouterCounters(() => 0);
 
   /** Response times by member. */
   readonly responseTimes: Map<string, Histogram> = new Map();
@@ -56,12 +54,9 @@ export class RouterCounters {
   /** Yields all counters by name, for `SHOW understudy.stats`. */
   *counts(): IterableIterator<readonly [name: string, value: number]> {
     yield ['writes', this.writes];
-    yield ['refused_logins', this.refusedLogins];
-    yield ['cancels', this.cancels];
+    yield* Object.values(mapRouterCounters(name => [ROUTER_COUNTERS[name].stat, this.totals[name]] as const));
     yield ['holds', histogramCount(this.holds)];
     for (const [reason, count] of Object.entries(this.holdFailures)) yield [`holds.${reason}`, count];
-    yield ['reads.lanes', this.laneReads];
-    yield ['shared_reads', this.sharedReads];
     for (const [member, count] of this.reads) yield [`reads.${member}`, count];
     for (const [cause, count] of this.retries) yield [`retries.${cause}`, count];
   }

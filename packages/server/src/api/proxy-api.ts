@@ -1,5 +1,5 @@
-// The HTTP API of `understudy proxy`. Every proxy has health checks and its own metrics. In a cluster, the members offer
-// the status and the operations; a proxy for external servers offers its own.
+// The HTTP API of `understudy proxy`. Every proxy has health checks and its own metrics. In a cluster, the members
+// offer the status and the operations; a proxy for external servers offers its own.
 
 import { type ClientFilter, UnderstudyError } from '@understudy/core/cluster';
 import { type ExternalClusterStatus, findCapacityLimit, summarizeReads } from '@understudy/core/routing';

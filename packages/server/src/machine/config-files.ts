@@ -110,6 +110,7 @@ function generateMemberConfig(layout: ClusterLayout, address: string, name: stri
     httpTls: 'machine',
     provider: layout.provider,
     initialMembers: layout.members.length,
+    ...(layout.proxies.length > 0 && { expectsProxy: true }),
     ...(layout.restore && { restore: { ...layout.restore, by: 'n1' } }),
   });
 }

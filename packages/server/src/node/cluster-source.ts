@@ -29,7 +29,7 @@ const REPORT_INTERVAL_MS = 250;
 /** Resolves to null if the proxy is stopped while it waits for etcd. Throws UnderstudyError. */
 export async function openClusterSource(config: ServiceSettings, context: ProxyContext): Promise<ProxySource | null> {
   const { name, settings, viewTtlMs, machineTls, advertiseHost, etcd } = config;
-  const { log, version, stopSignal } = context;
+  const { log, defer, version, stopSignal } = context;
   const store = await openStore(config, context);
   if (store === null) return null;
   const secrets = await MachineSecrets.open(config.secretsPath, store, readProxySecretGenerations);
@@ -50,6 +50,7 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
       software,
       port: settings.port,
       drained,
+      isStopping: stopSignal.aborted,
       status: router.process.status(),
       secretsGeneration: secrets.newestGeneration,
     };
@@ -65,6 +66,8 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
     if (Number.isFinite(store.syncedAtMs))
       router.process.confirmClusterStateCurrent(performance.now() - store.syncedAtMs);
   };
+  // Without clients, a stop may be over before the next report.
+  defer(() => lastProblem === null && publishReport());
 
   const run = async (started: RouterService, ended: AbortSignal): Promise<void> => {
     router = started;
@@ -75,6 +78,7 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
       store.watchTopicMessages(message => {
         if (message.topic !== ROUTERS_TOPIC) return;
         routers.onTopicMessage(message);
+        routers.forgetStopped();
         started.process.setPeers(routers.listPeers(name));
       }),
     ];

@@ -23,6 +23,7 @@ import { fetchEtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { runApplicationSync } from './application-sync.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
+import { PartsMonitor } from './parts-monitor.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { parseRemoteEvent } from './proxy-messages.ts';
 import { requestRouterClients } from './router-clients.ts';
@@ -73,6 +74,7 @@ export async function superviseMember(
   if (stopSignal.aborted) return;
   const roleCheck = new LocalRoleCheck();
   const routers = new RouterRegistry();
+  const partsMonitor = new PartsMonitor(store, routers, config.expectsProxy);
   const supervisor: Supervisor = new Supervisor({
     ...resources,
     ...config,
@@ -83,6 +85,7 @@ export async function superviseMember(
     localMember: name,
     agentOptions: () => buildAgentOptionsForAllSecrets(config, resources),
     remoteRouters: routers,
+    parts: () => partsMonitor.parts,
     askRemoteRouters: request => requestRouterClients(store, name, routers.size, request),
     infrastructureProbes: {
       certificates: () =>
@@ -161,6 +164,7 @@ export async function superviseMember(
     ended.signal,
     info,
   );
+  partsMonitor.start(ended.signal, warn);
   void scaleDown?.run(ended.signal);
   void runSecretRotation({ memberId: name, store, secrets, routers, onEvent }, ended.signal);
   if (config.application)

@@ -2,7 +2,7 @@
 // because a newer release may have added them.
 
 import type { Software, UnsavedEvent } from '@understudy/core/cluster';
-import type { RouterLoad } from '@understudy/core/routing';
+import { mapRouterCounters, type RouterLoad } from '@understudy/core/routing';
 import * as z from 'zod';
 import type { RouterStatus } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
@@ -22,12 +22,9 @@ const loadSchema: z.ZodType<RouterLoad> = z.looseObject({
 });
 
 const trafficSchema = z.looseObject({
-  laneReads: count,
+  ...mapRouterCounters(() => count.optional()),
   lanes: count,
-  sharedReads: count,
   retries: counts,
-  refusedLogins: count,
-  cancels: count,
   sessions: counts,
   pools: z.array(z.looseObject({ member: text, role: text, connections: count, idle: count, waiting: count })),
   tenants: z.array(z.looseObject({ member: text, user: text, database: text, busy: count, waiting: count })),
@@ -38,6 +35,7 @@ const trafficSchema = z.looseObject({
   holdFailures: counts,
   unreadableCatalogs: count.optional(),
   stallingReplicas: z.array(text).optional(),
+  unreachableServers: z.record(text, text).optional(),
   load: loadSchema.optional(),
   readRoutes: z.object({ total: counts, recent: counts, examples: z.record(text, z.looseObject({})).optional() }),
 });
@@ -65,6 +63,7 @@ const progressSchema = z.object({
     .object({ version: text, features: z.array(text) })
     .optional()
     .catch(undefined),
+  isStopping: z.boolean().optional().catch(undefined),
   secretsGeneration: count.catch(0),
 });
 
@@ -83,6 +82,7 @@ export interface CheckedRouterReport {
   readonly address: { readonly host: string; readonly port: number } | null;
   readonly ownHost?: string | undefined;
   readonly drained: string | null;
+  readonly isStopping?: boolean | undefined;
   readonly status: RouterStatus;
   readonly software?: Software | undefined;
   readonly secretsGeneration: number;

@@ -1,7 +1,7 @@
 // Tracks the routers of a multi-machine cluster. Each router publishes its report as a notice: a short-lived message
 // that the store delivers to all machines.
 
-import type { Software, SoftwareList } from '@understudy/core/cluster';
+import { isMemberId, type Software, type SoftwareList } from '@understudy/core/cluster';
 import { type Address, formatAddress, type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
 import type { RouterStatus } from '../api/types.ts';
 import type { TopicMessage } from '../store/etcd/key-cache.ts';
@@ -27,6 +27,8 @@ export interface RouterReport {
    */
   readonly drained: string | null;
   readonly status: RouterStatus;
+  /** True once the proxy has been asked to stop. */
+  readonly isStopping?: boolean;
   readonly software?: Software;
   /** The number of the newest generation of secrets in the router's secrets file. */
   readonly secretsGeneration: number;
@@ -35,10 +37,32 @@ export interface RouterReport {
 /** The latest report of each live router. */
 export class RouterRegistry {
   readonly #reports = new Map<string, CheckedRouterReport>();
+  /** The routers whose last report, even an expired one, said that they were stopping. */
+  readonly #stopped = new Set<string>();
 
   onTopicMessage({ from, content }: TopicMessage): void {
-    if (content === null) this.#reports.delete(from);
-    else this.#reports.set(from, parseRouterReport(content));
+    if (content === null) return void this.#reports.delete(from);
+    const report = parseRouterReport(content);
+    this.#reports.set(from, report);
+    if (report.isStopping) this.#stopped.add(from);
+    else this.#stopped.delete(from);
+  }
+
+  get running(): readonly string[] {
+    return [...this.#reports.keys()].filter(name => isMemberId(name) && !this.#stopped.has(name));
+  }
+
+  get stopped(): readonly string[] {
+    return [...this.#stopped];
+  }
+
+  /** Forgets the stopped routers that have exited. */
+  forgetStopped(): void {
+    for (const name of this.#stopped) if (!this.#reports.has(name)) this.#stopped.delete(name);
+  }
+
+  get statuses(): readonly (readonly [name: string, status: RouterStatus])[] {
+    return [...this.#reports].map(([name, { status }]) => [name, status]);
   }
 
   /** Returns true if every router has drained for this switchover, or if there are no routers. */

@@ -1,5 +1,6 @@
-// Runs the router, in the same way for `understudy up`, for the proxy of a cluster and for external servers. The service
-// keeps the proxy's process running, and keeps its settings, certificates and passwords in step with their files.
+// Runs the router, in the same way for `understudy up`, for the proxy of a cluster and for external servers. The
+// service keeps the proxy's process running, and keeps its settings, certificates and passwords in step with their
+// files.
 
 import { isDeepStrictEqual } from 'node:util';
 import type { Settings, UnsavedEvent } from '@understudy/core/cluster';
@@ -18,7 +19,9 @@ const POLL_INTERVAL_MS = 3000;
 
 /** Says where a router finds its servers and how it logs in to them. */
 export interface RouterSource extends Pick<ProxyProcessOptions, 'topology' | 'logDirectory' | 'onEvent' | 'onDrained'> {
-  /** The hosts of the servers and of etcd, which may share this machine's cores. With null, one worker is the default. */
+  /**
+   * The hosts of the servers and of etcd, which may share this machine's cores. With null, one worker is the default.
+   */
   readonly serverHosts: readonly string[] | null;
   /** The first result of `readAccess`, if the source has it already. A pipe can be read only once. */
   readonly access?: ServerAccess;
@@ -98,7 +101,9 @@ export class RouterService {
     return this.process.stop(drainMs);
   }
 
-  /** Keeps each part that cannot be read, so that a typo in the settings holds up no renewed certificate or password. */
+  /**
+   * Keeps each part that cannot be read, so that a typo in the settings holds up no renewed certificate or password.
+   */
   async #read(errors: Error[]): Promise<RouterConfig> {
     const { source, readSettings, tlsDirectory } = this.#options;
     const withTls = async (settings: Settings) => ({

@@ -45,7 +45,7 @@ import { ClusterView } from '../status/cluster-view.ts';
 import type { EventLog } from '../status/event-log.ts';
 import type { InfrastructureProbes } from '../status/resource-usage-cache.ts';
 import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.ts';
-import type { StoreContact } from '../status/status-inputs.ts';
+import type { ClusterParts, StoreContact } from '../status/status-inputs.ts';
 import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
@@ -101,6 +101,8 @@ export interface SupervisorOptions extends PostgresInstallation {
   readonly apiTls: { readonly files: TlsFiles; readonly warn: (message: string) => void } | null;
   /** Describes the contact with a store that is on other machines. */
   readonly storeContact?: () => StoreContact;
+  /** Describes the proxies and etcd nodes on other machines. */
+  readonly parts?: () => ClusterParts;
   readonly isNewCluster?: boolean;
   readonly progress?: ProgressListener;
   /** Runs when a stop begins, while all processes still run. */
@@ -218,6 +220,7 @@ export class Supervisor {
     const status = this.#view.status({
       agentPids: new Map([...this.#members].flatMap(([id, { pid }]) => (pid === null ? [] : [[id, pid] as const]))),
       router: remoteRouters?.status ?? this.#router?.process.status() ?? STARTING_ROUTER_STATUS,
+      parts: this.#options.parts?.(),
       endpoints: {
         router: this.operator.url('router'),
         http: `${apiTls ? 'https' : 'http'}://${formatHostPort(this.#apiHost, ports.http)}`,

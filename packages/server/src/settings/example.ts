@@ -51,6 +51,8 @@ const MEMBER_EXAMPLE = `# A new cluster is created when so many members have sta
 initialMembers: 3
 # Preference among equally advanced replicas in a failover, higher first.
 # priority: 100
+# Whether the lack of any proxy is an alarm. With null, it is once the cluster has had a proxy.
+# expectsProxy: null
 # Never promoted.
 # nofailover: false
 # Never counted among those that must hold a commit: a far replica.

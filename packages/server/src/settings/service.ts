@@ -81,6 +81,7 @@ const serviceKeysSchema = z.strictObject({
   statefulSets: z.record(z.string().regex(/^[a-z]+$/), z.string().min(1)).optional(),
   viewTtlMs: z.number().int().min(100).max(3_600_000).default(2000),
   priority: z.number().int().min(0).max(1000).default(100),
+  expectsProxy: z.boolean().nullable().default(null),
   nofailover: z.boolean().default(false),
   nosync: z.boolean().default(false),
   applyDelayMs: z.number().int().min(0).max(MAX_APPLY_DELAY_MS).default(0),
@@ -154,6 +155,8 @@ export interface ServiceSettings {
   readonly statefulSets?: Readonly<Record<string, string>> | undefined;
   /** Breaks ties between election candidates with the same WAL position. The higher value wins. */
   readonly priority: number;
+  /** Whether the lack of any proxy is an alarm. With null, it is once the cluster has had a proxy. */
+  readonly expectsProxy: boolean | null;
   /** If true, the member is never promoted. */
   readonly nofailover: boolean;
   /** If true, the member is never a synchronous standby. */

@@ -98,7 +98,10 @@ export class ClusterView {
 
   /** Builds the status document. `local` holds the inputs that are available only in this process. */
   status(
-    local: Pick<StatusInputs, 'agentPids' | 'router' | 'endpoints' | 'dataDirectory' | 'archive' | 'storeContact'>,
+    local: Pick<
+      StatusInputs,
+      'agentPids' | 'router' | 'parts' | 'endpoints' | 'dataDirectory' | 'archive' | 'storeContact'
+    >,
   ): StatusDocument {
     const nowMs = monotonicMs();
     const { state } = this.#store.current;

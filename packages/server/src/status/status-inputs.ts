@@ -33,6 +33,15 @@ export interface StoreContact {
   readonly sinceLeadershipProofMs: number;
 }
 
+/** The proxies and etcd nodes of a cluster on several machines. */
+export interface ClusterParts {
+  readonly routers: readonly (readonly [name: string, status: RouterStatus])[];
+  /** True if the cluster should have a proxy, and none is running. */
+  readonly lacksProxy: boolean;
+  readonly missingProxies: readonly string[];
+  readonly failedEtcdNodes: readonly (readonly [name: string, why: string])[];
+}
+
 /** Everything that the status document is computed from. */
 export interface StatusInputs {
   readonly state: ClusterState;
@@ -40,6 +49,8 @@ export interface StatusInputs {
   readonly reports: ReadonlyMap<MemberId, ReportWithAge>;
   readonly agentPids: ReadonlyMap<MemberId, number>;
   readonly router: RouterStatus;
+  /** Absent on one machine. */
+  readonly parts?: ClusterParts | undefined;
   /** The text of the warning that the replicas get almost no reads, while it lasts. */
   readonly unusedReplicasWarning?: string | undefined;
   readonly endpoints: StatusDocument['endpoints'];

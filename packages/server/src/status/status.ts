@@ -60,6 +60,7 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
   const facts = { members, unhealthyMembers, areWritesBlocked };
   const verdict = computeClusterHealth(inputs, facts);
   const otherAlarms = [
+    ...partAlarms(inputs, members),
     ...routerAlarms(inputs),
     ...members.flatMap(member => [...unreadableDataAlarms(inputs, member), ...memberAlarms(inputs, member.id)]),
   ];
@@ -190,6 +191,24 @@ function storeAlarms(inputs: StatusInputs): readonly Alarm[] {
 function archiveAlarms({ archive, state }: StatusInputs): readonly Alarm[] {
   const member = state.rule?.primary;
   return archive?.alarm && member ? [{ member, code: archive.alarm, details: { why: archive.why } }] : [];
+}
+
+/** Names the proxies, links and etcd nodes that have failed. Without etcd, a member knows nothing about them. */
+function partAlarms(inputs: StatusInputs, members: readonly MemberStatus[]): readonly Alarm[] {
+  if (hasLostStoreContact(inputs)) return [];
+  const { routers = [['', inputs.router]], lacksProxy, missingProxies = [], failedEtcdNodes = [] } = inputs.parts ?? {};
+  const alarm = (code: AlarmCode, member: string, details?: AlarmDetails): Alarm => ({ code, member, details });
+  const brokenLinks = routers.flatMap(([name, { traffic }]) =>
+    Object.entries(traffic?.unreachableServers ?? {})
+      .filter(([server]) => members.some(({ id, state }) => id === server && state === 'running'))
+      .map(([server, why]) => alarm('router-cut-off', server, { router: name && `The proxy ${name}`, why })),
+  );
+  return [
+    ...(lacksProxy ? [alarm('no-proxy', inputs.storeContact?.member ?? '')] : []),
+    ...missingProxies.map(name => alarm('proxy-missing', name)),
+    ...brokenLinks,
+    ...failedEtcdNodes.map(([name, why]) => alarm('etcd-node-down', name, { why })),
+  ];
 }
 
 function routerAlarms({ router, state }: StatusInputs): readonly Alarm[] {

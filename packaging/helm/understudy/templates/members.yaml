@@ -29,7 +29,7 @@ spec:
 
 {{- range $component := list "member" "replica" }}
 {{- $isMember := eq $component "member" }}
-{{- $config := merge (dict "httpHost" "0.0.0.0" "httpTls" "machine" "statefulSets" $sets) (omit (include "understudy.config" $ | fromYaml) "tls") }}
+{{- $config := merge (dict "httpHost" "0.0.0.0" "httpTls" "machine" "expectsProxy" (or $.Values.proxy.autoscaling.enabled (gt (int $.Values.proxy.replicas) 0)) "statefulSets" $sets) (omit (include "understudy.config" $ | fromYaml) "tls") }}
 {{- $config = merge $config (include "understudy.etcdLoginConfig" (list $ "member") | fromYaml) }}
 {{- if not $isMember }}
 {{- $config = merge (dict "nofailover" true "nosync" true) $config }}

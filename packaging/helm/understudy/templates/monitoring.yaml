@@ -16,6 +16,12 @@ spec:
         ca: { secret: { name: {{ include "understudy.tlsSecret" (list . "member") }}, key: ca.crt } }
       {{- end }}
       relabelings: [{ sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance }]
+    {{- if not .Values.proxyOnly.secret }}
+    - port: metrics
+      relabelings:
+        - { sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance }
+        - { targetLabel: job, replacement: understudy-proxy }
+    {{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

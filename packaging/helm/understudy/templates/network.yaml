@@ -15,7 +15,7 @@ spec:
       from: {{- toYaml . | nindent 8 }}
       {{- end }}
     {{- with .Values.networkPolicy.monitoring }}
-    - ports: [{ port: 8008 }]
+    - ports: [{ port: 8008 }, { port: 8018 }]
       from: {{- toYaml . | nindent 8 }}
     {{- end }}
 {{- end }}

@@ -3,7 +3,7 @@
 {{- $tls := dict "cert" "/etc/understudy/server.crt" "key" "/etc/understudy/server.key" }}
 {{- /* Without the members' settings, a change of those replaces no proxy. */}}
 {{- $shared := omit (include "understudy.config" . | fromYaml) "postgres" "backups" "memory" "repository" }}
-{{- $config := merge (dict "host" "0.0.0.0" "advertiseHost" (include "understudy.host" .) "tls" $tls) $shared }}
+{{- $config := merge (dict "host" "0.0.0.0" "httpHost" "0.0.0.0" "httpPort" 8018 "advertiseHost" (include "understudy.host" .) "tls" $tls) $shared }}
 {{- $config = merge $config (dict "proxy" (dict "drainTimeoutMs" 60000)) }}
 {{- $config = merge $config (include "understudy.etcdLoginConfig" (list . "proxy") | fromYaml) }}
 apiVersion: v1
@@ -56,8 +56,8 @@ spec:
             - name: UNDERSTUDY_TOKEN
               valueFrom: { secretKeyRef: { name: {{ .Release.Name }}-passwords, key: status-token } }
             {{- with $values.env }}{{ toYaml . | nindent 12 }}{{ end }}
-          ports: [{ name: postgresql, containerPort: 5432 }]
-          readinessProbe: { tcpSocket: { port: postgresql }, periodSeconds: 2 }
+          ports: [{ name: postgresql, containerPort: 5432 }, { name: metrics, containerPort: 8018 }]
+          readinessProbe: { httpGet: { path: /readiness, port: metrics }, periodSeconds: 2, timeoutSeconds: 5 }
           lifecycle:
             preStop: { exec: { command: [sleep, "{{ $values.shutdownDelaySeconds }}"] } }
           volumeMounts:

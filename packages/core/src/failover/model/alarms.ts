@@ -44,6 +44,10 @@ export type AlarmCode =
   | 'source-diverged'
   | 'standby-leader-missing'
   | 'data-unreadable'
+  | 'router-cut-off'
+  | 'no-proxy'
+  | 'proxy-missing'
+  | 'etcd-node-down'
   | 'store-unheard'
   | 'store-full'
   | 'store-rolled-back'
@@ -81,6 +85,7 @@ const PLACEHOLDER_DEFAULTS: Readonly<Record<string, string>> = {
   holder: 'a replica',
   members: 'several servers',
   leader: 'one server',
+  router: 'The router',
 };
 
 const ACCEPT_LOSS =
@@ -450,6 +455,34 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     remedy:
       '`understudy events` names the database and the cause. The router needs a connection to the database, and SELECT on the tables of pg_catalog.',
     cleared: 'The router can read the system catalogs again.',
+  },
+  'router-cut-off': {
+    problem: '{router} cannot connect to {member}, although {member} is running.',
+    effect:
+      "If {member} is the primary, the statements of that router's clients wait and then fail. Otherwise their reads use the other servers.",
+    remedy:
+      "Check the network and the firewall between the two, and the router's certificate and password. Until then, send clients to another proxy.",
+    cleared: '{router} reaches {member} again.',
+  },
+  'no-proxy': {
+    problem: 'No proxy is running.',
+    effect: 'Writes and reads through a proxy are not possible.',
+    remedy:
+      'Start `understudy proxy`. If this cluster needs none, set `expectsProxy: false` in each member.yaml, and restart the members.',
+    cleared: 'A proxy is running.',
+  },
+  'proxy-missing': {
+    problem: 'The proxy {member} no longer reports to etcd, and was not stopped on purpose.',
+    effect: 'Writes and reads need another proxy, unless only its link to etcd is broken.',
+    remedy:
+      'Check its service, its machine and its connection to etcd. The alarm also ends when a proxy with a new name starts, or after an hour.',
+    cleared: 'The proxy {member} reports again.',
+  },
+  'etcd-node-down': {
+    problem: 'The etcd node {member} does not work, or cannot be reached from here.',
+    effect: `${NOT_AFFECTED} Without a majority of the etcd nodes there is no failover.`,
+    remedy: 'Start the node, or replace its machine. `understudy machine status` shows all nodes.',
+    cleared: 'The etcd node {member} works again.',
   },
   'reads-stall': {
     problem: 'Reads hang on {member}, although they are quick on other servers and {member} answers health checks.',

@@ -30,29 +30,49 @@ export interface TenantUsage {
 const MAX_LISTED_TENANTS = 10;
 
 /**
+ * A router's plain counters. Each has a `stat` name in `SHOW understudy.stats`, and a Prometheus metric with its
+ * `help`. The status document has them under their keys.
+ */
+export const ROUTER_COUNTERS = {
+  refusedLogins: {
+    stat: 'refused_logins',
+    metric: 'router_refused_logins_total',
+    help: 'Logins that the router refused.',
+  },
+  cancels: { stat: 'cancels', metric: 'router_cancels_total', help: 'Cancel requests that matched a client.' },
+  laneReads: {
+    stat: 'reads.lanes',
+    metric: 'router_lane_reads_total',
+    help: 'Reads on connections that several clients share at the same time.',
+  },
+  sharedReads: {
+    stat: 'shared_reads',
+    metric: 'router_shared_reads_total',
+    help: 'Reads that got the response of an identical read of another client. No server ran them, so the other read counters leave them out.',
+  },
+} as const;
+
+export type RouterCounterName = keyof typeof ROUTER_COUNTERS;
+
+/** Returns a value for each of `ROUTER_COUNTERS`. */
+export const mapRouterCounters = <T>(valueOf: (name: RouterCounterName) => T): Record<RouterCounterName, T> =>
+  Object.fromEntries(Object.keys(ROUTER_COUNTERS).map(name => [name, valueOf(name as RouterCounterName)])) as Record<
+    RouterCounterName,
+    T
+  >;
+
+/**
  * A router's detailed metrics, beyond the basic read and write counts. Counters hold totals since the router started.
  * All values can be summed over workers and routers.
  */
-export interface RouterTraffic {
-  /**
-   * `laneReads` counts the reads sent on lanes, and `lanes` is the current number of lanes. A lane is a backend
-   * connection on which the reads of many clients are multiplexed.
-   */
-  readonly laneReads: number;
+export interface RouterTraffic extends Readonly<Record<RouterCounterName, number>> {
+  /** The number of lanes, which are backend connections on which the reads of many clients are multiplexed. */
   readonly lanes: number;
-  /**
-   * Number of reads that got the response of an identical read. No server ran them, so the other read counters leave
-   * them out.
-   */
-  readonly sharedReads: number;
   /**
    * Number of retried requests by cause: an SQLSTATE, `lost` for a lost connection, or the reason why the request could
    * not run on a lane.
    */
   readonly retries: CountsByName;
-  readonly refusedLogins: number;
-  /** Number of requests from clients to cancel a statement. */
-  readonly cancels: number;
   /** Number of clients in each state. `pinned` counts the clients that hold a dedicated connection. */
   readonly sessions: {
     readonly active: number;
@@ -86,6 +106,11 @@ export interface RouterTraffic {
   readonly unreadableCatalogs?: number | undefined;
   /** The replicas that are ejected, or were recently, because their reads stall. Absent if there are none. */
   readonly stallingReplicas?: readonly string[] | undefined;
+  /**
+   * The servers that the router has failed to query for some seconds, each with the last error. Absent if there are
+   * none.
+   */
+  readonly unreachableServers?: Readonly<Record<string, string>> | undefined;
   readonly readRoutes: ReadRouteStats;
   /** Absent for a router that does not measure it. */
   readonly load?: RouterLoad | undefined;
@@ -94,12 +119,10 @@ export interface RouterTraffic {
 /** Sums the metrics of two routers. */
 export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTraffic {
   return {
-    laneReads: a.laneReads + b.laneReads,
+    // A router of an older version may lack a counter.
+    ...mapRouterCounters(name => (a[name] ?? 0) + (b[name] ?? 0)),
     lanes: a.lanes + b.lanes,
-    sharedReads: a.sharedReads + b.sharedReads,
     retries: sumCountsByName(a.retries, b.retries),
-    refusedLogins: a.refusedLogins + b.refusedLogins,
-    cancels: a.cancels + b.cancels,
     sessions: {
       active: a.sessions.active + b.sessions.active,
       idle: a.sessions.idle + b.sessions.idle,
@@ -117,6 +140,10 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
     stallingReplicas: (a.stallingReplicas ?? b.stallingReplicas) && [
       ...new Set([...(a.stallingReplicas ?? []), ...(b.stallingReplicas ?? [])]),
     ],
+    unreachableServers: (a.unreachableServers ?? b.unreachableServers) && {
+      ...a.unreachableServers,
+      ...b.unreachableServers,
+    },
     readRoutes: sumReadRoutes(a.readRoutes, b.readRoutes),
     load: a.load && b.load ? sumLoads(a.load, b.load) : (a.load ?? b.load),
   };
@@ -189,9 +216,12 @@ export function mergePoolUsage(pools: readonly PoolUsage[]): readonly PoolUsage[
  * Returns the metrics to keep for a router that has exited: its counters, with the gauges cleared.
  */
 export function withTrafficGaugesCleared(traffic: RouterTraffic): RouterTraffic {
-  const { unreadableCatalogs: _, stallingReplicas: __, readRoutes, ...rest } = traffic;
+  const { readRoutes } = traffic;
   return {
-    ...rest,
+    ...traffic,
+    unreadableCatalogs: undefined,
+    stallingReplicas: undefined,
+    unreachableServers: undefined,
     load: undefined,
     readRoutes: readRoutes && { total: readRoutes.total, recent: {} },
     lanes: 0,

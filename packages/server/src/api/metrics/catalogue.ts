@@ -1,5 +1,7 @@
 // The definitions of all Prometheus metrics.
 
+import { ROUTER_COUNTERS, type RouterCounterName } from '@understudy/core/routing';
+
 /**
  * The definition of a metric. To keep the cardinality low, label values come from fixed lists or name parts of the
  * cluster, such as members, databases and slots.
@@ -10,12 +12,7 @@ export interface MetricSpec {
   readonly help: string;
 }
 
-/**
- * All metrics, keyed by name without the `understudy_` prefix. GET /metrics and docs/reference/metrics.md are generated
- * from this table, and the Grafana dashboard and the alert rules are checked against it. Counters start again at 0 when
- * the process restarts, as Prometheus expects.
- */
-export const METRICS = {
+const DECLARED_METRICS = {
   info: { type: 'gauge', labels: ['cluster', 'version'], help: 'Version and name; always 1.' },
   verdict: {
     type: 'gauge',
@@ -244,16 +241,6 @@ export const METRICS = {
     labels: ['cause'],
     help: 'Work that a failover or a replica interrupted, by outcome. Run again: the SQLSTATE of a replica, lost (the connection broke), stale (the replica turned out to be behind), overdue (it gave no answer), blocked (its replay waits for another read), preamble (a statement that the router sent ahead of it failed), or why a lane could not run it. Transactions that continued on another server: moved, carried-over; that did not: differs, given-up. Commits whose server was lost: commit-committed, commit-rolled-back, commit-unknown. Sessions that lost state, such as a lock: session-closed.',
   },
-  router_lane_reads_total: {
-    type: 'counter',
-    labels: [],
-    help: 'Reads on connections that several clients share at the same time.',
-  },
-  router_shared_reads_total: {
-    type: 'counter',
-    labels: [],
-    help: 'Reads that got the response of an identical read of another client. No server ran them, so the other read counters leave them out.',
-  },
   router_workers: { type: 'gauge', labels: [], help: 'Threads that serve clients.' },
   router_event_loop_utilization_ratio: {
     type: 'gauge',
@@ -291,9 +278,27 @@ export const METRICS = {
     labels: ['outcome'],
     help: 'Parse messages of clients: sent to a server, or reused (the server already had the statement).',
   },
-  router_refused_logins_total: { type: 'counter', labels: [], help: 'Logins that the router refused.' },
-  router_cancels_total: { type: 'counter', labels: [], help: 'Cancel requests that matched a client.' },
 } as const;
+
+type CounterMetrics = Record<
+  (typeof ROUTER_COUNTERS)[RouterCounterName]['metric'],
+  { readonly type: 'counter'; readonly labels: readonly never[]; readonly help: string }
+>;
+
+const counterEntries = Object.values(ROUTER_COUNTERS).map(({ metric, help }) => [
+  metric,
+  { type: 'counter', labels: [], help },
+]);
+
+/**
+ * All metrics, keyed by name without the `understudy_` prefix. GET /metrics and docs/reference/metrics.md are generated
+ * from this table, and the Grafana dashboard and the alert rules are checked against it. Counters start again at 0 when
+ * the process restarts, as Prometheus expects.
+ */
+export const METRICS: typeof DECLARED_METRICS & CounterMetrics = {
+  ...DECLARED_METRICS,
+  ...Object.fromEntries(counterEntries),
+};
 
 export type MetricName = keyof typeof METRICS;
 

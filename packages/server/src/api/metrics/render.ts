@@ -3,7 +3,7 @@
 
 import type { ArchiveStatus } from '@understudy/core/archive';
 import { computeFailoverTiming, lagBytes, parseLsn, type TermRecord } from '@understudy/core/cluster';
-import type { RouterTraffic } from '@understudy/core/routing';
+import { ROUTER_COUNTERS, type RouterCounterName, type RouterTraffic } from '@understudy/core/routing';
 import { Registry } from 'prom-client';
 import type { ExternalProxyStatus } from '../external-proxy-status.ts';
 import type { ClusterResourceUsage } from '../facade.ts';
@@ -275,8 +275,8 @@ function addTrafficMetrics(exposition: MetricsExposition, traffic: RouterTraffic
   exposition.addToCounter('router_replica_reads_total', {}, onReplicas);
   for (const [reason, count] of Object.entries({ 'write-transaction': 0, ...onPrimary }))
     exposition.addToCounter('router_primary_reads_total', { reason }, count);
-  exposition.addToCounter('router_lane_reads_total', {}, traffic.laneReads);
-  exposition.addToCounter('router_shared_reads_total', {}, traffic.sharedReads);
+  for (const [name, { metric }] of Object.entries(ROUTER_COUNTERS))
+    exposition.addToCounter(metric, {}, traffic[name as RouterCounterName]);
   exposition.setGauge('router_lanes', {}, traffic.lanes);
   for (const { member, role, connections, idle, waiting } of traffic.pools) {
     exposition.setGauge('router_pool_connections', { member, role, state: 'busy' }, connections - idle);
@@ -289,6 +289,4 @@ function addTrafficMetrics(exposition: MetricsExposition, traffic: RouterTraffic
   }
   exposition.addToCounter('router_parses_total', { outcome: 'sent' }, prepared.sent);
   exposition.addToCounter('router_parses_total', { outcome: 'reused' }, prepared.reused);
-  exposition.addToCounter('router_refused_logins_total', {}, traffic.refusedLogins);
-  exposition.addToCounter('router_cancels_total', {}, traffic.cancels);
 }

@@ -90,6 +90,8 @@ export class EtcdGateway {
   #httpAgent: HttpAgent;
   #endpoints: readonly string[];
   readonly #streams = new Set<EtcdStream>();
+  /** The discovered endpoints that have answered `checkNodes`. */
+  readonly #reached = new Set<string>();
   #token: string | null = null;
   #lastLoginMs = Number.POSITIVE_INFINITY;
   #closed = false;
@@ -182,6 +184,29 @@ export class EtcdGateway {
     );
     const retained = this.#endpoints.filter(endpoint => configured.includes(endpoint) || advertised.has(endpoint));
     this.#endpoints = [...retained, ...[...advertised].filter(endpoint => !retained.includes(endpoint))];
+  }
+
+  /**
+   * Returns, by name, why nodes of etcd do not work. Leaves out a node whose address is not configured and has never
+   * answered, because this machine may have no route to it. Throws `EtcdError` if no node lists the others.
+   */
+  async checkNodes(): Promise<ReadonlyMap<string, string>> {
+    type Member = { readonly name?: string; readonly clientURLs?: readonly string[] };
+    const { members = [] } = await this.call<{ members?: readonly Member[] }>('cluster/member/list', {});
+    const check = async ({ name, clientURLs = [] }: Member): Promise<[string, string][]> => {
+      const url = clientURLs.find(each => this.#endpoints.includes(each));
+      if (url === undefined) return [];
+      const why = await this.#post<{ leader?: string }>(url, 'maintenance/status', {}, this.#token).then(
+        ({ leader = '0' }) => (leader === '0' ? `${url} has no leader` : null),
+        // A node that refuses the request for lack of a permission is working.
+        (error: EtcdError) => (error.kind === 'refused' ? null : error.message),
+      );
+      if (why === null) this.#reached.add(url);
+      return why !== null && (this.#reached.has(url) || this.#options.endpoints.includes(url))
+        ? [[name || url, why]]
+        : [];
+    };
+    return new Map((await Promise.all(members.map(check))).flat());
   }
 
   /**

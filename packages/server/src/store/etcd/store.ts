@@ -190,6 +190,11 @@ export class EtcdStore implements Store {
     await this.#gateway.useTls(tls);
   }
 
+  /** See `EtcdGateway.checkNodes`. */
+  checkNodes(): Promise<ReadonlyMap<string, string>> {
+    return this.#gateway.checkNodes();
+  }
+
   async read(): Promise<VersionedState> {
     const { kvs } = await this.#gateway.call<RangeResponse>('kv/range', { key: toBase64(this.#stateKey) });
     const versioned = kvs?.[0] ? this.#keyCache.decodeState(kvs[0]) : null;

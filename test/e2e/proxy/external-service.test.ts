@@ -1,0 +1,83 @@
+import { type ChildProcess, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import pg from 'pg';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { UNDERSTUDY_BIN } from '../../support/cluster.ts';
+import { freePort } from '../../support/free-port.ts';
+import { sql } from '../../support/postgres-fixture.ts';
+import { run } from '../../support/program.ts';
+import { type RunningCluster, startTestCluster } from '../../support/proxy-fixture.ts';
+import { until } from '../../support/wait.ts';
+
+const directory = mkdtempSync(join(tmpdir(), 'understudy-proxy-'));
+let cluster: RunningCluster;
+let proxy: ChildProcess;
+let port: number;
+let log = '';
+
+const write = (name: string, text: string): void => writeFileSync(join(directory, name), text, { mode: 0o600 });
+const command = (...args: string[]) => run(process.execPath, [UNDERSTUDY_BIN, ...args], { cwd: directory });
+
+/** Resolves to null if the login or a first statement fails. The proxy's end closes the client. */
+async function logIn(user: string): Promise<pg.Client | null> {
+  const client = new pg.Client({ host: '127.0.0.1', port, user, password: 'secret', database: 'postgres' });
+  try {
+    await client.on('error', () => undefined).connect();
+    await client.query('select');
+    return client;
+  } catch {
+    return null;
+  }
+}
+
+beforeAll(async () => {
+  cluster = await startTestCluster(0);
+  for (const role of ['app', 'leaver', 'joiner'])
+    await sql(cluster.primary, `create role ${role} login password 'secret'`);
+  write('users', '"leaver" "secret"\n');
+  write('pgpass', '*:*:*:app:secret\n');
+  port = await freePort();
+  const servers = `postgresql://app@127.0.0.1:${cluster.primary.spec.settings.port}/postgres?passfile=pgpass`;
+  const flags = ['--servers', servers, '--users', 'users', '--port', String(port), '--http-port', '0'];
+  proxy = spawn(process.execPath, [UNDERSTUDY_BIN, 'proxy', ...flags], { cwd: directory });
+  proxy.stderr!.on('data', text => (log += text));
+  await until(
+    'the proxy listens',
+    () => log.includes('The proxy listens') || null,
+    undefined,
+    () => log,
+  );
+});
+afterAll(async () => {
+  if (proxy.kill()) await once(proxy, 'exit');
+  await cluster.sandbox.close();
+  rmSync(directory, { recursive: true });
+});
+
+test('an edit of the users file applies, and `activity terminate` ends the clients of a removed role', async () => {
+  const ended = once((await logIn('leaver'))!, 'error');
+  write('users', '"joiner" "secret"\n');
+  await until('the new role logs in', () => logIn('joiner'));
+  expect(await logIn('leaver')).toBeNull();
+  expect((await command('activity', 'terminate', '--role', 'leaver')).stdout).toContain('this proxy: 1');
+  expect(await ended).toMatchObject([{ code: '57P01' }]);
+  expect((await command('activity', 'terminate', '--role', 'leaver')).stdout).toContain('Nothing matched');
+});
+
+test("an edit of the password file applies to all of the proxy's own connections", async () => {
+  await sql(cluster.primary, "alter role app password 'next'");
+  await sql(cluster.primary, "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app'");
+  await until('the proxy has lost its server', async () => (await command('status')).code === 4 || null);
+  write('pgpass', '*:*:*:app:next\n');
+  await until('the proxy is healthy', async () => (await command('status')).code === 0 || null);
+  expect(await logIn('joiner')).not.toBeNull();
+});
+
+test('a hung router is replaced', { tags: 'slow' }, async () => {
+  process.kill(JSON.parse((await command('status', '--json')).stdout).router.pid, 'SIGSTOP');
+  await until('the watchdog acts', () => log.includes('killed and restarted') || null);
+  await until('the next router serves', () => logIn('joiner'));
+});
