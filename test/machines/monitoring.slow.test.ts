@@ -40,7 +40,7 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'prometheus'))('monitoring three
   beforeAll(async () => {
     machines = await Machines.start({ UNDERSTUDY_FAILOVER_HANG_TIMEOUT_MS: '20000' });
     const cwd = machines.network.directory;
-    const config = parse(readDocs('prometheus.yaml').replaceAll('interval: 5s', 'interval: 2s'));
+    const config = parse(readDocs('prometheus.yaml'));
     [machines.members.map(host => `${host}:8008`), machines.proxies.map(host => `${host}:8018`)].forEach((targets, i) =>
       Object.assign(config.scrape_configs[i], {
         scheme: 'https',
