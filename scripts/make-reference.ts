@@ -11,6 +11,7 @@ import {
   type EventKind,
   EXIT_CODES,
   getEventLabel,
+  getSettingScope,
   isVerboseEvent,
 } from '@understudy/core/cluster';
 import { describeRouteReason, getRouteAdvice, listPrimaryReadReasons, routeReason } from '@understudy/core/routing';
@@ -166,6 +167,10 @@ function configurationPage(): string {
     const facts = [`\`${toEnvironmentVariableName(key)}\``];
     if (value !== null && value !== '') facts.push(`default: \`${value}\``);
     if (values) facts.push(`values: ${values.replaceAll(' | ', ', ')}`);
+    const { users, applies, isShared } = getSettingScope(key);
+    if (users !== 'all') facts.push(`for ${users}`);
+    if (applies !== 'by-command') facts.push(`applies ${applies.replace('-', ' ')}`);
+    if (isShared) facts.push('`config set` changes it for the cluster');
     return `## ${key}\n\n${description}\n\n${facts.join(' · ')}`;
   });
   return page('Configuration', introduction, [sections.join('\n\n')]);

@@ -14,6 +14,7 @@ import {
 } from '@understudy/core/routing';
 import type { ConsistencyLevelName } from '@understudy/core/sql';
 import type { ServerDiscoveryConfig } from '@understudy/router';
+import { DEFAULT_ROUTER_OPTIONS } from '@understudy/router';
 import pg from 'pg';
 import { parse as parseConnectionString } from 'pg-connection-string';
 import { findClusterDefinition } from './clusters.ts';
@@ -110,13 +111,13 @@ export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
     libpqTls,
     consistency: getRoutingOption('consistency') ?? 'strong',
     strongScope: getRoutingOption('strongScope') ?? 'everybody',
-    maxLagMs: getRoutingOption('maxLagMs') ?? 1_000,
-    freshWaitMs: getRoutingOption('freshWaitMs') ?? 20,
+    maxLagMs: getRoutingOption('maxLagMs') ?? DEFAULT_ROUTER_OPTIONS.maxLagMs,
+    freshWaitMs: getRoutingOption('freshWaitMs') ?? DEFAULT_ROUTER_OPTIONS.freshWaitMs,
     onStale: getRoutingOption('onStale') ?? 'wait',
     readsOnPrimary: getRoutingOption('readsOnPrimary') ?? 'fallback',
     readsInTransactions: getRoutingOption('readsInTransactions') ?? 'replicas',
-    holdTimeoutMs: getRoutingOption('holdTimeoutMs') ?? 30_000,
-    maxHeld: getRoutingOption('maxHeld') ?? 10_000,
+    holdTimeoutMs: getRoutingOption('holdTimeoutMs') ?? DEFAULT_ROUTER_OPTIONS.holdTimeoutMs,
+    maxHeld: getRoutingOption('maxHeld') ?? DEFAULT_ROUTER_OPTIONS.maxHeld,
     idleTimeoutMs: config.idleTimeoutMillis ?? 10_000,
     lanes: getRoutingOption('lanes') ?? true,
     allow: getRoutingOption('functions')?.allow ?? [],

@@ -2,7 +2,6 @@
 
 import { randomBytes } from 'node:crypto';
 import type { Address } from '@understudy/core/routing';
-import type { ConsistencyLevelName } from '@understudy/core/sql';
 // The supervisor imports this file, and the router's main entry point would make it load the whole router.
 import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router/options';
 import type { ClientTlsOptions } from './auth/client-tls.ts';
@@ -26,27 +25,14 @@ export interface ProxyOptions extends RouterOptions {
   readonly port: number;
   /** The directory of an additional Unix socket, or null for none. */
   readonly socketDirectory: string | null;
-  /** Number of threads that serve clients, or null if no number has been chosen. */
-  readonly workers: number | null;
   /** Where the SCRAM verifiers for client logins come from. */
   readonly secrets: VerifierSource;
   /** If null, SSLRequest is declined with 'N'. */
   readonly tls: ClientTlsOptions | null;
-  /** Default read consistency levels by role and by database. A role's level takes precedence. */
-  readonly levels: {
-    readonly roles: Readonly<Record<string, ConsistencyLevelName>>;
-    readonly databases: Readonly<Record<string, ConsistencyLevelName>>;
-  };
-  /** Addresses or networks whose connections begin with a PROXY protocol header. */
-  readonly trustedProxies: readonly string[];
-  /** The other proxies, as `host` or `host:port`. They get the cancel requests that match no client of this proxy. */
-  readonly peers: readonly string[];
-  /** Further such proxies, which report to the cluster's store. */
+  /** The other proxies that report to the cluster's store. They count like `peers`. */
   readonly discoveredPeers: readonly Address[];
   /** Seeds the salts that are shown for roles that do not exist. All workers get the same value. */
   readonly mockSaltSecret: string;
-  /** The time limit for a client's login, from the start of the handshake to the end of authentication. */
-  readonly loginTimeoutMs: number;
   /**
    * How long the response is delayed when a role's login from a client address fails for the first time. See
    * `LoginThrottle`.
@@ -63,15 +49,10 @@ export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
   host: '127.0.0.1',
   port: 5432,
   socketDirectory: null,
-  workers: null,
   secrets: { kind: 'function' },
   tls: null,
-  levels: { roles: {}, databases: {} },
-  trustedProxies: [],
-  peers: [],
   discoveredPeers: [],
   mockSaltSecret: randomBytes(32).toString('hex'),
-  loginTimeoutMs: 60_000,
   failureDelayMs: 250,
   secretTtlMs: 60_000,
   maxSecrets: 10_000,

@@ -18,7 +18,7 @@ const explain = async (client: pg.Client, ...values: string[]) =>
   (await client.query(`SET understudy.explain = ${values.map(pg.escapeLiteral).join(', ')}`)).rows;
 
 beforeAll(async () => {
-  fixture = await startProxyFixture(2, { functions: { allow: [], deny: ['upper'] } });
+  fixture = await startProxyFixture(2, { denyFunctions: ['upper'] });
   const topology = fixture.topology.current();
   const [n2, n3] = topology.replicas;
   fixture.topology.set({ ...topology, replicas: [n2!, { ...n3!, applyDelayMs: 60_000 }] });

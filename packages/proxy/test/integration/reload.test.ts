@@ -66,9 +66,9 @@ describe('reloading the options of a running proxy', () => {
       return lastRoute(c);
     };
     await eventually(async () => (await route()).startsWith('n1'), 'the primary runs the statement');
-    await fixture.proxy.reload(testProxyOptions({ tls: first, functions: { allow: ['made_of_strings'], deny: [] } }));
+    await fixture.proxy.reload(testProxyOptions({ tls: first, allowFunctions: ['made_of_strings'] }));
     expect(await route()).toMatch(/^n2/);
-    await fixture.proxy.reload(testProxyOptions({ tls: first, functions: { allow: [], deny: ['made_of_strings'] } }));
+    await fixture.proxy.reload(testProxyOptions({ tls: first, denyFunctions: ['made_of_strings'] }));
     expect(await route()).toMatch(/^n1/);
   });
 

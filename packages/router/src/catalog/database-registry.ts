@@ -27,8 +27,10 @@ const MAX_ROLES = 64;
 /** Maximum size of the set of two-phase transactions that changed the schema. The oldest are evicted first. */
 const MAX_PREPARED_TRANSACTIONS_WITH_DDL = 1_000;
 
-function toFunctionOverrides({ functions }: Pick<RouterOptions, 'functions'>): FunctionRoutingOverrides {
-  return { allow: new Set(functions.allow), deny: new Set(functions.deny) };
+function toFunctionOverrides(
+  options: Pick<RouterOptions, 'allowFunctions' | 'denyFunctions'>,
+): FunctionRoutingOverrides {
+  return { allow: new Set(options.allowFunctions), deny: new Set(options.denyFunctions) };
 }
 
 /** The router's cached state for one role in one database. */
@@ -140,7 +142,7 @@ export class DatabaseRegistry {
     if (this.#databases.size >= MAX_DATABASES) this.#evictDatabase();
     const poller = new CatalogPoller({
       servers: this.#getServers,
-      extensionFunctions: () => this.#options.functions.extensions,
+      extensionFunctions: () => this.#options.extensionFunctions,
       open: address =>
         this.#getConnections(address).open(
           () => this.#openCatalogConnection(address, name, database),

@@ -53,6 +53,8 @@ const POST_COMMIT_PROBE_MS = 5;
 const MAX_PROBED_COMMITS_PER_READ = 50;
 /** The results of this many probes are kept. A later result, which is at least as high, stands in for an older one. */
 const KEPT_PROBE_RESULTS = 256;
+/** A reload can raise `maxClients` this far. */
+const MIN_WAITER_CAPACITY = 100_000;
 
 /**
  * Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for those positions. A
@@ -110,7 +112,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     this.sharedProbes = sharedProbes;
     this.#options = options;
     this.#policy = toReadPolicy(options);
-    this.waiters = new ReadWaiters(options.maxClients);
+    this.waiters = new ReadWaiters(Math.max(options.maxClients, MIN_WAITER_CAPACITY));
     this.view = this.#buildView(topology, 'warm');
     this.#syncProberAndPollers(topology);
   }

@@ -145,7 +145,7 @@ export class SessionAuditor {
     const names = [...this.#unknownFunctionNames];
     this.#unknownFunctionNames.clear();
     if (names.length === 0) return;
-    const { extensions } = this.#components.context.options.functions;
+    const extensions = this.#components.context.options.extensionFunctions;
     const keepsState =
       names.length >= MAX_UNKNOWN_FUNCTIONS ||
       (await primary.query(buildFunctionKindsQuery(names.map(quoteAsciiLiteral)))).some(row =>

@@ -108,10 +108,8 @@ export interface RouterSettingDefaults {
   readonly consistency: ConsistencyLevelName;
   readonly maxLagMs: number;
   /** The default consistency levels of particular roles and databases, by name. They override `consistency`. */
-  readonly levels: {
-    readonly roles: Readonly<Record<string, ConsistencyLevelName>>;
-    readonly databases: Readonly<Record<string, ConsistencyLevelName>>;
-  };
+  readonly roleConsistency: Readonly<Record<string, ConsistencyLevelName>>;
+  readonly databaseConsistency: Readonly<Record<string, ConsistencyLevelName>>;
 }
 
 /**
@@ -128,7 +126,7 @@ export function resolveLoginSettings(
   storedSettings: readonly string[] = [],
 ): LoginSettingsResult {
   const user = parameters.get('user') ?? '';
-  const { roles, databases } = defaults.levels;
+  const { roleConsistency: roles, databaseConsistency: databases } = defaults;
   const consistency =
     getOwnProperty(roles, user) ??
     getOwnProperty(databases, parameters.get('database') ?? user) ??

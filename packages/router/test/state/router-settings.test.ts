@@ -11,7 +11,8 @@ const DEFAULTS = {
   consistency: 'strong',
   continuity: 'on',
   maxLagMs: 1000,
-  levels: { roles: { reporting: 'eventual' }, databases: { archive: 'bounded' } },
+  roleConsistency: { reporting: 'eventual' },
+  databaseConsistency: { archive: 'bounded' },
 } as const;
 
 const ROUTER_SETTINGS: RouterSettings = { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 };

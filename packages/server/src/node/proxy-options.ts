@@ -5,6 +5,7 @@ import { AGENT_DATABASE } from '@understudy/postgres/client';
 import type { ClientTlsOptions } from '@understudy/proxy';
 import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '@understudy/proxy/options';
 import type { BackendTlsCredentials } from '@understudy/router';
+import { toRouterSettings } from '@understudy/router/options';
 import { hasOverlappingAuthority } from '../cluster-dir/tls.ts';
 
 /** How the router logs in to the servers. For external servers, also what the startup checks have decided. */
@@ -40,45 +41,7 @@ export function buildProxyOptions(
     port: settings.port,
     socketDirectory: settings.socketDir,
     tls,
-    consistency: settings.consistency,
-    maxLagMs: settings.routing.maxLagMs,
-    freshWaitMs: settings.routing.freshWaitMs,
-    onStale: settings.routing.onStale,
-    continuity: settings.routing.continuity,
-    strongScope: settings.routing.strongScope,
-    readsOnPrimary: settings.routing.readsOnPrimary,
-    readsInTransactions: settings.routing.readsInTransactions,
-    replicaMaxLagMs: settings.routing.replicaMaxLagMs,
-    replicaMaxLagBytes: settings.routing.replicaMaxLagBytes,
-    zone: settings.routing.zone,
-    functions: {
-      allow: settings.routing.allowFunctions,
-      deny: settings.routing.denyFunctions,
-      extensions: settings.routing.extensionFunctions,
-    },
-    roleReplicas: settings.routing.roleReplicas,
-    levels: { roles: settings.routing.roleConsistency, databases: settings.routing.databaseConsistency },
-    workers: settings.proxy.workers,
-    maxHeld: settings.proxy.maxHeld,
-    holdTimeoutMs: settings.proxy.holdTimeoutMs,
-    maxClients: settings.proxy.maxClients,
-    poolMode: settings.proxy.poolMode,
-    poolSize: settings.proxy.poolSize,
-    maxServerConnections: settings.proxy.maxServerConnections,
-    queueTimeoutMs: settings.proxy.queueTimeoutMs,
-    roleConnections: settings.proxy.roleConnections,
-    databaseConnections: settings.proxy.databaseConnections,
-    roleQueueTimeoutMs: settings.proxy.roleQueueTimeoutMs,
-    databaseQueueTimeoutMs: settings.proxy.databaseQueueTimeoutMs,
-    lanes: settings.proxy.lanes,
-    serverIdleMs: settings.proxy.serverIdleMs,
-    serverLifetimeMs: settings.proxy.serverLifetimeMs,
-    trustedProxies: settings.proxy.trustedProxies,
-    peers: settings.proxy.peers,
-    loginTimeoutMs: settings.proxy.loginTimeoutMs,
-    idleTimeoutMs: settings.proxy.idleTimeoutMs,
-    idleInTransactionTimeoutMs: settings.proxy.idleInTransactionTimeoutMs,
-    queryTimeoutMs: settings.proxy.queryTimeoutMs,
+    ...toRouterSettings(settings),
     ...access,
   };
 }

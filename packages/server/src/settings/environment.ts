@@ -1,7 +1,6 @@
 // Reads settings from UNDERSTUDY_* environment variables.
 
-import { didYouMean, UnderstudyError } from '@understudy/core/cluster';
-import { describeSettings } from '@understudy/core/schemas';
+import { didYouMean, SETTING_KEYS, UnderstudyError } from '@understudy/core/cluster';
 
 const PREFIX = 'UNDERSTUDY_';
 
@@ -45,9 +44,7 @@ export function settingsFromEnvironment(
       !NON_SETTING_VARIABLES.includes(name) &&
       !SERVICE_LINK.test(`${name}=${value}`),
   );
-  // Describing the settings takes several milliseconds of every command.
-  if (variables.length === 0) return new Map();
-  const keysByVariable = new Map(describeSettings().map(({ key }) => [toEnvironmentVariableName(key), key]));
+  const keysByVariable = new Map(SETTING_KEYS.map(key => [toEnvironmentVariableName(key), key]));
   const valuesByKey = new Map<string, string>();
   for (const [name, value = ''] of variables) {
     const key = keysByVariable.get(name);

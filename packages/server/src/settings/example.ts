@@ -1,18 +1,12 @@
 // Generates the commented configuration files that `understudy config example` prints.
 
-import { FAILOVER_PROFILES } from '@understudy/core/cluster';
+import { FAILOVER_PROFILES, getSettingScope } from '@understudy/core/cluster';
 import { describeSettings, type SettingDescription } from '@understudy/core/schemas';
 
 type ConfigKind = 'up' | 'member' | 'proxy';
 
-/**
- * Patterns for the settings of `understudy up` that are left out of the member example and of the proxy example,
- * respectively.
- */
-const UNUSED_BY_MEMBER =
-  /^(port|socketDir|replicas|user|password|database|init$|consistency|logLevel|logFormat|routing\.|proxy\.|tls\.|standby\.secrets$|cluster$|data$|host$)/;
-const UNUSED_BY_PROXY =
-  /^(httpPort|memberPort|replicas|user|password|database|init$|provider|binDir|durability|acks|whenAlone|maxLossBytes|standby\.|logLevel|logFormat|cluster$|data$|host$)/;
+/** The settings that the examples for services show above the others, or that they cannot use. */
+const NOT_LISTED = /^(cluster|data|host|replicas|user|password|database|init|standby\.secrets)$/;
 
 const API_TLS_EXAMPLE = `# The API as HTTPS, with the certificate of machineTls; off: plain HTTP.
 httpTls: machine
@@ -75,6 +69,7 @@ initialMembers: 3
 
 const PROXY_EXAMPLE = `# A view of the cluster that nobody has confirmed for this long serves no \`strong\` reads any more.
 # viewTtlMs: 2000
+# Health checks and metrics are on port 8018, or the next free one, unless httpPort is set.
 # The host in the URLs that Understudy shows, such as that of a load balancer.
 # advertiseHost: null
 `;
@@ -91,8 +86,14 @@ export function formatExampleConfig(kind: ConfigKind): string {
   );
   const all = describeSettings().map(setting => ({ ...setting, default: timings.get(setting.key) ?? setting.default }));
   if (kind === 'up') return `# Settings of \`understudy up\`, with their defaults.\n${formatAsComments(all)}`;
-  const unused = kind === 'member' ? UNUSED_BY_MEMBER : UNUSED_BY_PROXY;
-  return `${formatSharedServiceExample(kind)}${kind === 'member' ? MEMBER_EXAMPLE : PROXY_EXAMPLE}${formatAsComments(all.filter(({ key }) => !unused.test(key)))}`;
+  const isListed = ({ key }: SettingDescription): boolean => {
+    const { users, applies } = getSettingScope(key);
+    if (NOT_LISTED.test(key)) return false;
+    return kind === 'member'
+      ? users !== 'routers'
+      : users !== 'members' && applies !== 'by-command' && key !== 'httpPort';
+  };
+  return `${formatSharedServiceExample(kind)}${kind === 'member' ? MEMBER_EXAMPLE : PROXY_EXAMPLE}${formatAsComments(all.filter(isListed))}`;
 }
 
 function formatAsComments(settings: readonly SettingDescription[]): string {

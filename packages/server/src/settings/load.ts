@@ -2,15 +2,22 @@
 // each value came from.
 
 import { resolve } from 'node:path';
-import { didYouMean, type Settings, UnderstudyError } from '@understudy/core/cluster';
-import { describeSettings, parseSettings, type SettingsIssue } from '@understudy/core/schemas';
+import {
+  didYouMean,
+  SETTING_KEYS,
+  SETTINGS,
+  type SettingKey,
+  type Settings,
+  toFlagName,
+  UnderstudyError,
+  withSettings,
+} from '@understudy/core/cluster';
+import { parseSettings, type SettingsIssue } from '@understudy/core/schemas';
 import { settingsFromEnvironment, toEnvironmentVariableName } from './environment.ts';
 import { type ConfigFile, readConfigFile } from './file.ts';
 import { findProjectDirectory } from './project.ts';
 
-/** The settings that name a file or a directory. */
-const PATH_KEY =
-  /^(data|init|socketDir|binDir|tls\.(cert|key|clientCa)|standby\.(secrets|passwordFile)|backups\.(to|testRestoreIn))$/;
+const PATH_TYPES: readonly unknown[] = ['path', 'absolutePath', 'archive'];
 
 export type SettingSource = 'flag' | 'environment' | 'file';
 
@@ -86,7 +93,9 @@ function listFileEntries(object: Readonly<Record<string, unknown>>, prefix: stri
 
 function isPath(key: string, value: unknown): value is string {
   if (typeof value !== 'string' || value === '') return false;
-  return PATH_KEY.test(key) && !(key === 'backups.to' && /^none$|^\w+:\/\//.test(value));
+  return (
+    PATH_TYPES.includes(SETTINGS[key as SettingKey]?.type) && !(key === 'backups.to' && /^none$|^\w+:\/\//.test(value))
+  );
 }
 
 function setKey(
@@ -96,12 +105,7 @@ function setKey(
   value: unknown,
   source: SettingSource,
 ): void {
-  const [topLevelKey, nestedKey] = key.split('.') as [string, string | undefined];
-  if (nestedKey === undefined) target[topLevelKey] = value;
-  else {
-    const group = target[topLevelKey];
-    target[topLevelKey] = { ...(isSettingsGroup(group) ? group : {}), [nestedKey]: value };
-  }
+  Object.assign(target, withSettings(target, [[key, value]]));
   sources.set(key, source);
 }
 
@@ -132,13 +136,14 @@ function toSettingsError(
 
 /** The keys of all settings, and the names of their groups. */
 function knownKeys(): ReadonlySet<string> {
-  return new Set(describeSettings().flatMap(({ key }) => (key.includes('.') ? [key, key.split('.')[0]!] : [key])));
+  return new Set(SETTING_KEYS.flatMap(key => (key.includes('.') ? [key, key.split('.')[0]!] : [key])));
 }
 
-/** Returns the flag of a setting: `httpPort` becomes --http-port, and `tls.cert` becomes --tls-cert. */
-export function toFlagName(key: string): string {
-  // The flag is --postgres, but the setting is named `postgresMajor`, because in a file `postgres` is the group of
-  // PostgreSQL's own settings.
-  if (key === 'postgresMajor') return '--postgres';
-  return `--${key.replaceAll('.', '-').replaceAll(/[A-Z]/g, letter => `-${letter.toLowerCase()}`)}`;
+/** Picks the settings' flags from a command's options, which name --tls-cert `tlsCert`. */
+export function pickSettingFlags(options: object): SettingsInput['flags'] {
+  const byFlag = new Map(Object.entries(options).map(([name, value]) => [toFlagName(name), value]));
+  // --postgres is the flag of `postgresMajor`.
+  return Object.fromEntries(
+    SETTING_KEYS.filter(key => key !== 'postgres').map(key => [key, byFlag.get(toFlagName(key))]),
+  );
 }

@@ -11,7 +11,7 @@ let fixture: ProxyFixture;
 
 beforeAll(async () => {
   fixture = await startProxyFixture(1, {
-    functions: { allow: [], deny: [], extensions: { 'seg/seg_low*': 'session' } },
+    extensionFunctions: { 'seg/seg_low*': 'session' },
   });
   await define(
     fixture,

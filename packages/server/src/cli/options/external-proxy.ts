@@ -6,7 +6,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { formatAddress, PATRONI_PORT, parseAddresses } from '@understudy/core/routing';
 import type { ServerDiscoveryConfig } from '@understudy/router';
 import { type ExternalProxyConfig } from '../../node/external-source.ts';
-import { type LoadedSettings, loadSettings } from '../../settings/load.ts';
+import { type LoadedSettings, loadSettings, pickSettingFlags } from '../../settings/load.ts';
 import { readUsersFile } from '../../settings/users-file.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { parseServerList, resolveServerLogin, type ServerListEntry } from './server-list.ts';
@@ -19,15 +19,6 @@ export interface ProxyCommandOptions extends ServiceOptions {
   readonly routerUser?: string;
   readonly routerDatabase?: string;
   readonly users?: string;
-  readonly port?: string;
-  readonly host?: string;
-  readonly httpPort?: string;
-  readonly httpHost?: string;
-  readonly consistency?: string;
-  readonly tlsMode?: string;
-  readonly tlsCert?: string;
-  readonly tlsKey?: string;
-  readonly tlsClientCa?: string;
   readonly setupSql?: boolean;
 }
 
@@ -77,19 +68,8 @@ export async function loadExternalProxyConfig(
   options: ProxyCommandOptions,
   { option, source, entries }: ExternalServers,
 ): Promise<{ readonly config: ExternalProxyConfig; readonly loadedSettings: LoadedSettings }> {
-  const { port, host, httpPort, httpHost, consistency, tlsMode, tlsCert, tlsKey, tlsClientCa } = options;
   const loadedSettings = await loadSettings({
-    flags: {
-      port,
-      host,
-      httpPort,
-      httpHost,
-      consistency,
-      'tls.mode': tlsMode,
-      'tls.cert': tlsCert,
-      'tls.key': tlsKey,
-      'tls.clientCa': tlsClientCa,
-    },
+    flags: pickSettingFlags(options),
     env: context.env,
     cwd: context.cwd,
     command: 'proxy',

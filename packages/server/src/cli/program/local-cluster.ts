@@ -1,67 +1,40 @@
 // Defines the commands for a cluster in a local directory: starting, stopping, destroying and point-in-time restore.
 
-import { CONSISTENCY_LEVELS, MAX_REPLICAS, MIN_REPLICAS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
 import { BACKUP_OPTION, type DefineCommand, DRY_RUN_OPTION, hideRemoteClusterOptions, YES_OPTION } from './define.ts';
+import { addSettingFlags, ROUTER_FLAGS } from './setting-flags.ts';
 
 /** Adds the flags that `up` and `run` share. */
 function addSettingOptions(command: Command): Command {
-  return command
-    .option('--port <port>', 'port of the router (default: 5432, or the next free one)')
-    .option('--http-port <port>', 'port of the HTTP API and the dashboard (default: 8008, or the next free one)')
-    .option('--member-port <port>', 'first port of the PostgreSQL servers (default: 5433)')
-    .option('--socket-dir <dir>', 'directory in which the router also listens on a Unix socket')
-    .option('--user <name>', "the application's role in a new cluster (default: POSTGRES_USER, or postgres)")
-    .option('--password <password>', 'its password (default: POSTGRES_PASSWORD, or a generated one)')
-    .option(
-      '--database <name>',
-      "the application's database in a new cluster (default: POSTGRES_DB, or the role's name)",
-    )
-    .option('--init <dir>', 'directory of .sql and .sql.gz files, or one file, that a new cluster runs once')
-    .option('--host <address>', 'address on which the router listens (default: 127.0.0.1)')
-    .option('--http-host <address>', 'address on which the HTTP API listens (default: 127.0.0.1)')
-    .option('--replicas <count>', `number of replicas, ${MIN_REPLICAS} to ${MAX_REPLICAS} (default: 2)`)
-    .option('--durability <mode>', 'quorum or async (default: quorum)')
-    .option('--consistency <level>', `${CONSISTENCY_LEVELS.join(', ')} (default: strong)`)
-    .option('--postgres <major>', 'major version of PostgreSQL, 14 to 19 (default: 18)')
-    .option(
-      '--provider <name>',
-      'where PostgreSQL comes from: system, conda or embedded (default: auto, the first of these that works)',
-    )
-    .option('--bin-dir <dir>', 'directory of the PostgreSQL programs, for the provider system')
-    .option('--locale <name>', 'locale of a new cluster, such as en_US.UTF-8 (default: Unicode, sorted by code point)')
-    .option(
-      '--memory <size>',
-      'memory for all members together, such as 8GB (default: small on a loopback address, else that of the machine)',
-    )
-    .option('--tls-mode <mode>', `${TLS_MODES.join(', ')} (default: auto, TLS where clients come from other machines)`)
-    .option('--tls-cert <file>', 'certificate of the router in PEM format (default: generated)')
-    .option('--tls-key <file>', 'its private key in PEM format')
-    .option(
-      '--tls-client-ca <file>',
-      'certificate authorities in PEM format; clients must have a certificate from one of them',
-    )
-    .option('--config <file>', 'configuration file (default: understudy.yaml, if there is one)');
+  return addSettingFlags(command, {
+    ...ROUTER_FLAGS,
+    memberPort: 'port',
+    socketDir: 'dir',
+    user: 'name',
+    password: 'password',
+    database: 'name',
+    init: 'dir',
+    replicas: 'count',
+    durability: 'mode',
+    postgresMajor: 'major',
+    provider: 'name',
+    binDir: 'dir',
+    locale: 'name',
+    memory: 'size',
+  }).option('--config <file>', 'configuration file (default: understudy.yaml, if there is one)');
 }
 
 /** Adds `up`, `run`, `down` and `destroy`. */
 export function addLifecycleCommands(program: Command, define: DefineCommand): void {
   const up = addSettingOptions(
     define(program, 'up', 'Create a cluster, or start the existing one.', () => import('../commands/up.ts')),
-  )
-    .option(
-      '--standby-of <conninfo>',
-      'create a standby cluster that follows this cluster, e.g. "host=10.1.0.1,10.1.0.2 port=5433"',
-    )
-    .option('--standby-secrets <file>', '`secrets.json` of the cluster to follow')
-    .option(
-      '--standby-password-file <file>',
-      'file with the password of the role that streams from it (default: the password of its replication role)',
-    )
-    .option(
-      '--backups-to <place>',
-      'keep an archive there, to go back to any moment: a directory, preferably on another disk, or s3://bucket/prefix',
-    )
+  );
+  addSettingFlags(up, {
+    'standby.of': 'conninfo',
+    'standby.secrets': 'file',
+    'standby.passwordFile': 'file',
+    'backups.to': 'place',
+  })
     .option(
       '--from <place>',
       'create the cluster as a copy of a running server (postgresql://user@host:port/database), or from an archive (the --backups-to of another cluster, or a single backup)',

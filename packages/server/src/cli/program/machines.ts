@@ -1,7 +1,6 @@
 // Defines the commands for multi-machine clusters: the long-running `member` and `proxy` services, and the commands
 // that set up the machines.
 
-import { CONSISTENCY_LEVELS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command } from 'commander';
 import type { MachineCommandOptions } from '../commands/machine/steps.ts';
 import type { CommonCliOptions } from '../context/command-context.ts';
@@ -14,6 +13,7 @@ import {
   hideClusterSelectionOptions,
   YES_OPTION,
 } from './define.ts';
+import { addSettingFlags, ROUTER_FLAGS } from './setting-flags.ts';
 
 /** Adds `member`, `proxy`, `init` and `machine`. */
 export function addMultiMachineCommands(program: Command, define: DefineCommand): void {
@@ -34,7 +34,7 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
     'Run a member of a cluster on several machines: PostgreSQL with its agent, and the API.',
     () => import('../commands/member.ts'),
   );
-  defineService(
+  const proxy = defineService(
     'proxy',
     'Run a proxy for a cluster on several machines, or for PostgreSQL servers that Understudy does not manage.',
     () => import('../commands/proxy.ts'),
@@ -55,20 +55,11 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
     .option(
       '--users <file>',
       'file with the roles that may log in, one on each line: "role" "password" (default: all roles if the proxy may read their passwords, else its own)',
-    )
-    .option('--port <port>', 'port to listen on (default: 5432, or the next free one)')
-    .option('--host <address>', 'address to listen on (default: 127.0.0.1)')
-    .option('--http-port <port>', 'port for health checks, metrics and status (default: 8008, or the next free one)')
-    .option('--http-host <address>', 'address for those (default: 127.0.0.1)')
-    .option('--consistency <level>', `${CONSISTENCY_LEVELS.join(', ')} (default: strong)`)
-    .option('--tls-mode <mode>', `${TLS_MODES.join(', ')} (default: auto, TLS where clients come from other machines)`)
-    .option('--tls-cert <file>', 'certificate of the proxy in PEM format')
-    .option('--tls-key <file>', 'its private key in PEM format')
-    .option(
-      '--tls-client-ca <file>',
-      'certificate authorities in PEM format; clients must have a certificate from one of them',
-    )
-    .option('--setup-sql', 'print the SQL that creates the role for the proxy, and exit');
+    );
+  addSettingFlags(proxy, ROUTER_FLAGS).option(
+    '--setup-sql',
+    'print the SQL that creates the role for the proxy, and exit',
+  );
   const init = define(
     program,
     'init',

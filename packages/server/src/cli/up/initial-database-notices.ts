@@ -1,11 +1,11 @@
 // Tells the user when `user`, `password`, `database` and `init` have no effect, because they only apply to a new, empty
 // cluster.
 
-import { UnderstudyError } from '@understudy/core/cluster';
+import { toFlagName, UnderstudyError } from '@understudy/core/cluster';
 import { existsSync } from '@understudy/os/fs';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { readSecrets, selectApplicationLogin } from '../../cluster-dir/secrets.ts';
-import { type LoadedSettings, toFlagName } from '../../settings/load.ts';
+import { type LoadedSettings } from '../../settings/load.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { IGNORED_DOCKER_VARIABLES } from '../options/docker-variables.ts';
 

@@ -1,0 +1,582 @@
+// Declares each of Understudy's settings. Their types, defaults, validation, flags, reloads and reference page derive
+// from this table. `SettingDeclaration` in settings.ts explains the fields.
+
+export const SETTINGS_TABLE = {
+  cluster: { type: 'clusterName', default: 'main', scope: 'creation', description: 'Name of the cluster.' },
+  data: {
+    type: 'path',
+    default: './understudy-data',
+    scope: 'start',
+    description: 'Directory that holds the whole cluster.',
+  },
+  host: { type: 'host', default: '127.0.0.1', scope: 'start', description: 'Address on which the router listens.' },
+  port: {
+    type: { min: 0, max: 65_535 },
+    default: 5432,
+    scope: 'routerStart',
+    description: 'Port of the router. If the default port is in use, the next free one is taken. 0: any free port.',
+  },
+  httpHost: {
+    type: 'host',
+    default: '127.0.0.1',
+    scope: 'start',
+    description: 'Address on which the HTTP API listens.',
+  },
+  httpPort: {
+    type: { min: 0, max: 65_535 },
+    default: 8008,
+    scope: 'start',
+    description:
+      "Port of the HTTP API; for a cluster's proxy, the default is 8018. If the default port is in use, the next free one is taken. 0: any free port.",
+  },
+  httpReads: {
+    type: ['auto', 'open', 'token'],
+    default: 'auto',
+    scope: 'start',
+    description:
+      'Whether the dashboard, the status and the events need the token. auto: unless `httpHost` is a loopback address; token: always, and so do the metrics. Health checks and `/topology` never need it.',
+  },
+  memberPort: {
+    type: { min: 0, max: 65_535 },
+    default: 5433,
+    scope: 'memberStart',
+    description: 'First port for the PostgreSQL servers. Each member takes the next free one. 0: any free ports.',
+  },
+  socketDir: {
+    type: 'path',
+    default: null,
+    scope: 'routerStart',
+    description: 'Directory in which the router also listens on a Unix socket, such as /tmp.',
+  },
+  replicas: {
+    type: { min: 0, max: 15 },
+    default: 2,
+    scope: 'creation',
+    description:
+      'How many replicas a new cluster has. With 0 there is no failover. `understudy replica add` adds one later.',
+  },
+  user: {
+    type: 'objectName',
+    default: null,
+    scope: 'creation',
+    description: "The application's role in a new cluster, a superuser. null: postgres. Also POSTGRES_USER.",
+  },
+  password: {
+    type: 'password',
+    default: null,
+    scope: 'creation',
+    description: 'Password of that role. null: a generated one. Also POSTGRES_PASSWORD.',
+  },
+  database: {
+    type: 'objectName',
+    default: null,
+    scope: 'creation',
+    description: "The application's database in a new cluster. null: the role's name. Also POSTGRES_DB.",
+  },
+  init: {
+    type: 'path',
+    default: null,
+    scope: 'creation',
+    description:
+      'Directory of .sql and .sql.gz files, or one such file, that a new cluster runs once in that database.',
+  },
+  provider: {
+    type: ['auto', 'embedded', 'system', 'conda'],
+    default: 'auto',
+    scope: 'memberStart',
+    description:
+      'Where the programs of PostgreSQL come from: your system, conda-forge (installed once, by micromamba, mamba or conda), or npm (embedded). auto tries them in this order. An existing cluster keeps its provider.',
+  },
+  postgresMajor: {
+    type: { min: 14, max: 19 },
+    default: null,
+    scope: 'creation',
+    description:
+      'Major version of PostgreSQL, 14 to 19, for a new cluster. null: 18, or with the provider system the newest installed one.',
+  },
+  binDir: {
+    type: 'path',
+    default: null,
+    scope: 'memberStart',
+    description: 'Directory of the PostgreSQL programs, for the provider system.',
+  },
+  postgres: {
+    type: 'postgres',
+    default: {},
+    scope: 'member',
+    description:
+      "PostgreSQL's own settings. They are applied with a reload if possible, otherwise with `understudy cluster restart`.",
+  },
+  locale: {
+    type: 'locale',
+    default: null,
+    scope: 'creation',
+    description:
+      "Locale of a new cluster's databases, from the operating system. null: letters of all scripts are recognized, and text sorts by code point on every machine.",
+  },
+  memory: {
+    type: 'memory',
+    default: null,
+    scope: 'memberStart',
+    description:
+      "Memory for all members on this machine together, such as 8GB. PostgreSQL's memory settings are derived from it. null: that of the machine or its cgroup, but at most 512MB a member if `host` is a loopback address.",
+  },
+  postgresLogFormat: {
+    type: ['stderr', 'jsonlog', 'csvlog'],
+    default: 'stderr',
+    scope: 'memberStart',
+    description:
+      'With jsonlog (PostgreSQL 15 and later) or csvlog, each server also writes postgres.json or postgres.csv next to its postgres.log.',
+  },
+  durability: {
+    type: ['quorum', 'async'],
+    default: 'quorum',
+    scope: 'cluster',
+    description:
+      'quorum: a commit waits until replicas have it. async: it does not wait, and a failover can lose the last writes.',
+  },
+  acks: {
+    type: { min: 1, max: 15 },
+    default: 1,
+    scope: 'cluster',
+    description: 'With quorum: how many replicas must have a commit before it is acknowledged.',
+  },
+  whenAlone: {
+    type: ['continue', 'block'],
+    default: 'continue',
+    scope: 'cluster',
+    description: 'What happens to writes when no replica is left: continue without protection, or block.',
+  },
+  acksFrom: {
+    type: ['any-zone', 'other-zones'],
+    default: 'any-zone',
+    scope: 'cluster',
+    description:
+      "Which replicas' acknowledgements count: all, or only those in zones other than the primary's, as long as there are any.",
+  },
+  maxLossBytes: {
+    type: 'size',
+    default: 16_777_216,
+    scope: 'cluster',
+    description: 'With async: a replica that is further behind than this is not promoted automatically.',
+  },
+  consistency: {
+    type: ['strong', 'session', 'bounded', 'eventual'],
+    default: 'strong',
+    scope: 'routers',
+    description:
+      'How fresh reads must be, unless a session chooses another level. A session keeps the value of its login.',
+  },
+  'routing.freshWaitMs': {
+    type: { min: 0, max: 3_600_000 },
+    default: 20,
+    scope: 'routers',
+    description:
+      'How long a read waits for a replica to become fresh enough. While the primary is busy and sends its WAL late, a read waits longer, by at most ten times this and 200 ms.',
+  },
+  'routing.onStale': {
+    type: ['wait', 'primary', 'error'],
+    default: 'wait',
+    scope: 'routers',
+    description:
+      'What happens when no replica is fresh enough: wait for up to freshWaitMs and then use the primary, use the primary at once, or return an error.',
+  },
+  'routing.continuity': {
+    type: ['on', 'commits', 'off'],
+    default: 'on',
+    scope: 'routers',
+    description:
+      'When the primary is lost, open transactions continue on the new primary. With `commits`, the router only finds out whether the last commits succeeded. A session keeps the value of its login.',
+  },
+  'routing.strongScope': {
+    type: ['everybody', 'this-router'],
+    default: 'everybody',
+    scope: 'routers',
+    description:
+      'Which commits a strong read sees: all commits, or only those made through the same router. The second saves a question to the primary. Use it only if all writes go through this router.',
+  },
+  'routing.maxLagMs': {
+    type: { min: 0, max: 3_600_000 },
+    default: 1000,
+    scope: 'routers',
+    description: 'How old the data of a read at level bounded may be. A session keeps the value of its login.',
+  },
+  'routing.readsOnPrimary': {
+    type: ['never', 'fallback', 'share'],
+    default: 'fallback',
+    scope: 'routers',
+    description: 'Whether the primary answers reads: never, only if no replica can, or a share of them.',
+  },
+  'routing.readsInTransactions': {
+    type: ['replicas', 'primary', 'all'],
+    default: 'replicas',
+    scope: 'routers',
+    description:
+      'Where a READ COMMITTED transaction reads before its first write. Read-only ones use replicas either way. With `all`, replicas also run whole read-only transactions, including REPEATABLE READ, which then fail with 40001 if they must change servers.',
+  },
+  'routing.replicaMaxLagMs': {
+    type: { min: 0, max: 3_600_000 },
+    default: null,
+    scope: 'routers',
+    description: 'A replica that is further behind than this gets no reads, until it is at half of this limit again.',
+  },
+  'routing.replicaMaxLagBytes': {
+    type: 'size',
+    default: null,
+    scope: 'routers',
+    description: 'The same in bytes of WAL.',
+  },
+  'routing.zone': {
+    type: 'zone',
+    default: null,
+    scope: 'router',
+    description: 'Zone of the router: replicas of the same zone are preferred.',
+  },
+  'routing.allowFunctions': {
+    type: 'names',
+    default: [],
+    scope: 'routers',
+    description: 'Functions that may run on a replica although they are volatile or unknown.',
+  },
+  'routing.denyFunctions': {
+    type: 'names',
+    default: [],
+    scope: 'routers',
+    description: 'Functions that must run on the primary.',
+  },
+  'routing.extensionFunctions': {
+    type: 'extensionFunctions',
+    default: {},
+    scope: 'routers',
+    description: 'What functions of extensions do despite their declarations, as extension/function=behavior.',
+  },
+  'routing.roleConsistency': {
+    type: 'levelsByName',
+    default: {},
+    scope: 'routers',
+    description:
+      'Consistency levels for the sessions of a role, as role=level. A session keeps the value of its login.',
+  },
+  'routing.roleReplicas': {
+    type: 'membersByName',
+    default: {},
+    scope: 'routers',
+    description: 'Replicas that serve the reads of certain roles and of no others, as role=member.',
+  },
+  'routing.databaseConsistency': {
+    type: 'levelsByName',
+    default: {},
+    scope: 'routers',
+    description:
+      'Consistency levels for the sessions of a database, as database=level. A session keeps the value of its login.',
+  },
+  'tls.mode': {
+    type: ['off', 'auto', 'on', 'require'],
+    default: 'auto',
+    scope: 'router',
+    description:
+      'Whether the router offers TLS. auto: if it has a certificate, or accepts connections from other machines; require: clients without TLS are rejected.',
+  },
+  'tls.cert': {
+    type: 'path',
+    default: null,
+    scope: 'router',
+    description:
+      "The router's certificate with its chain, in PEM format. By default, a certificate authority and a certificate are generated.",
+  },
+  'tls.key': {
+    type: 'path',
+    default: null,
+    scope: 'router',
+    description: 'Private key of the certificate, in PEM format.',
+  },
+  'tls.clientCa': {
+    type: 'path',
+    default: null,
+    scope: 'router',
+    description:
+      'Certificate authorities in PEM format. If set, clients need a certificate from one of them as well as their password.',
+  },
+  'tls.clientCert': {
+    type: ['always', 'by-rule'],
+    default: 'always',
+    scope: 'router',
+    description: 'Which clients need a certificate from `clientCa`: all, or those whose access rule asks for one.',
+  },
+  'standby.of': {
+    type: 'conninfo',
+    default: null,
+    scope: 'memberStart',
+    description:
+      'Connection string of another cluster. A new cluster is created as its standby, and takes no writes until `understudy standby promote`. An existing cluster does not become a standby.',
+  },
+  'standby.secrets': {
+    type: 'path',
+    default: null,
+    scope: 'creation',
+    description: '`secrets.json` of that cluster, for `up`. The standby has the same roles and passwords.',
+  },
+  'standby.passwordFile': {
+    type: 'path',
+    default: null,
+    scope: 'memberStart',
+    description:
+      'File with the password of the role that streams from it. By default, the password of its replication role.',
+  },
+  'backups.to': {
+    type: 'archive',
+    default: null,
+    scope: 'memberStart',
+    description:
+      'Location of the archive with all WAL and base backups, for point-in-time recovery: a directory, preferably on another disk, or s3://bucket/prefix.',
+  },
+  'backups.every': {
+    type: 'interval',
+    default: '1d',
+    scope: 'memberStart',
+    description: 'How often a base backup is added to the archive.',
+  },
+  'backups.testRestoreEvery': {
+    type: 'longInterval',
+    default: '7d',
+    scope: 'memberStart',
+    description: 'How often a test restore checks the archive. It temporarily needs disk space for a copy.',
+  },
+  'backups.testRestoreIn': {
+    type: 'absolutePath',
+    default: null,
+    scope: 'memberStart',
+    description: "Directory below which test restores make their temporary copy. null: the cluster's directory.",
+  },
+  'backups.keep': {
+    type: 'longInterval',
+    default: '7d',
+    scope: 'memberStart',
+    description: 'How far back you can go. Older data is removed from the archive.',
+  },
+  'repository.fetchBackup': {
+    type: 'shellCommand',
+    default: null,
+    scope: 'memberStart',
+    description: 'Shell command that restores the newest backup into the empty directory `$PGDATA`.',
+  },
+  'repository.fetchWal': {
+    type: 'shellCommand',
+    default: null,
+    scope: 'memberStart',
+    description: "Shell command that copies the WAL file `%f` to `%p`, like PostgreSQL's `restore_command`.",
+  },
+  'proxy.workers': {
+    type: { min: 1, max: 64 },
+    default: null,
+    scope: 'routerStart',
+    description:
+      'Number of threads that serve clients. They share the limits below. null: one for each core that the proxy may use, or for every four if a server runs on the same machine, as far as memory and those limits allow.',
+  },
+  'proxy.maxClients': {
+    type: { min: 1, max: 100_000 },
+    default: 10_000,
+    scope: 'routers',
+    description: 'Maximum number of client connections.',
+  },
+  'proxy.maxHeld': {
+    type: { min: 1, max: 100_000 },
+    default: 10_000,
+    scope: 'routers',
+    description: 'Maximum number of statements that wait for a primary.',
+  },
+  'proxy.holdTimeoutMs': {
+    type: { min: 0, max: 3_600_000 },
+    default: 30_000,
+    scope: 'routers',
+    description:
+      'How long a statement waits for a primary before the client gets an error. The timeout starts again when a server finishes or loses a statement of the same session, so a statement that meets two failovers can wait twice.',
+  },
+  'proxy.poolMode': {
+    type: ['auto', 'transaction', 'session'],
+    default: 'auto',
+    scope: 'routers',
+    description:
+      'When a client returns its server connection: after each transaction unless it has session state (auto), after each transaction, or when it disconnects.',
+  },
+  'proxy.poolSize': {
+    type: { min: 1, max: 10_000 },
+    default: 50,
+    scope: 'routers',
+    description: 'Maximum number of connections to one server for one user and database.',
+  },
+  'proxy.maxServerConnections': {
+    type: { min: 1, max: 10_000 },
+    default: 150,
+    scope: 'routers',
+    description: 'Maximum number of connections to one server, of all workers and proxies together.',
+  },
+  'proxy.queueTimeoutMs': {
+    type: { min: 0, max: 3_600_000 },
+    default: 30_000,
+    scope: 'routers',
+    description: 'How long a client waits for a server connection before it gets an error.',
+  },
+  'proxy.roleConnections': {
+    type: 'countsByName',
+    default: {},
+    scope: 'routers',
+    description:
+      'Maximum number of connections of a role to one server through one proxy, as role=number. The name `*` stands for each other role.',
+  },
+  'proxy.databaseConnections': {
+    type: 'countsByName',
+    default: {},
+    scope: 'routers',
+    description:
+      'Maximum number of connections of a database to one server through one proxy, as database=number. The name `*` stands for each other database.',
+  },
+  'proxy.roleQueueTimeoutMs': {
+    type: 'timeoutsByName',
+    default: {},
+    scope: 'routers',
+    description: 'Replaces queueTimeoutMs for the clients of a role, as role=milliseconds.',
+  },
+  'proxy.databaseQueueTimeoutMs': {
+    type: 'timeoutsByName',
+    default: {},
+    scope: 'routers',
+    description: 'Replaces queueTimeoutMs for the clients of a database, as database=milliseconds.',
+  },
+  'proxy.lanes': {
+    type: ['on', 'off'],
+    default: 'on',
+    scope: 'routers',
+    description: 'Whether quick reads of several clients share server connections.',
+  },
+  'proxy.serverIdleMs': {
+    type: { min: 0, max: 3_600_000 },
+    default: 60_000,
+    scope: 'routers',
+    description: 'A server connection that is not used for this long is closed.',
+  },
+  'proxy.serverLifetimeMs': {
+    type: { min: 1000, max: 604_800_000 },
+    default: 3_600_000,
+    scope: 'routers',
+    description: 'A server connection that is older than this is closed as soon as it is free.',
+  },
+  'proxy.peers': {
+    type: 'addresses',
+    default: [],
+    scope: 'routers',
+    description:
+      'The other proxies behind the same load balancer, as host or host:port, to which requests to cancel a statement are passed on. A name stands for all its addresses, and the list may include this proxy. Proxies that use etcd find each other without it.',
+  },
+  'proxy.trustedProxies': {
+    type: 'networks',
+    default: [],
+    scope: 'routers',
+    description:
+      "Addresses or networks of load balancers. Their connections must begin with a PROXY protocol header, which gives the client's address.",
+  },
+  'proxy.loginTimeoutMs': {
+    type: { min: 100, max: 3_600_000 },
+    default: 60_000,
+    scope: 'routers',
+    description: 'How long a client may take to log in.',
+  },
+  'proxy.idleTimeoutMs': {
+    type: { min: 0, max: 604_800_000 },
+    default: 0,
+    scope: 'routers',
+    description: 'A client that is idle for this long is disconnected; 0 means never.',
+  },
+  'proxy.idleInTransactionTimeoutMs': {
+    type: { min: 0, max: 604_800_000 },
+    default: 0,
+    scope: 'routers',
+    description: 'The same for a client that is idle in a transaction.',
+  },
+  'proxy.queryTimeoutMs': {
+    type: { min: 0, max: 604_800_000 },
+    default: 0,
+    scope: 'routers',
+    description: 'A statement that takes longer than this, including waiting, is cancelled; 0 means never.',
+  },
+  'proxy.drainTimeoutMs': {
+    type: { min: 0, max: 3_600_000 },
+    default: 10_000,
+    scope: 'routers',
+    description: 'How long a proxy service that is stopping waits for open transactions to end.',
+  },
+  'failover.profile': {
+    type: ['auto', 'fast', 'tolerant'],
+    default: 'auto',
+    scope: 'start',
+    description:
+      'fast replaces an unreachable primary within about a second. tolerant rides out network interruptions of a few seconds, with leaseMs 8000, streamVetoMs 4000 and replicaTimeoutMs 10000. auto: fast for `up`, tolerant on several machines.',
+  },
+  'failover.heartbeatMs': {
+    type: { min: 1, max: 86_400_000 },
+    default: 250,
+    scope: 'start',
+    description:
+      'How often a member reports that it is alive. An idle cluster on one machine waits a second longer, its replicas four.',
+  },
+  'failover.leaseMs': {
+    type: { min: 1, max: 86_400_000 },
+    default: 1000,
+    scope: 'start',
+    description:
+      'A member that has not reported for this long may be dead. A primary that no replica can connect to is replaced sooner, after about two thirds of this time. Raise it to ride out longer network outages.',
+  },
+  'failover.hangTimeoutMs': {
+    type: { min: 1, max: 86_400_000 },
+    default: 1500,
+    scope: 'start',
+    description:
+      'A server that has not answered new connections for this long counts as hanging. If a signal has stopped it, an eighth of this time is enough.',
+  },
+  'failover.streamVetoMs': {
+    type: { min: 1, max: 86_400_000 },
+    default: 1500,
+    scope: 'start',
+    description:
+      'If a replica has received a message from the primary within this time, the primary counts as alive, as long as connections to it succeed.',
+  },
+  'failover.replicaTimeoutMs': {
+    type: { min: 1, max: 86_400_000 },
+    default: 5000,
+    scope: 'start',
+    description: 'The acknowledgement of a replica that has been away for longer than this no longer counts.',
+  },
+  'failover.electionTimeoutMs': {
+    type: { min: 1, max: 86_400_000 },
+    default: 3000,
+    scope: 'start',
+    description:
+      'How long the replicas wait for a failed primary to step down. A start or promotion is given up after ten times as long without progress.',
+  },
+  'failover.drainTimeoutMs': {
+    type: { min: 1, max: 86_400_000 },
+    default: 5000,
+    scope: 'start',
+    description: 'How long a switchover waits for open transactions to end.',
+  },
+  'failover.flapBlockMs': {
+    type: { min: 1, max: 86_400_000 },
+    default: 60_000,
+    scope: 'start',
+    description: 'After an automatic failover, there is no second one for this long while the primary still answers.',
+  },
+  'failover.repairAttempts': {
+    type: { min: 1, max: 86_400_000 },
+    default: 5,
+    scope: 'start',
+    description: 'How often a repair is tried before it raises an alarm.',
+  },
+  logLevel: { type: 'logLevel', default: 'info', scope: 'start', description: 'How much the log says.' },
+  logFormat: {
+    type: ['auto', 'pretty', 'json'],
+    default: 'auto',
+    scope: 'start',
+    description:
+      'Readable text (pretty), or one JSON object on each line. auto: pretty on a terminal and for `up` in the foreground.',
+  },
+} as const;
