@@ -27,6 +27,7 @@ export const GUARANTEE_TESTS = [
   'G16: a REVOKE reaches reads',
   'G17: a clone outlasts the retained WAL',
   'G18: a replication client of a former primary is disconnected',
+  'G19: `config set` puts each setting in force',
 ];
 
 /** Returns `{ file, text }` for each quick test file of the stages with servers. `file` is an absolute path. */

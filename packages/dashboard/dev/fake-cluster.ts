@@ -63,7 +63,7 @@ export class FakeCluster implements ClusterFacade {
   };
 
   readonly settings: ClusterFacade['settings'] = {
-    read: async () => ({ cluster: {}, members: [] }),
+    read: async () => ({ cluster: {}, members: [], processes: {} }),
     change: refuse,
   };
   readonly access: ClusterFacade['access'] = { read: () => null, replace: refuse };

@@ -25,7 +25,7 @@ export type PostgresLogFormat = Settings['postgresLogFormat'];
  * value for all of them, which `understudy config set` changes at once, and which overrides the files.
  */
 export const SETTING_SCOPES = {
-  cluster: { users: 'all', applies: 'by-command', isShared: true },
+  cluster: { users: 'members', applies: 'by-command', isShared: true },
   routers: { users: 'routers', applies: 'at-once', isShared: true },
   router: { users: 'routers', applies: 'at-once', isShared: false },
   member: { users: 'members', applies: 'at-once', isShared: false },

@@ -165,6 +165,8 @@ export interface ClusterState {
   readonly access?: ClusterAccess | undefined;
   /** A SCRAM verifier of the password that was last taken from a member's `application.passwordFile`. */
   readonly applicationVerifier?: string | undefined;
+  /** Understudy's own settings that `config set` has made, as text by key. The version increases with each change. */
+  readonly settings?: { readonly version: number; readonly values: Readonly<Record<string, string>> } | undefined;
   /** The proxies that should be running. Absent until the first has started. See proxy-roster.ts. */
   readonly proxies?: readonly string[] | undefined;
   /** A member or proxy that lacks one of these features refuses to start. See software.ts. */

@@ -37,7 +37,7 @@ export * from './operations/restart-view.ts';
 export * from './operations/restore.ts';
 export * from './operations/rolling-restart.ts';
 export * from './operations/settings-rollback.ts';
-export { countMembersFlushedTo } from './replication/cohort.ts';
+export { chooseInitialSyncQuorum, countMembersFlushedTo } from './replication/cohort.ts';
 export {
   doElectionAndCommitQuorumsOverlap,
   isElectionQuorumAtLeastAsStrict,

@@ -168,6 +168,7 @@ const schema = z.looseObject({
     })
     .optional(),
   crashRestart: z.looseObject({ timeline: term, checkpointLsn: lsnText }).optional(),
+  settings: z.looseObject({ version: z.number().int(), values: z.record(z.string(), z.string()) }).optional(),
   proxies: z.array(z.string()).optional(),
   requiredFeatures: z.array(z.string()).optional(),
   upgradingTo: z.number().int().optional(),

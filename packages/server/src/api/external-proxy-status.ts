@@ -11,6 +11,8 @@ export interface ExternalProxyStatus extends Omit<ExternalClusterStatus, 'server
   readonly listening: string | null;
   readonly members: ExternalClusterStatus['servers'];
   readonly router: RouterStatus;
+  /** Says what is configured but not in force. */
+  readonly settingsWarning?: string | undefined;
   readonly reads?: ReadStatus;
   /** Only the routers can be named, because the load of the servers' machines is unknown. */
   readonly limit?: CapacityLimit;

@@ -10,7 +10,7 @@ import { asUnderstudyError, httpStatusForError, toErrorResponse } from './errors
 import type { ExternalProxyStatus } from './external-proxy-status.ts';
 import { createOperationGuards, readJsonBody, validateRequest } from './operations.ts';
 import { isBearerToken, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
-import type { RouterStatus } from './types.ts';
+import type { RouterStatus, SettingsResponse } from './types.ts';
 
 export interface ProxyFacade {
   readonly token: string;
@@ -23,6 +23,8 @@ export interface ProxyFacade {
   servers(): ExternalClusterStatus | null;
   /** Returns a URL with which a client can log in to the proxy, or null while it starts. */
   url(): string | null;
+  settings(): SettingsResponse['processes'];
+  settingsWarning(): string | undefined;
   /** Disconnects the matching clients. */
   terminate(filter: ClientFilter): Promise<{ readonly terminated?: number; readonly isComplete: boolean }>;
 }
@@ -42,7 +44,8 @@ function buildStatus(facade: ProxyFacade, showsStatements: boolean): ExternalPro
   const verdict =
     cluster.primary === null ? 'no-primary' : cluster.alarms.length > 0 || outages ? 'degraded' : 'healthy';
   const listening = outages ? null : facade.address();
-  const status = { kind: 'proxy', verdict, listening, ...cluster, members: servers, router } as const;
+  const settingsWarning = facade.settingsWarning();
+  const status = { kind: 'proxy', verdict, listening, ...cluster, members: servers, router, settingsWarning } as const;
   if (traffic === undefined) return status;
   const { total, recent } = traffic.readRoutes;
   const limit = traffic.load && findCapacityLimit(traffic.load, []);
@@ -112,6 +115,14 @@ function addExternalRoutes(app: Hono, facade: ProxyFacade): void {
   app.get('/url', rejectCrossSiteRequests(), requireToken(facade), c => {
     if ((c.req.query('role') ?? 'router') !== 'router') refuse('a proxy for external servers has only its own URL');
     return c.json({ url: facade.url() ?? refuse('the proxy still waits for its servers') });
+  });
+  app.get('/settings', ...createOperationGuards(facade), c =>
+    c.json({ cluster: {}, members: [], processes: facade.settings() } satisfies SettingsResponse),
+  );
+  app.post('/settings', () => {
+    const why =
+      "a proxy for external servers has no cluster state. Set its own settings in understudy.yaml, which it reads again by itself, and PostgreSQL's on the servers";
+    throw new UnderstudyError('bad-setting', { why });
   });
   const onlyByName =
     'a proxy for external servers only terminates by --role or --database. `SHOW understudy.clients` lists its clients';

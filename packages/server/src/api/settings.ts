@@ -1,4 +1,4 @@
-// The HTTP routes for the cluster's PostgreSQL settings. Reading needs the token too, because a value may be a secret.
+// The HTTP routes for the cluster's settings. Reading needs the token too, because a value may be a secret.
 
 import type { SettingChanges } from '@understudy/core/cluster';
 import type { Hono } from 'hono';

@@ -416,6 +416,33 @@ export interface SettingsResponse {
   readonly cluster: Readonly<Record<string, string>>;
   /** `settings` is null if the member's server did not respond. */
   readonly members: readonly { readonly id: MemberId; readonly settings: readonly MemberSetting[] | null }[];
+  /** Understudy's own settings in each running process, by its name. */
+  readonly processes: Readonly<Record<string, ProcessSettings>>;
+}
+
+/** Understudy's own settings in one process. */
+export interface ProcessSettings {
+  /** `all` is `understudy up`, which runs the members and the router. */
+  readonly role: 'all' | 'members' | 'routers';
+  /** Counts the changes by `config set` that the process has applied. */
+  readonly version: number;
+  /** A setting that is absent has its default. */
+  readonly values: Readonly<Record<string, ProcessSetting>>;
+  /** The changed keys that only a member's or proxy's file has, such as `priority`. They await a restart. */
+  readonly changedStartKeys: readonly string[];
+  /** Why the process keeps its previous settings, or null. */
+  readonly problem: string | null;
+}
+
+export interface ProcessSetting {
+  /** The value in force, or null if this kind of process does not use the setting. */
+  readonly value: string | null;
+  /**
+   * `default`, `file`, `environment`, `flag`, `config set`, or `cluster` for what the cluster state has held before.
+   */
+  readonly source: string;
+  /** The value in the process's configuration, if that is not in force. */
+  readonly configured?: string | undefined;
 }
 
 /** The value that a server gives to a session whose role and database have none of their own. */

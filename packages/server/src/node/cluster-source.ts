@@ -52,6 +52,7 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
       drained,
       isStopping: stopSignal.aborted,
       status: router.process.status(),
+      settings: router.report,
       secretsGeneration: secrets.newestGeneration,
     };
     try {
@@ -92,6 +93,7 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
   };
 
   return {
+    store,
     topology: { kind: 'store', store, failover: settings.failover, viewTtlMs, membersDirectory: null },
     serverHosts: [...Object.values(store.current.state.members), ...etcd.endpoints.map(url => parseAddress(url))].map(
       ({ host }) => host,

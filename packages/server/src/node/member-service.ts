@@ -1,10 +1,12 @@
 // Connects the supervisor to a multi-machine cluster, for `understudy member`: joins the cluster in etcd, exchanges
 // events and router reports with the other machines, rotates secrets, and switches over before a stop.
 
+import { isDeepStrictEqual } from 'node:util';
 import { deriveStateChangeEvents, FEATURES, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
 import { findOperationRequiringDrain } from '@understudy/core/routing';
 import { deriveAgentLogin } from '@understudy/postgres/client';
 import type { AgentOptions } from '../agent/messages.ts';
+import type { ProcessSettings } from '../api/types.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import { mirrorStateToDisk, readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { ScaleDown } from '../kubernetes/scale-down.ts';
@@ -46,6 +48,9 @@ export interface ServiceContext {
   readonly info: (message: string) => void;
 }
 
+const SETTINGS_TOPIC = 'settings';
+const SETTINGS_REPORT_INTERVAL_MS = 1000;
+
 /** The resources of a member whose startup checks have passed. */
 export interface MemberResources extends PostgresInstallation {
   readonly paths: ClusterPaths;
@@ -75,6 +80,7 @@ export async function superviseMember(
   const roleCheck = new LocalRoleCheck();
   const routers = new RouterRegistry();
   const partsMonitor = new PartsMonitor(store, routers, config.expectsProxy);
+  const remoteSettings = new Map<string, ProcessSettings>();
   const supervisor: Supervisor = new Supervisor({
     ...resources,
     ...config,
@@ -85,6 +91,7 @@ export async function superviseMember(
     localMember: name,
     agentOptions: () => buildAgentOptionsForAllSecrets(config, resources),
     remoteRouters: routers,
+    remoteSettings,
     parts: () => partsMonitor.parts,
     askRemoteRouters: request => requestRouterClients(store, name, routers.size, request),
     infrastructureProbes: {
@@ -129,12 +136,22 @@ export async function superviseMember(
     lastDrainedId = operation.id;
     supervisor.notifyDrained(operation.id);
   };
+  // Comparing with what etcd holds also repairs a failed write and an expired lease.
+  const settingsTimer = setInterval(() => {
+    const report = supervisor.settingsReport;
+    if (!isDeepStrictEqual(report, remoteSettings.get(name)))
+      store.publishTopicMessage(SETTINGS_TOPIC, name, report).catch(() => undefined);
+  }, SETTINGS_REPORT_INTERVAL_MS);
   const stopWatchers = [
+    () => clearInterval(settingsTimer),
     // The routers' reports are read first, because a registry without routers counts as drained.
     store.watchTopicMessages(message => {
       if (message.topic === ROUTERS_TOPIC) {
         routers.onTopicMessage(message);
         notifyIfDrained();
+      } else if (message.topic === SETTINGS_TOPIC) {
+        if (message.content === null) remoteSettings.delete(message.from);
+        else remoteSettings.set(message.from, message.content as ProcessSettings);
       } else if (message.topic === EVENTS_TOPIC && message.from !== name)
         events.appendWithoutBroadcast(parseRemoteEvent(message.content));
     }),
@@ -182,7 +199,7 @@ export async function superviseMember(
   reloadOnSignalOrFileChange(
     config.configPath,
     stopSignal,
-    cause => void supervisor.reload(async () => (await resources.readConfig()).settings, cause),
+    cause => void supervisor.reload(resources.readConfig, cause),
   );
   info(`Member ${name} runs; its API listens on port ${settings.httpPort}.`);
   if (stopSignal.aborted) void supervisor.stop();

@@ -4,7 +4,7 @@
 import type { Software, UnsavedEvent } from '@understudy/core/cluster';
 import { mapRouterCounters, type RouterLoad } from '@understudy/core/routing';
 import * as z from 'zod';
-import type { RouterStatus } from '../api/types.ts';
+import type { ProcessSettings, RouterStatus } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 
 const [count, text] = [z.number(), z.string()];
@@ -56,7 +56,16 @@ const addressSchema = z
   .object({ host: hostSchema, port: z.int() })
   .refine(({ host, port }) => URL.canParse(`postgres://${formatHostPort(host, port)}`));
 
+const settingsSchema = z.object({
+  role: z.literal('routers'),
+  version: count,
+  values: z.record(text, z.object({ value: text.nullable(), source: text, configured: text.optional() })),
+  changedStartKeys: z.array(text),
+  problem: text.nullable(),
+});
+
 const progressSchema = z.object({
+  settings: settingsSchema.optional().catch(undefined),
   ownHost: hostSchema.optional().catch(undefined),
   drained: text.nullable().catch(null),
   software: z
@@ -85,6 +94,7 @@ export interface CheckedRouterReport {
   readonly isStopping?: boolean | undefined;
   readonly status: RouterStatus;
   readonly software?: Software | undefined;
+  readonly settings?: ProcessSettings | undefined;
   readonly secretsGeneration: number;
 }
 

@@ -3,7 +3,7 @@
 
 import { isMemberId, type Software, type SoftwareList } from '@understudy/core/cluster';
 import { type Address, formatAddress, type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
-import type { RouterStatus } from '../api/types.ts';
+import type { ProcessSettings, RouterStatus } from '../api/types.ts';
 import type { TopicMessage } from '../store/etcd/key-cache.ts';
 import { type CheckedRouterReport, parseRouterReport } from './proxy-messages.ts';
 
@@ -30,6 +30,7 @@ export interface RouterReport {
   /** True once the proxy has been asked to stop. */
   readonly isStopping?: boolean;
   readonly software?: Software;
+  readonly settings?: ProcessSettings;
   /** The number of the newest generation of secrets in the router's secrets file. */
   readonly secretsGeneration: number;
 }
@@ -76,6 +77,13 @@ export class RouterRegistry {
 
   get software(): SoftwareList {
     return [...this.#reports].map(([name, { software }]) => [name, software]);
+  }
+
+  /** A proxy that is stopping applies no more changes, and is left out. */
+  get settings(): readonly (readonly [name: string, settings: ProcessSettings])[] {
+    return [...this.#reports].flatMap(([name, { settings, isStopping }]) =>
+      settings && !isStopping ? [[name, settings] as const] : [],
+    );
   }
 
   get secretsGenerations(): ReadonlyMap<string, number> {

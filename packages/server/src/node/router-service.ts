@@ -3,12 +3,21 @@
 // files.
 
 import { isDeepStrictEqual } from 'node:util';
-import type { Settings, UnsavedEvent } from '@understudy/core/cluster';
+import type { ClusterState, Settings, UnsavedEvent } from '@understudy/core/cluster';
 import { SerialQueue } from '@understudy/os';
 import type { ProxyOptions } from '@understudy/proxy/options';
+import type { ProcessSettings } from '../api/types.ts';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
-import { describeSettingsDiff, diffSettings } from '../settings/changes.ts';
+import {
+  describeSettingsChange,
+  type ProcessSettingsInputs,
+  reportProcessSettings,
+  resolveSettings,
+} from '../settings/changes.ts';
+import type { SourcedSettings } from '../settings/load.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
+import { withSharedSettings } from '../settings/shared.ts';
+import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { ProxyProcess, type ProxyProcessOptions } from './processes/proxy-process.ts';
 import { buildProxyOptions, type ServerAccess } from './proxy-options.ts';
@@ -23,17 +32,20 @@ export interface RouterSource extends Pick<ProxyProcessOptions, 'topology' | 'lo
    * The hosts of the servers and of etcd, which may share this machine's cores. With null, one worker is the default.
    */
   readonly serverHosts: readonly string[] | null;
+  /** Holds the settings that `config set` has made. External servers have none. */
+  readonly store?: StoreWithCurrentState;
   /** The first result of `readAccess`, if the source has it already. A pipe can be read only once. */
   readonly access?: ServerAccess;
   /** Reads the current passwords and certificates for the servers. */
   readAccess(): Promise<ServerAccess>;
 }
 
-export interface RouterServiceOptions extends Pick<ProxyProcessOptions, 'listenFd'> {
+export interface RouterServiceOptions
+  extends Pick<ProxyProcessOptions, 'listenFd'>,
+    Pick<ProcessSettingsInputs, 'started' | 'actual'> {
   readonly source: RouterSource;
-  readonly settings: Settings;
   /** Reads the settings again. */
-  readSettings(): Promise<Settings>;
+  readSettings(): Promise<SourcedSettings>;
   /** The address to bind, which may differ from the settings, as when their port was taken. */
   readonly host: string;
   readonly port: number;
@@ -41,16 +53,29 @@ export interface RouterServiceOptions extends Pick<ProxyProcessOptions, 'listenF
   readonly tlsDirectory: string;
 }
 
-/** Everything that the service has read from files. */
+/** Everything that the service has read from files and from the cluster state. */
 interface RouterConfig extends Pick<ProxyOptions, 'tls'> {
+  /** The settings in force, which follow from `current` and `state`. */
   readonly settings: Settings;
+  readonly current: SourcedSettings;
+  readonly state: ClusterState | null;
   readonly access: ServerAccess;
+}
+
+async function resolveConfig(
+  { source, started, tlsDirectory }: RouterServiceOptions,
+  current: SourcedSettings,
+): Promise<Omit<RouterConfig, 'access'>> {
+  const state = source.store?.current.state ?? null;
+  const settings = resolveSettings(started.settings, current.settings, state);
+  return { settings, current, state, tls: await loadRouterTls(settings, tlsDirectory, Date.now()) };
 }
 
 export class RouterService {
   readonly process: ProxyProcess;
-  /** Says why the files are not in force, or is null. */
-  problem: string | null = null;
+  /** The settings that the proxy's process has applied. */
+  report: ProcessSettings;
+  readonly #stopWatching: (() => void) | undefined;
   readonly #options: RouterServiceOptions;
   readonly #reloads = new SerialQueue();
   readonly #pollTimer: NodeJS.Timeout;
@@ -62,16 +87,23 @@ export class RouterService {
     this.process = new ProxyProcess({ ...options.source, listenFd: options.listenFd, proxy });
     const poll = (): void => void this.reload('file').then(() => this.#pollTimer.refresh());
     this.#pollTimer = setTimeout(poll, POLL_INTERVAL_MS).unref();
+    this.report = reportProcessSettings({ ...options, ...config, role: 'routers', problem: null });
+    this.#stopWatching = options.source.store?.watch({
+      onState: ({ state }) => {
+        if (state.settings?.version !== this.#config.state?.settings?.version) void this.reload('file');
+      },
+      onReport: () => undefined,
+    });
   }
 
   /** Starts the proxy's process, without waiting until it listens. Throws `bad-certificate` or `bad-config`. */
   static async start(options: RouterServiceOptions): Promise<RouterService> {
-    const { source, settings, host, port, tlsDirectory } = options;
-    const tls = await loadRouterTls(settings, tlsDirectory, Date.now());
+    const { source, started, host, port } = options;
+    const config = await resolveConfig(options, started);
     const access = source.access ?? (await source.readAccess());
-    const proxy = { ...buildProxyOptions(settings, tls, access), host, port };
+    const proxy = { ...buildProxyOptions(config.settings, config.tls, access), host, port };
     const withWorkers = source.serverHosts === null ? proxy : await withWorkerCount(proxy, source.serverHosts);
-    return new RouterService(options, { settings, tls, access }, withWorkers);
+    return new RouterService(options, { ...config, access }, withWorkers);
   }
 
   get config(): RouterConfig {
@@ -83,21 +115,18 @@ export class RouterService {
     return this.#reloads.run(async () => {
       const errors: Error[] = [];
       const config = await this.#read(errors);
-      try {
-        if (!isDeepStrictEqual(config, this.#config) || (cause === 'signal' && errors.length === 0))
-          this.#apply(config);
-      } catch (error) {
-        errors.push(error as Error);
-      }
+      await this.#apply(config, cause === 'signal' && errors.length === 0).catch(error => errors.push(error));
       const problem = errors[0] ? `The router keeps its previous settings: ${errors[0].message}` : null;
-      if (problem !== null && (problem !== this.problem || cause === 'signal')) this.#emit('router-warning', problem);
-      this.problem = problem;
+      if (problem !== null && (problem !== this.report.problem || cause === 'signal'))
+        this.#emit('router-warning', problem);
+      this.report = reportProcessSettings({ ...this.#options, ...this.#config, role: 'routers', problem });
     });
   }
 
   /** Stops the router, and gives its clients `drainMs` to finish their work. */
   stop(drainMs: number): Promise<void> {
     clearTimeout(this.#pollTimer);
+    this.#stopWatching?.();
     return this.process.stop(drainMs);
   }
 
@@ -105,24 +134,23 @@ export class RouterService {
    * Keeps each part that cannot be read, so that a typo in the settings holds up no renewed certificate or password.
    */
   async #read(errors: Error[]): Promise<RouterConfig> {
-    const { source, readSettings, tlsDirectory } = this.#options;
-    const withTls = async (settings: Settings) => ({
-      settings,
-      tls: await loadRouterTls(settings, tlsDirectory, Date.now()),
-    });
+    const { source, readSettings } = this.#options;
+    const withTls = (current: SourcedSettings) => resolveConfig(this.#options, current);
     const record = (error: Error): undefined => void errors.push(error);
     const forClients =
-      (await readSettings().then(withTls).catch(record)) ?? (await withTls(this.#config.settings).catch(record));
+      (await readSettings().then(withTls).catch(record)) ?? (await withTls(this.#config.current).catch(record));
     return { ...this.#config, ...forClients, access: (await source.readAccess().catch(record)) ?? this.#config.access };
   }
 
-  #apply(config: RouterConfig): void {
-    const { settings, tls, access } = config;
-    const description = describeSettingsDiff(diffSettings(this.#config.settings, settings));
-    const concernsRouter = description !== null || isDeepStrictEqual(settings, this.#config.settings);
-    this.process.reload(buildProxyOptions(settings, tls, access));
+  async #apply(config: RouterConfig, isForced: boolean): Promise<void> {
+    const toOptions = ({ settings, tls, access }: RouterConfig) => buildProxyOptions(settings, tls, access);
+    const toWanted = ({ current, state }: RouterConfig) => withSharedSettings(current.settings, state?.settings);
+    const options = toOptions(config);
+    const needsReload = isForced || !isDeepStrictEqual(options, toOptions(this.#config));
+    const description = describeSettingsChange(toWanted(this.#config), toWanted(config));
     this.#config = config;
-    if (concernsRouter)
+    if (needsReload) await this.process.reload(options);
+    if (needsReload || description !== null)
       this.#emit('settings-reloaded', description ?? 'The router has reloaded its settings and certificates.');
   }
 

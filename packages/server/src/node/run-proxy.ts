@@ -8,6 +8,8 @@ import { type ApiServer, serveApi } from '../api/serve.ts';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { choosePort } from '../cluster-dir/ports.ts';
 import { UNKNOWN_CLIENTS } from '../proxy/messages.ts';
+import { describeUnappliedSettings } from '../settings/changes.ts';
+import type { SourcedSettings } from '../settings/load.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
@@ -17,14 +19,11 @@ import { STARTING_ROUTER_STATUS } from './processes/proxy-process.ts';
 import { RouterService, type RouterSource } from './router-service.ts';
 import { type ActivatedSocket, withActivatedSocketAddress } from './socket-activation.ts';
 
-export interface ProxyConfig {
+export interface ProxyConfig extends SourcedSettings {
   /** The name of a cluster's proxy, or null for a proxy in front of external servers. */
   readonly name: string | null;
-  readonly settings: Settings;
-  readSettings(): Promise<Settings>;
+  readSettings(): Promise<SourcedSettings>;
   readonly configPath: string | null;
-  /** False if `httpPort` is only a default, so that the next free port will do. */
-  readonly hasHttpPort: boolean;
   readonly token: string;
   readonly apiTls: TlsFiles | null;
   /** The socket from systemd's socket activation, or null if the proxy binds its own port. */
@@ -63,6 +62,8 @@ export async function runProxy(
     status: () => router?.process.status() ?? STARTING_ROUTER_STATUS,
     address: () => (stopSignal.aborted ? null : formatAddress(settings)),
     servers: () => router?.process.externalCluster ?? null,
+    settings: () => (router === null ? {} : { proxy: router.report }),
+    settingsWarning: () => describeUnappliedSettings(facade.settings()),
     url: () => router && formatUrl(settings, router),
     terminate: async filter => router?.process.askClients({ kind: 'terminate', filter }) ?? UNKNOWN_CLIENTS,
   };
@@ -75,8 +76,12 @@ export async function runProxy(
     if (source === null) return;
     const started = (router = await RouterService.start({
       source,
-      settings,
-      readSettings: async () => withActivatedSocketAddress(await config.readSettings(), socket),
+      started: { ...config, settings },
+      readSettings: async () => {
+        const next = await config.readSettings();
+        return { ...next, settings: withActivatedSocketAddress(next.settings, socket) };
+      },
+      actual: { httpPort: new URL(apiUrl).port },
       host: await chooseHost(config, settings.host),
       port: settings.port,
       tlsDirectory: clusterPaths(settings.data).tls,
@@ -109,10 +114,10 @@ async function startApi(
   config: ProxyConfig,
   { version, log, defer }: Omit<ProxyContext, 'apiUrl'>,
 ): Promise<string> {
-  const { settings, hasHttpPort, apiTls } = config;
+  const { settings, sources, apiTls } = config;
   const app = createProxyApi(facade, { host: settings.httpHost, reads: settings.httpReads, version });
   const [host, tls] = [await chooseHost(config, settings.httpHost), apiTls && (await loadApiTls(apiTls))];
-  const request = { port: settings.httpPort, explicit: hasHttpPort, flag: '--http-port' };
+  const request = { port: settings.httpPort, explicit: sources.has('httpPort'), flag: '--http-port' };
   const listen = async (takenPorts: Set<number>): Promise<ApiServer> => {
     const port = await choosePort(host, request, takenPorts);
     // Another proxy that starts at the same moment may have chosen the same port.

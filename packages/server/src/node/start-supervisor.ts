@@ -32,7 +32,7 @@ export async function startSupervisor(
   version: string,
   options: PrepareClusterOptions,
 ): Promise<Supervisor> {
-  const { settings, configPath } = loadedSettings;
+  const { settings, sources, configPath } = loadedSettings;
   const sourcePassword = await readStandbySourcePassword(settings);
   const cluster = await prepareNewOrExistingCluster(loadedSettings, directory, options);
   const { paths, isNewCluster, recoveryOutcome } = cluster;
@@ -78,6 +78,7 @@ export async function startSupervisor(
       return provider;
     },
     settings,
+    sources,
     configPath,
     version,
     events,

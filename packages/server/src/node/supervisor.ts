@@ -8,7 +8,6 @@ import {
   groupByVersion,
   type MemberId,
   type MemberSpec,
-  type Settings,
   type SoftwareList,
   type StoreListener,
   UnderstudyError,
@@ -19,7 +18,7 @@ import { isAccessible, monotonicMs, sleep } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
-import type { StatusDocument } from '../api/types.ts';
+import type { ProcessSettings, StatusDocument } from '../api/types.ts';
 import { type AdoptedServer, readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { stopOrphanedServers, stopServersInDirectories } from '../cluster-dir/orphans.ts';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
@@ -37,8 +36,8 @@ import { restorePaths, setMemberDataAside, swapInMemberData } from '../provision
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import { findUnconfirmedUpgrade } from '../provision/upgrade/record.ts';
 import { type AskRouters, UNKNOWN_CLIENTS } from '../proxy/messages.ts';
-import { describeUnappliedSettings } from '../settings/changes.ts';
-import { DEFAULT_CONFIG_FILE } from '../settings/file.ts';
+import { describeUnappliedSettings, reportProcessSettings } from '../settings/changes.ts';
+import type { SourcedSettings } from '../settings/load.ts';
 import { type ReloadCause, watchDirectory } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import { ClusterView } from '../status/cluster-view.ts';
@@ -78,8 +77,7 @@ const STOP_DELAY_AFTER_RELEASE_MS = 1000;
 const SWAP_RETRY_MS = 5000;
 
 /** The parts of a cluster that run on this machine, and their resources. */
-export interface SupervisorOptions extends PostgresInstallation {
-  readonly settings: Settings;
+export interface SupervisorOptions extends PostgresInstallation, SourcedSettings {
   readonly configPath: string | null;
   readonly version: string;
   readonly paths: ClusterPaths;
@@ -92,6 +90,8 @@ export interface SupervisorOptions extends PostgresInstallation {
   readonly agentOptions: (spec: MemberSpec) => AgentOptions;
   /** The routers that run as services of their own, or null if the supervisor runs the proxy. */
   readonly remoteRouters: RouterRegistry | null;
+  /** The settings of the members on other machines, by name. */
+  readonly remoteSettings?: ReadonlyMap<string, ProcessSettings>;
   /** Asks those routers for their clients. */
   readonly askRemoteRouters?: AskRouters;
   readonly infrastructureProbes: InfrastructureProbes;
@@ -128,9 +128,11 @@ export class Supervisor {
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
   /** The reader of the latest reload. */
-  #readSettings = async (): Promise<Settings> => this.#options.settings;
+  #readSettings = async (): Promise<SourcedSettings> => this.#options;
+  /** The last valid result of that reader. */
+  #configured: SourcedSettings;
   readonly #postgresReloader: PostgresSettingsReloader;
-  #settingsWarning: string | null = null;
+  #lastReport: { readonly inputs: readonly unknown[]; readonly report: ProcessSettings } | null = null;
   #api: ApiServer | null = null;
   readonly #stopWatchers: (() => void)[] = [];
   #stopping: Promise<void> | null = null;
@@ -150,6 +152,7 @@ export class Supervisor {
   constructor(options: SupervisorOptions) {
     const { settings, paths, ports, store, remoteRouters } = options;
     this.#options = options;
+    this.#configured = options;
     this.#adoptedServer = readAdoptedServerFile(paths);
     this.#view = new ClusterView(store, settings);
     this.#stopWatchers.push(options.events.subscribe(event => this.#view.recordEvent(event)));
@@ -175,6 +178,8 @@ export class Supervisor {
           ? { where: 'here', claimPort: used => claimMemberPort(settings, paths, [ports.router, ports.http, ...used]) }
           : { where: 'elsewhere' },
       status: () => this.status(),
+      processSettings: () => this.#listProcessSettings(),
+      configuredSettings: () => this.#configured.settings,
       software: () => this.#listSoftware(),
       reports: () => this.#view.recentReports(),
       topology: () => this.#view.topology(),
@@ -232,13 +237,63 @@ export class Supervisor {
     const unconfirmedUpgrade = this.#unconfirmedUpgrade;
     // Not every file system notifies of the record's removal.
     if (unconfirmedUpgrade) void this.#upgradeRecordReads.put();
-    const settingsWarning = this.#postgresReloader.problem ?? this.#router?.problem ?? this.#settingsWarning;
+    const settingsWarning = describeUnappliedSettings(this.#listProcessSettings());
     return {
       ...status,
       ...(remoteRouters && { versions: groupByVersion(this.#listSoftware()) }),
-      ...(settingsWarning !== null && { settingsWarning }),
+      ...(settingsWarning && { settingsWarning }),
       ...(unconfirmedUpgrade && { unconfirmedUpgrade }),
     };
+  }
+
+  /** The settings that are in force for the members on this machine. */
+  get settingsReport(): ProcessSettings {
+    // Every health check builds the status, and these seldom change.
+    const inputs = [
+      this.#options.store.current.state,
+      this.#configured,
+      this.#router?.report,
+      this.#postgresReloader.problem,
+    ];
+    if (!this.#lastReport?.inputs.every((each, i) => each === inputs[i]))
+      this.#lastReport = { inputs, report: this.#reportSettings() };
+    return this.#lastReport.report;
+  }
+
+  #reportSettings(): ProcessSettings {
+    const { store, ports, provider } = this.#options;
+    const { state } = store.current;
+    const actual = {
+      httpPort: ports.http,
+      replicas: Object.keys(state.members).length - 1,
+      postgresMajor: provider.version.major,
+      'backups.to': state.archive?.to,
+    };
+    const inputs = {
+      started: this.#options,
+      current: this.#configured,
+      state,
+      actual,
+      problem: this.#postgresReloader.problem,
+    };
+    const router = this.#router;
+    if (router === null) return reportProcessSettings({ ...inputs, role: 'members' });
+    const report = reportProcessSettings({
+      ...inputs,
+      role: 'all',
+      current: router.config.current,
+      actual: { ...actual, port: ports.router },
+    });
+    return { ...report, version: router.report.version, problem: inputs.problem ?? router.report.problem };
+  }
+
+  #listProcessSettings(): Record<string, ProcessSettings> {
+    const { remoteSettings = [], remoteRouters, localMember } = this.#options;
+    return Object.fromEntries([
+      ...(remoteRouters?.settings ?? []),
+      ...remoteSettings,
+      [localMember ?? 'all', this.settingsReport],
+    ]);
   }
 
   /** Lists the services that are installed separately. A cluster on one machine has none. */
@@ -309,16 +364,13 @@ export class Supervisor {
    * Applies those settings of the router and the servers that can change without a restart, and reports the result as
    * events. No client is disconnected.
    */
-  async reload(readSettings: () => Promise<Settings>, cause: ReloadCause): Promise<void> {
-    const { settings, configPath } = this.#options;
-    let latest = settings;
+  async reload(readSettings: () => Promise<SourcedSettings>, cause: ReloadCause): Promise<void> {
     await this.#postgresReloader.reload(async () => {
-      latest = await readSettings();
-      return latest;
+      this.#configured = await readSettings();
+      return this.#configured.settings;
     });
     this.#readSettings = readSettings;
     await this.#router?.reload(cause);
-    this.#settingsWarning = describeUnappliedSettings(settings, latest, configPath ?? DEFAULT_CONFIG_FILE);
   }
 
   /**
@@ -565,6 +617,7 @@ export class Supervisor {
     const membersDirectory = this.#adoptedServer === null ? paths.members : null;
     this.#router = await RouterService.start({
       source: {
+        store,
         topology: { kind: 'store', store, failover: settings.failover, viewTtlMs: null, membersDirectory },
         // A cluster that only this machine can reach is usually for development or tests.
         serverHosts: isLoopback(settings.host) ? null : ['localhost'],
@@ -573,7 +626,7 @@ export class Supervisor {
         onEvent: event => this.#emit(event),
         onDrained: operationId => this.notifyDrained(operationId),
       },
-      settings,
+      started: this.#options,
       readSettings: () => this.#readSettings(),
       host: settings.host,
       port: ports.router,

@@ -1,11 +1,17 @@
-// Reads and changes the cluster's PostgreSQL settings, for `understudy config`.
+// Reads and changes the settings of PostgreSQL and of Understudy for the whole cluster, for `understudy config`.
 
 import { listPreloadedLibraries } from '@understudy/core/adoption';
 import {
+  type ClusterState,
+  getSettingScope,
   type MemberId,
   type MemberReport,
   type PostgresSettings,
+  requireFeatures,
   type SettingChanges,
+  type SettingKey,
+  type Settings,
+  type SoftwareList,
   UnderstudyError,
   validateClusterSetting,
   withoutResets,
@@ -17,6 +23,14 @@ import { affectsResults, findMissingLibraries, readCurrentSettings } from '@unde
 import pg from 'pg';
 import type { OperationResult, SettingsController } from '../api/facade.ts';
 import type { MemberStatus, SettingsResponse } from '../api/types.ts';
+import {
+  checkDurabilityChange,
+  findSettingKey,
+  isDurabilityApplied,
+  rejectMisspelledSetting,
+  suggestSetting,
+  withSharedChanges,
+} from '../settings/shared.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
 
@@ -27,12 +41,21 @@ const INVALID_VALUE_CODES: ReadonlySet<unknown> = new Set(['22023', '42602', '42
 /** Returns PostgreSQL's error message if it rejects one of the settings, or else null. */
 type SettingsValidator = (settings: PostgresSettings) => Promise<string | null>;
 
+export interface OwnSettingsDeps {
+  readonly software: () => SoftwareList;
+  readonly processSettings: () => SettingsResponse['processes'];
+  /** The settings in this machine's configuration. */
+  readonly configuredSettings: () => Settings;
+}
+
 export class ClusterSettingsController implements SettingsController {
   readonly #context: OperationContext;
   readonly #urls: ConnectionUrls;
+  readonly #own: OwnSettingsDeps;
   readonly #validate: SettingsValidator;
 
-  constructor(context: OperationContext, urls: ConnectionUrls, validate: SettingsValidator) {
+  constructor(context: OperationContext, urls: ConnectionUrls, own: OwnSettingsDeps, validate: SettingsValidator) {
+    this.#own = own;
     this.#context = context;
     this.#urls = urls;
     this.#validate = validate;
@@ -54,10 +77,71 @@ export class ClusterSettingsController implements SettingsController {
           })) ?? null,
       };
     });
-    return { cluster: withoutResets(this.#context.state.postgres?.values ?? {}), members: await Promise.all(members) };
+    const { postgres, settings } = this.#context.state;
+    const cluster = withoutResets({ ...postgres?.values, ...settings?.values });
+    return { cluster, members: await Promise.all(members), processes: this.#own.processSettings() };
   }
 
   async change(changes: SettingChanges, isDryRun: boolean, timeoutMs: number): Promise<OperationResult> {
+    const stored = this.#context.state.postgres?.values ?? {};
+    const own = Object.entries(changes).flatMap(([name, value]) => {
+      // ALTER SYSTEM can store any name with a dot, and `unset` must be able to remove it.
+      if (value === null && typeof stored[name] === 'string') return [];
+      const key = findSettingKey(name);
+      if (key === undefined) rejectMisspelledSetting(name);
+      return key === undefined ? [] : [[key, value] as const];
+    });
+    if (own.length === 0) return await this.#changePostgres(changes, isDryRun, timeoutMs);
+    if (own.length < Object.keys(changes).length)
+      throw new UnderstudyError('bad-setting', {
+        why: "change PostgreSQL's and Understudy's settings in separate requests",
+      });
+    return await this.#changeOwn(Object.fromEntries(own), isDryRun, timeoutMs);
+  }
+
+  get #runningMembers(): readonly MemberReport[] {
+    return [...this.#context.reports.values()].filter(
+      ({ server }) => server.kind === 'primary' || server.kind === 'replica',
+    );
+  }
+
+  async #changeOwn(changes: SettingChanges, isDryRun: boolean, timeoutMs: number): Promise<OperationResult> {
+    const context = this.#context;
+    const { software, processSettings, configuredSettings } = this.#own;
+    const keys = Object.keys(changes) as SettingKey[];
+    const names = keys.join(', ');
+    const changesDurability = keys.some(key => getSettingScope(key).applies === 'by-command');
+    const running = (): readonly MemberId[] => this.#runningMembers.map(({ id }) => id);
+    const update = (state: ClusterState): ClusterState => {
+      const next = withSharedChanges(state, changes, configuredSettings());
+      requireFeatures(next.requiredFeatures ?? [], software());
+      if (changesDurability) checkDurabilityChange(state.durability, next, running());
+      return next;
+    };
+    update(context.state);
+    if (isDryRun) return context.buildResult(`Understudy accepts the change of ${names}. Nothing was changed.`);
+    await context.updateState(update, `An operator changed ${names} for the cluster.`);
+    const version = context.state.settings?.version ?? 0;
+    await context.waitUntil(
+      () =>
+        Object.values(processSettings()).every(report => report.version >= version) &&
+        (!changesDurability || isDurabilityApplied(context.state, running())),
+      `The change of ${names} is stored, but applying it everywhere`,
+      timeoutMs,
+    );
+    const absent = (context.state.proxies ?? []).filter(name => !changesDurability && !(name in processSettings()));
+    return context.buildResult(
+      [
+        `Changed ${names} for ${changesDurability ? 'the cluster' : 'every router'}.`,
+        ...(changesDurability && context.state.rule?.acks === 0
+          ? ['Commits wait for no replica now, so a failover can lose the last writes.']
+          : []),
+        ...(absent.length > 0 ? [`${absent.join(', ')} will get the change when it reaches etcd again.`] : []),
+      ].join(' '),
+    );
+  }
+
+  async #changePostgres(changes: SettingChanges, isDryRun: boolean, timeoutMs: number): Promise<OperationResult> {
     const context = this.#context;
     const names = Object.keys(changes).join(', ');
     await this.#requireValid(changes);
@@ -67,14 +151,12 @@ export class ClusterSettingsController implements SettingsController {
       `An operator changed ${names} for all members.`,
     );
     const version = context.state.postgres?.version ?? 0;
-    const runningMembers = (): readonly MemberReport[] =>
-      [...context.reports.values()].filter(({ server }) => server.kind === 'primary' || server.kind === 'replica');
     await context.waitUntil(
-      () => runningMembers().every(({ settingsVersion = -1 }) => settingsVersion >= version),
+      () => this.#runningMembers.every(({ settingsVersion = -1 }) => settingsVersion >= version),
       `The change of ${names} is stored, but its reload on all members`,
       timeoutMs,
     );
-    return context.buildResult(describeOutcome(changes, Object.keys(context.state.members), runningMembers()));
+    return context.buildResult(describeOutcome(changes, Object.keys(context.state.members), this.#runningMembers));
   }
 
   /**
@@ -89,7 +171,7 @@ export class ClusterSettingsController implements SettingsController {
       refuse(problem && `${name} ${problem}`);
     }
     const values = withoutResets(changes);
-    refuse(await this.#validate(values));
+    refuse(withOwnNameHint(await this.#validate(values)));
     const libraries = listPreloadedLibraries(Object.entries(values).map(([name, value]) => ({ name, value })));
     const stored = this.#context.state.postgres?.values ?? {};
     const newResets = Object.keys(changes).filter(name => changes[name] === null && !Object.hasOwn(stored, name));
@@ -114,6 +196,12 @@ export class ClusterSettingsController implements SettingsController {
       () => null,
     );
   }
+}
+
+/** Suggests one of Understudy's settings for a name that PostgreSQL does not know, such as `poolsize`. */
+function withOwnNameHint(message: string | null): string | null {
+  const name = /unrecognized configuration parameter "(\w+)"/.exec(message ?? '')?.[1];
+  return name === undefined ? message : `${message}${suggestSetting(name)}`;
 }
 
 /** Returns an error for which a reload ignores all configuration files (ProcessConfigFileInternal in guc.c). */

@@ -9,7 +9,6 @@ import {
   type DemotionRecord,
   type MemberId,
   type Settings,
-  type SoftwareList,
   standbyClusterSlotName,
 } from '@understudy/core/cluster';
 import {
@@ -46,7 +45,7 @@ import { ClusterActivity } from './activity.ts';
 import { addExtension } from './add-extension.ts';
 import { requireNoArchivedLoss } from './archive-check.ts';
 import { ClusterAccessController } from './cluster-access.ts';
-import { ClusterSettingsController } from './cluster-settings.ts';
+import { ClusterSettingsController, type OwnSettingsDeps } from './cluster-settings.ts';
 import { ConnectionUrls } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
 import { moveMember } from './member-move.ts';
@@ -71,7 +70,7 @@ import {
 import { readStatementStatistics } from './statement-statistics.ts';
 import { TestActionRunner } from './test-actions.ts';
 
-export interface OperationRunnerDeps extends OperationContextDeps {
+export interface OperationRunnerDeps extends OperationContextDeps, OwnSettingsDeps {
   readonly secrets: () => ClusterSecrets;
   readonly settings: Settings;
   readonly installation: PostgresInstallation;
@@ -92,7 +91,6 @@ export interface OperationRunnerDeps extends OperationContextDeps {
   /** The one member on this machine, or null if all run here. */
   readonly localMember: MemberId | null;
   readonly setDataAside: SetDataAside;
-  readonly software: () => SoftwareList;
   readonly topology: () => Topology;
   readonly stop: () => void;
   readonly wakeAgents: () => void;
@@ -134,7 +132,7 @@ export class OperationRunner implements ClusterFacade {
       isRestartRunning: this.#rollingRestart.isRunning,
     }));
     this.#urls = new ConnectionUrls(deps);
-    this.settings = new ClusterSettingsController(this.#context, this.#urls, values =>
+    this.settings = new ClusterSettingsController(this.#context, this.#urls, deps, values =>
       validateSettings(deps.installation.provider, deps.installation.account, values),
     );
     this.reads = new ReadAdmission(this.#context, this.#urls);

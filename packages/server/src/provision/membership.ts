@@ -17,8 +17,9 @@ import {
   type PersistedMemberState,
 } from '@understudy/core/failover';
 import { sleep } from '@understudy/os';
-import { createMemberSpec, durabilityFromSettings } from '../cluster-dir/members.ts';
+import { createMemberSpec } from '../cluster-dir/members.ts';
 import type { ServiceSettings } from '../settings/service.ts';
+import { configureDurability } from '../settings/shared.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { resolveArchiveSpec } from './archive-config.ts';
@@ -84,7 +85,7 @@ export function withArchiveLocation(state: ClusterState, settings: Settings): Cl
  * files of separate machines may disagree, and an outdated one must not weaken the durability.
  */
 function withChartDurability(state: ClusterState, { statefulSets, settings }: ServiceSettings): ClusterState {
-  return statefulSets ? { ...state, durability: { ...state.durability, ...durabilityFromSettings(settings) } } : state;
+  return statefulSets ? { ...state, durability: configureDurability(state, settings, Object.keys(settings)) } : state;
 }
 
 /**

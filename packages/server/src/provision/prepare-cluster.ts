@@ -39,6 +39,7 @@ import {
 } from '../cluster-dir/secrets.ts';
 import { finishDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
 import type { LoadedSettings } from '../settings/load.ts';
+import { configureDurability } from '../settings/shared.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
@@ -369,14 +370,7 @@ async function applySettingsToState(
   const { settings, sources } = loadedSettings;
   const { revision, state } = store.current;
   const standby = resolveStandbySpec(state, settings, sources.get('standby.of'), path);
-  const configured = durabilityFromSettings(settings);
-  const durability = {
-    mode: sources.has('durability') ? configured.mode : state.durability.mode,
-    acks: sources.has('acks') ? configured.acks : state.durability.acks,
-    whenAlone: sources.has('whenAlone') ? configured.whenAlone : state.durability.whenAlone,
-    acksFrom: sources.has('acksFrom') ? configured.acksFrom : state.durability.acksFrom,
-    maxLossBytes: sources.has('maxLossBytes') ? configured.maxLossBytes : state.durability.maxLossBytes,
-  };
+  const durability = configureDurability(state, settings, sources.keys());
   const archive = resolveArchiveSpec(state.archive, settings);
   if (archive?.to !== state.archive?.to) await assertArchiveNotOwnedByOtherCluster(archive);
   const next = {

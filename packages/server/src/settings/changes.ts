@@ -1,74 +1,139 @@
-// Compares settings on reload, to determine which changes the router can apply while it runs.
+// Decides which settings are in force in a process, and describes those that are not.
 
-import type { Settings } from '@understudy/core/cluster';
+import { isDeepStrictEqual } from 'node:util';
+import {
+  type ClusterState,
+  DEFAULT_SETTINGS,
+  formatSettingValue,
+  getSetting,
+  getSettingScope,
+  SETTING_KEYS,
+  SETTINGS,
+  type SettingKey,
+  type Settings,
+  withSettings,
+} from '@understudy/core/cluster';
+import type { ProcessSetting, ProcessSettings } from '../api/types.ts';
+import type { SourcedSettings } from './load.ts';
+import { toDurabilityKeys, withSharedSettings } from './shared.ts';
 
-/**
- * The keys of changed settings, such as `proxy.poolSize`. PostgreSQL's own settings (`postgres.*`) are not included.
- */
-export interface SettingsDiff {
-  /** Changes that the router applies while it runs. */
-  readonly reloadable: readonly string[];
-  /** Changes that take effect only after a restart. */
-  readonly needRestart: readonly string[];
+/** These values may hold a password, and reports pass through etcd. */
+const HIDDEN_TYPES = new Set<unknown>(['password', 'conninfo', 'shellCommand', 'postgres']);
+
+const differs = (key: string, a: object, b: object): boolean =>
+  !isDeepStrictEqual(getSetting(a, key), getSetting(b, key));
+
+const usesSetting = (role: ProcessSettings['role'], key: SettingKey): boolean =>
+  role === 'all' || [role, 'all'].includes(getSettingScope(key).users);
+
+/** Returns the settings in force in a process that was started with `started`, and has since read `current`. */
+export function resolveSettings(started: Settings, current: Settings, state: ClusterState | null): Settings {
+  const reloaded = SETTING_KEYS.filter(key => getSettingScope(key).applies === 'at-once');
+  const local = withSettings(
+    started,
+    reloaded.map(key => [key, getSetting(current, key)]),
+  );
+  return { ...withSharedSettings(local, state?.settings), ...(state && toDurabilityKeys(state.durability)) };
 }
 
-const RELOADABLE_PREFIXES: readonly string[] = ['proxy.', 'routing.', 'tls.'];
-/** This setting is not reloadable, because worker threads and their sockets are created when the router starts. */
-const WORKERS_KEY = 'proxy.workers';
-
-export function diffSettings(before: Settings, after: Settings): SettingsDiff {
-  const [oldValues, newValues] = [flatten(before), flatten(after)];
-  const changed = [...newValues.keys()]
-    .filter(key => !key.startsWith('postgres.'))
-    .filter(key => JSON.stringify(oldValues.get(key)) !== JSON.stringify(newValues.get(key)));
-  return { reloadable: changed.filter(isReloadable), needRestart: changed.filter(key => !isReloadable(key)) };
+export interface ProcessSettingsInputs extends Pick<ProcessSettings, 'role' | 'problem'> {
+  readonly started: SourcedSettings;
+  readonly current: SourcedSettings;
+  /** Null for a proxy in front of external servers. */
+  readonly state: ClusterState | null;
+  /** What the process made of a setting, such as the free port that it found. */
+  readonly actual?: Partial<Record<SettingKey, unknown>>;
 }
 
-function isReloadable(key: string): boolean {
-  return key === 'consistency' || (key !== WORKERS_KEY && RELOADABLE_PREFIXES.some(group => key.startsWith(group)));
+export function reportProcessSettings(inputs: ProcessSettingsInputs): ProcessSettings {
+  const { role, problem, started, current, state, actual = {} } = inputs;
+  const inForce = resolveSettings(started.settings, current.settings, state);
+  const values: Record<string, ProcessSetting> = {};
+  for (const key of SETTING_KEYS) {
+    const format = (value: unknown): string =>
+      HIDDEN_TYPES.has(SETTINGS[key].type) && value !== null ? '(hidden)' : formatSettingValue(value);
+    const configured = format(getSetting(current.settings, key));
+    if (!usesSetting(role, key)) {
+      if (current.sources.get(key) === 'file') values[key] = { value: null, source: 'file', configured };
+      continue;
+    }
+    const { applies, isShared } = getSettingScope(key);
+    const ownSource = (applies === 'at-once' ? current : started).sources.get(key) ?? 'default';
+    const source =
+      key in (state?.settings?.values ?? {}) ? 'config set' : applies === 'by-command' ? 'cluster' : ownSource;
+    const disagrees = differs(key, inForce, current.settings) && (!isShared || current.sources.has(key));
+    if (source !== 'default' || disagrees || key in actual || differs(key, inForce, DEFAULT_SETTINGS))
+      values[key] = {
+        value: format(actual[key] ?? getSetting(inForce, key)),
+        source,
+        ...(disagrees && { configured }),
+      };
+  }
+  const [before, after] = [started.startKeys ?? {}, current.startKeys ?? {}];
+  const changedStartKeys = Object.keys({ ...before, ...after }).filter(key => differs(key, before, after));
+  return { role, version: state?.settings?.version ?? 0, values, changedStartKeys, problem };
 }
 
-/** Flattens the settings to dotted keys. Settings have only one level of groups. */
-function flatten(settings: Settings): ReadonlyMap<string, unknown> {
-  return new Map(
-    Object.entries(settings).flatMap(([name, value]: [string, unknown]): (readonly [string, unknown])[] =>
-      typeof value === 'object' && value !== null && !Array.isArray(value)
-        ? Object.entries(value).map(([key, leaf]) => [`${name}.${key}`, leaf] as const)
-        : [[name, value]],
-    ),
+/** Returns the setting as the process uses it, or null if it does not. */
+export function findProcessSetting({ role, values }: ProcessSettings, key: SettingKey): ProcessSetting | null {
+  if (!usesSetting(role, key)) return null;
+  return values[key] ?? { value: formatSettingValue(SETTINGS[key].default), source: 'default' };
+}
+
+/** Says what is configured but not in force, and how to apply it. Returns undefined if there is nothing. */
+export function describeUnappliedSettings(processes: Readonly<Record<string, ProcessSettings>>): string | undefined {
+  const namesByText = new Map<string, string[]>();
+  for (const [name, report] of Object.entries(processes).sort(([a], [b]) => a.localeCompare(b)))
+    for (const text of listUnapplied(report, Object.values(processes)))
+      namesByText.set(text, [...(namesByText.get(text) ?? []), name]);
+  const hasSeveral = Object.keys(processes).length > 1;
+  return (
+    [...namesByText].map(([text, names]) => (hasSeveral ? `On ${names.join(', ')}: ${text}` : text)).join(' ') ||
+    undefined
   );
 }
 
-/** The settings that only the creation of a cluster reads. */
-const CREATION_KEYS: ReadonlySet<string> = new Set(['replicas', 'user', 'password', 'database', 'init', 'locale']);
-
-/**
- * Names the settings in `file` that a process which started with `running` does not use. Returns null if there is none.
- */
-export function describeUnappliedSettings(running: Settings, current: Settings, file: string): string | null {
-  const { needRestart } = diffSettings(running, current);
-  const groups = [
-    ['a new start of Understudy', needRestart.filter(key => !CREATION_KEYS.has(key))],
-    ['a new cluster', needRestart.filter(key => CREATION_KEYS.has(key))],
-  ] as const;
-  const parts = groups.flatMap(([need, keys]) =>
-    keys.length === 0 ? [] : [`only ${need} applies ${keys.join(', ')}`],
-  );
-  return parts.length === 0 ? null : `${file} has changed, but ${parts.join(', and ')}.`;
+function listUnapplied(report: ProcessSettings, all: readonly ProcessSettings[]): readonly string[] {
+  const texts = report.problem ? [report.problem] : [];
+  const awaitRestart = [...report.changedStartKeys];
+  for (const key of SETTING_KEYS) {
+    const { value, configured } = report.values[key] ?? {};
+    if (configured === undefined) continue;
+    const { applies, users } = getSettingScope(key);
+    if (value === null) {
+      // Members and proxies may share their settings, as in the Helm chart. The process that uses a setting reports it.
+      const elsewhere = all.flatMap(other => findProcessSetting(other, key) ?? []);
+      const isUsed = elsewhere.some(each => each.source === 'file' || (each.configured ?? each.value) === configured);
+      if (!isUsed && (elsewhere.length > 0 || users === 'members'))
+        texts.push(`The file sets ${key}, which only a ${users === 'members' ? 'member' : 'proxy'} reads.`);
+    } else if (applies === 'after-restart') awaitRestart.push(key);
+    else if (applies === 'at-creation') texts.push(`The change of ${key} applies only to a new cluster.`);
+    else if (applies === 'by-command')
+      texts.push(
+        `${key} is configured as ${configured}, but the cluster has ${value}. Run \`understudy config set ${key} ${configured}\`, or correct the configuration.`,
+      );
+    else
+      texts.push(
+        `\`config set\` overrides the configured ${key}. Run \`understudy config unset ${key}\`, or correct the configuration.`,
+      );
+  }
+  if (awaitRestart.length > 0)
+    texts.push(`The change of ${awaitRestart.join(', ')} waits for a restart of Understudy.`);
+  return texts;
 }
 
-/** Describes the changes for the operator. Returns null if nothing changed. */
-export function describeSettingsDiff({ reloadable, needRestart }: SettingsDiff): string | null {
-  const atStart = needRestart.filter(key => !CREATION_KEYS.has(key));
-  const atCreation = needRestart.filter(key => CREATION_KEYS.has(key));
-  const sentences = [
-    ...(reloadable.length > 0 ? [`The router applies the change of ${reloadable.join(', ')} now.`] : []),
-    ...(atStart.length > 0
-      ? [
-          `The change of ${atStart.join(', ')} waits for the next start of Understudy: \`understudy down\` and \`understudy up\`, which also restart PostgreSQL. If the router runs separately as \`understudy proxy\`, restart only that process.`,
-        ]
-      : []),
-    ...(atCreation.length > 0 ? [`The change of ${atCreation.join(', ')} applies only to a new cluster.`] : []),
-  ];
-  return sentences.length === 0 ? null : sentences.join(' ');
+/** Describes a reload of the router for the operator. Returns null if nothing changed that concerns it. */
+export function describeSettingsChange(before: Settings, after: Settings): string | null {
+  const changed = SETTING_KEYS.filter(key => key !== 'postgres' && differs(key, before, after));
+  const sentences = {
+    'at-once': 'The router applies the change of % now.',
+    'after-restart':
+      'The change of % waits for the next start of Understudy: `understudy down` and `understudy up`, which also restart PostgreSQL. If the router runs separately as `understudy proxy`, restart only that process.',
+    'at-creation': 'The change of % applies only to a new cluster.',
+  };
+  const parts = Object.entries(sentences).flatMap(([when, sentence]) => {
+    const keys = changed.filter(key => getSettingScope(key).applies === when);
+    return keys.length > 0 ? sentence.replace('%', keys.join(', ')) : [];
+  });
+  return parts.join(' ') || null;
 }

@@ -87,11 +87,9 @@ export function formatExampleConfig(kind: ConfigKind): string {
   const all = describeSettings().map(setting => ({ ...setting, default: timings.get(setting.key) ?? setting.default }));
   if (kind === 'up') return `# Settings of \`understudy up\`, with their defaults.\n${formatAsComments(all)}`;
   const isListed = ({ key }: SettingDescription): boolean => {
-    const { users, applies } = getSettingScope(key);
+    const { users } = getSettingScope(key);
     if (NOT_LISTED.test(key)) return false;
-    return kind === 'member'
-      ? users !== 'routers'
-      : users !== 'members' && applies !== 'by-command' && key !== 'httpPort';
+    return kind === 'member' ? users !== 'routers' : users !== 'members' && key !== 'httpPort';
   };
   return `${formatSharedServiceExample(kind)}${kind === 'member' ? MEMBER_EXAMPLE : PROXY_EXAMPLE}${formatAsComments(all.filter(isListed))}`;
 }

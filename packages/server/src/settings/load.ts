@@ -4,6 +4,7 @@
 import { resolve } from 'node:path';
 import {
   didYouMean,
+  getSetting,
   SETTING_KEYS,
   SETTINGS,
   type SettingKey,
@@ -17,7 +18,7 @@ import { settingsFromEnvironment, toEnvironmentVariableName } from './environmen
 import { type ConfigFile, readConfigFile } from './file.ts';
 import { findProjectDirectory } from './project.ts';
 
-const PATH_TYPES: readonly unknown[] = ['path', 'absolutePath', 'archive'];
+const PATH_TYPES = new Set<unknown>(['path', 'absolutePath', 'archive']);
 
 export type SettingSource = 'flag' | 'environment' | 'file';
 
@@ -32,7 +33,7 @@ export interface SettingsInput {
   readonly configPath: string | null;
 }
 
-export interface LoadedSettings {
+export interface SourcedSettings {
   readonly settings: Settings;
   /**
    * The source of each setting that was given explicitly. Settings left at their default are absent. The distinction
@@ -40,6 +41,11 @@ export interface LoadedSettings {
    * free one.
    */
   readonly sources: ReadonlyMap<string, SettingSource>;
+  /** The further keys of a member's or proxy's file that only its start reads. */
+  readonly startKeys?: Readonly<Record<string, unknown>>;
+}
+
+export interface LoadedSettings extends SourcedSettings {
   readonly configPath: string | null;
   /** The directory to which the file's paths and the default `data` are relative. */
   readonly projectDirectory: string;
@@ -56,7 +62,7 @@ export async function loadSettings(input: SettingsInput, givenFile?: ConfigFile 
   const projectDirectory = await findBaseDirectory(input);
   const toProjectPath = (path: string): string =>
     projectDirectory === input.cwd ? path : resolve(projectDirectory, path);
-  for (const [key, value] of listFileEntries(merged, '')) {
+  for (const [key, value] of listFileEntries(merged)) {
     if (isPath(key, value)) setKey(merged, sources, key, toProjectPath(value), 'file');
     else sources.set(key, 'file');
   }
@@ -85,17 +91,14 @@ const getNamedFile = ({ configPath, env }: SettingsInput): string | null =>
 const findBaseDirectory = async (input: SettingsInput): Promise<string> =>
   getNamedFile(input) === null ? await findProjectDirectory(input.cwd) : input.cwd;
 
-function listFileEntries(object: Readonly<Record<string, unknown>>, prefix: string): [string, unknown][] {
-  return Object.entries(object).flatMap(([name, value]) =>
-    isSettingsGroup(value) ? listFileEntries(value, `${prefix}${name}.`) : [[`${prefix}${name}`, value]],
-  );
+/** Lists the settings that a file's content has. */
+export function listFileEntries(content: object): (readonly [string, unknown])[] {
+  return SETTING_KEYS.map(key => [key, getSetting(content, key)] as const).filter(([, value]) => value !== undefined);
 }
 
 function isPath(key: string, value: unknown): value is string {
   if (typeof value !== 'string' || value === '') return false;
-  return (
-    PATH_TYPES.includes(SETTINGS[key as SettingKey]?.type) && !(key === 'backups.to' && /^none$|^\w+:\/\//.test(value))
-  );
+  return PATH_TYPES.has(SETTINGS[key as SettingKey]?.type) && !(key === 'backups.to' && /^none$|^\w+:\/\//.test(value));
 }
 
 function setKey(
@@ -107,10 +110,6 @@ function setKey(
 ): void {
   Object.assign(target, withSettings(target, [[key, value]]));
   sources.set(key, source);
-}
-
-function isSettingsGroup(value: unknown): value is Record<string, unknown> {
-  return typeof value === 'object' && value !== null && !Array.isArray(value);
 }
 
 function toSettingsError(

@@ -10,6 +10,7 @@ import {
   MAX_REPLICAS,
   type Settings,
   UnderstudyError,
+  withSettings,
 } from '@understudy/core/cluster';
 import { describeSettings, parseSettings } from '@understudy/core/schemas';
 import { assertUsableCertificate } from '@understudy/postgres/client';
@@ -21,6 +22,7 @@ import type { EtcdTls } from '../store/etcd/gateway.ts';
 import type { EtcdStoreOptions } from '../store/etcd/store.ts';
 import { settingsFromEnvironment } from './environment.ts';
 import { readConfigFile, readReferencedFile } from './file.ts';
+import { listFileEntries, type SettingSource, type SourcedSettings } from './load.ts';
 
 /**
  * The timeout of a request to one etcd node is `failover.leaseMs` divided by this number. After that time the next node
@@ -124,7 +126,7 @@ export interface EtcdTlsFiles {
 }
 
 /** The validated configuration of a member or proxy. All paths are absolute. */
-export interface ServiceSettings {
+export interface ServiceSettings extends SourcedSettings {
   readonly name: string;
   readonly configPath: string;
   readonly secretsPath: string;
@@ -136,8 +138,6 @@ export interface ServiceSettings {
    * covers the traffic between clients and a router.)
    */
   readonly machineTls: TlsFiles | null;
-  /** True if the file or the environment sets `httpPort`. */
-  readonly hasHttpPort: boolean;
   /** TLS for the API: `machine` uses the certificate of `machineTls`, and `off` is plain HTTP. */
   readonly httpTls: 'off' | 'machine';
   /**
@@ -181,8 +181,6 @@ export interface ServiceSettings {
     readonly backup?: string | undefined;
     readonly by: string;
   } | null;
-  /** The settings shared with `understudy up`. */
-  readonly settings: Settings;
 }
 
 /**
@@ -199,9 +197,11 @@ export async function loadServiceSettings(
   const commonKeys: Record<string, unknown> = {};
   for (const [key, value] of Object.entries(content))
     (Object.hasOwn(serviceKeysSchema.shape, key) ? serviceKeys : commonKeys)[key] = value;
-  for (const [key, value] of settingsFromEnvironment(env)) setKey(commonKeys, key, value);
+  const fromEnvironment = [...settingsFromEnvironment(env)];
+  const sources = new Map<string, SettingSource>(listFileEntries(commonKeys).map(([key]) => [key, 'file']));
+  for (const [key] of fromEnvironment) sources.set(key, 'environment');
   if (env['UNDERSTUDY_NAME']) serviceKeys['name'] = env['UNDERSTUDY_NAME'];
-  const settings = parseCommonSettings(commonKeys, file);
+  const settings = parseCommonSettings(withSettings(commonKeys, fromEnvironment), file);
   const onlyForUp =
     (['user', 'password', 'database', 'init'] as const).find(key => settings[key] !== null) ??
     (['port', 'httpPort', 'memberPort'] as const).filter(key => settings[key] === 0).map(key => `${key}: 0`)[0];
@@ -219,7 +219,8 @@ export async function loadServiceSettings(
       path: file,
       why: 'httpTls is machine, but machineTls names no certificate',
     });
-  const { secrets, etcd, machineTls, readWeight, application, ...rest } = parsed.data;
+  const { secrets, etcd, machineTls, application, ...rest } = parsed.data;
+  const readWeight = rest.readWeight ?? defaultReadWeight(rest.applyDelayMs);
   if (rest.accessRules) parseAccessRules(rest.accessRules);
   const resolvePath = (text: string): string => resolve(dirname(file), text);
   const etcdTls =
@@ -232,7 +233,7 @@ export async function loadServiceSettings(
         };
   return {
     ...rest,
-    readWeight: readWeight ?? defaultReadWeight(rest.applyDelayMs),
+    readWeight,
     application: application && {
       user: application.user,
       database: application.database,
@@ -240,7 +241,9 @@ export async function loadServiceSettings(
       password: (await readReferencedFile(resolvePath(application.passwordFile))).replace(/\n$/, ''),
     },
     configPath: file,
-    hasHttpPort: 'httpPort' in commonKeys,
+    sources,
+    // `application` is read again, and the last two keys concern only a new cluster.
+    startKeys: { ...parsed.data, readWeight, application: application !== null, initialMembers: null, restore: null },
     secretsPath: resolvePath(secrets),
     etcd: {
       endpoints: etcd.endpoints,
@@ -289,12 +292,6 @@ function parseCommonSettings(commonKeys: Record<string, unknown>, file: string):
     throw new UnderstudyError('bad-config', { path: file, why: `${issue.key} ${issue.message}` });
   const known = new Set([...describeSettings().map(({ key }) => key), ...Object.keys(serviceKeysSchema.shape)]);
   throw new UnderstudyError('unknown-key', { key: issue.key, path: file, hint: didYouMean(issue.key, known) });
-}
-
-function setKey(target: Record<string, unknown>, key: string, value: string): void {
-  const [topLevelKey, nestedKey] = key.split('.') as [string, string | undefined];
-  if (nestedKey === undefined) target[topLevelKey] = value;
-  else target[topLevelKey] = { ...(target[topLevelKey] as object | undefined), [nestedKey]: value };
 }
 
 async function readOptionalFile(file: string | null): Promise<string | null> {

@@ -154,7 +154,7 @@ export class FakeClusterFacade implements ClusterFacade {
   };
 
   readonly settings: ClusterFacade['settings'] = {
-    read: async () => ({ cluster: {}, members: [] }),
+    read: async () => ({ cluster: {}, members: [], processes: {} }),
     change: async () => ({ message: 'Changed.', member: null, term: 1 }),
   };
 

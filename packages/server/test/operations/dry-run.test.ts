@@ -3,6 +3,7 @@
 
 import { join } from 'node:path';
 import type { ClusterState, MemberReport, MemberSpec, ServerReport } from '@understudy/core/cluster';
+import { DEFAULT_SETTINGS } from '@understudy/core/cluster';
 import { decideNextActions, formatSynchronousStandbyNames } from '@understudy/core/failover';
 import { parseSettings } from '@understudy/core/schemas';
 import { expect, test } from 'vitest';
@@ -81,6 +82,8 @@ async function serve({ state, reports, where = 'here' }: Cluster) {
       }),
     reports: () => refreshed().recentReports(),
     topology: () => view.topology(),
+    processSettings: () => ({}),
+    configuredSettings: () => DEFAULT_SETTINGS,
     software: () => [],
     stop: () => undefined,
     askRouters: async () => ({ clients: [], isComplete: true }),

@@ -1,5 +1,6 @@
 import { join } from 'node:path';
 import type { ClusterState, SoftwareList } from '@understudy/core/cluster';
+import { DEFAULT_SETTINGS } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, test } from 'vitest';
 import { DEFAULT_RULE, healthyReports } from '../../../core/test/failover/view-builder.ts';
@@ -48,6 +49,8 @@ async function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1', 
       }),
     reports: () => new Map(healthyReports().map(report => [report.id, { ...report, sequence: ++sequence }])),
     topology: () => ({ term: 0, primary: { kind: 'absent', reason: 'not asked' }, replicas: [], history: [] }),
+    processSettings: () => ({}),
+    configuredSettings: () => DEFAULT_SETTINGS,
     software: () => software,
     stop: () => undefined,
     askRouters: async () => ({ clients: [], isComplete: true }),

@@ -1,7 +1,7 @@
 import type { Settings } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, it } from 'vitest';
-import { describeSettingsDiff, diffSettings } from '../../src/settings/changes.ts';
+import { describeSettingsChange } from '../../src/settings/changes.ts';
 
 function settings(values: object): Settings {
   const parsed = parseSettings(values);
@@ -11,7 +11,7 @@ function settings(values: object): Settings {
 
 describe('changed settings', () => {
   const describeDiff = (before: object, after: object): string | null =>
-    describeSettingsDiff(diffSettings(settings(before), settings(after)));
+    describeSettingsChange(settings(before), settings(after));
 
   it('are not reported if nothing differs', () => {
     expect(describeDiff({ proxy: { poolSize: 50 }, routing: { allowFunctions: [] } }, {})).toBeNull();

@@ -363,7 +363,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     effect:
       'Writes hang at COMMIT until one is back, because the cluster is configured with `whenAlone: block`. Reads work.',
     remedy:
-      'Bring back a replica, or add one. With `whenAlone: continue`, commits would go on without a standby, and be lost if the primary is lost.',
+      'Bring back a replica, or add one. After `understudy config set whenAlone continue`, commits would go on without a standby, and be lost if the primary is lost.',
     cleared: 'Commits on {member} no longer hang for lack of a synchronous standby.',
   },
   'source-unreachable': {
@@ -459,7 +459,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   'router-cut-off': {
     problem: '{router} cannot connect to {member}, although {member} is running.',
     effect:
-      "If {member} is the primary, the statements of that router's clients wait and then fail. Otherwise their reads use the other servers.",
+      "If {member} is the primary, the writes of that router's clients wait and then fail. Otherwise their reads use the other servers.",
     remedy:
       "Check the network and the firewall between the two, and the router's certificate and password. Until then, send clients to another proxy.",
     cleared: '{router} reaches {member} again.',

@@ -53,7 +53,7 @@ export async function run(context: CommandContext, options: ProxyCommandOptions)
   await keepCertificateRenewed(config.machineTls, service);
   const proxy = {
     ...config,
-    readSettings: async () => (await loadServiceConfig(context, options, 'proxy')).settings,
+    readSettings: () => loadServiceConfig(context, options, 'proxy'),
     token: chooseToken(context),
     apiTls: config.httpTls === 'machine' ? config.machineTls : null,
     socket,
@@ -78,12 +78,16 @@ async function runForExternalServers(
   const proxy = {
     name: null,
     settings: { ...config.settings, port },
+    sources: loadedSettings.sources,
     readSettings: async () => {
-      const { settings } = await readConfig();
-      return settings.port === config.settings.port ? { ...settings, port } : settings;
+      const next = await loadExternalProxyConfig(context, options, servers);
+      const { settings } = next.config;
+      return {
+        ...next.loadedSettings,
+        settings: settings.port === config.settings.port ? { ...settings, port } : settings,
+      };
     },
     configPath: loadedSettings.configPath,
-    hasHttpPort: loadedSettings.sources.has('httpPort'),
     token: chooseToken(context),
     apiTls: null,
     socket,

@@ -28,7 +28,7 @@ export async function loadServiceConfig(
       help: `understudy ${command} --help`,
     });
   const config = await loadServiceSettings(context.cwd, file, context.env);
-  if (command !== 'proxy' || config.hasHttpPort) return config;
+  if (command !== 'proxy' || config.sources.has('httpPort')) return config;
   return { ...config, settings: { ...config.settings, httpPort: PROXY_HTTP_PORT } };
 }
 

@@ -29,8 +29,8 @@ export function renderProxyStatus(status: ExternalProxyStatus, columns: number, 
     ...formatTable(members, COLUMNS, columns),
     '',
     ...(reads.length > 0 ? reads : ['There were no reads in the last minute.', '']),
-    ...[...alarms, ...(limit ? [limit] : [])].flatMap(({ message }) =>
-      wrapText(message, columns).map(line => colors.yellow(line)),
+    ...[...alarms.map(({ message }) => message), limit?.message, status.settingsWarning].flatMap(message =>
+      message ? wrapText(message, columns).map(line => colors.yellow(line)) : [],
     ),
   ];
   return `${lines.join('\n').trimEnd()}\n`;

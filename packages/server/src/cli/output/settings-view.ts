@@ -1,7 +1,14 @@
 // Compares the members' PostgreSQL settings, and lays them out as a table.
 
-import { type MemberId, normalizeSettingValue, validateClusterSetting } from '@understudy/core/cluster';
+import {
+  getSettingScope,
+  type MemberId,
+  normalizeSettingValue,
+  type SettingKey,
+  validateClusterSetting,
+} from '@understudy/core/cluster';
 import type { MemberSetting, SettingsResponse } from '../../api/types.ts';
+import { findProcessSetting } from '../../settings/changes.ts';
 import { formatTable, type TableColumn } from './table.ts';
 
 /** One setting on one member. `value` is null if the member lacks the setting or did not respond. */
@@ -39,6 +46,20 @@ export function listSettingRows({ members }: SettingsResponse, names: readonly s
       return { name, member: id, value, source, isPendingRestart, affectsResults };
     }),
   );
+}
+
+/** Lists one of Understudy's settings for each process that uses it. */
+export function listOwnSettingRows({ processes }: SettingsResponse, name: SettingKey): readonly SettingRow[] {
+  const { applies } = getSettingScope(name);
+  return Object.keys(processes)
+    .sort()
+    .flatMap(member => {
+      const setting = findProcessSetting(processes[member]!, name);
+      if (setting === null) return [];
+      const source = applies === 'at-creation' ? `${setting.source} (read only for a new cluster)` : setting.source;
+      const isPendingRestart = applies === 'after-restart' && setting.configured !== undefined;
+      return { name, member, value: setting.value, source, isPendingRestart, affectsResults: false };
+    });
 }
 
 const column = (title: string, cell: (row: SettingRow) => string): TableColumn<SettingRow> => ({

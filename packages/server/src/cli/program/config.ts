@@ -5,24 +5,24 @@ import { type Command, Option } from 'commander';
 import { addAccessCommands } from './access.ts';
 import { type DefineCommand, DRY_RUN_OPTION, hideClusterSelectionOptions } from './define.ts';
 
-const NAME_ARGUMENT = ['<name>', 'a PostgreSQL setting, such as work_mem'] as const;
+const NAME_ARGUMENT = ['<name>', 'a setting of PostgreSQL or Understudy, such as work_mem or proxy.poolSize'] as const;
 
 export function addConfigCommands(program: Command, define: DefineCommand): void {
   const config = program
     .command('config')
-    .description('Show and change PostgreSQL settings and access rules; set up shell completion.');
+    .description('Show and change settings and access rules; set up shell completion.');
   const change = () => import('../commands/config/change.ts');
-  define(config, 'set', 'Set a PostgreSQL setting on all members, now and in the future.', change)
+  define(config, 'set', 'Change a setting on all members or routers, now and in the future.', change)
     .argument(...NAME_ARGUMENT)
-    .argument('<value>', 'as in postgresql.conf, without the quotes')
+    .argument('<value>', 'without quotes; a list is a,b and a map is a=1,b=2')
     .option(...DRY_RUN_OPTION);
-  define(config, 'unset', 'Undo `config set` or ALTER SYSTEM SET on all members.', change)
+  define(config, 'unset', 'Undo `config set` or ALTER SYSTEM SET.', change)
     .argument(...NAME_ARGUMENT)
     .option(...DRY_RUN_OPTION);
   define(
     config,
     'get',
-    'Show a setting on each member, or all settings that were made for the cluster.',
+    'Show the value in force and its source, or all settings that were made for the cluster.',
     () => import('../commands/config/get.ts'),
   ).argument('[name]', NAME_ARGUMENT[1]);
   define(

@@ -125,7 +125,7 @@ async function runSupervisorOnce({
     reloadOnSignalOrFileChange(
       loadedSettings.configPath ?? resolve(loadedSettings.projectDirectory, DEFAULT_CONFIG_FILE),
       runEnded.signal,
-      cause => void supervisor.reload(async () => (await options.reloadSettings()).settings, cause),
+      cause => void supervisor.reload(options.reloadSettings, cause),
     );
     await Promise.race([
       announceWhenHealthy(supervisor, loadedSettings.settings, context, options, () => view.end()),

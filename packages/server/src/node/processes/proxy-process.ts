@@ -159,7 +159,7 @@ export class ProxyProcess {
    * Sends new options to the running proxy, and keeps them for when the proxy is restarted. Changes to the address and
    * the number of workers are ignored.
    */
-  reload(options: ProxyOptions): void {
+  async reload(options: ProxyOptions): Promise<void> {
     this.#proxyOptions = {
       ...options,
       host: this.#proxyOptions.host,
@@ -169,6 +169,8 @@ export class ProxyProcess {
     };
     this.#controlChannel?.send({ kind: 'reload', options: this.#proxyOptions } satisfies MessageToProxy);
     void this.#warnOfUnknownRoleReplicas();
+    // Each worker handles its messages in order, so its answer to any request follows its reload.
+    if (this.#isListening) await this.askClients({ kind: 'backend-clients' });
   }
 
   /** An unknown name is not an error, because the member may join later. */

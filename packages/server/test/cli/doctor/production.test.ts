@@ -23,7 +23,7 @@ const READY: ProductionFacts = {
     warnings: [],
     etcd: [{ role: 'leader' }, { role: 'follower' }, { role: 'follower' }],
   } as unknown as ResourceUsageResponse,
-  settings: { cluster: {}, members: [member('pg_stat_statements')] },
+  settings: { cluster: {}, processes: {}, members: [member('pg_stat_statements')] },
   hasAccessRules: true,
   routerOffersTls: true,
   isReadableWithoutToken: false,
@@ -48,7 +48,7 @@ it.each<[Partial<ProductionFacts>, readonly string[]]>([
   [{ provider: 'embedded' }, ['fail provider']],
   [{ routerOffersTls: false }, ['fail tls']],
   [{ hasAccessRules: false, isReadableWithoutToken: true }, ['warn access', 'warn dashboard']],
-  [{ settings: { cluster: {}, members: [member('', true)] } }, ['warn settings', 'warn statistics']],
+  [{ settings: { cluster: {}, processes: {}, members: [member('', true)] } }, ['warn settings', 'warn statistics']],
 ])('%j', (change, expected) => {
   const problems = checkProductionReadiness({ ...READY, ...change }).filter(({ result }) => result !== 'ok');
   expect(problems.map(({ result, name }) => `${result} ${name}`)).toEqual(expected);
@@ -64,7 +64,7 @@ it('an outage of one machine is not blamed on the setup', () => {
   const results = checkProductionReadiness({
     ...READY,
     usage: { warnings: [], etcd } as unknown as ResourceUsageResponse,
-    settings: { cluster: {}, members: [member('pg_stat_statements'), { id: 'n2', settings: null }] },
+    settings: { cluster: {}, processes: {}, members: [member('pg_stat_statements'), { id: 'n2', settings: null }] },
   });
   expect(results.filter(({ result }) => result !== 'ok')).toMatchObject([
     { name: 'machines', action: 'Bring back the etcd nodes that do not answer.' },

@@ -1,4 +1,4 @@
-// `understudy config set` and `unset`: change a PostgreSQL setting on all members.
+// `understudy config set` and `unset`: change a setting of PostgreSQL or Understudy for the whole cluster.
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
 import { connectToApi } from '../../client/target.ts';

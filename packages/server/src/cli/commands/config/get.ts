@@ -1,10 +1,15 @@
-// `understudy config get`: prints one PostgreSQL setting on each member, or the settings that were made for the
-// cluster.
+// `understudy config get`: prints one setting wherever it is used, or the settings that were made for the cluster.
 
-import { didYouMean, EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { didYouMean, EXIT_CODES, type ExitCode, SETTING_KEYS, UnderstudyError } from '@understudy/core/cluster';
+import { findSettingKey } from '../../../settings/shared.ts';
 import { connectToApi } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
-import { formatSettingRows, listSettingNames, listSettingRows } from '../../output/settings-view.ts';
+import {
+  formatSettingRows,
+  listOwnSettingRows,
+  listSettingNames,
+  listSettingRows,
+} from '../../output/settings-view.ts';
 
 export async function run(
   context: CommandContext,
@@ -20,12 +25,19 @@ export async function run(
     return EXIT_CODES.ok;
   }
   const names = listSettingNames(settings);
-  if (!names.includes(name) && settings.members.some(member => member.settings !== null))
+  const key = findSettingKey(name);
+  const isAnyListKnown = settings.members.length === 0 || settings.members.some(member => member.settings !== null);
+  if (key === undefined && !names.includes(name) && isAnyListKnown)
     throw new UnderstudyError('bad-usage', {
-      why: `No member has the setting ${name}.${didYouMean(name, names)}`,
+      why: `No member has the setting ${name}.${didYouMean(name, [...names, ...SETTING_KEYS])}`,
       help: 'understudy config get --help',
     });
-  const rows = listSettingRows(settings, [name]);
+  // Both Understudy and PostgreSQL have a `port`.
+  const rows = [
+    ...(key === undefined ? [] : listOwnSettingRows(settings, key)),
+    ...(key === undefined || names.includes(name) ? listSettingRows(settings, [name]) : []),
+  ];
+  if (rows.length === 0) terminal.err(`No process that uses ${key} is running.\n`);
   terminal.out(options.json ? `${JSON.stringify(rows)}\n` : formatSettingRows(rows));
   return EXIT_CODES.ok;
 }

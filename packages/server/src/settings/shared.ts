@@ -1,0 +1,159 @@
+// Those of Understudy's own settings that `understudy config set` stores in the cluster state.
+
+import {
+  type ClusterState,
+  type DurabilitySettings,
+  findClosestName,
+  formatSettingValue,
+  getSetting,
+  getSettingScope,
+  type MemberId,
+  pluralize,
+  SETTING_KEYS,
+  SETTINGS,
+  type SettingChanges,
+  type SettingKey,
+  type Settings,
+  UnderstudyError,
+  updateRequiredFeatures,
+  withoutResets,
+  withSettings,
+} from '@understudy/core/cluster';
+import { chooseInitialSyncQuorum } from '@understudy/core/failover';
+import { parseSetting } from '@understudy/core/schemas';
+import { durabilityFromSettings } from '../cluster-dir/members.ts';
+
+/** Each write of the cluster state carries these values. */
+const MAX_VALUE_LENGTH = 4000;
+
+function refuse(why: string): never {
+  throw new UnderstudyError('bad-setting', { why });
+}
+
+/** Ignores case, as PostgreSQL does for its own settings. */
+export const findSettingKey = (name: string): SettingKey | undefined =>
+  SETTING_KEYS.find(key => key.toLowerCase() === name.toLowerCase());
+
+/**
+ * Throws `bad-setting` if a name with a dot looks like one of Understudy's. PostgreSQL would accept it as the setting
+ * of an application, such as `app.tenant`.
+ */
+export function rejectMisspelledSetting(name: string): void {
+  const [group = '', leaf] = name.split('.');
+  if (leaf === undefined) return;
+  const closest = findClosestName(name, SETTING_KEYS);
+  const isInOwnGroup = SETTING_KEYS.some(key => key.startsWith(`${group}.`));
+  if (isInOwnGroup || (closest !== null && findClosestName(group, [closest.split('.')[0]!]) !== null))
+    refuse(`Understudy has no setting ${name}${suggestSetting(name)}`);
+}
+
+/** Returns a remark in parentheses that names the closest of Understudy's settings, or else the empty string. */
+export function suggestSetting(name: string): string {
+  const key =
+    SETTING_KEYS.find(each => each.toLowerCase().endsWith(`.${name.split('.').at(-1)}`)) ??
+    findClosestName(name, SETTING_KEYS);
+  return key === null ? '' : ` (did you mean ${key}?)`;
+}
+
+export const toDurabilityKeys = ({
+  mode,
+  acks,
+  whenAlone,
+  acksFrom,
+  maxLossBytes,
+}: DurabilitySettings): Partial<Settings> => ({ durability: mode, acks, whenAlone, acksFrom, maxLossBytes });
+
+/** Overrides the settings with the stored ones. A name or value that only a newer release knows is left out. */
+export function withSharedSettings(settings: Settings, shared: ClusterState['settings']): Settings {
+  const values = Object.entries(shared?.values ?? {}).flatMap(([key, text]) => {
+    const value = Object.hasOwn(SETTINGS, key) ? parseSetting(key as SettingKey, text).value : undefined;
+    return value === undefined ? [] : [[key, value] as const];
+  });
+  return withSettings(settings, values);
+}
+
+/** Returns the state's durability with the configured values of `keys`, except for those that `config set` has made. */
+export function configureDurability(
+  state: ClusterState,
+  configured: Settings,
+  keys: Iterable<string>,
+): DurabilitySettings {
+  const values = [...keys].map(key => [key, getSetting(configured, key)] as const);
+  const settings = withSettings({ ...configured, ...toDurabilityKeys(state.durability) }, values);
+  return { ...state.durability, ...durabilityFromSettings(withSharedSettings(settings, state.settings)) };
+}
+
+/** Stores the changes, whose names must be keys. A reset returns to the value of `configured`. Throws `bad-setting`. */
+export function withSharedChanges(state: ClusterState, changes: SettingChanges, configured: Settings): ClusterState {
+  const { version = 0, values: before = {} } = state.settings ?? {};
+  const checked = Object.entries(changes).map(([key, text]) => [key, checkChange(key as SettingKey, text, before)]);
+  const values = withoutResets({ ...before, ...Object.fromEntries(checked) });
+  const requiredFeatures = updateRequiredFeatures(
+    state.requiredFeatures,
+    'shared-settings',
+    Object.keys(values).length > 0,
+  );
+  const next = { ...state, requiredFeatures, settings: { version: version + 1, values } };
+  return { ...next, durability: configureDurability(next, configured, Object.keys(changes)) };
+}
+
+function checkChange(key: SettingKey, text: string | null, stored: SettingChanges): string | null {
+  const { isShared, applies } = getSettingScope(key);
+  if (key === 'replicas')
+    refuse('`understudy replica add` and `understudy replica remove` change the number of replicas');
+  if (applies === 'at-creation') refuse(`${key} applies only when a cluster is created`);
+  if (!isShared)
+    refuse(
+      `${key} belongs to one process. Set it in its configuration file (understudy.yaml, member.yaml or proxy.yaml), ${applies === 'at-once' ? 'which is read again by itself' : 'and restart the process'}`,
+    );
+  if (text === null)
+    return applies === 'by-command' && !(key in stored)
+      ? refuse(`${key} was not set with \`config set\`. Use that to give it another value`)
+      : null;
+  if (text.length > MAX_VALUE_LENGTH)
+    refuse(`${key} is longer than ${MAX_VALUE_LENGTH} characters. Set it in the file`);
+  const { value, problem } = parseSetting(key, text);
+  return problem === undefined ? formatSettingValue(value) : refuse(`${key} ${problem}`);
+}
+
+/** Returns the acknowledgements that a commit should wait for while only the servers of `running` run. */
+function countAvailableAcks(state: ClusterState, primary: MemberId, running: readonly MemberId[]): number {
+  const members = Object.fromEntries(Object.entries(state.members).filter(([id]) => running.includes(id)));
+  const durability = { ...state.durability, whenAlone: 'block' } as const;
+  return chooseInitialSyncQuorum({ ...state, members, durability }, primary).acks;
+}
+
+/** Throws `bad-setting` unless the cluster can keep the promise of its new durability. */
+export function checkDurabilityChange(
+  before: DurabilitySettings,
+  state: ClusterState,
+  running: readonly MemberId[],
+): void {
+  const { durability: after, rule } = state;
+  if (state.paused) refuse('the cluster is paused, so nothing would apply the change. Run `understudy cluster resume`');
+  if (state.standby) return;
+  // The durability also decides which losses an election accepts.
+  if (rule === null || !running.includes(rule.primary)) refuse('the durability can change only while a primary runs');
+  const becomesBlock = after.whenAlone === 'block' && before.whenAlone !== 'block';
+  if (after.mode === 'async' && (after.acks > before.acks || becomesBlock))
+    refuse('no commit waits for a replica. Run `understudy config set durability quorum` first');
+  // `block` only keeps the last synchronous standby. It cannot appoint one.
+  if (becomesBlock && rule.acks === 0) refuse('it needs a synchronous standby, and the cluster has none now');
+  const becomesBlockingQuorum = after.whenAlone === 'block' && after.mode === 'quorum' && before.mode === 'async';
+  const needed = after.acks > before.acks ? after.acks : Number(becomesBlock || becomesBlockingQuorum);
+  const available = countAvailableAcks(state, rule.primary, running);
+  if (available < needed)
+    refuse(
+      `it needs ${pluralize(needed, 'running replica')} that can acknowledge commits, and the cluster has ${available}`,
+    );
+}
+
+/** True once the primary's agent has made commits wait as the durability says. */
+export function isDurabilityApplied(state: ClusterState, running: readonly MemberId[]): boolean {
+  const { durability, rule, standby } = state;
+  if (standby || rule === null) return true;
+  const acks = countAvailableAcks(state, rule.primary, running);
+  return acks === 0 && durability.mode === 'quorum' && durability.whenAlone === 'block'
+    ? rule.acks > 0
+    : rule.acks === acks;
+}

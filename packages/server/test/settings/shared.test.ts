@@ -1,0 +1,54 @@
+import { type ClusterState, DEFAULT_SETTINGS, type SettingChanges, withSettings } from '@understudy/core/cluster';
+import { expect, test } from 'vitest';
+import { DEFAULT_RULE } from '../../../core/test/failover/view-builder.ts';
+import { describeUnappliedSettings, reportProcessSettings } from '../../src/settings/changes.ts';
+import { checkDurabilityChange, rejectMisspelledSetting, withSharedChanges } from '../../src/settings/shared.ts';
+import { threeMembers } from '../store/fixture.ts';
+
+const STATE: ClusterState = { ...threeMembers(), rule: DEFAULT_RULE };
+const check = (changes: SettingChanges, running: string, state = STATE) =>
+  checkDurabilityChange(state.durability, withSharedChanges(state, changes, DEFAULT_SETTINGS), running.split(' '));
+
+test('a durability that the cluster cannot give is refused', () => {
+  expect(() => check({ acks: '2' }, 'n1 n2 n3')).not.toThrow();
+  const alone = { ...STATE, rule: { ...DEFAULT_RULE, cohort: [], acks: 0 } };
+  expect(() => check({ whenAlone: 'block' }, 'n1 n2', alone)).toThrow('needs a synchronous standby');
+  expect(() => check({ acks: '2' }, 'n1 n2')).toThrow('needs 2 running replicas');
+  expect(() => check({ whenAlone: 'block' }, 'n1')).toThrow('needs 1 running replica');
+  expect(() => check({ whenAlone: 'block', durability: 'async' }, 'n1 n2')).toThrow('durability quorum');
+  expect(() => check({ durability: 'async' }, 'n2 n3')).toThrow('while a primary runs');
+  expect(() => check({ acks: '2' }, 'n1 n2 n3', { ...STATE, paused: { atMs: 0 } })).toThrow('paused');
+});
+
+test('blocked writes can be released, but not by a reset of what was never set', () => {
+  const blocking: ClusterState = { ...STATE, durability: { ...STATE.durability, whenAlone: 'block' } };
+  expect(() => check({ whenAlone: 'continue' }, 'n1', blocking)).not.toThrow();
+  expect(() => check({ whenAlone: null }, 'n1', blocking)).toThrow('was not set');
+});
+
+test.each(['app.poolsize', 'app.zone', 'cron.timezone', 'pgrst.db_pool', 'jwt.key'])(
+  '%s is left to PostgreSQL',
+  name => {
+    expect(() => rejectMisspelledSetting(name)).not.toThrow();
+  },
+);
+
+function report(role: 'members' | 'routers', file: object) {
+  const settings = withSettings(DEFAULT_SETTINGS, Object.entries(file));
+  const started = { settings, sources: new Map(Object.keys(file).map(key => [key, 'file'] as const)) };
+  return reportProcessSettings({ role, started, current: started, state: STATE, problem: null });
+}
+
+test("a proxy's setting in a member's file is reported, unless the proxies have it too", () => {
+  const file = { 'proxy.poolSize': 9 };
+  const n1 = report('members', file);
+  expect(describeUnappliedSettings({ n1, n2: n1, p1: report('routers', {}) })).toBe(
+    'On n1, n2: The file sets proxy.poolSize, which only a proxy reads.',
+  );
+  expect(describeUnappliedSettings({ n1, p1: report('routers', file) })).toBeUndefined();
+});
+
+test('a report holds no password', () => {
+  const file = { password: 'hunter2', 'standby.of': 'password=hunter2', postgres: { 'app.key': 'hunter2' } };
+  expect(JSON.stringify([report('members', file), report('routers', file)])).not.toContain('hunter2');
+});

@@ -1,0 +1,128 @@
+import { rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import {
+  getSettingScope,
+  SETTING_KEYS,
+  SETTINGS,
+  type SettingKey,
+  type SettingTypes,
+  withSettings,
+} from '@understudy/core/cluster';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { stringify } from 'yaml';
+import { createLocalClient, inspectLocalCluster } from '../../../packages/server/src/cli/client/target.ts';
+import { findProcessSetting } from '../../../packages/server/src/settings/changes.ts';
+import { TestCluster } from '../../support/cluster.ts';
+import { expectSuccess } from '../../support/program.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { until } from '../../support/wait.ts';
+
+useRelaxedTimeouts();
+
+const SAMPLES: Partial<Record<keyof SettingTypes | SettingKey, string>> = {
+  size: '1048576',
+  memory: '1073741824',
+  interval: '2d',
+  longInterval: '2d',
+  absolutePath: '/other',
+  host: '127.0.0.2',
+  conninfo: 'host=127.0.0.2',
+  logLevel: 'debug',
+  addresses: '127.0.0.1:1',
+  networks: '192.0.2.0/24',
+  levelsByName: 'other=eventual',
+  membersByName: 'other=n2',
+  countsByName: 'other=1',
+  timeoutsByName: 'other=1',
+  extensionFunctions: 'other/f=read',
+  provider: 'system',
+};
+
+/** Returns a valid value that is not the default. */
+function chooseValue(key: SettingKey): string {
+  const { type, default: value } = SETTINGS[key];
+  if (typeof type === 'string') return SAMPLES[type] ?? 'other';
+  return SAMPLES[key] ?? ('min' in type ? String(Number(value ?? type.min) + 1) : type.find(each => each !== value)!);
+}
+
+let cluster: TestCluster;
+const api = () => createLocalClient(inspectLocalCluster(cluster.data));
+const change = (key: string, value: string | null) =>
+  api().performOperation('POST', '/settings', { changes: { [key]: value } }, 60_000);
+const read = async (key: SettingKey) => findProcessSetting((await api().settings()).processes['all']!, key)!;
+const file = (): string => join(cluster.parent, 'understudy.yaml');
+
+async function query(text: string): Promise<unknown> {
+  const client = cluster.client();
+  await client.connect();
+  return (await client.query({ text, rowMode: 'array' }).finally(() => client.end())).rows[0]?.[0];
+}
+
+beforeAll(async () => {
+  cluster = await TestCluster.prepare();
+  expectSuccess(await cluster.up());
+});
+afterAll(() => cluster.destroy());
+
+test('G19: `config set` puts each setting in force, or refuses it', async () => {
+  const probes: Partial<Record<SettingKey, () => Promise<unknown>>> = {
+    durability: async () => expect((await cluster.status()).durability.protected).toBe(false),
+    acks: async () => expect((await cluster.status()).durability.acks).toBe(2),
+    consistency: async () => expect(await query('show understudy.consistency')).toBe('session'),
+    'routing.maxLagMs': async () => expect(await query('show understudy.max_lag_ms')).toBe('1001'),
+    'proxy.queryTimeoutMs': () => expect(query('select pg_sleep(600)')).rejects.toMatchObject({ code: '57014' }),
+  };
+  for (const key of SETTING_KEYS) {
+    const value = chooseValue(key);
+    if (!getSettingScope(key).isShared) {
+      await expect(change(key, value), key).rejects.toThrow(/configuration file|is created|replica add/);
+      continue;
+    }
+    await change(key, value);
+    expect(await read(key), key).toEqual({ value, source: 'config set' });
+    await probes[key]?.();
+    await change(key, null);
+  }
+  expect((await api().settings()).cluster).toEqual({});
+  expect((await cluster.waitUntilHealthy()).settingsWarning).toBeUndefined();
+});
+
+test('G19: an edit of the file puts each setting in force, or is reported', { tags: 'slow' }, async () => {
+  for (const key of SETTING_KEYS) {
+    const before = await read(key);
+    // These override the file, and `config get` names them as the source.
+    if (before.source === 'flag' || before.source === 'environment') continue;
+    const value = key === 'postgres' ? { work_mem: '9MB' } : chooseValue(key);
+    writeFileSync(file(), stringify(withSettings({}, [[key, value]])));
+    await until(`the change of ${key} shows`, async () => {
+      if (key === 'postgres') return (await query('show work_mem')) === '9MB' || null;
+      const warning = (await api().status()).settingsWarning ?? '';
+      const isInForce = getSettingScope(key).applies === 'at-once' && (await read(key)).value === value;
+      return isInForce || warning.includes(key) || warning.includes('keeps its previous settings') || null;
+    });
+    rmSync(file());
+    await until('the warning ends', async () => (await api().status()).settingsWarning === undefined || null);
+  }
+});
+
+test('`config set` outlasts a restart and a file that disagrees, which `status` reports', async () => {
+  expectSuccess(await cluster.command('config', 'set', 'whenalone', 'block'));
+  expectSuccess(await cluster.command('config', 'set', 'consistency', 'eventual'));
+  writeFileSync(file(), 'whenAlone: continue\nconsistency: session\n');
+  expectSuccess(await cluster.command('down'));
+  expectSuccess(await cluster.up());
+  expect(await query('show understudy.consistency')).toBe('eventual');
+  expect((await cluster.command('config', 'get', 'whenAlone')).stdout).toMatch(/block +config set/);
+  expect((await cluster.command('status')).stdout.replaceAll(/\s+/g, ' ')).toMatch(
+    /config set .*whenAlone continue.*config unset consistency/,
+  );
+  expectSuccess(await cluster.command('config', 'unset', 'consistency'));
+  expect(await query('show understudy.consistency')).toBe('session');
+});
+
+test.each(['proxy.poolSzie', 'proxi.poolSize', 'routing.poolSize', 'poolSize'])(
+  '%s is refused as misspelled',
+  async name => {
+    await expect(change(name, '30')).rejects.toThrow('did you mean proxy.poolSize?');
+  },
+);
