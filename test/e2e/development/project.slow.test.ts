@@ -120,7 +120,7 @@ describe("a project's database", () => {
     const untilStatusSays = (text: string): Promise<unknown> =>
       until(text, async () => (await project.run(['status', '--json'])).stdout.includes(text) || null);
     project.write('understudy.yaml', 'data: elsewhere\npostgres: { work_mem: 33MB }\n');
-    await untilStatusSays('only a new start of Understudy applies data');
+    await untilStatusSays('The change of data waits for a restart of Understudy');
     await until('work_mem', async () => (await project.sql('show work_mem')).stdout === '33MB\n' || null);
     project.write('understudy.yaml', 'data: [');
     await untilStatusSays('keeps its previous settings');

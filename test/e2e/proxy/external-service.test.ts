@@ -3,8 +3,9 @@ import { once } from 'node:events';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { DEFAULT_SETTINGS } from '@understudy/core/cluster';
 import pg from 'pg';
-import { afterAll, beforeAll, expect, test } from 'vitest';
+import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { freePort } from '../../support/free-port.ts';
 import { sql } from '../../support/postgres-fixture.ts';
@@ -35,7 +36,7 @@ async function logIn(user: string): Promise<pg.Client | null> {
 
 beforeAll(async () => {
   cluster = await startTestCluster(0);
-  for (const role of ['app', 'leaver', 'joiner'])
+  for (const role of ['app', 'leaver', 'joiner', 'latecomer'])
     await sql(cluster.primary, `create role ${role} login password 'secret'`);
   write('users', '"leaver" "secret"\n');
   write('pgpass', '*:*:*:app:secret\n');
@@ -74,6 +75,28 @@ test("an edit of the password file applies to all of the proxy's own connections
   write('pgpass', '*:*:*:app:next\n');
   await until('the proxy is healthy', async () => (await command('status')).code === 0 || null);
   expect(await logIn('joiner')).not.toBeNull();
+});
+
+test('a broken configuration file does not hold up an edit of the users file', async () => {
+  write('understudy.yaml', 'proxy: [');
+  onTestFinished(() => rmSync(join(directory, 'understudy.yaml')));
+  write('users', '"joiner" "secret"\n"latecomer" "secret"\n');
+  await until('the added role logs in', () => logIn('latecomer'));
+});
+
+test('the proxy keeps its password while the password file has none', async () => {
+  write('pgpass', '');
+  onTestFinished(() => write('pgpass', '*:*:*:app:next\n'));
+  await until('a warning', () => log.includes('no longer has a password for app') || null);
+  await sql(cluster.primary, "select pg_terminate_backend(pid, 60000) from pg_stat_activity where usename = 'app'");
+  const listSessions = () => sql(cluster.primary, "select pid from pg_stat_activity where usename = 'app'");
+  await until('the proxy logs in again', async () => (await listSessions())[0] ?? null);
+});
+
+test('`config get` shows the connection limit that the proxy derived from the servers', async () => {
+  const limit = Number(/uses at most (\d+) connections/.exec(log)![1]);
+  expect(limit).toBeLessThan(DEFAULT_SETTINGS.proxy.maxServerConnections);
+  expect((await command('config', 'get', 'proxy.maxServerConnections')).stdout).toMatch(new RegExp(`\\b${limit}\\b`));
 });
 
 test('a hung router is replaced', { tags: 'slow' }, async () => {

@@ -1,11 +1,11 @@
 // Connects a proxy to PostgreSQL servers that Understudy does not manage (`proxy --servers` or `--patroni`). The proxy
 // finds the primary and the replicas by querying the servers. It stores no state and changes nothing on them.
 
-import type { Settings } from '@understudy/core/cluster';
 import type { Address } from '@understudy/core/routing';
 import { sleep } from '@understudy/os';
 import type { ProxyOptions, VerifierSource } from '@understudy/proxy/options';
 import { createPolledTopology, fetchPatroniMembers, type ServerDiscoveryConfig } from '@understudy/router';
+import type { SourcedSettings } from '../settings/load.ts';
 import { logAlarmsAndReads } from './external-proxy-monitor.ts';
 import { buildProxyOptions, type ServerAccess } from './proxy-options.ts';
 import type { ProxyContext, ProxySource } from './run-proxy.ts';
@@ -15,20 +15,19 @@ import { describeFindings, type Findings } from './server-findings.ts';
 const RETRY_MS = 500;
 
 /** The configuration of a proxy for external servers. */
-export interface ExternalProxyConfig {
+interface ExternalProxyConfig extends SourcedSettings, ExternalCredentials {
   /** How the servers are found: from a list of addresses, or through Patroni. */
   readonly source: ServerDiscoveryConfig;
+}
+
+export interface ExternalCredentials {
   readonly router: ProxyOptions['router'];
   readonly serverTls: ProxyOptions['serverTls'];
-  /** True if the user has set `proxy.maxServerConnections`. Otherwise the servers' own limits may lower it. */
-  readonly hasConnectionLimit: boolean;
   /**
    * The roles that may log in, with their passwords. If null, clients are authenticated against the roles defined on
    * the servers.
    */
   readonly passwords: Readonly<Record<string, string>> | null;
-  /** Only the `routing`, `proxy` and `tls` settings and the listen addresses are used. */
-  readonly settings: Settings;
 }
 
 /** The results of the startup checks. A reload keeps them. */
@@ -43,7 +42,7 @@ interface StartupDecisions {
  */
 export async function openExternalSource(
   config: ExternalProxyConfig,
-  readConfig: () => Promise<ExternalProxyConfig>,
+  readCredentials: () => Promise<ExternalCredentials>,
   { stopSignal, info, log }: ProxyContext,
 ): Promise<ProxySource | null> {
   const decisions = await waitForServers(config, stopSignal, info);
@@ -54,26 +53,24 @@ export async function openExternalSource(
     serverHosts: typeof servers === 'string' ? [] : servers.map(({ host }) => host),
     logDirectory: null,
     access: toAccess(config, decisions),
-    readAccess: async () => toAccess(await readConfig(), decisions),
+    defaultConnectionLimit: decisions.connectionLimit,
+    readAccess: async () => {
+      const next = await readCredentials();
+      if (next.router.password === '' && config.router.password !== '')
+        throw new Error(`The password file no longer has a password for ${next.router.user}.`);
+      return toAccess(next, decisions);
+    },
     onEvent: ({ kind, message }) => (kind === 'router-warning' ? log.warn(message) : info(message)),
     run: (router, ended) => logAlarmsAndReads(router.process, log, ended),
   };
 }
 
-function toAccess(
-  { router, serverTls, passwords, hasConnectionLimit }: ExternalProxyConfig,
-  decisions: StartupDecisions,
-): ServerAccess {
+function toAccess({ router, serverTls, passwords }: ExternalCredentials, decisions: StartupDecisions): ServerAccess {
   const secrets: VerifierSource =
     decisions.secrets === 'users' || decisions.secrets === 'own-role'
       ? { kind: 'users', passwords: passwords ?? { [router.user]: router.password } }
       : { kind: decisions.secrets };
-  return {
-    router,
-    serverTls,
-    secrets,
-    ...(!hasConnectionLimit && { maxServerConnections: decisions.connectionLimit }),
-  };
+  return { router, serverTls, secrets };
 }
 
 /**
@@ -101,8 +98,10 @@ async function waitForServers(
         await topology.start();
         const findings = { servers, secrets, cluster: topology.describeServers() };
         topology.stop();
-        for (const line of describeFindings({ ...findings, options: { ...options, ...toAccess(config, decisions) } }))
-          info(line);
+        const maxServerConnections = config.sources.has('proxy.maxServerConnections')
+          ? ceiling
+          : decisions.connectionLimit;
+        for (const line of describeFindings({ ...findings, options: { ...options, maxServerConnections } })) info(line);
         return decisions;
       }
       lastMessage = logIfChanged(`Waiting for a server (${result.reason})`, lastMessage, info);

@@ -9,8 +9,7 @@ import { toRouterSettings } from '@understudy/router/options';
 import { hasOverlappingAuthority } from '../cluster-dir/tls.ts';
 
 /** How the router logs in to the servers. For external servers, also what the startup checks have decided. */
-export type ServerAccess = Pick<ProxyOptions, 'router' | 'serverTls'> &
-  Partial<Pick<ProxyOptions, 'secrets' | 'maxServerConnections'>>;
+export type ServerAccess = Pick<ProxyOptions, 'router' | 'serverTls'> & Partial<Pick<ProxyOptions, 'secrets'>>;
 
 /** The first of `generations` is the current one. During a rotation, a server may expect any of them. */
 export function buildClusterAccess(

@@ -3,9 +3,9 @@
 // files.
 
 import { isDeepStrictEqual } from 'node:util';
-import type { ClusterState, Settings, UnsavedEvent } from '@understudy/core/cluster';
+import { type ClusterState, type Settings, type UnsavedEvent, withSettings } from '@understudy/core/cluster';
 import { SerialQueue } from '@understudy/os';
-import type { ProxyOptions } from '@understudy/proxy/options';
+import { type ProxyOptions, resolveWorkerCount } from '@understudy/proxy/options';
 import type { ProcessSettings } from '../api/types.ts';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
 import {
@@ -21,7 +21,7 @@ import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { ProxyProcess, type ProxyProcessOptions } from './processes/proxy-process.ts';
 import { buildProxyOptions, type ServerAccess } from './proxy-options.ts';
-import { withWorkerCount } from './worker-count.ts';
+import { describeSurplusWorkers, withWorkerCount } from './worker-count.ts';
 
 /** All files are read this often, because no notification announces a change behind a link, as in a mounted Secret. */
 const POLL_INTERVAL_MS = 3000;
@@ -34,6 +34,8 @@ export interface RouterSource extends Pick<ProxyProcessOptions, 'topology' | 'lo
   readonly serverHosts: readonly string[] | null;
   /** Holds the settings that `config set` has made. External servers have none. */
   readonly store?: StoreWithCurrentState;
+  /** Replaces the default of `proxy.maxServerConnections`, which external servers may have no room for. */
+  readonly defaultConnectionLimit?: number;
   /** The first result of `readAccess`, if the source has it already. A pipe can be read only once. */
   readonly access?: ServerAccess;
   /** Reads the current passwords and certificates for the servers. */
@@ -62,10 +64,17 @@ interface RouterConfig extends Pick<ProxyOptions, 'tls'> {
   readonly access: ServerAccess;
 }
 
+function withDefaultConnectionLimit(loaded: SourcedSettings, limit: number | undefined): SourcedSettings {
+  const key = 'proxy.maxServerConnections';
+  if (limit === undefined || loaded.sources.has(key)) return loaded;
+  return { ...loaded, settings: withSettings(loaded.settings, [[key, limit]]) };
+}
+
 async function resolveConfig(
   { source, started, tlsDirectory }: RouterServiceOptions,
-  current: SourcedSettings,
+  loaded: SourcedSettings,
 ): Promise<Omit<RouterConfig, 'access'>> {
+  const current = withDefaultConnectionLimit(loaded, source.defaultConnectionLimit);
   const state = source.store?.current.state ?? null;
   const settings = resolveSettings(started.settings, current.settings, state);
   return { settings, current, state, tls: await loadRouterTls(settings, tlsDirectory, Date.now()) };
@@ -79,11 +88,13 @@ export class RouterService {
   readonly #options: RouterServiceOptions;
   readonly #reloads = new SerialQueue();
   readonly #pollTimer: NodeJS.Timeout;
+  readonly #workerCount: number;
   #config: RouterConfig;
 
   private constructor(options: RouterServiceOptions, config: RouterConfig, proxy: ProxyOptions) {
     this.#options = options;
     this.#config = config;
+    this.#workerCount = resolveWorkerCount(proxy);
     this.process = new ProxyProcess({ ...options.source, listenFd: options.listenFd, proxy });
     const poll = (): void => void this.reload('file').then(() => this.#pollTimer.refresh());
     this.#pollTimer = setTimeout(poll, POLL_INTERVAL_MS).unref();
@@ -116,7 +127,9 @@ export class RouterService {
       const errors: Error[] = [];
       const config = await this.#read(errors);
       await this.#apply(config, cause === 'signal' && errors.length === 0).catch(error => errors.push(error));
-      const problem = errors[0] ? `The router keeps its previous settings: ${errors[0].message}` : null;
+      const problem = errors[0]
+        ? `The router keeps its previous settings: ${errors[0].message}`
+        : describeSurplusWorkers(this.#workerCount, config.settings.proxy);
       if (problem !== null && (problem !== this.report.problem || cause === 'signal'))
         this.#emit('router-warning', problem);
       this.report = reportProcessSettings({ ...this.#options, ...this.#config, role: 'routers', problem });

@@ -27,22 +27,36 @@ type PoolLimits = Pick<
   'poolMode' | 'poolSize' | 'maxServerConnections' | 'roleConnections' | 'databaseConnections'
 >;
 
+const findLowestLimit = ({
+  poolSize,
+  maxServerConnections,
+  roleConnections,
+  databaseConnections,
+}: PoolLimits): number =>
+  Math.min(poolSize, maxServerConnections, ...Object.values(roleConnections), ...Object.values(databaseConnections));
+
 export function decideWorkerCount({ cores, memoryBytes, isShared }: ProxyMachine, pools: PoolLimits): number {
   // Each client then holds a connection, and would be refused by a full worker while others have room.
   if (pools.poolMode === 'session') return 1;
-  const limits = [
-    pools.poolSize,
-    pools.maxServerConnections,
-    ...Object.values(pools.roleConnections),
-    ...Object.values(pools.databaseConnections),
-  ];
   const count = Math.min(
     isShared ? cores / CORES_PER_WORKER_IF_SHARED : Math.ceil(cores),
     memoryBytes / MEMORY_PER_WORKER_BYTES,
-    Math.min(...limits) / MIN_CONNECTIONS_PER_WORKER,
+    findLowestLimit(pools) / MIN_CONNECTIONS_PER_WORKER,
     MAX_WORKERS,
   );
   return Math.max(1, Math.floor(count));
+}
+
+/** Returns a warning if the `count` workers that were chosen at the start cannot follow the reloaded settings. */
+export function describeSurplusWorkers(
+  count: number,
+  pools: PoolLimits & Pick<ProxyOptions, 'workers'>,
+): string | null {
+  if (pools.workers !== null || count === 1) return null;
+  const advice = `needs fewer than the router's ${count} workers, and applies in full only after a restart of Understudy.`;
+  if (pools.poolMode === 'session') return `Session pooling ${advice}`;
+  const limit = findLowestLimit(pools);
+  return limit < count ? `A connection limit of ${limit} ${advice}` : null;
 }
 
 /** Returns the options with a number of workers. `serverHosts` are the hosts of the servers and of etcd. */

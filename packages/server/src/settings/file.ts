@@ -2,7 +2,7 @@
 
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { readFile } from '@understudy/os/fs';
+import { readFile, stat } from '@understudy/os/fs';
 import { parseDocument } from 'yaml';
 
 /** The file to look for in the project's directory when none is specified. */
@@ -38,15 +38,27 @@ export async function readConfigFile(cwd: string, fileName: string | null): Prom
 /** Reads a file that a configuration refers to, such as a certificate. Throws `bad-config`. */
 export async function readReferencedFile(path: string): Promise<string> {
   try {
-    return await readFile(path, 'utf8');
+    return await readFileOrPipe(path);
   } catch (error) {
     throw new UnderstudyError('bad-config', { path, why: (error as Error).message }, { cause: error });
   }
 }
 
+const textsOfPipes = new Map<string, string>();
+
+/** Remembers the text of a pipe, such as `<(command)`, because a reload would find it empty or wait for a writer. */
+export async function readFileOrPipe(path: string): Promise<string> {
+  const known = textsOfPipes.get(path);
+  if (known !== undefined) return known;
+  const stats = await stat(path).catch(() => null);
+  const text = await readFile(path, 'utf8');
+  if (stats?.isFIFO()) textsOfPipes.set(path, text);
+  return text;
+}
+
 async function readText(path: string, mustExist: boolean): Promise<string | null> {
   try {
-    const text = await readFile(path, 'utf8');
+    const text = await readFileOrPipe(path);
     if (text.length > MAX_FILE_BYTES) throw new Error(`it is larger than ${MAX_FILE_BYTES} bytes`);
     return text;
   } catch (error) {

@@ -2,8 +2,8 @@
 // file has the format of PgBouncer's auth_file.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import { readFile } from '@understudy/os/fs';
 import { parseScramVerifier } from '@understudy/wire';
+import { readFileOrPipe } from './file.ts';
 
 const MAX_FILE_BYTES = 4 * 1024 * 1024;
 
@@ -11,7 +11,7 @@ const MAX_FILE_BYTES = 4 * 1024 * 1024;
 export async function readUsersFile(path: string): Promise<Readonly<Record<string, string>>> {
   let text: string;
   try {
-    text = await readFile(path, 'utf8');
+    text = await readFileOrPipe(path);
   } catch (error) {
     throw new UnderstudyError('bad-config', { path, why: (error as Error).message }, { cause: error });
   }

@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { DEFAULT_PROXY_OPTIONS } from '@understudy/proxy/options';
 import { expect, onTestFinished, test } from 'vitest';
-import { decideWorkerCount, readCpuLimit } from '../../src/node/worker-count.ts';
+import { decideWorkerCount, describeSurplusWorkers, readCpuLimit } from '../../src/node/worker-count.ts';
 
 const GB = 2 ** 30;
 
@@ -56,4 +56,14 @@ test.each([
     writeFileSync(join(root, path), text);
   }
   expect(await readCpuLimit(root)).toBe(cores);
+});
+
+test('a reloaded setting that needs fewer workers is reported, unless the operator chose their number', () => {
+  const warn = (count: number, options: object) =>
+    describeSurplusWorkers(count, { ...DEFAULT_PROXY_OPTIONS, ...options });
+  expect(warn(4, { roleConnections: { reports: 2 } })).toMatch(/limit of 2 .* restart/);
+  expect(warn(4, { poolMode: 'session' })).toMatch(/Session pooling .* restart/);
+  expect(warn(4, { poolSize: 20 })).toBeNull();
+  expect(warn(1, { poolMode: 'session' })).toBeNull();
+  expect(warn(4, { poolMode: 'session', workers: 4 })).toBeNull();
 });

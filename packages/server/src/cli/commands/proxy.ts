@@ -14,7 +14,8 @@ import { type ActivatedSocket, takeActivatedSocket, withActivatedSocketAddress }
 import type { CommandContext } from '../context/command-context.ts';
 import {
   type ExternalServers,
-  loadExternalProxyConfig,
+  loadExternalCredentials,
+  loadExternalProxySettings,
   type ProxyCommandOptions,
   parseExternalServers,
 } from '../options/external-proxy.ts';
@@ -70,20 +71,21 @@ async function runForExternalServers(
   context: CommandContext,
   options: ProxyCommandOptions,
 ): Promise<ExitCode> {
-  const { config, loadedSettings } = await loadExternalProxyConfig(context, options, servers);
+  const loadedSettings = await loadExternalProxySettings(context, options);
+  const readCredentials = () => loadExternalCredentials(context, options, servers);
+  const config = { ...loadedSettings, ...(await readCredentials()), source: servers.source };
   const socket = takeActivatedSocket(process.env, process.pid);
   const { host, port } = await chooseListenAddress(socket, config.settings, loadedSettings.sources.has('port'));
   const service = createServiceContext(context, { settings: config.settings, name: `${host}:${port}` }, 'proxy');
-  const readConfig = async () => (await loadExternalProxyConfig(context, options, servers)).config;
   const proxy = {
     name: null,
     settings: { ...config.settings, port },
     sources: loadedSettings.sources,
     readSettings: async () => {
-      const next = await loadExternalProxyConfig(context, options, servers);
-      const { settings } = next.config;
+      const next = await loadExternalProxySettings(context, options);
+      const { settings } = next;
       return {
-        ...next.loadedSettings,
+        ...next,
         settings: settings.port === config.settings.port ? { ...settings, port } : settings,
       };
     },
@@ -97,7 +99,7 @@ async function runForExternalServers(
       proxyContext.defer,
       (error: Error) => service.log.warn(`\`understudy status\` will need --url: ${error.message}`),
     );
-    return await openExternalSource(config, readConfig, proxyContext);
+    return await openExternalSource(config, readCredentials, proxyContext);
   });
   return EXIT_CODES.ok;
 }

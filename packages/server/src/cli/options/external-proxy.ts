@@ -5,7 +5,7 @@ import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { formatAddress, PATRONI_PORT, parseAddresses } from '@understudy/core/routing';
 import type { ServerDiscoveryConfig } from '@understudy/router';
-import { type ExternalProxyConfig } from '../../node/external-source.ts';
+import type { ExternalCredentials } from '../../node/external-source.ts';
 import { type LoadedSettings, loadSettings, pickSettingFlags } from '../../settings/load.ts';
 import { readUsersFile } from '../../settings/users-file.ts';
 import type { CommandContext } from '../context/command-context.ts';
@@ -59,31 +59,25 @@ export function parseExternalServers({ env }: CommandContext, options: ProxyComm
 const toBadOption = (option: string, cause: unknown): UnderstudyError =>
   new UnderstudyError('bad-option', { option, why: (cause as Error).message, command: 'proxy' }, { cause });
 
-/**
- * Loads the configuration of a proxy for external servers. Throws `bad-option`, `bad-config`, `unknown-key` or
- * `bad-usage`.
- */
-export async function loadExternalProxyConfig(
+/** Loads the settings of a proxy for external servers. Throws `bad-option`, `bad-config` or `unknown-key`. */
+export async function loadExternalProxySettings(
+  { env, cwd }: CommandContext,
+  options: ProxyCommandOptions,
+): Promise<LoadedSettings> {
+  const flags = pickSettingFlags(options);
+  const loaded = await loadSettings({ flags, env, cwd, command: 'proxy', configPath: options.config ?? null });
+  return { ...loaded, settings: { ...loaded.settings, data: resolve(cwd, loaded.settings.data) } };
+}
+
+/** Reads the proxy's own login and its users file. Throws `bad-option` or `bad-config`. */
+export async function loadExternalCredentials(
   context: CommandContext,
   options: ProxyCommandOptions,
-  { option, source, entries }: ExternalServers,
-): Promise<{ readonly config: ExternalProxyConfig; readonly loadedSettings: LoadedSettings }> {
-  const loadedSettings = await loadSettings({
-    flags: pickSettingFlags(options),
-    env: context.env,
-    cwd: context.cwd,
-    command: 'proxy',
-    configPath: options.config ?? null,
-  });
+  { option, entries }: ExternalServers,
+): Promise<ExternalCredentials> {
   const login = await resolveServerLogin(entries, options, context).catch((error: unknown) => {
     throw toBadOption(option, error);
   });
-  const config = {
-    source,
-    ...login,
-    hasConnectionLimit: loadedSettings.sources.has('proxy.maxServerConnections'),
-    passwords: options.users === undefined ? null : await readUsersFile(resolve(context.cwd, options.users)),
-    settings: { ...loadedSettings.settings, data: resolve(context.cwd, loadedSettings.settings.data) },
-  };
-  return { config, loadedSettings };
+  const passwords = options.users === undefined ? null : await readUsersFile(resolve(context.cwd, options.users));
+  return { ...login, passwords };
 }

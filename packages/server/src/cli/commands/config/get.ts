@@ -2,7 +2,7 @@
 
 import { didYouMean, EXIT_CODES, type ExitCode, SETTING_KEYS, UnderstudyError } from '@understudy/core/cluster';
 import { findSettingKey } from '../../../settings/shared.ts';
-import { connectToApi } from '../../client/target.ts';
+import { connectToClusterOrProxy } from '../../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 import {
   formatSettingRows,
@@ -16,7 +16,7 @@ export async function run(
   options: CommonCliOptions & { readonly name?: string },
 ): Promise<ExitCode> {
   const { terminal } = context;
-  const settings = await (await connectToApi(context, options, 'config get')).settings();
+  const settings = await (await connectToClusterOrProxy(context, options, 'config get')).settings();
   const name = options.name?.toLowerCase();
   if (name === undefined) {
     const lines = Object.entries(settings.cluster).map(([each, value]) => `${each} = ${value}\n`);
