@@ -52,7 +52,8 @@ export async function promoteExternally(replica: TestMember): Promise<void> {
     async () => (await sql(replica, `SELECT clock_timestamp()::text AS at WHERE EXISTS (${HAS_REPLAYED_ALL})`))[0],
     'the end of replay',
   );
-  const hasPolled = `SELECT FROM pg_stat_activity WHERE query = $q$${buildServerRoleQuery([])}$q$
+  // pg_stat_activity truncates long queries.
+  const hasPolled = `SELECT FROM pg_stat_activity WHERE starts_with(query, $q$${buildServerRoleQuery([]).slice(0, 500)}$q$)
     HAVING bool_and(state = 'idle' AND query_start > '${String(at)}')`;
   await eventually(async () => (await sql(replica, hasPolled)).length, 'the router has polled the replica');
   await replica.server.promote(null, AbortSignal.timeout(60_000));

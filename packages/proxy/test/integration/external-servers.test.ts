@@ -1,86 +1,15 @@
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
-import type { ServerDiscoveryConfig } from '@understudy/router';
-import { createPolledTopology } from '@understudy/router';
 import pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest';
 import { tryQuery } from '../../../../test/support/logins.ts';
 import { promoteExternally, waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
-import {
-  CREDENTIALS,
-  eventually,
-  type Sandbox,
-  sql,
-  type TestMember,
-} from '../../../../test/support/postgres-fixture.ts';
-import { lastRoute, startTestCluster, testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
+import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { lastRoute, testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
 import { checkExternalServer, decideProxyReadiness } from '../../../server/src/node/server-check.ts';
 import type { ProxyOptions, VerifierSource } from '../../src/options.ts';
-import { ProxyServer } from '../../src/proxy-server.ts';
-
-const addressOf = (member: TestMember): { host: string; port: number } => ({
-  host: '127.0.0.1',
-  port: member.spec.settings.port,
-});
-const nameOf = (member: TestMember): string => `127.0.0.1:${member.spec.settings.port}`;
-
-/** An unmanaged primary and its replica, with helpers to start proxies in front of them. */
-class ExternalServers {
-  readonly sandbox: Sandbox;
-  readonly primary: TestMember;
-  readonly replica: TestMember;
-  readonly #cleanups: (() => Promise<unknown>)[] = [];
-
-  private constructor(sandbox: Sandbox, primary: TestMember, replica: TestMember) {
-    this.sandbox = sandbox;
-    this.primary = primary;
-    this.replica = replica;
-  }
-
-  static async open(): Promise<ExternalServers> {
-    const { sandbox, primary, replicas } = await startTestCluster(1);
-    return new ExternalServers(sandbox, primary, replicas[0] as TestMember);
-  }
-
-  /** Closes the proxies and clients that a test opened. */
-  async closeProxies(): Promise<void> {
-    for (const close of this.#cleanups.splice(0).reverse()) await close();
-  }
-
-  async proxy(change: Partial<ProxyOptions> = {}, source?: ServerDiscoveryConfig): Promise<number> {
-    const options = testProxyOptions({ holdTimeoutMs: 120_000, ...change });
-    const addresses = [addressOf(this.replica), addressOf(this.primary)];
-    const topology = createPolledTopology(options, source ?? { kind: 'addresses', addresses });
-    await topology.start();
-    const proxy = new ProxyServer(options, topology);
-    const { port } = await proxy.start();
-    this.addCleanup(async () => {
-      await proxy.stop();
-      topology.stop();
-    });
-    return port;
-  }
-
-  async client(port: number, config: pg.ClientConfig = {}): Promise<pg.Client> {
-    const pgClient = new pg.Client({
-      host: '127.0.0.1',
-      port,
-      user: 'postgres',
-      password: CREDENTIALS.superuser,
-      database: 'postgres',
-      ...config,
-    });
-    pgClient.on('error', () => undefined);
-    await pgClient.connect();
-    this.addCleanup(() => pgClient.end().catch(() => undefined));
-    return pgClient;
-  }
-
-  addCleanup(close: () => Promise<unknown>): void {
-    this.#cleanups.push(close);
-  }
-}
+import { addressOf, ExternalServers, nameOf } from './external-fixture.ts';
 
 describe('a proxy that discovers the roles of external servers', () => {
   let fixture: ExternalServers;

@@ -1,6 +1,7 @@
 // Provides the topology of a cluster that Understudy does not manage, by querying its addresses and servers.
 
 import { performance } from 'node:perf_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
 import {
   type Address,
   type ExternalClusterStatus,
@@ -15,7 +16,12 @@ import { wrongServerListeners } from '../backend/identity.ts';
 import type { RouterOptions } from '../options.ts';
 import { AddressSurveyor, type AddressSurveyorOwner } from './address-surveyor.ts';
 import { PatroniPoller } from './patroni-poller.ts';
-import { fetchRoleReport, type RolePollerListener, ServerRolePoller } from './role-poller.ts';
+import {
+  fetchRoleReport,
+  NO_PRIMARY_POLL_INTERVAL_MS,
+  type RolePollerListener,
+  ServerRolePoller,
+} from './role-poller.ts';
 import type { ProxyTopologySource } from './source.ts';
 
 /** Specifies how to find the servers of an unmanaged cluster: from a list of addresses, or from Patroni's REST API. */
@@ -25,6 +31,8 @@ export type ServerDiscoveryConfig =
 
 /** Maximum time that `start` waits for unresponsive servers. */
 const STARTUP_TIMEOUT_MS = 2_000;
+/** `start` also waits this many polls for evidence that the replicas follow the primary. */
+const MAX_STARTUP_POLLS = 8;
 
 /**
  * Creates a topology source for an unmanaged cluster. Call `start` on it to begin polling. `onSeveralPrimaries` gets
@@ -118,6 +126,10 @@ export class PolledTopology implements ProxyTopologySource, RolePollerListener, 
     return this.#topology.primary.kind === 'absent';
   }
 
+  get needsQuickPolls(): boolean {
+    return this.isPrimaryMissing || this.discovery.hasPendingReplica;
+  }
+
   async onSighting(address: string, run: string, connection: BackendConnection): Promise<void> {
     let isPolled = false;
     try {
@@ -168,6 +180,8 @@ export class PolledTopology implements ProxyTopologySource, RolePollerListener, 
     await withStartupTimeout(Promise.all(surveys));
     this.discovery.finishStartup();
     this.#publish();
+    for (let i = 0; i < MAX_STARTUP_POLLS && this.discovery.hasPendingReplica; i++)
+      await sleep(NO_PRIMARY_POLL_INTERVAL_MS);
   }
 
   /** Applies what the discovery has concluded. A name may move when a server is gone or has been promoted. */

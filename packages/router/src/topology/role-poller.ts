@@ -28,8 +28,8 @@ const FUNCTION_CHECK_INTERVAL_MS = 60_000;
 const TRANSIENT_SQLSTATE = /^(?:40|53|57)/;
 
 export interface RolePollerListener {
-  /** True while there is no primary. */
-  readonly isPrimaryMissing: boolean;
+  /** True while there is no primary, or a new replica waits for evidence. */
+  readonly needsQuickPolls: boolean;
   /** Called with the result of each poll. Null means that the server is unreachable, and ends the polling. */
   onReport(run: string, report: TimedReport | null): void;
 }
@@ -139,7 +139,7 @@ export class ServerRolePoller implements BackendConnectionOwner {
   }
 
   #schedule(): void {
-    const intervalMs = this.#owner.isPrimaryMissing ? NO_PRIMARY_POLL_INTERVAL_MS : POLL_INTERVAL_MS;
+    const intervalMs = this.#owner.needsQuickPolls ? NO_PRIMARY_POLL_INTERVAL_MS : POLL_INTERVAL_MS;
     this.#timer = setTimeout(() => void this.#poll(), this.#needsAnotherPoll ? 0 : intervalMs).unref();
   }
 

@@ -6,6 +6,7 @@
 // same time as another. The writer addresses are those that led only to the incumbent, as a service's writer name does.
 
 import { listMissingFunctions, type ServerRoleReport } from './role-query.ts';
+import type { UpstreamCheck } from './upstream-check.ts';
 
 /** One run of a server that answers. */
 export interface DiscoveredServer {
@@ -19,8 +20,7 @@ export interface DiscoveredServer {
   readonly isRival: boolean;
   /** True if the server was the primary, and another has replaced it. */
   readonly isRetired: boolean;
-  /** The runs of the writable servers whose WAL was shorter than this replica's, on a timeline with the same number. */
-  readonly aheadOf: ReadonlySet<string>;
+  readonly upstream: UpstreamCheck['kind'];
 }
 
 export interface Incumbent {
@@ -118,7 +118,7 @@ function namesSuccessor(
  * @param primary The primary, or the last one while there is none.
  */
 export function findReplicaObstacle(
-  { report, aheadOf }: DiscoveredServer,
+  { report, upstream }: DiscoveredServer,
   servers: readonly DiscoveredServer[],
   primary: Incumbent | null,
 ): string | null {
@@ -129,8 +129,10 @@ export function findReplicaObstacle(
   if (!isSameCluster(report, primary.report)) return 'it belongs to another cluster. Remove its address.';
   const missingOnPrimary = listMissingFunctions(primary.report);
   if (missingOnPrimary.length > 0) return `the primary refuses ${missingOnPrimary.join(', ')}. ${GRANT_EXECUTE}`;
-  if (report.timeline > primary.report.timeline || aheadOf.has(primary.run))
+  if (report.timeline > primary.report.timeline || upstream === 'ahead')
     return 'it has WAL that the primary has not written. Make it a replica of the primary again.';
+  if (upstream === 'unconfirmed')
+    return "it does not receive the primary's latest WAL, and may follow another server. Check its primary_conninfo and its link to the primary.";
   const mayFollow = ({ report: other }: DiscoveredServer): boolean =>
     isSameCluster(report, other) &&
     (other.timeline === 0 ||

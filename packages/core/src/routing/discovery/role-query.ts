@@ -1,6 +1,6 @@
 // The queries that determine the identity, role and position of a server in an externally managed cluster.
 
-import { endOfLastRecord, type Lsn, parseLsn } from '../../cluster/lsn.ts';
+import { endOfLastRecord, type Lsn, maxLsn, parseLsn } from '../../cluster/lsn.ts';
 
 /**
  * Returns a text that identifies one run of one server: the microsecond at which its postmaster started, and its port.
@@ -24,6 +24,8 @@ const OPTIONAL_FUNCTIONS = {
   pg_stat_get_wal_receiver: { on: 'replica', isNeeded: false },
   pg_control_checkpoint: { on: 'replica', isNeeded: false },
   pg_control_recovery: { on: 'replica', isNeeded: false },
+  pg_stat_get_wal_senders: { on: 'both', isNeeded: false },
+  pg_get_replication_slots: { on: 'both', isNeeded: false },
   pg_control_system: { on: 'both', isNeeded: false },
 } as const;
 
@@ -39,15 +41,23 @@ export const FUNCTION_CHECKS: readonly (readonly [name: OptionalFunction, sql: s
   const call = `pg_catalog.${name}(${argument})`;
   return [
     name as OptionalFunction,
-    `SELECT CASE WHEN ${condition} THEN ${call} END FROM pg_catalog.pg_is_in_recovery() r`,
+    on === 'both'
+      ? `SELECT ${call}`
+      : `SELECT CASE WHEN ${condition} THEN ${call} END FROM pg_catalog.pg_is_in_recovery() r`,
   ];
 });
 
 /** A server's role and position, as reported by the server itself. */
 export interface ServerRoleReport {
   readonly role: 'primary' | 'replica';
-  /** The replay LSN of a replica or the end of a primary's WAL. Null if the server does not report it. */
+  /** The replay LSN of a replica or the insert LSN of a primary. Null if the server does not report it. */
   readonly lsn: Lsn | null;
+  /** The end of the WAL on the server's disk, which a replica may not have replayed yet. */
+  readonly flushedLsn: Lsn | null;
+  /** The process ID of a replica's WAL receiver. Null if it does not stream, or does not say. */
+  readonly receiverPid: string | null;
+  /** Whether the server sends physical WAL to anyone. Null if it does not say. */
+  readonly hasSenders: boolean | null;
   /** 0 if the server does not report its timeline. */
   readonly timeline: number;
   /** False if a replica may already be on a newer timeline than it reports. */
@@ -59,6 +69,13 @@ export interface ServerRoleReport {
   /** The value of `hot_standby_feedback`. */
   readonly hasFeedback: boolean;
   readonly refusedFunctions: readonly OptionalFunction[];
+}
+
+/** A report, with the times (monotonic clock) between which the server has made it. */
+export interface TimedReport {
+  readonly report: ServerRoleReport;
+  readonly askedAtMs: number;
+  readonly answeredAtMs: number;
 }
 
 /** Returns the functions that the server refuses, and without which no replica can be shown to be fresh. */
@@ -76,6 +93,8 @@ export function listMissingFunctions({ role, refusedFunctions }: ServerRoleRepor
 export function buildServerRoleQuery(refused: readonly OptionalFunction[]): string {
   const unlessRefused = (sql: string): string => (refused.some(name => sql.includes(`.${name}(`)) ? 'NULL' : sql);
   const walFile = 'pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn())';
+  const hasSenders = `EXISTS (SELECT pid FROM pg_catalog.pg_stat_get_wal_senders()
+    EXCEPT SELECT active_pid FROM pg_catalog.pg_get_replication_slots() WHERE datoid IS NOT NULL)`;
   return `SELECT r, CASE WHEN r THEN ${unlessRefused('pg_catalog.pg_last_wal_replay_lsn()')}
     ELSE ${unlessRefused('pg_catalog.pg_current_wal_insert_lsn()')} END,
   CASE WHEN r THEN ${unlessRefused('(SELECT received_tli FROM pg_catalog.pg_stat_get_wal_receiver())')}
@@ -85,7 +104,11 @@ export function buildServerRoleQuery(refused: readonly OptionalFunction[]): stri
   ${unlessRefused('(pg_catalog.pg_control_system()).system_identifier')},
   (SELECT x::pg_catalog.text::numeric OPERATOR(pg_catalog.+) pg_catalog.age(x::pg_catalog.xid)
     FROM pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot()) x),
-  pg_catalog.current_setting('hot_standby_feedback')
+  pg_catalog.current_setting('hot_standby_feedback'),
+  CASE WHEN r THEN ${unlessRefused('pg_catalog.pg_last_wal_receive_lsn()')}
+    ELSE ${unlessRefused('pg_catalog.pg_current_wal_flush_lsn()')} END,
+  CASE WHEN r THEN ${unlessRefused('(SELECT pid FROM pg_catalog.pg_stat_get_wal_receiver())')} END,
+  ${unlessRefused(hasSenders)}
   FROM pg_catalog.pg_is_in_recovery() r`;
 }
 
@@ -98,18 +121,21 @@ export const SYSTEM_IDENTIFIER_QUERY: string =
 
 /** Parses the text-format row of the query that {@link buildServerRoleQuery} has built for `refusedFunctions`. */
 export function parseServerRole(
-  [inRecovery, lsnText, currentTimeline, storedTimeline, systemIdentifier, nextXid, feedback]: readonly (
-    | string
-    | null
-  )[],
+  row: readonly (string | null)[],
   refusedFunctions: readonly OptionalFunction[],
 ): ServerRoleReport {
+  const [inRecovery, lsnText, currentTimeline, storedTimeline, systemIdentifier, nextXid, feedback, ...rest] = row;
+  const [flushedText, receiverPid = null, hasSenders] = rest;
   const role = inRecovery === 't' ? 'replica' : 'primary';
   const lsn = lsnText ? parseLsn(lsnText) : null;
+  const flushed = flushedText ? parseLsn(flushedText) : null;
   const exactTimeline = Number(currentTimeline ?? 0);
   return {
     role,
-    lsn: lsn !== null && role === 'primary' ? endOfLastRecord(lsn) : lsn,
+    lsn,
+    flushedLsn: lsn && (role === 'primary' ? (flushed ?? endOfLastRecord(lsn)) : maxLsn(lsn, flushed ?? 0n)),
+    receiverPid,
+    hasSenders: hasSenders ? hasSenders === 't' : null,
     timeline: exactTimeline || Number(storedTimeline ?? 0),
     isTimelineExact: exactTimeline > 0,
     systemIdentifier: systemIdentifier ?? null,

@@ -1,7 +1,7 @@
 // Maintains the topology of an externally managed cluster as reports from its servers arrive. A server is known by its
 // run (`SERVER_RUN_QUERY`), because an address may lead to several servers, or to another one than a moment ago.
 
-import { lagBytes } from '../../cluster/lsn.ts';
+import { endOfLastRecord, lagBytes } from '../../cluster/lsn.ts';
 import { type Address, formatAddress } from '../address.ts';
 import type { PrimaryState, RoutableServer, Topology } from '../topology.ts';
 import {
@@ -12,14 +12,8 @@ import {
   type Incumbent,
   type PrimaryChoice,
 } from './choose-roles.ts';
-import { listMissingFunctions, type ServerRoleReport } from './role-query.ts';
-
-/** A report, with the times (monotonic clock) between which the server has made it. */
-export interface TimedReport {
-  readonly report: ServerRoleReport;
-  readonly askedAtMs: number;
-  readonly answeredAtMs: number;
-}
+import { listMissingFunctions, type TimedReport } from './role-query.ts';
+import { beginUpstreamCheck, reviseUpstreamCheck, type UpstreamCheck } from './upstream-check.ts';
 
 /** The runs that new connections to an address have reached, each with the IP address that the name resolved to. */
 export type ReachedServers = ReadonlyMap<string, string | null>;
@@ -52,7 +46,7 @@ interface KnownServer extends TimedReport {
   readonly id: string;
   /** By configured address, the IP address at which the server was reached. */
   readonly routes: Map<string, string | null>;
-  readonly aheadOf: Set<string>;
+  upstream: UpstreamCheck;
   /** When the server was first seen to accept writes, or Infinity. */
   readonly writableSinceMs: number;
   /** The next transaction ID when it was last seen as a replica. After a promotion it assigns none below. */
@@ -79,7 +73,7 @@ export const TOPOLOGY_BEFORE_DISCOVERY: Topology = {
   history: [],
 };
 
-/** The number of runs that are remembered as rivals, as former primaries, or by one replica. */
+/** The number of runs that are remembered as rivals or as former primaries. */
 const MAX_REMEMBERED_RUNS = 100;
 
 /**
@@ -103,6 +97,15 @@ export class TopologyDiscovery {
   /** The number of known servers that accept writes. */
   get writableCount(): number {
     return [...this.#servers.values()].filter(({ report }) => report.role === 'primary').length;
+  }
+
+  /** True while further reports may soon show that a new replica follows the primary. */
+  get hasPendingReplica(): boolean {
+    return this.#listServers().some(server => this.#isPending(server));
+  }
+
+  #isPending({ report, upstream }: DiscoveredServer): boolean {
+    return report.role === 'replica' && upstream === 'pending' && this.#incumbent !== null;
   }
 
   /** Returns how to connect to a server, or null if it is unreachable or no address leads to it. */
@@ -158,7 +161,7 @@ export class TopologyDiscovery {
       ...timed,
       id: this.#chooseId(address, run),
       routes: new Map(),
-      aheadOf: new Set(),
+      upstream: beginUpstreamCheck(timed.answeredAtMs),
       writableSinceMs: Number.POSITIVE_INFINITY,
       nextXidAsReplica: undefined,
     };
@@ -206,13 +209,13 @@ export class TopologyDiscovery {
         writableSinceMs: isWritable ? Math.min(server.writableSinceMs, timed.answeredAtMs) : server.writableSinceMs,
         nextXidAsReplica: isWritable ? server.nextXidAsReplica : report.nextXid,
       });
-      if (isWritable) this.#compareWithEarlierReports(run, report, timed.askedAtMs);
+      if (isWritable) this.#compareWithEarlierReports(run, timed.askedAtMs);
     }
     this.#update();
   }
 
   /** Draws the conclusions from a server that still accepted writes after the other servers had reported. */
-  #compareWithEarlierReports(run: string, report: ServerRoleReport, askedAtMs: number): void {
+  #compareWithEarlierReports(run: string, askedAtMs: number): void {
     const incumbent = this.#incumbent;
     const isIncumbent = run === incumbent?.run;
     for (const [otherRun, other] of this.#servers) {
@@ -224,8 +227,6 @@ export class TopologyDiscovery {
             this.#addresses.get(address)!.rivalTimeline = other.report.timeline;
       }
       if (other.report.role !== 'replica' || other.answeredAtMs >= askedAtMs) continue;
-      if (other.report.timeline === report.timeline && report.lsn !== null && (other.report.lsn ?? 0n) > report.lsn)
-        remember(other.aheadOf, run);
       if (isIncumbent) for (const address of other.routes.keys()) incumbent.writerAddresses.delete(address);
     }
   }
@@ -253,12 +254,12 @@ export class TopologyDiscovery {
 
   #listServers(): DiscoveredServer[] {
     const order = [...this.#addresses.keys()];
-    const servers = [...this.#servers].map(([run, { id, routes, report, aheadOf }]) => {
+    const servers = [...this.#servers].map(([run, { id, routes, report, upstream }]) => {
       const addresses = order.filter(address => routes.has(address));
       const isRival =
         this.#rivalRuns.has(run) ||
         addresses.some(each => this.#addresses.get(each)!.rivalTimeline === report.timeline);
-      return { run, id, addresses, report, aheadOf, isRival, isRetired: this.#retiredRuns.has(run) };
+      return { run, id, addresses, report, upstream: upstream.kind, isRival, isRetired: this.#retiredRuns.has(run) };
     });
     return servers.sort((a, b) => order.indexOf(a.addresses[0]!) - order.indexOf(b.addresses[0]!));
   }
@@ -286,10 +287,19 @@ export class TopologyDiscovery {
       ? { server: null, reason: NO_ANSWER_YET }
       : choosePrimary(this.#listServers(), this.#incumbent);
     const isNewTerm = choice.server !== null && choice.server.run !== this.#incumbent?.run;
-    if (choice.server !== null) this.#makeIncumbent(choice.server);
+    if (choice.server !== null) {
+      const { run } = choice.server;
+      this.#makeIncumbent(choice.server);
+      for (const server of this.#servers.values())
+        if (server.report.role === 'replica')
+          server.upstream = reviseUpstreamCheck(server.upstream, server, this.#servers.get(run)!, run);
+    }
     const servers = this.#listServers();
     const replicas = servers.filter(
-      server => server.report.role === 'replica' && findReplicaObstacle(server, servers, this.#incumbent) === null,
+      server =>
+        server.report.role === 'replica' &&
+        findReplicaObstacle(server, servers, this.#incumbent) === null &&
+        !this.#isPending(server),
     );
     const firstOpenXid = choice.server === null ? undefined : this.#servers.get(choice.server.run)!.nextXidAsReplica;
     const topology: Topology = {
@@ -356,14 +366,17 @@ export class TopologyDiscovery {
         : null;
       if (obstacle !== null)
         alarms.push({ code: 'replica-unused', member: id, message: `${id} gets no reads: ${obstacle}` });
-      const servesReads = isReplica && obstacle === null;
+      const servesReads = isReplica && obstacle === null && !this.#isPending(server);
       const primaryLsn = primaryRun === null ? null : incumbent!.report.lsn;
       return {
         id,
         addresses,
         role: isReplica ? 'replica' : run === primaryRun ? 'primary' : 'none',
         timeline: report.timeline,
-        lagBytes: servesReads && primaryLsn !== null && report.lsn !== null ? lagBytes(primaryLsn, report.lsn) : null,
+        lagBytes:
+          servesReads && primaryLsn !== null && report.lsn !== null
+            ? lagBytes(endOfLastRecord(primaryLsn), report.lsn)
+            : null,
         servesReads,
         hasFeedback: report.hasFeedback,
       };

@@ -18,6 +18,9 @@ const report = (
   role,
   timeline,
   lsn: 100n,
+  flushedLsn: change.lsn ?? 100n,
+  receiverPid: role === 'replica' ? '1' : null,
+  hasSenders: role === 'primary',
   isTimelineExact: true,
   systemIdentifier: '7',
   nextXid: '800',
@@ -52,6 +55,15 @@ class Scene {
 
   poll(run: string, each: ServerRoleReport | null): this {
     this.discovery.recordReport(run, each && this.#time(each));
+    return this;
+  }
+
+  /** Polls B and then A at these positions, every half second. */
+  advance(...positions: (readonly [b: number, a: number])[]): this {
+    for (const [b, a] of positions) {
+      this.#nowMs += 500;
+      this.poll('B', replica(1, { lsn: BigInt(b) })).poll('A', primary(1, { lsn: BigInt(a) }));
+    }
     return this;
   }
 
@@ -276,6 +288,42 @@ describe('topology discovery', () => {
     const scene = direct();
     scene.discovery.setAddresses([parseAddress('a'), parseAddress('c')]);
     expect(scene.roles).toBe('A C');
+  });
+});
+
+describe('the upstream of a replica', () => {
+  const pair = (lsn: bigint, change = {}) => new Scene({ a: { A: primary(1, change) }, b: { B: replica(1, { lsn }) } });
+  const steps = (at: (i: number) => [number, number]) => Array.from({ length: 15 }, (_, i) => at(i));
+  const stalled = () => pair(100n).advance(...steps(() => [100, 200]));
+  const overtaken = () => pair(150n).advance([150, 100], [200, 200]);
+
+  it.each<[string, () => Scene, string]>([
+    ['is not assumed if it is behind', () => pair(50n), 'A'],
+    ['or ahead', () => pair(150n), 'A'],
+    ['or if the primary sends no WAL', () => pair(100n, { hasSenders: false }), 'A'],
+    ['is confirmed by the same position', () => pair(50n).advance([100, 100]), 'A B'],
+    ['or by keeping up', () => pair(50n).advance([190, 200], [290, 300], [390, 400], [490, 500]), 'A B'],
+    ['but not by other WAL', () => pair(50n).advance(...steps(i => [50 + 20 * i, 200 + 90 * i])), 'A replica-unused'],
+    ['stays confirmed under lag', () => pair(100n).advance(...steps(i => [100 + i, 900])), 'A B'],
+    ['is in doubt if nothing arrives', stalled, 'A replica-unused'],
+    ['until it catches up', () => stalled().advance([200, 200]), 'A B'],
+    ['is another server once it was ahead', overtaken, 'A replica-unused'],
+    [
+      'until it streams anew',
+      () =>
+        overtaken()
+          .poll('B', replica(1, { lsn: 200n, receiverPid: '2' }))
+          .poll('A', primary(1, { lsn: 200n })),
+      'A B',
+    ],
+  ])('%s', (_, play, expected) => {
+    const { roles, alarms } = play();
+    expect([roles, ...alarms].join(' ')).toBe(expected);
+  });
+
+  it("is the primary also if a record ends where a segment's header would", () => {
+    const at = (inRecovery: string) => parseServerRole([inRecovery, '0/3002028', '1'], []);
+    expect(pair(100n).poll('B', at('t')).poll('A', at('f')).roles).toBe('A B');
   });
 });
 

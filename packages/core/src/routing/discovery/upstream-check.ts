@@ -1,0 +1,68 @@
+// Decides whether a replica of an externally managed cluster gets its WAL from the primary. A server that was restored
+// from a snapshot has the same system identifier and may have the same timeline, and an ordinary role cannot see where
+// a replica connects. The evidence is therefore that the replica's WAL grows with the primary's, and never beyond it.
+
+import type { Lsn } from '../../cluster/lsn.ts';
+import type { TimedReport } from './role-query.ts';
+
+/** Beside a busy primary, a replica must reach the primary's last position this many times in a row. */
+const REQUIRED_CATCH_UPS = 3;
+const CATCH_UP_TIMEOUT_MS = 1_000;
+/** How long a replica may be without evidence before that is reported. */
+const GRACE_MS = 5_000;
+
+export type UpstreamCheck =
+  /** `stall` is set while the replica streams, is behind, and receives nothing. */
+  | { readonly kind: 'confirmed'; readonly stall?: TimedLsn }
+  /** The replica had WAL that the primary had not written. This holds until either end of the stream changes. */
+  | { readonly kind: 'ahead'; readonly stream: string }
+  | {
+      /** `pending` becomes `unconfirmed` after a grace period. */
+      readonly kind: 'pending' | 'unconfirmed';
+      readonly sinceMs: number;
+      readonly catchUps: number;
+      readonly target?: TimedLsn;
+    };
+
+interface TimedLsn {
+  readonly lsn: Lsn;
+  readonly atMs: number;
+}
+
+export const beginUpstreamCheck = (sinceMs: number): UpstreamCheck => ({ kind: 'pending', sinceMs, catchUps: 0 });
+
+/** Revises the check with the latest reports of both servers. */
+export function reviseUpstreamCheck(
+  check: UpstreamCheck,
+  replica: TimedReport,
+  primary: TimedReport,
+  primaryRun: string,
+): UpstreamCheck {
+  const { flushedLsn: received, receiverPid, timeline } = replica.report;
+  const { flushedLsn: flushed, lsn: inserted, hasSenders } = primary.report;
+  const atMs = replica.answeredAtMs;
+  if (received === null || flushed === null || inserted === null)
+    return { kind: 'unconfirmed', sinceMs: atMs, catchUps: 0 };
+  const stream = `${primaryRun} ${receiverPid}`;
+  if (received > inserted && timeline === primary.report.timeline && atMs < primary.askedAtMs)
+    return { kind: 'ahead', stream };
+  if (check.kind === 'ahead')
+    return check.stream === stream ? check : { kind: 'unconfirmed', sinceMs: atMs, catchUps: 0 };
+  if (check.kind === 'confirmed') {
+    if (receiverPid === null || received >= flushed) return { kind: 'confirmed' };
+    if (check.stall?.lsn !== received) return { kind: 'confirmed', stall: { lsn: received, atMs } };
+    return atMs - check.stall.atMs > GRACE_MS ? { kind: 'unconfirmed', sinceMs: atMs, catchUps: 0 } : check;
+  }
+  const { sinceMs, target } = check;
+  const kind = atMs - sinceMs > GRACE_MS ? 'unconfirmed' : check.kind;
+  if (receiverPid !== null && hasSenders === false) return { kind, sinceMs, catchUps: 0 };
+  if (received === flushed) return { kind: 'confirmed' };
+  // Only the primary's next report can show whether it has written this WAL.
+  if (received > flushed) return { ...check, kind };
+  const isInTime = target !== undefined && atMs - target.atMs <= CATCH_UP_TIMEOUT_MS;
+  if (isInTime && received < target.lsn) return { ...check, kind };
+  const catchUps = isInTime ? check.catchUps + 1 : 0;
+  return catchUps < REQUIRED_CATCH_UPS
+    ? { kind, sinceMs, catchUps, target: { lsn: flushed, atMs } }
+    : { kind: 'confirmed' };
+}
