@@ -1,37 +1,8 @@
 // Selects the settings that a cluster inherits from the server that it copies or adopts (the "source").
 
+import { RESULT_SETTINGS } from '../cluster/cluster-settings.ts';
 import { isManagedSetting, type PostgresSettings } from '../cluster/postgres-settings.ts';
 import type { ServerContents, ServerWideSettings } from './server-contents.ts';
-
-/** Settings that change the result of a statement ("Client Connection Defaults" and "Compatibility" in the manual). */
-export const RESULT_SETTINGS: readonly string[] = [
-  'array_nulls',
-  'backslash_quote',
-  'bytea_output',
-  'check_function_bodies',
-  'datestyle',
-  'default_table_access_method',
-  'default_text_search_config',
-  'default_transaction_deferrable',
-  'default_transaction_isolation',
-  'extra_float_digits',
-  'gin_fuzzy_search_limit',
-  'intervalstyle',
-  'lc_monetary',
-  'lc_numeric',
-  'lc_time',
-  'lo_compat_privileges',
-  'quote_all_identifiers',
-  'row_security',
-  'search_path',
-  'standard_conforming_strings',
-  'timezone',
-  'timezone_abbreviations',
-  'track_commit_timestamp',
-  'transform_null_equals',
-  'xmlbinary',
-  'xmloption',
-];
 
 const PRELOAD_SETTINGS = ['shared_preload_libraries', 'session_preload_libraries', 'local_preload_libraries'];
 

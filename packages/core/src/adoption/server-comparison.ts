@@ -1,6 +1,7 @@
 // Compares an existing server (the "source") with the installation that is to run its data, and lists what would be
 // unreadable, wrong or different. Commands show the results before they copy or change anything.
 
+import { RESULT_SETTINGS } from '../cluster/cluster-settings.ts';
 import type { PostgresSettings } from '../cluster/postgres-settings.ts';
 import {
   type AdoptionCheckResult,
@@ -17,7 +18,6 @@ import {
   listPreloadedLibraries,
   listRequiredSettings,
   preloadsPgCron,
-  RESULT_SETTINGS,
   SUBSCRIBER_LIBRARIES,
   selectCommandLineSettings,
   selectInheritedSettings,

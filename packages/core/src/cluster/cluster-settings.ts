@@ -8,6 +8,36 @@ import type { ClusterState, MemberReport } from './state.ts';
 /** PostgreSQL has about 400 settings. */
 export const MAX_CLUSTER_SETTINGS = 500;
 
+/** Settings that change the result of a statement ("Client Connection Defaults" and "Compatibility" in the manual). */
+export const RESULT_SETTINGS: readonly string[] = [
+  'array_nulls',
+  'backslash_quote',
+  'bytea_output',
+  'check_function_bodies',
+  'datestyle',
+  'default_table_access_method',
+  'default_text_search_config',
+  'default_transaction_deferrable',
+  'default_transaction_isolation',
+  'extra_float_digits',
+  'gin_fuzzy_search_limit',
+  'intervalstyle',
+  'lc_monetary',
+  'lc_numeric',
+  'lc_time',
+  'lo_compat_privileges',
+  'quote_all_identifiers',
+  'row_security',
+  'search_path',
+  'standard_conforming_strings',
+  'timezone',
+  'timezone_abbreviations',
+  'track_commit_timestamp',
+  'transform_null_equals',
+  'xmlbinary',
+  'xmloption',
+];
+
 /** PostgreSQL accepts these on the command line, but not in a file (GUC_DISALLOW_IN_FILE in guc_tables.c). */
 const SESSION_ONLY_NAME = /^(role|seed|session_authorization|transaction_(deferrable|isolation|read_only))$/;
 
@@ -63,8 +93,8 @@ export function findAlterSystemChanges(before: PostgresSettings, after: Postgres
  * Returns the settings that make a member answer queries differently from the primary, as far as both have reported.
  */
 export function listSettingsThatChangeAnswers(
-  member: MemberReport | undefined,
-  primary: MemberReport | undefined,
+  member: Pick<MemberReport, 'resultSettings'> | undefined,
+  primary: Pick<MemberReport, 'resultSettings'> | undefined,
 ): readonly string[] {
   const [own, other] = [member?.resultSettings, primary?.resultSettings];
   return own && other ? listChangedSettings(own, other).filter(name => own[name] !== '' && other[name] !== '') : [];

@@ -17,6 +17,7 @@ export * from './consistency-token.ts';
 export * from './discovery/choose-roles.ts';
 export * from './discovery/patroni.ts';
 export * from './discovery/role-query.ts';
+export * from './discovery/settings-query.ts';
 export * from './discovery/topology-discovery.ts';
 export * from './floors.ts';
 export * from './freshness-requirement.ts';

@@ -1,8 +1,7 @@
 // Reads the settings that a running server gives to a session whose role and database have none of their own.
 
 import { createHash } from 'node:crypto';
-import { RESULT_SETTINGS } from '@understudy/core/adoption';
-import { normalizeSettingValue } from '@understudy/core/cluster';
+import { normalizeSettingValue, RESULT_SETTINGS } from '@understudy/core/cluster';
 import type { Connection } from '../client/connection.ts';
 
 export interface CurrentSetting {

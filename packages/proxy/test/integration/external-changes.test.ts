@@ -1,5 +1,6 @@
 import type pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
+import { configure } from '../../../../test/support/hosted-service.ts';
 import { waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
 import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import { addressOf, ExternalServers } from './external-fixture.ts';
@@ -40,4 +41,28 @@ it.each(['behind', 'ahead'])('G10: a replica of a copy of the primary serves no 
   await sql((where === 'ahead' ? servers : copy).primary, 'create table filler as select generate_series(1, 20000)');
   await waitForReplicaCatchUp(copy);
   expect(await readsOnReplica(client)).toBe(false);
+});
+
+it("G10: a replica serves reads only while it has the primary's settings", async () => {
+  const servers = await open();
+  const client = await servers.client(await servers.proxy(AS_APP), AS_APP.router);
+  for (const [name, value] of Object.entries({
+    TimeZone: 'Asia/Tokyo',
+    search_path: 'public',
+    bytea_output: 'escape',
+  })) {
+    await configure(servers.primary, { [name]: value });
+    await waitForAlarm(servers, new RegExp(`differs from the primary in ${name},`, 'i'));
+    expect(await readsOnReplica(client)).toBe(false);
+    await configure(servers.replica, { [name]: value });
+    await eventually(() => readsOnReplica(client), 'a read on the replica');
+    expect(servers.alarms()).toBe('');
+  }
+  await sql(servers.primary, 'alter role app set search_path = other, public');
+  await waitForReplicaCatchUp(servers);
+  // Only the connections to the replica get the role's new default.
+  await sql(servers.replica, "select pg_terminate_backend(pid, 60000) from pg_stat_activity where usename = 'app'");
+  await configure(servers.replica, { xmlbinary: 'hex' });
+  await waitForAlarm(servers, /xmlbinary/);
+  expect(servers.alarms()).not.toContain('search_path');
 });

@@ -96,7 +96,11 @@ export class AddressSurveyor {
     const { signal } = this.#abort;
     const reached = new Map<string, string | null>();
     for (let count = 1, wanted = 1; count <= MAX_CONNECTIONS_PER_SURVEY && !signal.aborted; count++) {
-      const connection = await connectAsRouterRole(this.#address, this.#options, { member: this.#key, signal });
+      const connection = await connectAsRouterRole(this.#address, this.#options, {
+        member: this.#key,
+        signal,
+        readsDefaults: true,
+      });
       const run = await fetchServerRun(connection, this.#options.connectTimeoutMs, signal);
       const isNew = !discovery.listRunsAt(this.#key).includes(run);
       reached.set(run, connection.socket.remoteAddress ?? null);

@@ -6,7 +6,9 @@ import {
   FUNCTION_CHECKS,
   isSameRoute,
   type OptionalFunction,
+  parseResultSettings,
   parseServerRole,
+  RESULT_SETTINGS_QUERY,
   type RoutableServer,
   type TimedReport,
 } from '@understudy/core/routing';
@@ -27,6 +29,9 @@ const FUNCTION_CHECK_INTERVAL_MS = 60_000;
 /** The SQLSTATE classes of a cancelled query and of a lack of resources, which say nothing about a function. */
 const TRANSIENT_SQLSTATE = /^(?:40|53|57)/;
 
+/** A connection reads the settings again only after a reload. */
+const configLoadTimes = new WeakMap<BackendConnection, string>();
+
 export interface RolePollerListener {
   /** True while there is no primary, or a new replica waits for evidence. */
   readonly needsQuickPolls: boolean;
@@ -46,7 +51,11 @@ export async function fetchRoleReport(
   const ask = async (without: readonly OptionalFunction[]): Promise<TimedReport> => {
     const askedAtMs = performance.now();
     const [row = []] = await connection.query(buildServerRoleQuery(without));
-    return { report: parseServerRole(row, without), askedAtMs, answeredAtMs: performance.now() };
+    const timed = { report: parseServerRole(row, without), askedAtMs, answeredAtMs: performance.now() };
+    if (configLoadTimes.get(connection) === timed.report.configLoadTime) return timed;
+    const rows = await connection.query(RESULT_SETTINGS_QUERY).catch(ignoreRefusal);
+    configLoadTimes.set(connection, timed.report.configLoadTime);
+    return rows === null ? timed : { ...timed, report: { ...timed.report, resultSettings: parseResultSettings(rows) } };
   };
   const timer = setTimeout(() => connection.destroy(new Error('the server did not answer in time')), timeoutMs);
   try {
@@ -149,7 +158,10 @@ export class ServerRolePoller implements BackendConnectionOwner {
       this.#connection = null;
       connection?.end();
       this.#route = this.#server;
-      connection = this.#connection = await connectAsRouterRole(this.#route, this.#options, { member: this.#route.id });
+      connection = this.#connection = await connectAsRouterRole(this.#route, this.#options, {
+        member: this.#route.id,
+        readsDefaults: true,
+      });
       connection.checkOut(this);
       if (this.#ended) connection.end();
     }

@@ -5,6 +5,7 @@
 // The incumbent is the server that was last chosen as the primary. A rival is a server that has accepted writes at the
 // same time as another. The writer addresses are those that led only to the incumbent, as a service's writer name does.
 
+import { listSettingsThatChangeAnswers } from '../../cluster/cluster-settings.ts';
 import { listMissingFunctions, type ServerRoleReport } from './role-query.ts';
 import type { UpstreamCheck } from './upstream-check.ts';
 
@@ -131,6 +132,11 @@ export function findReplicaObstacle(
   if (missingOnPrimary.length > 0) return `the primary refuses ${missingOnPrimary.join(', ')}. ${GRANT_EXECUTE}`;
   if (report.timeline > primary.report.timeline || upstream === 'ahead')
     return 'it has WAL that the primary has not written. Make it a replica of the primary again.';
+  if (!report.resultSettings || !primary.report.resultSettings)
+    return "its settings cannot be compared with the primary's. Grant SELECT on pg_settings to the router's role.";
+  const settings = listSettingsThatChangeAnswers(report, primary.report);
+  if (settings.length > 0)
+    return `it differs from the primary in ${settings.join(', ')}, which can change results. Give it the primary's values.`;
   if (upstream === 'unconfirmed')
     return "it does not receive the primary's latest WAL, and may follow another server. Check its primary_conninfo and its link to the primary.";
   const mayFollow = ({ report: other }: DiscoveredServer): boolean =>

@@ -200,7 +200,11 @@ export class TopologyDiscovery {
     if (timed === null) this.#servers.delete(run);
     else {
       // A running server only moves to newer timelines, but a replica that is not streaming may report an older one.
-      const report = { ...timed.report, timeline: Math.max(timed.report.timeline, server.report.timeline) };
+      const report = {
+        ...server.report,
+        ...timed.report,
+        timeline: Math.max(timed.report.timeline, server.report.timeline),
+      };
       const isWritable = report.role === 'primary';
       this.#servers.set(run, {
         ...server,

@@ -25,6 +25,8 @@ const report = (
   systemIdentifier: '7',
   nextXid: '800',
   hasFeedback: true,
+  configLoadTime: '',
+  resultSettings: {},
   refusedFunctions: [],
   ...change,
 });
