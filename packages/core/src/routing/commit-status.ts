@@ -56,6 +56,10 @@ export type CommitStatusStep =
 const ROLLED_BACK: CommitStatusStep = { kind: 'rolled-back' };
 const QUERY_STATUS: CommitStatusStep = { kind: 'query-status' };
 const CHECK_SAME_PRIMARY: CommitStatusStep = { kind: 'check-same-primary' };
+const RESTARTED: CommitStatusStep = {
+  kind: 'unknown',
+  reason: 'the server restarted, and may have reused the transaction ID',
+};
 const WAIT: CommitStatusStep = { kind: 'wait' };
 
 /**
@@ -68,7 +72,11 @@ export function planCommitStatusCheck(
   boundaries: XidBoundaryHistory,
 ): CommitStatusStep {
   if (topology.primary.kind !== 'open') return WAIT;
-  if (isSamePrimary(commit, topology)) return CHECK_SAME_PRIMARY;
+  if (isSamePrimary(commit, topology))
+    // Each run of an external server has its own term, and nobody records the XID boundary of its restart.
+    return topology.primary.server.identity !== undefined && topology.term !== commit.term
+      ? RESTARTED
+      : CHECK_SAME_PRIMARY;
   const restartClassification = boundaries.classifyAfterRestarts(
     commit.xid,
     commit.timeline,
@@ -79,9 +87,7 @@ export function planCommitStatusCheck(
     case 'rolled-back':
       return ROLLED_BACK;
     case 'query-status':
-      return restartClassification === 'query-status'
-        ? QUERY_STATUS
-        : { kind: 'unknown', reason: 'the server restarted, and may have reused the transaction ID' };
+      return restartClassification === 'query-status' ? QUERY_STATUS : RESTARTED;
     case 'unknown':
       return { kind: 'unknown', reason: 'the new primary may have reused the transaction ID' };
   }

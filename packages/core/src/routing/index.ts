@@ -15,6 +15,7 @@ export * from './consistency-levels.ts';
 export * from './consistency-state.ts';
 export * from './consistency-token.ts';
 export * from './discovery/choose-roles.ts';
+export * from './discovery/external-restart.ts';
 export * from './discovery/patroni.ts';
 export * from './discovery/role-query.ts';
 export * from './discovery/settings-query.ts';

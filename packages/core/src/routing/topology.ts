@@ -60,6 +60,16 @@ export function getStandbyClusterSource({ primary }: Topology): string | null {
   return primary.kind === 'absent' ? (primary.elsewhere ?? null) : null;
 }
 
+/** An external primary has come back with all the WAL that the router had seen it flush. */
+export interface ExternalRestart {
+  /** The term before the restart. */
+  readonly term: number;
+  /** The server's next transaction ID (xid8, in decimal) when the router found it again. */
+  readonly nextXid: string;
+  /** The server has every commit that was flushed before this time, on the router's monotonic clock. */
+  readonly completeUntilMs: number;
+}
+
 /** The router's view of the cluster. It is immutable; every change produces a new value. */
 export interface Topology {
   /**
@@ -98,6 +108,8 @@ export interface Topology {
    * Set if the primary restarted during this term. `restart.before` is the start time of the postmaster that exited.
    */
   readonly restart?: PrimaryRestart;
+  /** Set if this term began with the restart of an external primary. */
+  readonly externalRestart?: ExternalRestart;
   /**
    * When the primary's postmaster started. A change of this value reveals a restart even if `restart` was not reported.
    */

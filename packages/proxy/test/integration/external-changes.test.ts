@@ -66,3 +66,33 @@ it("G10: a replica serves reads only while it has the primary's settings", async
   await waitForAlarm(servers, /xmlbinary/);
   expect(servers.alarms()).not.toContain('search_path');
 });
+
+it('G6, G18: after a restart of the primary, no session waits for a report of it', async () => {
+  const servers = await open();
+  const port = await servers.proxy({ holdTimeoutMs: 3_600_000 });
+  const [writer, unflushed, inDoubt] = [
+    await servers.client(port),
+    await servers.client(port),
+    await servers.client(port),
+  ];
+  await unflushed.query('set synchronous_commit = off');
+  for (const client of [writer, unflushed, inDoubt])
+    for (const text of ['begin', 'insert into t values (2)']) await client.query(text);
+  await unflushed.query('commit');
+  await writer.query('commit');
+  await configure(servers.primary, { synchronous_standby_names: 'nobody' });
+  const waitingCommits = "select from pg_stat_activity where wait_event = 'SyncRep'";
+  // The checkpointer puts the new value into force.
+  await sql(servers.primary, 'checkpoint');
+  const commit = inDoubt.query('commit').catch((error: unknown) => error);
+  await eventually(async () => (await sql(servers.primary, waitingCommits)).length, 'the commit waits');
+  const closed = new Promise(resolve => unflushed.once('end', () => resolve(true)));
+  for (let i = 0; i < 2; i++) {
+    await servers.primary.server.fence();
+    await servers.primary.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+    expect((await writer.query('/* understudy:primary */ select from t')).rowCount).toBe(4);
+  }
+  expect(await commit).toMatchObject({ code: '08007' });
+  await closed;
+  await eventually(() => readsOnReplica(writer), 'a read on the replica');
+});

@@ -4,6 +4,7 @@
 
 import { performance } from 'node:perf_hooks';
 import {
+  hasSurvivedRestart,
   type InDoubtCommit,
   planCommitStatusCheck,
   planCommitStatusCheckOnSamePrimary,
@@ -28,13 +29,14 @@ export async function findSurvivingCommit(
   const { topologyTracker, options, positions } = context;
   const deadlineAtMs = performance.now() + options.holdTimeoutMs;
   while (performance.now() < deadlineAtMs && !positions.isStopped) {
-    const { term, primary } = topologyTracker.topology;
+    const { term, primary, externalRestart } = topologyTracker.topology;
     if (commit.isFlushed && commit.term === term) return commit;
+    if (hasSurvivedRestart(commit, externalRestart)) return { ...commit, term };
     const outcome = await askPrimary(commit.transaction, context).catch(() => 'wait' as const);
     if (outcome !== 'wait' && primary.kind === 'open') {
       // Servers that Understudy does not manage record nothing that proves a transaction ID to be the same.
       if (outcome === null && !positions.hasReplayed(primary.server.id, commit.term, commit.probeId)) return null;
-      return { transaction: outcome, term, probeId: commit.probeId, isFlushed: term !== commit.term };
+      return { ...commit, transaction: outcome, term, isFlushed: term !== commit.term };
     }
     await topologyTracker.waitForNextTopology(RETRY_INTERVAL_MS).finished;
     onWait();

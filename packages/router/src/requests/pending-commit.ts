@@ -39,6 +39,8 @@ export interface AsynchronousCommit {
   /** Null if the router did not learn the transaction's ID, as for DDL outside a transaction block. */
   readonly transaction: InDoubtCommit | null;
   readonly term: number;
+  /** When the commit was acknowledged, on the monotonic clock. */
+  readonly atMs: number;
   /** The first probe of the primary after the commit. */
   readonly probeId: number;
   /** False if even the primary's disk may lack the commit, as with `synchronous_commit = off`. */

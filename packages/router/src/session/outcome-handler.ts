@@ -173,7 +173,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       : null;
     const { primaryProbeId: probeId } = state.consistencyState;
     const isFlushed = level !== 'off' && state.asynchronousCommit?.isFlushed !== false;
-    state.recordAsynchronousCommit({ transaction, term: connection.term, probeId, isFlushed });
+    state.recordAsynchronousCommit({ transaction, term: connection.term, probeId, isFlushed, atMs: performance.now() });
   }
 
   /** Follows the settings that the request, or the functions that it can reach, may have set. */

@@ -68,6 +68,7 @@ export interface ServerRoleReport {
   readonly nextXid: string;
   /** The value of `hot_standby_feedback`. */
   readonly hasFeedback: boolean;
+  readonly uptimeMs: number;
   /** When this connection's backend last read the configuration files. */
   readonly configLoadTime: string;
   /** The result of `parseResultSettings`. Absent if the settings were not read this time. */
@@ -112,7 +113,8 @@ export function buildServerRoleQuery(refused: readonly OptionalFunction[]): stri
   CASE WHEN r THEN ${unlessRefused('pg_catalog.pg_last_wal_receive_lsn()')}
     ELSE ${unlessRefused('pg_catalog.pg_current_wal_flush_lsn()')} END,
   CASE WHEN r THEN ${unlessRefused('(SELECT pid FROM pg_catalog.pg_stat_get_wal_receiver())')} END,
-  ${unlessRefused(hasSenders)}, pg_catalog.pg_conf_load_time()
+  ${unlessRefused(hasSenders)}, pg_catalog.pg_conf_load_time(),
+  EXTRACT('epoch' FROM pg_catalog.now() OPERATOR(pg_catalog.-) pg_catalog.pg_postmaster_start_time())
   FROM pg_catalog.pg_is_in_recovery() r`;
 }
 
@@ -129,7 +131,7 @@ export function parseServerRole(
   refusedFunctions: readonly OptionalFunction[],
 ): ServerRoleReport {
   const [inRecovery, lsnText, currentTimeline, storedTimeline, systemIdentifier, nextXid, feedback, ...rest] = row;
-  const [flushedText, receiverPid = null, hasSenders, configLoadTime] = rest;
+  const [flushedText, receiverPid = null, hasSenders, configLoadTime, uptimeSeconds] = rest;
   const role = inRecovery === 't' ? 'replica' : 'primary';
   const lsn = lsnText ? parseLsn(lsnText) : null;
   const flushed = flushedText ? parseLsn(flushedText) : null;
@@ -145,6 +147,7 @@ export function parseServerRole(
     systemIdentifier: systemIdentifier ?? null,
     nextXid: nextXid ?? '0',
     hasFeedback: feedback === 'on',
+    uptimeMs: Number(uptimeSeconds) * 1000,
     configLoadTime: configLoadTime ?? '',
     refusedFunctions,
   };

@@ -12,6 +12,7 @@ import {
   type Incumbent,
   type PrimaryChoice,
 } from './choose-roles.ts';
+import { detectExternalRestart } from './external-restart.ts';
 import { listMissingFunctions, type TimedReport } from './role-query.ts';
 import { beginUpstreamCheck, reviseUpstreamCheck, type UpstreamCheck } from './upstream-check.ts';
 
@@ -86,7 +87,9 @@ export class TopologyDiscovery {
   #addresses: Map<string, KnownAddress> = new Map();
   readonly #rivalRuns: Set<string> = new Set();
   readonly #retiredRuns: Set<string> = new Set();
-  #incumbent: (Incumbent & { readonly writerAddresses: Set<string>; readonly server: RoutableServer }) | null = null;
+  #incumbent:
+    | (Incumbent & TimedReport & { readonly writerAddresses: Set<string>; readonly server: RoutableServer })
+    | null = null;
   #isStarting = true;
   #topology: Topology = TOPOLOGY_BEFORE_DISCOVERY;
 
@@ -291,8 +294,11 @@ export class TopologyDiscovery {
       ? { server: null, reason: NO_ANSWER_YET }
       : choosePrimary(this.#listServers(), this.#incumbent);
     const isNewTerm = choice.server !== null && choice.server.run !== this.#incumbent?.run;
+    let { externalRestart } = this.#topology;
     if (choice.server !== null) {
       const { run } = choice.server;
+      if (isNewTerm && this.#incumbent !== null)
+        externalRestart = detectExternalRestart(this.#topology.term, this.#incumbent, this.#servers.get(run)!);
       this.#makeIncumbent(choice.server);
       for (const server of this.#servers.values())
         if (server.report.role === 'replica')
@@ -311,6 +317,7 @@ export class TopologyDiscovery {
       primary: this.#toPrimaryState(choice),
       replicas: replicas.map(({ run }) => this.#toRoutableServer(run)),
       history: [],
+      ...(externalRestart && { externalRestart }),
       ...(firstOpenXid === undefined ? {} : { firstOpenXid }),
       ...(replicas.some(({ report }) => !report.hasFeedback) ? { exportObstacle: 'no-standby-feedback' } : {}),
     };
@@ -324,7 +331,16 @@ export class TopologyDiscovery {
       for (const address of addresses) this.#addresses.get(address)!.rivalTimeline = null;
       writerAddresses = new Set(addresses.filter(address => this.#isWriterAddress(address, run)));
     }
-    this.#incumbent = { run, id, report, writerAddresses, server: this.#toRoutableServer(run) };
+    const { askedAtMs, answeredAtMs } = this.#servers.get(run)!;
+    this.#incumbent = {
+      run,
+      id,
+      report,
+      askedAtMs,
+      answeredAtMs,
+      writerAddresses,
+      server: this.#toRoutableServer(run),
+    };
   }
 
   #toPrimaryState(choice: PrimaryChoice): PrimaryState {

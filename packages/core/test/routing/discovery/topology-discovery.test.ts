@@ -1,6 +1,7 @@
 import { describe, expect, it } from 'vitest';
 import {
   formatAddress,
+  hasSurvivedRestart,
   listMissingFunctions,
   parseAddress,
   parseAddresses,
@@ -25,6 +26,7 @@ const report = (
   systemIdentifier: '7',
   nextXid: '800',
   hasFeedback: true,
+  uptimeMs: 0,
   configLoadTime: '',
   resultSettings: {},
   refusedFunctions: [],
@@ -327,6 +329,25 @@ describe('the upstream of a replica', () => {
     const at = (inRecovery: string) => parseServerRole([inRecovery, '0/3002028', '1'], []);
     expect(pair(100n).poll('B', at('t')).poll('A', at('f')).roles).toBe('A B');
   });
+});
+
+it.each<[string, Partial<ServerRoleReport>, object, boolean]>([
+  ['survives a restart', {}, {}, true],
+  ['also without an ID', {}, { transaction: null }, true],
+  ['unless it came after the last poll', {}, { transaction: null, atMs: 99 }, false],
+  ['or transactions are missing', { nextXid: '799' }, { transaction: null }, false],
+  ['may be lost if it was not flushed', {}, { isFlushed: false }, false],
+  ['if it is from an earlier primary', {}, { term: 0 }, false],
+  ['if its ID is unused', { nextXid: '799' }, {}, false],
+  ['if WAL is missing', { lsn: 99n }, {}, false],
+  ['after a promotion', { timeline: 2 }, {}, false],
+  ['on a server that ran beside the primary', { uptimeMs: 60_000 }, {}, false],
+])('a commit %s', (_, server, change, expected) => {
+  const { topology } = direct()
+    .poll('A', null)
+    .survey('a', { X: primary(1, server) }).discovery;
+  const commit = { transaction: { xid: '799' }, term: 1, isFlushed: true, atMs: 0, ...change };
+  expect(hasSurvivedRestart(commit, topology.externalRestart)).toBe(expected);
 });
 
 describe('parseServerRole', () => {
