@@ -96,3 +96,43 @@ it('G6, G18: after a restart of the primary, no session waits for a report of it
   await closed;
   await eventually(() => readsOnReplica(writer), 'a read on the replica');
 });
+
+it.each([
+  ['with', {}, {}],
+  ['without', AS_APP, AS_APP.router],
+])('G1: writes stop on a primary that the replicas have left, %s pg_monitor', async (_, options, login) => {
+  const servers = await open(2);
+  const [next, other] = [servers.replica, servers.replicas[1]!];
+  const port = await servers.proxy(options);
+  const [writer, inTransaction, pinned] = [
+    await servers.client(port, login),
+    await servers.client(port, login),
+    await servers.client(port, login),
+  ];
+  const closed = new Promise(resolve => pinned.once('end', () => resolve(true)));
+  await pinned.query('select pg_advisory_lock(1)');
+  await inTransaction.query('begin');
+  await inTransaction.query('insert into t values (3)');
+  await other.server.stopReceivingWal(20_000);
+  await waitForReplicaCatchUp({ ...servers, replicas: [next] });
+  await next.server.setSynchronousNames({ kind: 'none' }, 20_000);
+  await sql(next, 'select pg_promote()');
+  await next.server.ensureSlot('other', 20_000);
+  await other.server.streamFrom({ ...addressOf(next), slotName: 'other', applicationName: 'n3_t2' }, 20_000);
+  await waitForAlarm(servers, /the replicas have left/);
+  await closed;
+  const writes = Promise.allSettled([
+    writer.query('insert into t values (2)'),
+    inTransaction.query('commit'),
+    pinned.query('insert into t values (4)'),
+  ]);
+  expect(await sql(servers.primary, 'select i from t')).toEqual([{ i: 1 }]);
+  await servers.primary.server.fence();
+  const acknowledged = (await writes).flatMap(({ status }, n) => (status === 'fulfilled' ? [{ i: n + 2 }] : []));
+  expect(acknowledged).toContainEqual({ i: 2 });
+  expect(await sql(next, 'select i from t where i > 1 order by i')).toEqual(acknowledged);
+  await eventually(
+    async () => (await sql(next, 'checkpoint'), await sql(other, 'checkpoint'), readsOnReplica(writer)),
+    'a read on the replica',
+  );
+});

@@ -7,8 +7,8 @@ const RESPONSE_TIMEOUT_MS = 2_000;
 const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
 
 /**
- * Polls Patroni for the addresses of the cluster's members. Their roles are not taken from Patroni: polling the servers
- * directly shows a promotion sooner.
+ * Polls Patroni for the addresses of the cluster's members. Its leader only decides between two writable servers:
+ * polling the servers directly shows a promotion sooner.
  */
 export class PatroniPoller {
   readonly #apiAddresses: readonly Address[];
@@ -24,7 +24,11 @@ export class PatroniPoller {
   async start(onMembers: (addresses: readonly Address[]) => void): Promise<void> {
     const addresses = await fetchPatroniMembers(this.#apiAddresses).catch(() => null);
     if (this.#stopped) return;
-    const membersKey = addresses?.map(formatAddress).sort().join() ?? this.#lastMembersKey;
+    const membersKey =
+      addresses
+        ?.map(each => JSON.stringify(each))
+        .sort()
+        .join() ?? this.#lastMembersKey;
     if (addresses !== null && membersKey !== this.#lastMembersKey) {
       this.#lastMembersKey = membersKey;
       onMembers(addresses);

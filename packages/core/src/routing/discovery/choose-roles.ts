@@ -21,6 +21,8 @@ export interface DiscoveredServer {
   readonly isRival: boolean;
   /** True if the server was the primary, and another has replaced it. */
   readonly isRetired: boolean;
+  /** True if Patroni names the server as its leader. */
+  readonly isLeader: boolean;
   readonly upstream: UpstreamCheck['kind'];
 }
 
@@ -29,6 +31,14 @@ export interface Incumbent {
   readonly id: string;
   readonly report: ServerRoleReport;
   readonly writerAddresses: ReadonlySet<string>;
+}
+
+/** What the replicas say about the incumbent. */
+export interface Succession {
+  /** The result of {@link findDeposingTimeline}. */
+  readonly timeline: number | null;
+  /** False if more addresses than the incumbent's are silent, so that it may have replicas which nobody sees. */
+  readonly isComplete: boolean;
 }
 
 /** The primary, or why there is none. */
@@ -46,14 +56,66 @@ export function isSameCluster(
 }
 
 /**
+ * Returns the timeline of the writable server for which the replicas have left the incumbent, or null. `previous` stays
+ * until a replica returns, so that the restart of a server does not let writes through.
+ */
+export function findDeposingTimeline(
+  servers: readonly DiscoveredServer[],
+  incumbent: Incumbent,
+  previous: number | null,
+): number | null {
+  const reports = servers.map(({ report }) => report).filter(report => isSameCluster(report, incumbent.report));
+  const isNewer = ({ timeline }: ServerRoleReport): boolean => timeline > incumbent.report.timeline;
+  const old = reports.find(report => report.role === 'primary' && !isNewer(report));
+  const replicas = reports.filter(({ role }) => role === 'replica');
+  const isStreaming = ({ receiverPid }: ServerRoleReport): boolean => receiverPid !== null;
+  const isOldSending = old !== undefined && old.hasSenders !== false;
+  if (isOldSending && replicas.some(replica => !isNewer(replica) && isStreaming(replica))) return null;
+  const rival = reports.find(report => {
+    // Without pg_read_all_stats, a replica shows its new timeline late.
+    const follows = (replica: ServerRoleReport): boolean =>
+      replica.timeline === report.timeline ||
+      (old !== undefined && !replica.isTimelineExact && isStreaming(replica) && report.hasSenders === true);
+    return (
+      report.role === 'primary' &&
+      isNewer(report) &&
+      replicas.some(follows) &&
+      (old !== undefined || replicas.every(follows))
+    );
+  });
+  return rival?.timeline ?? previous;
+}
+
+/**
  * Chooses the primary. The incumbent stays while it accepts writes. When it is gone, the only other writable server
  * succeeds it, unless that is a rival, belongs to another cluster, or is from the past. A writer address that has moved
  * names the successor, even a rival; if the incumbent then still accepts writes, neither is chosen.
+ * The same holds for a server that the replicas have joined. Patroni's leader wins if it has the newest timeline.
  */
-export function choosePrimary(servers: readonly DiscoveredServer[], incumbent: Incumbent | null): PrimaryChoice {
+export function choosePrimary(
+  servers: readonly DiscoveredServer[],
+  incumbent: Incumbent | null,
+  succession: Succession,
+): PrimaryChoice {
   const writable = servers.filter(isWritable);
   if (writable.length === 0) return { server: null, reason: 'no server says that it is one' };
+  const leader = writable.find(({ isLeader }) => isLeader);
+  const isBehindLeader = (other: Incumbent | DiscoveredServer | null): boolean =>
+    other === null ||
+    other.run === leader!.run ||
+    (isSameCluster(other.report, leader!.report) && other.report.timeline < leader!.report.timeline);
+  if (leader !== undefined && [incumbent, ...writable].every(isBehindLeader)) return { server: leader };
   if (incumbent === null) return chooseFirstPrimary(writable, servers);
+  const deposed = writable.filter(
+    ({ report }) => succession.timeline !== null && report.timeline === incumbent.report.timeline,
+  );
+  if (deposed.length > 0)
+    return {
+      server: null,
+      reason: `the replicas have left ${listIds(deposed)} for a newer primary, but it still accepts writes`,
+    };
+  const isJoined = ({ timeline }: ServerRoleReport): boolean =>
+    succession.isComplete && timeline === succession.timeline;
   const current = writable.find(({ run }) => run === incumbent.run);
   const others = writable.filter(server => server !== current && !isFromThePast(server, incumbent));
   const movedAddresses = [...incumbent.writerAddresses].filter(address => !current?.addresses.includes(address));
@@ -67,7 +129,9 @@ export function choosePrimary(servers: readonly DiscoveredServer[], incumbent: I
   const successors =
     named.length > 0
       ? named
-      : others.filter(({ isRival, report }) => !isRival && isSameCluster(report, incumbent.report));
+      : others.filter(
+          ({ isRival, report }) => (!isRival || isJoined(report)) && isSameCluster(report, incumbent.report),
+        );
   if (successors.length === 1) return { server: successors[0]! };
   if (successors.length > 1) return { server: null, reason: `${listIds(successors)} accept writes at the same time` };
   const [other] = others;

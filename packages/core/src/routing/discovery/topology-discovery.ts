@@ -8,11 +8,13 @@ import {
   choosePrimary,
   type DiscoveredServer,
   describeOlderTimeline,
+  findDeposingTimeline,
   findReplicaObstacle,
   type Incumbent,
   type PrimaryChoice,
 } from './choose-roles.ts';
 import { detectExternalRestart } from './external-restart.ts';
+import type { MemberAddress } from './patroni.ts';
 import { listMissingFunctions, type TimedReport } from './role-query.ts';
 import { beginUpstreamCheck, reviseUpstreamCheck, type UpstreamCheck } from './upstream-check.ts';
 
@@ -90,6 +92,8 @@ export class TopologyDiscovery {
   #incumbent:
     | (Incumbent & TimedReport & { readonly writerAddresses: Set<string>; readonly server: RoutableServer })
     | null = null;
+  #deposingTimeline: number | null = null;
+  #leaderAddresses: readonly string[] = [];
   #isStarting = true;
   #topology: Topology = TOPOLOGY_BEFORE_DISCOVERY;
 
@@ -136,7 +140,8 @@ export class TopologyDiscovery {
   }
 
   /** Replaces the list of addresses. */
-  setAddresses(addresses: readonly Address[]): void {
+  setAddresses(addresses: readonly MemberAddress[]): void {
+    this.#leaderAddresses = addresses.filter(({ isLeader }) => isLeader).map(formatAddress);
     const previous = this.#addresses;
     this.#addresses = new Map(
       addresses.map(address => {
@@ -266,7 +271,17 @@ export class TopologyDiscovery {
       const isRival =
         this.#rivalRuns.has(run) ||
         addresses.some(each => this.#addresses.get(each)!.rivalTimeline === report.timeline);
-      return { run, id, addresses, report, upstream: upstream.kind, isRival, isRetired: this.#retiredRuns.has(run) };
+      const isLeader = this.#leaderAddresses.some(address => routes.has(address));
+      return {
+        run,
+        id,
+        addresses,
+        isLeader,
+        report,
+        upstream: upstream.kind,
+        isRival,
+        isRetired: this.#retiredRuns.has(run),
+      };
     });
     return servers.sort((a, b) => order.indexOf(a.addresses[0]!) - order.indexOf(b.addresses[0]!));
   }
@@ -290,9 +305,14 @@ export class TopologyDiscovery {
   }
 
   #update(): void {
+    const wasDeposed = this.#deposingTimeline !== null;
+    this.#deposingTimeline =
+      this.#incumbent && findDeposingTimeline(this.#listServers(), this.#incumbent, this.#deposingTimeline);
+    const silent = [...this.#addresses.keys()].filter(address => this.listRunsAt(address).length === 0);
+    const succession = { timeline: this.#deposingTimeline, isComplete: silent.length <= 1 };
     const choice: PrimaryChoice = this.#isStarting
       ? { server: null, reason: NO_ANSWER_YET }
-      : choosePrimary(this.#listServers(), this.#incumbent);
+      : choosePrimary(this.#listServers(), this.#incumbent, succession);
     const isNewTerm = choice.server !== null && choice.server.run !== this.#incumbent?.run;
     let { externalRestart } = this.#topology;
     if (choice.server !== null) {
@@ -313,7 +333,8 @@ export class TopologyDiscovery {
     );
     const firstOpenXid = choice.server === null ? undefined : this.#servers.get(choice.server.run)!.nextXidAsReplica;
     const topology: Topology = {
-      term: this.#topology.term + Number(isNewTerm),
+      // A new term also ends the statements that still run on a deposed primary.
+      term: this.#topology.term + Number(isNewTerm || (!wasDeposed && this.#deposingTimeline !== null)),
       primary: this.#toPrimaryState(choice),
       replicas: replicas.map(({ run }) => this.#toRoutableServer(run)),
       history: [],
@@ -327,6 +348,8 @@ export class TopologyDiscovery {
   #makeIncumbent({ run, id, report, addresses }: DiscoveredServer): void {
     let writerAddresses = this.#incumbent?.writerAddresses;
     if (writerAddresses === undefined || run !== this.#incumbent?.run) {
+      this.#deposingTimeline = null;
+      this.#rivalRuns.delete(run);
       if (this.#incumbent !== null) remember(this.#retiredRuns, this.#incumbent.run);
       for (const address of addresses) this.#addresses.get(address)!.rivalTimeline = null;
       writerAddresses = new Set(addresses.filter(address => this.#isWriterAddress(address, run)));

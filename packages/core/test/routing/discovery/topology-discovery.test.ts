@@ -350,6 +350,48 @@ it.each<[string, Partial<ServerRoleReport>, object, boolean]>([
   expect(hasSurvivedRestart(commit, topology.externalRestart)).toBe(expected);
 });
 
+describe('a primary that the replicas have left', () => {
+  const deposed = () => detachC(direct()).poll('B', replica(2));
+  const withLeader = (scene: Scene, leader: string): Scene => {
+    const members = ['a', 'b', 'c'].map(host => ({ host, port: 5432, role: host === leader ? 'leader' : 'replica' }));
+    scene.discovery.setAddresses(parsePatroniMembers({ members }));
+    return scene;
+  };
+  const four = () =>
+    detachC(new Scene({ a: { A: primary(1) }, b: { B: replica(1) }, c: { C: replica(1) }, d: { D: replica(1) } })).poll(
+      'D',
+      replica(2),
+    );
+
+  it.each<[string, () => Scene, string]>([
+    ['gets no writes', deposed, '-'],
+    [
+      'also if their timeline is hidden',
+      () =>
+        detachC(direct())
+          .poll('B', replica(1, { isTimelineExact: false }))
+          .poll('A', primary(1, { hasSenders: false })),
+      '-',
+    ],
+    ['or while the others are away', () => deposed().poll('B', null).poll('C', null), '-'],
+    [
+      'or after its restart',
+      () =>
+        deposed()
+          .poll('C', null)
+          .poll('A', null)
+          .survey('a', { X: primary(1) }),
+      '-',
+    ],
+    ['is replaced when it stops', () => deposed().poll('A', null), 'C B'],
+    ['gets writes again when a replica returns', () => deposed().survey('b', { X: replica(1) }), 'A X'],
+    ['keeps them while one replica stays', four, 'A B'],
+    ['is not replaced if it is lost with that replica', () => four().poll('A', null).poll('B', null), '-'],
+    ["is replaced by Patroni's leader", () => withLeader(detachC(direct()).poll('B', null), 'c'), 'C'],
+    ['does not count as the leader', () => withLeader(deposed(), 'a'), '-'],
+  ])('%s', (_, play, roles) => expect(play().roles).toBe(roles));
+});
+
 describe('parseServerRole', () => {
   it('prefers the exact timeline to the stored one', () => {
     expect(parseServerRole(['t', '0/3000060', '2', '1'], [])).toMatchObject({
