@@ -8,7 +8,7 @@ export { StatementRefused } from './backend/errors.ts';
 export { ATTEMPTS_PER_SERVER, WrongServerError } from './backend/identity.ts';
 export { loadLibpqTls, readPasswordFile } from './backend/libpq-files.ts';
 export type { BackendCredential } from './backend/login.ts';
-export { BackendLogin, LoginRefused } from './backend/login.ts';
+export { BackendLogin, isLoginRevoked, LoginRefused } from './backend/login.ts';
 export { SettingValueMap } from './backend/settings-set.ts';
 export { dialServer, readNextSocketChunk, type ServerAddress } from './backend/socket.ts';
 export {
@@ -48,7 +48,7 @@ export type { ClientSignal } from './frontend/session-context.ts';
 export { type ExplainRequest, type RouterPeerMessage, type SessionContext } from './frontend/session-context.ts';
 export { toStartupFailure } from './frontend/session-startup.ts';
 export { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from './options.ts';
-export { connectAsRouterRole, tryEachPassword } from './pool/internal-connection.ts';
+export { connectAsClientRole, connectAsRouterRole, tryEachPassword } from './pool/internal-connection.ts';
 export {
   LOGIN_PROFILE_COLUMNS,
   type LoginProfile,

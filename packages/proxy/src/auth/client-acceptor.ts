@@ -232,7 +232,8 @@ export class ClientAcceptor {
       .catch((error: Error) => Promise.reject(authUnavailableError(error.message)));
     if (method === 'scram-sha-256' && role.md5Hash !== null) this.#verifiers.warnAboutMd5Role(user);
     const result = await authenticateClient(request, method, role, this.#tls?.channelBinding ?? null, buffered);
-    if (result !== 'refused') return result;
+    if (result === null) return null;
+    if (result !== 'refused' && !(await this.#verifiers.isOutdated(result.identity, database))) return result;
     this.#onRefusedLogin(address, user);
     const delayMs = this.#throttle.recordFailure(address, user, performance.now());
     if (delayMs > 0) await sleep(delayMs);

@@ -1,17 +1,12 @@
-// Derives a SCRAM verifier from a plaintext password in the `--users` file.
+// Tries the entries of the `--users` file on the servers, and derives SCRAM verifiers from its plaintext passwords.
 
-import { randomBytes } from 'node:crypto';
-import type { ServerAddress } from '@understudy/router';
-import { connectAsRouterRole, LoginRefused } from '@understudy/router';
+import type { ClientIdentity, ServerAddress } from '@understudy/router';
+import { connectAsClientRole, connectAsRouterRole, LoginRefused } from '@understudy/router';
 import { deriveScramVerifier, type ScramVerifier } from '@understudy/wire';
 import type { ProxyOptions } from '../options.ts';
 
-/**
- * PostgreSQL's default iteration count (SCRAM_SHA_256_DEFAULT_ITERATIONS) and salt length. They are used if the server
- * requires no password and therefore sends no salt.
- */
+/** PostgreSQL's default iteration count (SCRAM_SHA_256_DEFAULT_ITERATIONS). */
 const ITERATIONS = 4096;
-const SALT_BYTES = 16;
 /** The SQLSTATE class for invalid authorization. */
 const INVALID_AUTHORIZATION = '28';
 
@@ -21,12 +16,13 @@ const INVALID_AUTHORIZATION = '28';
  * the salt.
  *
  * The salt is obtained by logging in to the first server that responds. Returns null if that server rejects the
- * password, and throws if no server responds.
+ * password, and throws if no server responds. `defaultSalt` is for a server that asks for no password.
  */
 export async function deriveVerifierWithServerSalt(
   servers: readonly ServerAddress[],
   user: string,
   password: string,
+  defaultSalt: Buffer,
   { router, serverTls, connectTimeoutMs }: Pick<ProxyOptions, 'router' | 'serverTls' | 'connectTimeoutMs'>,
 ): Promise<ScramVerifier | null> {
   let failure: Error = new Error('no server is known');
@@ -37,7 +33,7 @@ export async function deriveVerifierWithServerSalt(
         serverTls,
         connectTimeoutMs,
       });
-      const { salt, iterations } = connection.salt ?? { salt: randomBytes(SALT_BYTES), iterations: ITERATIONS };
+      const { salt, iterations } = connection.salt ?? { salt: defaultSalt, iterations: ITERATIONS };
       connection.end();
       return deriveScramVerifier(password, salt, iterations);
     } catch (error) {
@@ -46,4 +42,22 @@ export async function deriveVerifierWithServerSalt(
     }
   }
   throw failure;
+}
+
+/** Returns true if the first server that responds rejects the password that a client has proved. */
+export async function isPasswordRejected(
+  servers: readonly ServerAddress[],
+  identity: ClientIdentity,
+  options: ProxyOptions,
+  database: string,
+): Promise<boolean> {
+  for (const address of servers) {
+    try {
+      (await connectAsClientRole(address, identity, database, options)).end();
+      return false;
+    } catch (error) {
+      if (error instanceof LoginRefused && error.fields.code.startsWith(INVALID_AUTHORIZATION)) return true;
+    }
+  }
+  return false;
 }

@@ -5,9 +5,10 @@ import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { ROUTER_ROLE } from '@understudy/core/cluster';
 import { getServerKey } from '@understudy/core/routing';
-import type { BackendConnection, ServerAddress } from '@understudy/router';
+import type { BackendConnection, ClientIdentity, ServerAddress } from '@understudy/router';
 import {
   connectAsRouterRole,
+  isLoginRevoked,
   LOGIN_PROFILE_COLUMNS,
   type LoginProfile,
   parseLoginProfile,
@@ -17,7 +18,7 @@ import {
 import { isMd5Hash, parseScramVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
 import { LRUCache } from 'lru-cache';
 import type { ProxyOptions } from '../options.ts';
-import { deriveVerifierWithServerSalt } from './derive-verifier.ts';
+import { deriveVerifierWithServerSalt, isPasswordRejected } from './derive-verifier.ts';
 
 /**
  * The two FROM items that can supply a role's verifier. `function` calls a SECURITY DEFINER function that is created
@@ -74,6 +75,8 @@ interface DerivedVerifier {
   readonly atMs: number;
 }
 
+/** How long a server's verdict on a password of the users file stands. Each new verdict costs a login. */
+const PASSWORD_CHECK_TTL_MS = 2_000;
 const MAX_MD5_WARNINGS = 20;
 const SERVER_POLL_MS = 50;
 
@@ -99,6 +102,7 @@ export class ScramVerifierStore {
   >();
   /** By role. The users file limits the size. */
   readonly #derivedVerifiers = new Map<string, DerivedVerifier>();
+  readonly #rejections: LRUCache<string, Promise<boolean>>;
   readonly #md5RolesWarnedAbout = new Set<string>();
   readonly #onWarning: (message: string) => void;
   #connection: BackendConnection | null = null;
@@ -118,6 +122,7 @@ export class ScramVerifierStore {
     this.#onWarning = onWarning;
     this.#options = options;
     this.#cache = new LRUCache({ max: options.maxSecrets });
+    this.#rejections = new LRUCache({ max: options.maxSecrets, ttl: PASSWORD_CHECK_TTL_MS });
     this.#servers = servers;
   }
 
@@ -137,6 +142,24 @@ export class ScramVerifierStore {
       ? { kind: 'verifier', verifier }
       : { kind: 'mock', salt: this.#mockSalt(user) };
     return { exists: role !== null, secret, md5Hash, connectionLimit, login };
+  }
+
+  /**
+   * Returns true if the client has matched a verifier of the users file that the servers no longer accept. Unlike a
+   * password, a verifier can be tried only with the keys from a client's login.
+   */
+  async isOutdated(identity: ClientIdentity, database: string): Promise<boolean> {
+    const { secrets } = this.#options;
+    if (secrets.kind !== 'users' || !parseScramVerifier(secrets.passwords[identity.user] ?? '')) return false;
+    const key = JSON.stringify([identity, database]);
+    let isRejected = this.#rejections.get(key);
+    if (isRejected === undefined)
+      this.#rejections.set(key, (isRejected = isPasswordRejected(this.#servers(), identity, this.#options, database)));
+    return await isRejected;
+  }
+
+  get #areServersExternal(): boolean {
+    return this.#servers().some(({ identity }) => identity !== undefined);
   }
 
   /**
@@ -237,7 +260,10 @@ export class ScramVerifierStore {
 
   #getCachedOrThrow(user: string, database: string, failure: Error): RoleRecord | null {
     const cached = this.#cache.get(cacheKey(user, database));
-    if (cached === undefined || performance.now() - cached.atMs > this.#options.secretTtlMs) throw failure;
+    // A server that answers may have a new password, and no agent repairs the router's rights on an external one.
+    const isRefused = this.#areServersExternal && (isLoginRevoked(failure) || failure instanceof StatementRefused);
+    const maxAgeMs = isRefused ? PASSWORD_CHECK_TTL_MS : this.#options.secretTtlMs;
+    if (cached === undefined || performance.now() - cached.atMs > maxAgeMs) throw failure;
     return cached.role;
   }
 
@@ -304,9 +330,10 @@ export class ScramVerifierStore {
   async #deriveVerifier(user: string, password: string): Promise<ScramVerifier | null> {
     const atMs = performance.now();
     const cached = this.#derivedVerifiers.get(user);
-    if (cached?.password === password && atMs - cached.atMs <= this.#options.secretTtlMs) return cached.verifier;
+    if (cached?.password === password && atMs - cached.atMs <= PASSWORD_CHECK_TTL_MS) return cached.verifier;
     const verifier = Promise.resolve(
-      parseScramVerifier(password) ?? deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options),
+      parseScramVerifier(password) ??
+        deriveVerifierWithServerSalt(this.#servers(), user, password, this.#mockSalt(user), this.#options),
     );
     verifier.catch(() => this.#derivedVerifiers.delete(user));
     this.#derivedVerifiers.set(user, { password, verifier, atMs });

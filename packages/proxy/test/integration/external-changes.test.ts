@@ -1,6 +1,7 @@
 import type pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
 import { configure } from '../../../../test/support/hosted-service.ts';
+import { tryQuery } from '../../../../test/support/logins.ts';
 import { waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
 import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import { addressOf, ExternalServers } from './external-fixture.ts';
@@ -135,4 +136,27 @@ it.each([
     async () => (await sql(next, 'checkpoint'), await sql(other, 'checkpoint'), readsOnReplica(writer)),
     'a read on the replica',
   );
+});
+
+it('G16: a password that the server no longer accepts admits nobody, although its pool has connections', async () => {
+  const servers = await open(0);
+  await sql(servers.primary, "create role hashed login password 'pw'; create role expired login password 'pw'");
+  const readVerifier = async () =>
+    String((await sql(servers.primary, "select rolpassword as p from pg_authid where rolname = 'hashed'"))[0]!['p']);
+  const passwords = { app: 'pw', expired: 'pw', hashed: await readVerifier() };
+  const port = await servers.proxy({ ...AS_APP, secrets: { kind: 'users', passwords }, secretTtlMs: 3_600_000 });
+  for (const user in passwords) expect(await tryQuery({ port, user })).toBe('admitted');
+  await sql(
+    servers.primary,
+    "alter role app password 'new'; alter role hashed password 'new'; alter role expired valid until '2020-01-01'",
+  );
+  for (const user in passwords)
+    await eventually(async () => (await tryQuery({ port, user })).includes('password authentication failed'), user);
+  await waitForAlarm(servers, /^login-refused/);
+  await servers.reload({
+    router: { ...AS_APP.router, password: 'new' },
+    secrets: { kind: 'users', passwords: { app: 'new', hashed: await readVerifier() } },
+  });
+  for (const user of ['app', 'hashed']) expect(await tryQuery({ port, user, password: 'new' })).toBe('admitted');
+  await waitForAlarm(servers, /^$/);
 });

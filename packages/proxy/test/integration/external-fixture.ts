@@ -21,6 +21,8 @@ export class ExternalServers {
   readonly replicas: readonly TestMember[];
   /** Returns the alarms of the latest proxy, one on each line. */
   alarms = (): string => '';
+  /** Changes the options of the latest proxy. */
+  reload = (_change: Partial<ProxyOptions>): Promise<void> => Promise.resolve();
   readonly #cleanups: (() => Promise<unknown>)[] = [];
 
   private constructor(sandbox: Sandbox, primary: TestMember, replicas: readonly TestMember[]) {
@@ -51,6 +53,7 @@ export class ExternalServers {
         .alarms.map(({ code, message }) => `${code}: ${message}`)
         .join('\n');
     const proxy = new ProxyServer(options, topology);
+    this.reload = next => proxy.reload(Object.assign(options, next));
     const { port } = await proxy.start();
     this.addCleanup(async () => {
       await proxy.stop();

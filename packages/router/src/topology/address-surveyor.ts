@@ -36,6 +36,7 @@ export class AddressSurveyor {
   /** Null during a survey. */
   #timer: NodeJS.Timeout | null = null;
   #isRequested = false;
+  #hasFailed = false;
   #endedAtMs = 0;
 
   constructor(address: Address, options: RouterOptions, owner: AddressSurveyorOwner) {
@@ -48,11 +49,12 @@ export class AddressSurveyor {
   /** Surveys now and schedules the next survey. Resolves when this one has completed or failed. */
   async survey(): Promise<void> {
     this.#timer = null;
-    this.#isRequested = false;
+    this.#isRequested = this.#hasFailed = false;
     try {
       const reached = await this.#sample();
       if (!this.#abort.signal.aborted) this.#owner.onSurvey(this.#key, reached);
     } catch (error) {
+      this.#hasFailed = true;
       if (!this.#abort.signal.aborted) this.#owner.onSurveyFailed(this.#key, error as Error);
     }
     this.#endedAtMs = performance.now();
@@ -82,7 +84,7 @@ export class AddressSurveyor {
     if (discovery.listRunsAt(this.#key).length === 0)
       return isPrimaryMissing ? NO_PRIMARY_POLL_INTERVAL_MS : POLL_INTERVAL_MS;
     if (this.#isRequested) return POLL_INTERVAL_MS;
-    return isPrimaryMissing || performance.now() - unsettledAtMs < UNSETTLED_MS
+    return isPrimaryMissing || this.#hasFailed || performance.now() - unsettledAtMs < UNSETTLED_MS
       ? UNSETTLED_INTERVAL_MS
       : SURVEY_INTERVAL_MS;
   }

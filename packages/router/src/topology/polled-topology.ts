@@ -13,6 +13,8 @@ import {
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { wrongServerListeners } from '../backend/identity.ts';
+import { isLoginRevoked } from '../backend/login.ts';
+import { TlsRefused } from '../backend/tls.ts';
 import type { RouterOptions } from '../options.ts';
 import { AddressSurveyor, type AddressSurveyorOwner } from './address-surveyor.ts';
 import { PatroniPoller } from './patroni-poller.ts';
@@ -151,7 +153,11 @@ export class PolledTopology implements ProxyTopologySource, RolePollerListener, 
   }
 
   onSurveyFailed(address: string, error: NodeJS.ErrnoException): void {
-    this.discovery.recordFailure(address, error.message || String(error.code));
+    this.discovery.recordFailure(
+      address,
+      error.message || String(error.code),
+      isLoginRevoked(error) || error instanceof TlsRefused,
+    );
     this.#publish();
   }
 

@@ -31,7 +31,12 @@ export interface ExternalClusterStatus {
   readonly alarms: readonly { readonly code: ExternalAlarmCode; readonly member: string; readonly message: string }[];
 }
 
-export type ExternalAlarmCode = 'no-primary' | 'several-primaries' | 'address-unreachable' | 'replica-unused';
+export type ExternalAlarmCode =
+  | 'no-primary'
+  | 'several-primaries'
+  | 'address-unreachable'
+  | 'login-refused'
+  | 'replica-unused';
 
 export interface ExternalServerStatus {
   readonly id: string;
@@ -63,7 +68,7 @@ interface KnownAddress {
   /** The timeline of the last rival at the address. A rival that restarts is recognized by this. */
   rivalTimeline: number | null;
   /** Why the last connection has failed, or null. */
-  failure: string | null;
+  failure: { readonly reason: string; readonly isRefusal: boolean } | null;
 }
 
 const NO_ANSWER_YET = 'no server has answered yet';
@@ -178,10 +183,10 @@ export class TopologyDiscovery {
     this.recordReport(run, timed);
   }
 
-  /** Records that a new connection to `address` has failed. */
-  recordFailure(address: string, reason: string): void {
+  /** Records that a new connection to `address` has failed. A refusal is a failure that waiting will not end. */
+  recordFailure(address: string, reason: string, isRefusal = false): void {
     const known = this.#addresses.get(address);
-    if (known !== undefined) known.failure = reason;
+    if (known !== undefined) known.failure = { reason, isRefusal };
     this.#update();
   }
 
@@ -375,7 +380,7 @@ export class TopologyDiscovery {
 
   #listUnreachable(): (readonly [address: string, reason: string])[] {
     return [...this.#addresses].flatMap(([address, { failure }]) =>
-      failure !== null && this.listRunsAt(address).length === 0 ? [[address, failure] as const] : [],
+      failure !== null && this.listRunsAt(address).length === 0 ? [[address, failure.reason] as const] : [],
     );
   }
 
@@ -400,6 +405,11 @@ export class TopologyDiscovery {
         member: address,
         message: `${address} cannot be reached: ${reason}.`,
       });
+    for (const [member, { failure }] of this.#addresses) {
+      if (!failure?.isRefusal) continue;
+      const message = `The router cannot log in to ${member}: ${failure.reason}. Update its password or certificates, or the server's access rules.`;
+      alarms.push({ code: 'login-refused', member, message });
+    }
     const statuses = servers.map((server): ExternalServerStatus => {
       const { run, id, addresses, report } = server;
       const isReplica = report.role === 'replica';

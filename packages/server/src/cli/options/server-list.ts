@@ -62,7 +62,9 @@ export async function resolveServerLogin(
   const isOtherRole = user !== (fromUrls('user') ?? user);
   let password = (isOtherRole ? undefined : fromUrls('password')) ?? routerPassword ?? defaults.password ?? null;
   const passfile = fromUrls('passfile');
-  for (const address of entries.flatMap(({ addresses }) => addresses))
+  // Patroni's servers are not known yet, so only a line for any host and port matches.
+  const servers = entries.length === 0 ? [{ host: '*', port: 0 }] : entries.flatMap(({ addresses }) => addresses);
+  for (const address of servers)
     password ??= await readPasswordFile(
       passfile === undefined ? defaults : { passfile },
       { ...address, database, user },
