@@ -20,6 +20,7 @@ export {
   TlsRefused,
   toNodeTlsOptions,
 } from './backend/tls.ts';
+export { IS_USER_SECRET_TRUSTED_SQL } from './backend/user-secret.ts';
 export { loadSqlParser } from './catalog/sql-parser.ts';
 export {
   authUnavailableError,

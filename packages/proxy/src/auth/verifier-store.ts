@@ -8,6 +8,7 @@ import { getServerKey } from '@understudy/core/routing';
 import type { BackendConnection, ClientIdentity, ServerAddress } from '@understudy/router';
 import {
   connectAsRouterRole,
+  IS_USER_SECRET_TRUSTED_SQL,
   isLoginRevoked,
   LOGIN_PROFILE_COLUMNS,
   type LoginProfile,
@@ -25,7 +26,7 @@ import { deriveVerifierWithServerSalt, isPasswordRejected } from './derive-verif
  * with the cluster and has a fixed search_path. `catalog` reads pg_authid directly.
  */
 const VERIFIER_FROM_ITEMS: Readonly<Record<'function' | 'catalog', (user: string) => string>> = {
-  function: user => `understudy.user_secret(${user})`,
+  function: user => `understudy.user_secret(${user}::pg_catalog.name)`,
   catalog: user =>
     `(SELECT rolpassword AS verifier, rolvaliduntil AS valid_until, rolcanlogin AS can_login
         FROM pg_catalog.pg_authid WHERE rolname OPERATOR(pg_catalog.=) ${user}::pg_catalog.name)`,
@@ -289,6 +290,14 @@ export class ScramVerifierStore {
 
   async #fetch(user: string, database: string): Promise<RoleRecord | null> {
     const { secrets } = this.#options;
+    if (
+      secrets.kind === 'function' &&
+      this.#areServersExternal &&
+      (await this.#query(IS_USER_SECRET_TRUSTED_SQL))[0]?.[0] !== 't'
+    ) {
+      const message = 'understudy.user_secret is missing, or it or its schema belongs to a less privileged role';
+      throw new StatementRefused({ severity: 'ERROR', code: '42501', message });
+    }
     const entryKey = cacheKey(user, database);
     const role =
       secrets.kind === 'users'

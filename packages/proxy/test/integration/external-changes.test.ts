@@ -4,6 +4,8 @@ import { configure } from '../../../../test/support/hosted-service.ts';
 import { tryQuery } from '../../../../test/support/logins.ts';
 import { waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
 import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
+import { checkExternalServer } from '../../../server/src/node/server-check.ts';
 import { addressOf, ExternalServers } from './external-fixture.ts';
 
 async function open(replicaCount = 1): Promise<ExternalServers> {
@@ -159,4 +161,18 @@ it('G16: a password that the server no longer accepts admits nobody, although it
   });
   for (const user of ['app', 'hashed']) expect(await tryQuery({ port, user, password: 'new' })).toBe('admitted');
   await waitForAlarm(servers, /^$/);
+});
+
+it('G16: understudy.user_secret is not called while a less privileged role can replace it', async () => {
+  const servers = await open(0);
+  const port = await servers.proxy();
+  const check = () => checkExternalServer(addressOf(servers.primary), testProxyOptions({}));
+  for (const object of ['schema understudy', 'function understudy.user_secret']) {
+    await sql(servers.primary, `alter ${object} owner to app`, 'understudy_agent');
+    expect(await check()).toMatchObject({ verifierSource: null });
+    expect(await tryQuery({ port, user: 'app' })).not.toBe('admitted');
+    await sql(servers.primary, `alter ${object} owner to postgres`, 'understudy_agent');
+  }
+  expect(await check()).toMatchObject({ verifierSource: 'function' });
+  expect(await tryQuery({ port, user: 'app' })).toBe('admitted');
 });

@@ -11,6 +11,7 @@ import {
   connectAsRouterRole,
   fetchRoleReport,
   getSslMode,
+  IS_USER_SECRET_TRUSTED_SQL,
   LoginRefused,
   StatementRefused,
   TlsRefused,
@@ -120,6 +121,7 @@ function describeTls({ socket }: BackendConnection, mode: string): string {
 async function findVerifierSource(connection: BackendConnection): Promise<ConnectedServer['verifierSource']> {
   for (const [source, sql] of VERIFIER_LOOKUPS) {
     try {
+      if (source === 'function' && (await connection.query(IS_USER_SECRET_TRUSTED_SQL))[0]?.[0] !== 't') continue;
       await connection.query(sql);
       return source;
     } catch (error) {
