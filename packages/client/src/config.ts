@@ -11,6 +11,7 @@ import {
   parseAddress,
   type ReadPolicy,
   readTlsParameters,
+  requiresChannelBinding,
 } from '@understudy/core/routing';
 import type { ConsistencyLevelName } from '@understudy/core/sql';
 import type { ServerDiscoveryConfig } from '@understudy/router';
@@ -36,6 +37,7 @@ export interface ResolvedClientConfig {
   readonly pgOptions: pg.ClientConfig;
   /** The TLS parameters of the URL if libpq's rules apply, or null if pg's `ssl` option does. */
   readonly libpqTls: ConnectionParameters | null;
+  readonly requiresChannelBinding: boolean;
   readonly consistency: ConsistencyLevelName;
   readonly strongScope: 'everybody' | 'this-router';
   readonly maxLagMs: number;
@@ -91,6 +93,11 @@ const DEFAULT_API_PORT = 8008;
 /** Resolves the options of a pool or client. Throws TypeError if they are invalid. */
 export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
   const { scheme, addresses, pgOptions, libpqTls } = parseConnectionOptions(config);
+  const requested = readTlsParameters(new URLSearchParams(config.connectionString?.split(/\?(.*)/s)[1]), process.env);
+  if (libpqTls === null && (requested.sslcrl || requested.ssl_min_protocol_version))
+    throw new TypeError(
+      "with pg's TLS rules, write ssl.crl and ssl.minVersion instead of sslcrl and ssl_min_protocol_version",
+    );
   const [firstAddress] = addresses;
   const clusterDefinition =
     scheme === 'postgres' && addresses.length === 1 && firstAddress && !config.servers
@@ -109,6 +116,7 @@ export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
       : toTopologySource(scheme, [...addresses, ...extraServers], pgOptions),
     pgOptions,
     libpqTls,
+    requiresChannelBinding: requiresChannelBinding(requested),
     consistency: getRoutingOption('consistency') ?? 'strong',
     strongScope: getRoutingOption('strongScope') ?? 'everybody',
     maxLagMs: getRoutingOption('maxLagMs') ?? DEFAULT_ROUTER_OPTIONS.maxLagMs,

@@ -8,12 +8,13 @@ export { StatementRefused } from './backend/errors.ts';
 export { ATTEMPTS_PER_SERVER, WrongServerError } from './backend/identity.ts';
 export { loadLibpqTls, readPasswordFile } from './backend/libpq-files.ts';
 export type { BackendCredential } from './backend/login.ts';
-export { BackendLogin, isLoginRevoked, LoginRefused } from './backend/login.ts';
+export { BackendLogin, isLoginRevoked, LoginRefused, noChannelBindingError } from './backend/login.ts';
 export { SettingValueMap } from './backend/settings-set.ts';
 export { dialServer, readNextSocketChunk, type ServerAddress } from './backend/socket.ts';
 export {
   type BackendTls,
   type BackendTlsCredentials,
+  getRequiredChannelBinding,
   getSslMode,
   type LibpqTls,
   startBackendTls,

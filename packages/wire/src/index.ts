@@ -4,6 +4,7 @@
 export type { AuthenticationRequest, BackendCancelKey } from './backend.ts';
 export * as backend from './backend.ts';
 export * from './bytes.ts';
+export * from './channel-binding.ts';
 export * from './fields.ts';
 export * from './frames.ts';
 export type { BindMessageNames, DescribeOrCloseTarget, ExecuteMessage, ParseMessage } from './frontend.ts';

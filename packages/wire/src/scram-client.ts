@@ -25,12 +25,14 @@ export interface ScramSaltAndIterations {
 }
 
 /**
- * The client side of one SCRAM-SHA-256 exchange, without channel binding. PostgreSQL ignores the user name in the
+ * The client side of one SCRAM-SHA-256 exchange, bound to TLS or not. PostgreSQL ignores the user name in the
  * exchange and uses the one from the startup message.
  */
 export class ScramClient {
   readonly #credential: ScramCredential;
   readonly #nonce: string;
+  readonly #gs2Header: string;
+  readonly #channelBinding: Buffer;
   #clientFirstBare = '';
   #expectedSignature: Buffer | null = null;
   #awaiting: 'challenge' | 'signature' | 'nothing' = 'nothing';
@@ -38,7 +40,9 @@ export class ScramClient {
   saltAndIterations: ScramSaltAndIterations | null = null;
 
   /** @param nonce at least 18 random bytes in base64. SCRAM allows only printable ASCII without commas here. */
-  constructor(credential: ScramCredential, nonce: string) {
+  constructor(credential: ScramCredential, nonce: string, channelBinding: Buffer | null = null) {
+    this.#gs2Header = channelBinding === null ? 'n,,' : 'p=tls-server-end-point,,';
+    this.#channelBinding = Buffer.concat([Buffer.from(this.#gs2Header), channelBinding ?? Buffer.alloc(0)]);
     this.#credential = credential;
     this.#nonce = nonce;
   }
@@ -46,7 +50,7 @@ export class ScramClient {
   clientFirstMessage(): Buffer {
     this.#clientFirstBare = `n=,r=${this.#nonce}`;
     this.#awaiting = 'challenge';
-    return Buffer.from(`n,,${this.#clientFirstBare}`, 'utf8');
+    return Buffer.from(`${this.#gs2Header}${this.#clientFirstBare}`, 'utf8');
   }
 
   /**
@@ -65,7 +69,7 @@ export class ScramClient {
       throw new ProtocolError('SCRAM iteration count out of range');
     this.saltAndIterations = { salt: Buffer.from(salt, 'base64'), iterations: Number(iterations) };
     const keys = this.#getKeys(this.saltAndIterations);
-    const withoutProof = `c=biws,r=${nonce}`;
+    const withoutProof = `c=${this.#channelBinding.toString('base64')},r=${nonce}`;
     const authMessage = `${this.#clientFirstBare},${text},${withoutProof}`;
     const proof = xor(keys.clientKey, hmac(sha256(keys.clientKey), authMessage));
     this.#expectedSignature = keys.serverKey === null ? null : hmac(keys.serverKey, authMessage);

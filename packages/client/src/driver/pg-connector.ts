@@ -10,12 +10,13 @@ import {
   ATTEMPTS_PER_SERVER,
   LoginRefused,
   loadLibpqTls,
+  noChannelBindingError,
   type ServerAddress,
   toNodeTlsOptions,
   tryBothTransports,
   WrongServerError,
 } from '@understudy/router';
-import type { ErrorFields } from '@understudy/wire';
+import { type ErrorFields, SCRAM_SHA_256_PLUS } from '@understudy/wire';
 import pg from 'pg';
 import type { ResolvedClientConfig } from '../config.ts';
 
@@ -72,7 +73,7 @@ export function createPgConnector(
     const abort = (): void => void connection.stream.destroy(new Error('Connection terminated'));
     signal?.addEventListener('abort', abort);
     try {
-      await client.connect();
+      await connectPgClient(client, config);
       if (roleSettings.continuity === undefined)
         roleSettings.continuity =
           (await client.query<RoleLevelRouterSettings>(CONTINUITY_SETTING_SQL)).rows[0]?.continuity ?? null;
@@ -106,7 +107,29 @@ function createPgClient(config: pg.ClientConfig): pg.Client {
   return client;
 }
 
-type ConnectionConfig = Pick<ResolvedClientConfig, 'pgOptions' | 'libpqTls'>;
+/** pg uses channel binding only if the server offers it, and would send its password to any server that asks. */
+async function connectPgClient(client: pg.Client, { requiresChannelBinding }: ConnectionConfig): Promise<unknown> {
+  if (!requiresChannelBinding) return await client.connect();
+  const { connection } = Object.assign(client, { enableChannelBinding: true }) as unknown as PgClientInternals;
+  return await new Promise((resolve, reject) => {
+    const refuse = (): void => {
+      reject(noChannelBindingError());
+      connection.stream.destroy();
+    };
+    // These listeners run before pg's own, which verify the server's signature.
+    connection
+      .on('authenticationCleartextPassword', refuse)
+      .on('authenticationMD5Password', refuse)
+      .on('authenticationSASL', ({ mechanisms }: { mechanisms: string[] }) => {
+        if (!mechanisms.includes(SCRAM_SHA_256_PLUS) || !('encrypted' in connection.stream)) refuse();
+      })
+      .on('readyForQuery', refuse)
+      .on('authenticationSASLFinal', () => connection.off('readyForQuery', refuse));
+    client.connect().then(resolve, reject);
+  });
+}
+
+type ConnectionConfig = Pick<ResolvedClientConfig, 'pgOptions' | 'libpqTls' | 'requiresChannelBinding'>;
 
 /** Calls `attempt` with pg's options for one server, and a second time if `sslmode` allows another transport. */
 async function withPgConfig<T>(
@@ -134,7 +157,7 @@ export async function queryOnNewConnection(
   const connect = async (target: pg.ClientConfig): Promise<pg.Client> => {
     const client = createPgClient(target);
     client.on('error', () => undefined);
-    await client.connect().catch((error: Error) => Promise.reject(toLoginError(error)));
+    await connectPgClient(client, config).catch((error: Error) => Promise.reject(toLoginError(error)));
     return client;
   };
   const { identity } = address;

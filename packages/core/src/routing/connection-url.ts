@@ -18,11 +18,14 @@ const VARIABLES = {
   sslkey: 'PGSSLKEY',
   sslpassword: '',
   ssl_min_protocol_version: 'PGSSLMINPROTOCOLVERSION',
+  channel_binding: 'PGCHANNELBINDING',
 } as const;
 
 /** Parameters that choose or secure the server in ways that Understudy lacks, with the values that ask for nothing. */
 const UNSUPPORTED: Readonly<Record<string, readonly [variable: string, ...harmless: string[]]>> = {
-  channel_binding: ['PGCHANNELBINDING', 'disable', 'prefer'],
+  sslaccept: ['', 'accept_invalid_certs'],
+  sslidentity: [''],
+  channelBinding: ['', 'disable', 'prefer'],
   gssencmode: ['PGGSSENCMODE', 'disable', 'prefer'],
   require_auth: ['PGREQUIREAUTH'],
   requirepeer: ['PGREQUIREPEER'],
@@ -32,6 +35,27 @@ const UNSUPPORTED: Readonly<Record<string, readonly [variable: string, ...harmle
   hostaddr: ['PGHOSTADDR'],
   service: ['PGSERVICE'],
 };
+
+/** What to write instead. `sslaccept` and `sslidentity` are Prisma's, and `channelBinding` is JDBC's. */
+const ALTERNATIVES: Readonly<Record<string, string>> = {
+  sslidentity: 'sslcert=FILE&sslkey=FILE, in PEM',
+  require_auth: 'channel_binding=require, which accepts only SCRAM',
+  channelBinding: 'channel_binding=require',
+  requiressl: 'sslmode=require',
+  sslcertmode: 'sslcert=FILE&sslkey=FILE, or neither',
+  sslcrldir: 'sslcrl=FILE',
+  hostaddr: 'the address as the host',
+  service: "the service's parameters into the URL",
+};
+
+/** The `sslmode` for each value of `ssl`, which drivers other than libpq know. Other values are modes themselves. */
+const SSL_VALUES: ReadonlyMap<string, string> = new Map(
+  Object.entries({ true: 'require', 1: 'require', false: 'disable', 0: 'disable' }),
+);
+
+/** Parameters with which ORMs, drivers and providers configure the application's own pool and sessions. */
+const FOR_APPLICATION =
+  /^(?:schema|currentSchema|search_path|connection_limit|pool(?:_\w+)?|\w+(?:_timeout|Timeout)|\w*statement_cache_\w+|max_\w*connection_lifetime|pgbouncer|prepare\w*|uselibpqcompat|supa|ApplicationName|encoding|charset|serverVersion|[Tt]ime[Zz]one)$/;
 
 /** Parameters that concern only an application's own sessions, or that tune the socket. */
 const IGNORED =
@@ -58,13 +82,16 @@ export function parseConnectionUrl(url: string): ConnectionParameters {
   for (const pair of query.split('&').filter(Boolean)) {
     const [, name, value] = /^([^=]+)=(.*)$/s.exec(pair) ?? [];
     if (name === undefined) throw new TypeError('a parameter of the URL has no value');
-    entries.push(pair === 'ssl=true' ? ['sslmode', 'require'] : [name, value]);
+    // An explicit sslmode comes later, and so wins.
+    if (name === 'ssl') entries.unshift(['sslmode', SSL_VALUES.get(value!) ?? value]);
+    else entries.push([name, value]);
   }
   const parameters: Record<string, string> = {};
   for (const [name, value] of entries) {
     if (Object.hasOwn(UNSUPPORTED, name)) assertHarmless(name, name, value);
     else if (Object.hasOwn(VARIABLES, name)) Object.assign(parameters, value ? { [name]: decode(value) } : {});
-    else if (!IGNORED.test(name)) throw new TypeError(`"${name}" is not a parameter of a PostgreSQL URL`);
+    else if (!IGNORED.test(name) && !FOR_APPLICATION.test(name))
+      throw new TypeError(`"${name}" is not a parameter of a PostgreSQL URL; correct or remove it`);
   }
   return parameters;
 }
@@ -79,7 +106,9 @@ function decode(text: string): string {
 
 function assertHarmless(parameter: string, shownAs: string, value: string | undefined): void {
   if (value && !UNSUPPORTED[parameter]!.slice(1).includes(value))
-    throw new TypeError(`${shownAs}=${value} is not supported`);
+    throw new TypeError(
+      `${shownAs}=${value} is not supported; write ${ALTERNATIVES[parameter] ?? 'sslmode=verify-full&sslrootcert=FILE'} instead`,
+    );
 }
 
 /** Fills in missing parameters from the `PG*` variables. Throws TypeError if one of those cannot be obeyed. */
@@ -91,10 +120,23 @@ export function withEnvironmentDefaults(parameters: ConnectionParameters, env: E
   return { ...Object.fromEntries(defaults), ...parameters };
 }
 
-/** Returns only the TLS parameters, from a URL's query or else from the environment. */
+/** Throws TypeError for an unknown value. With `prefer`, logins are not bound. */
+export function requiresChannelBinding({ channel_binding: value = 'prefer' }: ConnectionParameters): boolean {
+  if (!['disable', 'prefer', 'require'].includes(value))
+    throw new TypeError(`channel_binding may be disable, prefer or require, not ${value}`);
+  return value === 'require';
+}
+
+/**
+ * Returns only the TLS parameters, from a URL's query or else from the environment. Throws TypeError if either asks for
+ * security that Understudy lacks.
+ */
 export function readTlsParameters(query: { get(name: string): string | null }, env: Environment): ConnectionParameters {
+  for (const [name, [variable]] of Object.entries(UNSUPPORTED))
+    if (name !== 'hostaddr' && name !== 'service')
+      assertHarmless(name, query.get(name) ? name : variable, query.get(name) || env[variable]);
   const entries = Object.entries(VARIABLES).map(([name, variable]) => [name, query.get(name) || env[variable]]);
-  return Object.fromEntries(entries.filter(([name, value]) => name!.startsWith('ssl') && value));
+  return Object.fromEntries(entries.filter(([name, value]) => /^(?:ssl|channel_)/.test(name!) && value));
 }
 
 /** Returns the servers that the parameters name. One port applies to all hosts. Throws TypeError. */

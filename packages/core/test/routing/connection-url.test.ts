@@ -26,15 +26,22 @@ describe('a connection URL', () => {
       user: 'u',
       sslmode: 'disable',
     });
-    expect(() => withEnvironmentDefaults({}, { PGCHANNELBINDING: 'require' })).toThrow('PGCHANNELBINDING=require');
+    expect(() => withEnvironmentDefaults({}, { PGGSSENCMODE: 'require' })).toThrow('PGGSSENCMODE=require');
   });
+
+  it.each([
+    ['schema=public&connection_limit=5&pool_timeout=2&pgbouncer=true', {}],
+    ['ssl=1&channel_binding=require', { sslmode: 'require', channel_binding: 'require' }],
+    ['sslmode=verify-full&ssl=true', { sslmode: 'verify-full' }],
+  ])('may have %s', (query, expected) => expect(parseConnectionUrl(`postgres://?${query}`)).toEqual(expected));
 
   it.each([
     ['postgres://u:secret@x@db/shop', 'percent-encoded'],
     ['postgres://u:secret/x@db/shop', 'percent-encoded'],
     ['postgres://u:secret%@db/shop', '%25'],
     ['postgres://u:secret@db?sslmod=require', '"sslmod" is not a parameter'],
-    ['postgres://u:secret@db?channel_binding=require', 'not supported'],
+    ['postgres://u:secret@db?sslaccept=strict', 'write sslmode=verify-full'],
+    ['postgres://u:secret@db?require_auth=scram-sha-256', 'write channel_binding=require'],
   ])('is refused without showing the password: %s', (url, why) => {
     expect(() => parseConnectionUrl(url)).toThrow(why);
     expect(() => parseConnectionUrl(url)).not.toThrow('secret');

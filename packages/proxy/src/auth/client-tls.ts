@@ -1,7 +1,9 @@
 // TLS for connections from clients to the proxy.
 
+import { X509Certificate } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { createServer, type Server, type TLSSocket } from 'node:tls';
+import { computeChannelBindingData } from '@understudy/wire';
 import { PEER_NEEDS_CERTIFICATE } from '../peers/peer-protocol.ts';
 
 /** The proxy's TLS configuration for clients. Certificates and keys are in PEM. */
@@ -53,9 +55,7 @@ export class ClientTls {
    * `machineCa` has signed the certificates of the cluster's other proxies. Rejects if a certificate or key is invalid.
    */
   static async create(options: ClientTlsOptions, machineCa = ''): Promise<ClientTls> {
-    // The module is loaded lazily because the X.509 library that it imports is large.
-    const { computeChannelBindingData } = await import('./channel-binding.ts');
-    const tls = new ClientTls(options, computeChannelBindingData(options.cert));
+    const tls = new ClientTls(options, computeChannelBindingData(new X509Certificate(options.cert).raw));
     if (options.clientCa !== null && !options.isClientCertOptional)
       tls.#forPeers = new ClientTls(
         { ...options, clientCa: `${options.clientCa}\n${machineCa}`, isClientCertOptional: true },

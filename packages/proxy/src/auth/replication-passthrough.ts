@@ -8,6 +8,7 @@ import {
   BackendLogin,
   type BackendTls,
   dialServer,
+  getRequiredChannelBinding,
   sendCancelRequest,
   startBackendTls,
 } from '@understudy/router';
@@ -119,13 +120,13 @@ async function logIn(
   // Without TLS, a server admits a router that has no password only on its private Unix socket.
   const address = request.credential.kind === 'none' ? request.server : overTcp;
   const plainSocket = dialServer(address);
-  const login = new BackendLogin(request.credential);
   const timer = setTimeout(
     () => plainSocket.destroy(new Error('the server did not answer the login in time')),
     request.timeoutMs,
   );
   try {
     const server = await startBackendTls(plainSocket, request.tls, request.server);
+    const login = new BackendLogin(request.credential, getRequiredChannelBinding(server, request.tls, request.server));
     const messagesForClient: Buffer[] = [];
     await exchange(server, encodeStartupMessage(request.parameters), (type, frame) => {
       const step = login.handleMessage(type, frame);

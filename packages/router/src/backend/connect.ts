@@ -4,7 +4,7 @@ import { encodeStartupMessage, FRAME_HEADER_BYTES, ProtocolError, readFrameSize 
 import { type AuthenticatedSocket, type BackendConnectOptions } from './connect-options.ts';
 import { BackendLogin, LoginRefused } from './login.ts';
 import { dialServer, readNextSocketChunk } from './socket.ts';
-import { getSslMode, type LibpqTls, startBackendTls, TlsRefused } from './tls.ts';
+import { getRequiredChannelBinding, getSslMode, type LibpqTls, startBackendTls, TlsRefused } from './tls.ts';
 
 /** No message of a login is nearly as large. */
 const MAX_LOGIN_MESSAGE_BYTES = 1024 * 1024;
@@ -12,7 +12,7 @@ const MAX_LOGIN_MESSAGE_BYTES = 1024 * 1024;
 /** Resolves to a paused socket. Rejects with LoginRefused, TlsRefused, ProtocolError or the socket's error. */
 export function logIn(options: BackendConnectOptions): Promise<AuthenticatedSocket> {
   const mode = getSslMode(options.tls, options.address);
-  return tryBothTransports(mode, usesTls => logInOnce(usesTls ? options : { ...options, tls: null }));
+  return tryBothTransports(mode, usesTls => logInOnce(options, usesTls));
 }
 
 /**
@@ -36,17 +36,17 @@ export async function tryBothTransports<T>(
   }
 }
 
-async function logInOnce(options: BackendConnectOptions): Promise<AuthenticatedSocket> {
+async function logInOnce(options: BackendConnectOptions, usesTls: boolean): Promise<AuthenticatedSocket> {
   const plainSocket = dialServer(options.address);
   const onTimeout = (): void => void plainSocket.destroy(new Error('the server did not answer the login in time'));
   const onAbort = (): void => void plainSocket.destroy(new Error('the topology has changed'));
   const timer = setTimeout(onTimeout, options.timeoutMs);
   options.signal?.addEventListener('abort', onAbort);
   try {
-    const socket = await startBackendTls(plainSocket, options.tls, options.address);
+    const socket = await startBackendTls(plainSocket, usesTls ? options.tls : null, options.address);
     // An error also ends the input, and is thrown there.
     socket.on('error', () => undefined).write(encodeStartupMessage(options.parameters));
-    const login = new BackendLogin(options.credential);
+    const login = new BackendLogin(options.credential, getRequiredChannelBinding(socket, options.tls, options.address));
     for (let input: Buffer = Buffer.alloc(0); ; ) {
       const size = input.length < FRAME_HEADER_BYTES ? FRAME_HEADER_BYTES : readFrameSize(input, 0);
       if (size > MAX_LOGIN_MESSAGE_BYTES) throw new ProtocolError(`a message of ${size} bytes during the login`);

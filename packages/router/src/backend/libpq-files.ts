@@ -5,7 +5,12 @@ import { X509Certificate } from 'node:crypto';
 import { homedir } from 'node:os';
 import { resolve } from 'node:path';
 import { createSecureContext } from 'node:tls';
-import { type Address, type ConnectionParameters, findInPasswordFile } from '@understudy/core/routing';
+import {
+  type Address,
+  type ConnectionParameters,
+  findInPasswordFile,
+  requiresChannelBinding,
+} from '@understudy/core/routing';
 import { readFile, stat } from '@understudy/os/fs';
 import { type LibpqTls, SSL_MODES } from './tls.ts';
 
@@ -32,14 +37,18 @@ export async function loadLibpqTls(
 ): Promise<{ readonly tls: LibpqTls; readonly paths: Partial<Record<keyof typeof FILES, string>> }> {
   const usesSystemRoots = parameters.sslrootcert === 'system';
   const { sslmode = usesSystemRoots ? 'verify-full' : 'prefer', sslpassword } = parameters;
-  const mode = SSL_MODES.find(each => each === sslmode);
+  // This mode of node-postgres is `require` without a root certificate.
+  const isUnverified = sslmode === 'no-verify';
+  const mode = isUnverified ? 'require' : SSL_MODES.find(each => each === sslmode);
   if (mode === undefined) throw new TypeError(`sslmode may be ${SSL_MODES.join(', ')}, not ${sslmode}`);
   if (usesSystemRoots && mode !== 'verify-full') throw new TypeError('sslrootcert=system needs sslmode=verify-full');
-  if (mode === 'disable') return { tls: { mode }, paths: {} };
+  const binding = requiresChannelBinding(parameters) && { requiresChannelBinding: true as const };
+  if (mode === 'disable') return { tls: { mode, ...binding }, paths: {} };
   const contents: Record<string, string> = {};
   const paths: Record<string, string> = {};
   for (const [kind, [parameter, defaultName]] of Object.entries(FILES)) {
-    if ((kind === 'ca' && usesSystemRoots) || (kind === 'key' && contents['cert'] === undefined)) continue;
+    if ((kind === 'ca' && (usesSystemRoots || isUnverified)) || (kind === 'key' && contents['cert'] === undefined))
+      continue;
     const named = parameters[parameter];
     const path = named === undefined ? resolve(home, '.postgresql', defaultName) : resolve(cwd, named);
     try {
@@ -56,6 +65,7 @@ export async function loadLibpqTls(
   const tls: LibpqTls = {
     mode,
     ...contents,
+    ...binding,
     ...(sslpassword === undefined ? {} : { passphrase: sslpassword }),
     ...(parameters.ssl_min_protocol_version?.toLowerCase() === 'tlsv1.3' ? { minVersion: 'TLSv1.3' } : {}),
   };

@@ -11,6 +11,7 @@ import {
   ProtocolError,
   readErrorFields,
   SCRAM_SHA_256,
+  SCRAM_SHA_256_PLUS,
   ScramClient,
   type ScramCredential,
   type ScramSaltAndIterations,
@@ -26,6 +27,13 @@ export class LoginRefused extends Error {
     this.fields = fields;
   }
 }
+
+export const noChannelBindingError = (): LoginRefused =>
+  new LoginRefused({
+    severity: 'FATAL',
+    code: '28000',
+    message: 'channel_binding=require needs TLS and a login with SCRAM-SHA-256-PLUS, which the server did not offer',
+  });
 
 /**
  * SQLSTATEs for: wrong password, role or address not allowed to log in, database not accepting connections, and no
@@ -61,10 +69,13 @@ export class BackendLogin {
   readonly parameters: Map<string, string> = new Map();
   cancelKey: BackendCancelKey | null = null;
   readonly #credential: BackendCredential;
+  readonly #channelBinding: Buffer | null;
   #scramClient: ScramClient | null = null;
   #scramState: 'none' | 'in-progress' | 'verified' = 'none';
 
-  constructor(credential: BackendCredential) {
+  /** With `channelBinding`, only SCRAM-SHA-256-PLUS is accepted. */
+  constructor(credential: BackendCredential, channelBinding: Buffer | null = null) {
+    this.#channelBinding = channelBinding;
     this.#credential = credential;
   }
 
@@ -77,7 +88,7 @@ export class BackendLogin {
         message: 'the server asks the router for a SCRAM password, but the client logged in with another method',
         hint: "Put the access rules with md5 and cert before those that match the router's address.",
       });
-    this.#scramClient ??= new ScramClient(credential, randomBytes(18).toString('base64'));
+    this.#scramClient ??= new ScramClient(credential, randomBytes(18).toString('base64'), this.#channelBinding);
     return this.#scramClient;
   }
 
@@ -106,6 +117,7 @@ export class BackendLogin {
       case BackendMessageType.errorResponse:
         throw new LoginRefused(readErrorFields(frame));
       case BackendMessageType.readyForQuery:
+        if (this.#channelBinding !== null && this.#scramState !== 'verified') throw noChannelBindingError();
         return { kind: 'ready' };
       default:
         throw new ProtocolError(`message ${String.fromCharCode(type)} during the login`);
@@ -114,16 +126,17 @@ export class BackendLogin {
 
   #handleAuthentication(frame: Buffer): LoginStep {
     const request = backend.readAuthentication(frame);
+    const mechanism = this.#channelBinding === null ? SCRAM_SHA_256 : SCRAM_SHA_256_PLUS;
     switch (request.kind) {
       case 'ok':
         if (this.#scramState === 'in-progress') throw new ProtocolError('the server skipped its proof');
         return WAIT;
       case 'sasl':
-        if (!request.mechanisms.includes(SCRAM_SHA_256)) throw new ProtocolError('the server offers no SCRAM-SHA-256');
+        if (!request.mechanisms.includes(mechanism)) throw new ProtocolError(`the server offers no ${mechanism}`);
         this.#scramState = 'in-progress';
         return {
           kind: 'send',
-          bytes: frontend.encodeSaslInitialResponse(SCRAM_SHA_256, this.#scram.clientFirstMessage()),
+          bytes: frontend.encodeSaslInitialResponse(mechanism, this.#scram.clientFirstMessage()),
         };
       case 'saslContinue':
         return { kind: 'send', bytes: frontend.encodeSaslResponse(this.#scram.respond(request.data)) };
@@ -132,6 +145,7 @@ export class BackendLogin {
         this.#scramState = 'verified';
         return WAIT;
       default: {
+        if (this.#channelBinding !== null) throw noChannelBindingError();
         // A password is never downgraded to MD5 at a server's request.
         if (request.kind !== 'md5' || this.#credential.kind !== 'md5')
           throw new ProtocolError('the server asks for an authentication other than SCRAM-SHA-256');

@@ -8,9 +8,11 @@ import {
   createSecureContext,
   type PeerCertificate,
   type SecureContext,
+  TLSSocket,
 } from 'node:tls';
 import { formatAddress } from '@understudy/core/routing';
-import { SSL_REQUEST } from '@understudy/wire';
+import { computeChannelBindingData, SSL_REQUEST } from '@understudy/wire';
+import { noChannelBindingError } from './login.ts';
 import { readNextSocketChunk, type ServerAddress } from './socket.ts';
 
 /**
@@ -38,6 +40,7 @@ export interface LibpqTls {
   readonly key?: string;
   readonly passphrase?: string;
   readonly minVersion?: 'TLSv1.3';
+  readonly requiresChannelBinding?: true;
 }
 
 /** TLS for all of a router's servers. The keys of `byAddress` are `host:port`. */
@@ -63,6 +66,18 @@ export function getSslMode(tls: BackendTls | null, address: ServerAddress): Libp
   if (tls === null || address.host.startsWith('/')) return 'disable';
   const settings = findSettings(tls, address);
   return 'mode' in settings ? settings.mode : 'verify-ca';
+}
+
+/** Returns the socket's channel binding data if the settings require that, and otherwise null. Throws LoginRefused. */
+export function getRequiredChannelBinding(
+  socket: Socket,
+  tls: BackendTls | null,
+  address: ServerAddress,
+): Buffer | null {
+  if (tls === null || !('requiresChannelBinding' in findSettings(tls, address))) return null;
+  const data = socket instanceof TLSSocket ? computeChannelBindingData(socket.getPeerCertificate().raw) : null;
+  if (data === null) throw noChannelBindingError();
+  return data;
 }
 
 /**

@@ -33,6 +33,10 @@ export async function resolveServerUrl(
     const { user = 'postgres', dbname: database = 'postgres' } = parameters;
     const locations = { cwd, home: env['HOME'] };
     const { tls, paths } = await loadLibpqTls(parameters, locations);
+    if (tls.requiresChannelBinding)
+      throw new TypeError(
+        'a copy does not support channel_binding=require; write sslmode=verify-full&sslrootcert=system instead',
+      );
     const password =
       parameters.password ??
       (await readPasswordFile(parameters, { ...address, database, user }, locations, warn)) ??
