@@ -59,6 +59,7 @@ export {
 } from './pool/login-profile.ts';
 export { type PoolStatsRow } from './pool/pool-manager.ts';
 export { type ClientIdentity, type PoolUser, PoolUserRegistry } from './pool/pool-users.ts';
+export { TransactionPoolerError } from './pool/transaction-pooler.ts';
 export { addSqlTextToRequest, type ClientRequest, createRequest } from './requests/client-request.ts';
 export { type LocalStatementResult } from './requests/local-response.ts';
 export { Router } from './router.ts';

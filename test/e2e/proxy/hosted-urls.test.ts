@@ -1,11 +1,16 @@
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
 import { readFile, writeFile } from 'node:fs/promises';
 import { Pool } from '@understudy/client';
 import { listAddresses, parseConnectionUrl } from '@understudy/core/routing';
 import { loadLibpqTls } from '@understudy/router';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { checkExternalServer } from '../../../packages/server/src/node/server-check.ts';
+import { freePort } from '../../support/free-port.ts';
 import { CUSTOMER, configure, HostedService } from '../../support/hosted-service.ts';
-import { sql } from '../../support/postgres-fixture.ts';
+import { tryQuery } from '../../support/logins.ts';
+import { eventually, sql } from '../../support/postgres-fixture.ts';
+import { has } from '../../support/requirements.ts';
 
 let service: HostedService;
 
@@ -56,5 +61,35 @@ describe.each(Object.entries(FORMS))('the %s', (_, connect) => {
 
   test.each(['sslaccept=strict', 'gssencmode=require', 'channel_binding=required'])('refuses %s', async query => {
     await expect(connect(service.url(service.writer, query))).rejects.toThrow(query.split('=')[0]);
+  });
+});
+
+describe.runIf(has('pgbouncer'))('behind PgBouncer', () => {
+  async function startPooler(...settings: string[]) {
+    const port = await freePort();
+    const file = `${service.caFile}.${port}.ini`;
+    const server = `host=127.0.0.1 port=${service.primary.spec.settings.port} user=by_trust`;
+    const common = ['listen_addr=127.0.0.1', `listen_port=${port}`, 'unix_socket_dir=', 'auth_type=any'];
+    await writeFile(file, ['[databases]', `postgres=${server}`, '[pgbouncer]', ...common, ...settings].join('\n'));
+    const child = spawn('pgbouncer', process.getuid?.() === 0 ? ['-u', 'nobody', file] : [file], { stdio: 'ignore' });
+    const exited = once(child, 'exit');
+    onTestFinished(async () => void (child.kill('SIGKILL'), await exited));
+    const query = (text: string) => tryQuery({ port, user: 'app' }, text);
+    await eventually(async () => (await query('select 1')) === '1', 'the pooler answers');
+    return { url: service.url({ address: `127.0.0.1:${port}` }, ''), query };
+  }
+
+  test.each([0, 1])('G11: transaction mode is refused and left unchanged (round robin: %i)', async roundRobin => {
+    const { url, query } = await startPooler(
+      'pool_mode=transaction',
+      'min_pool_size=2',
+      `server_round_robin=${roundRobin}`,
+    );
+    for (const connect of Object.values(FORMS)) expect(await connect(url)).toContain('a pooler in transaction mode');
+    for (let i = 0; i < 4; i++) expect(await query('show search_path')).toContain('public');
+  });
+
+  test('the client works in session mode', async () => {
+    expect(await FORMS.client((await startPooler('pool_mode=session')).url)).toBe('connected');
   });
 });

@@ -6,6 +6,7 @@ import type { Address } from '@understudy/core/routing';
 import { parseTransactionRecoveryMode } from '@understudy/core/sql';
 import type { TopologySource } from '@understudy/router';
 import {
+  connectAsRouterRole,
   createPolledTopology,
   DEFAULT_ROUTER_OPTIONS,
   loadSqlParser,
@@ -158,9 +159,7 @@ export class SharedRouter {
     const address: Address = firstConfiguredAddress(this.config.source);
     if (this.config.source.kind !== 'addresses')
       throw new Error(`no server of the cluster is known yet at ${address.host}:${address.port}`);
-    const { connect, connectTimeoutMs } = this.#options;
-    const opened = await connect?.({ address, parameters: new Map(), timeoutMs: connectTimeoutMs });
-    opened?.socket.destroy();
+    (await connectAsRouterRole(address, this.#options, { mayBePooler: true })).end();
   }
 
   /** True if the statement `text`, which has just completed, may have committed a change. */

@@ -7,6 +7,7 @@ import { type BackendCredential, LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import type { RouterOptions } from '../options.ts';
 import type { ClientIdentity } from './pool-users.ts';
+import { refuseTransactionPooler } from './transaction-pooler.ts';
 
 /** The role, database and credential to log in with. */
 interface LoginTarget {
@@ -24,6 +25,8 @@ interface ConnectAttempt {
   readonly signal?: AbortSignal;
   /** Overrides search_path only after the login, so that pg_settings.reset_val shows the server's value. */
   readonly readsDefaults?: boolean;
+  /** Like `readsDefaults`, and sets nothing until the address is known not to be a transaction pooler. */
+  readonly mayBePooler?: boolean;
 }
 
 /**
@@ -81,35 +84,38 @@ async function openInternalConnection(
   address: ServerAddress,
   { user, database, credential }: LoginTarget,
   { serverTls, connect = null, connectTimeoutMs }: InternalConnectOptions,
-  { member = '', signal, readsDefaults }: ConnectAttempt,
+  { member = '', signal, mayBePooler, readsDefaults = mayBePooler }: ConnectAttempt,
 ): Promise<BackendConnection> {
-  const connection = await BackendConnection.open({
-    address,
-    member,
-    role: 'replica',
-    term: 0,
-    parameters: new Map([
-      ['user', user],
-      ['database', database],
-      ['application_name', 'understudy router'],
-      ['client_encoding', 'UTF8'],
-      ...(readsDefaults ? [] : [['search_path', 'pg_catalog'] as const]),
-      // With JIT on, the server would spend seconds compiling the catalog queries, because the planner overestimates
-      // their cost.
-      ['jit', 'off'],
-    ]),
-    credential,
-    tls: serverTls,
-    connect,
-    timeoutMs: connectTimeoutMs,
-    ...(signal ? { signal } : {}),
-  });
+  const open = (): Promise<BackendConnection> =>
+    BackendConnection.open({
+      address,
+      member,
+      role: 'replica',
+      term: 0,
+      parameters: new Map([
+        ['user', user],
+        ['database', database],
+        ['application_name', 'understudy router'],
+        ['client_encoding', 'UTF8'],
+        ...(readsDefaults ? [] : [['search_path', 'pg_catalog'] as const]),
+      ]),
+      credential,
+      tls: serverTls,
+      connect,
+      timeoutMs: connectTimeoutMs,
+      ...(signal ? { signal } : {}),
+    });
+  const connection = await open();
+  if (mayBePooler) await refuseTransactionPooler(connection, open, connectTimeoutMs);
   // The names depend on the server's version, so they cannot go into the startup message. The caller's first query is
   // pipelined behind these statements, and reports their failure or a lost connection.
   const major = Number.parseInt(connection.parameters.get('server_version') ?? '0', 10);
-  const statements = Object.entries({ ...getInternalSessionSettings(major), search_path: 'pg_catalog' }).map(
-    ([name, value]) => `SET ${name} = '${value}'`,
-  );
+  // With JIT on, the server would spend seconds compiling the catalog queries, whose cost the planner overestimates.
+  const statements = Object.entries({
+    ...getInternalSessionSettings(major),
+    search_path: 'pg_catalog',
+    jit: 'off',
+  }).map(([name, value]) => `SET ${name} = '${value}'`);
   prependQuery(connection, statements.join('; '));
   connection.flush();
   return connection;

@@ -101,7 +101,7 @@ export class AddressSurveyor {
       const connection = await connectAsRouterRole(this.#address, this.#options, {
         member: this.#key,
         signal,
-        readsDefaults: true,
+        mayBePooler: true,
       });
       const run = await fetchServerRun(connection, this.#options.connectTimeoutMs, signal);
       const isNew = !discovery.listRunsAt(this.#key).includes(run);

@@ -15,6 +15,7 @@ import {
   LoginRefused,
   StatementRefused,
   TlsRefused,
+  TransactionPoolerError,
 } from '@understudy/router';
 import { ProtocolError } from '@understudy/wire';
 
@@ -72,6 +73,7 @@ export async function checkExternalServer(
 ): Promise<ExternalServerCheckResult> {
   const server = formatAddress(address);
   try {
+    (await connectAsRouterRole(address, { router, serverTls, connectTimeoutMs }, { mayBePooler: true })).end();
     const connection = await connectAsRouterRole(address, { router, serverTls, connectTimeoutMs }, { member: server });
     const timer = setTimeout(() => connection.destroy(new Error('it did not answer in time')), connectTimeoutMs);
     try {
@@ -100,7 +102,7 @@ export async function checkExternalServer(
 }
 
 function classifyFailure(error: unknown): 'unreachable' | 'rejected' | 'unusable' {
-  if (error instanceof TlsRefused) return 'unusable';
+  if (error instanceof TlsRefused || error instanceof TransactionPoolerError) return 'unusable';
   if (error instanceof ProtocolError) return 'rejected';
   if (!(error instanceof LoginRefused || error instanceof StatementRefused)) return 'unreachable';
   if (TRANSIENT_SQLSTATE.test(error.fields.code)) return 'unreachable';
