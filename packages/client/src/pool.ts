@@ -8,7 +8,7 @@ import { releaseAndCloseSharedRouter, retainSharedRouter } from './driver/router
 import type { SharedRouter } from './driver/shared-router.ts';
 import type { PoolConfig } from './options.ts';
 import type { Explanation, RouteCounts, RouteInfo } from './route.ts';
-import { Session } from './session.ts';
+import { bindToCurrentSession, Session } from './session.ts';
 
 /**
  * A `pg.Pool` over a primary and its replicas. Reads go to replicas and, by default, see every write previously made
@@ -70,6 +70,12 @@ export class Pool extends pg.Pool {
   override on(event: 'connect' | 'acquire' | 'remove', listener: (client: pg.PoolClient) => void): this;
   override on(event: string, listener: (...args: never[]) => void): this {
     return super.on(event as 'connect', listener as (client: pg.PoolClient) => void);
+  }
+
+  override connect(): Promise<pg.PoolClient>;
+  override connect(callback: Parameters<pg.Pool['connect']>[0]): void;
+  override connect(callback?: Parameters<pg.Pool['connect']>[0]): unknown {
+    return super.connect(bindToCurrentSession(callback!));
   }
 
   override end(): Promise<void>;

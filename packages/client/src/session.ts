@@ -19,7 +19,7 @@ import type { SharedRouter } from './driver/shared-router.ts';
  */
 const POSITION_WAIT_TIMEOUT_MS = 1_000;
 
-const sessionStorage = new AsyncLocalStorage<Session>();
+const sessionStorage = new AsyncLocalStorage<Session | undefined>();
 
 /** The pool methods through which a session runs its statements. */
 interface SessionPool {
@@ -141,6 +141,19 @@ export function currentSession(): Session | null {
 }
 
 /**
+ * Makes a callback run in the current session, or in none. pg calls it from whichever request has released a client or
+ * opened a socket. Returns any other value unchanged.
+ */
+export function bindToCurrentSession<T>(callback: T): T {
+  if (typeof callback !== 'function') return callback;
+  const session = sessionStorage.getStore();
+  return ((...args: unknown[]): unknown =>
+    session === sessionStorage.getStore()
+      ? callback(...args)
+      : sessionStorage.run(session, () => callback(...args))) as T;
+}
+
+/**
  * Calls `callback` outside any session and returns its result.
  *
  * @example
@@ -148,5 +161,5 @@ export function currentSession(): Session | null {
  * await outsideSessions(() => pool.query('INSERT INTO page_views DEFAULT VALUES'));
  */
 export function outsideSessions<T>(callback: () => T): T {
-  return sessionStorage.exit(callback);
+  return sessionStorage.run(undefined, callback);
 }

@@ -8,7 +8,7 @@ import { backend, readStartupPacket } from '@understudy/wire';
 import pg from 'pg';
 import { firstConfiguredAddress } from '../config.ts';
 import type { ClientConfig } from '../options.ts';
-import { currentSession, type Session } from '../session.ts';
+import { bindToCurrentSession, currentSession, type Session } from '../session.ts';
 import { queryOnNewConnection } from './pg-connector.ts';
 import { countAndPublishRoute } from './route-events.ts';
 import { getSharedRouter, releaseSharedRouter, retainSharedRouter } from './router-registry.ts';
@@ -96,6 +96,10 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     socket.routerSide.on('data', startup => void this.#startRouterSession(startup, socket.routerSide));
   }
 
+  override connect(callback?: unknown): never {
+    return super.connect(bindToCurrentSession(callback) as never) as never;
+  }
+
   // ---- Router side of the connection
 
   async #startRouterSession(startup: Buffer, routerSide: RouterSideSocket): Promise<void> {
@@ -170,7 +174,12 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     if (typeof (config as Submittable).submit === 'function') {
       const query = config as Submittable;
       this.#attributeToSessionOnSubmit(query, query.text ?? query.cursor?.text ?? '', appSession);
-      return super.query(query as never, values as never, callback as never) as never;
+      query.callback &&= bindToCurrentSession(query.callback);
+      return super.query(
+        query as never,
+        bindToCurrentSession(values) as never,
+        bindToCurrentSession(callback) as never,
+      ) as never;
     }
     const queryConfig = copyQueryConfig(
       typeof config === 'string' ? { text: config } : (config as PgQueryConfig),
@@ -180,7 +189,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     if (userCallback !== undefined && userCallback !== null && typeof userCallback !== 'function')
       throw new TypeError('callback is not a function');
     if (typeof userCallback === 'function')
-      return this.#runQuery(queryConfig, appSession, userCallback as QueryCallback) as never;
+      return this.#runQuery(queryConfig, appSession, bindToCurrentSession(userCallback as QueryCallback)) as never;
     return new Promise((resolve, reject) => {
       this.#runQuery(queryConfig, appSession, (error, result) => (error ? reject(error) : resolve(result)));
     }).catch((error: Error) => {

@@ -51,6 +51,31 @@ describe('sessions across requests and processes', () => {
       )
     ).rows[0]!;
 
+  it('G4: a query that waits for a client of a full pool stays in its own session', async () => {
+    await withDelayedReplay(async () => {
+      const visit = async (_: unknown, i: number): Promise<void> => {
+        const session = here.session();
+        await session.query('insert into posts values ($1)', [1000 + i]);
+        expect(session.token).not.toBeNull();
+        expect((await there.session(session.token).query('select from posts where id = $1', [1000 + i])).rowCount).toBe(
+          1,
+        );
+      };
+      await Promise.all(Array.from({ length: 30 }, visit));
+    });
+    await here.query('delete from posts');
+    await waitForReplicaCatchUp(cluster);
+  });
+
+  it('a callback runs in the session of its caller, or in none', async () => {
+    const check = (): Promise<boolean> => {
+      const session = currentSession();
+      return new Promise(resolve => here.query('select from posts', () => resolve(currentSession() === session)));
+    };
+    const checks = Array.from({ length: 30 }, (_, i) => (i % 3 ? here.session().run(check) : check()));
+    expect(await Promise.all(checks)).not.toContain(false);
+  });
+
   it('a token makes a write visible to another process, which may miss it otherwise', async () => {
     await withDelayedReplay(async () => {
       const author = here.session();
