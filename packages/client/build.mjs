@@ -6,23 +6,43 @@ import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { createRequire } from 'node:module';
 import { dirname, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { buildSync } from 'esbuild';
+import { build } from 'esbuild';
 
 const dist = join(dirname(fileURLToPath(import.meta.url)), 'dist');
 const types = join(dist, 'types');
 
-const { metafile } = buildSync({
+/**
+ * Returns a replacement for the router's parser-library.ts. libpg-query reads its WebAssembly from a file beside it,
+ * which an application's bundler would leave behind, so its only use of node:fs gets those bytes instead.
+ */
+async function embedParser() {
+  const entry = createRequire(import.meta.url).resolve('libpg-query');
+  const read = (path, encoding) => readFileSync(join(dirname(entry), path), encoding);
+  const { outputFiles } = await build({ entryPoints: [entry], bundle: true, platform: 'node', write: false });
+  const contents = `/*! libpg-query\n${read('../LICENSE', 'utf8')}*/
+    const readFileSync = () => Buffer.from('${read('libpg-query.wasm', 'base64')}', 'base64');
+    function evaluate(module, exports, require, __dirname) {\n${outputFiles[0].text}\nreturn module.exports; }
+    export function evaluateParserLibrary() {
+      const exports = {};
+      const modules = { 'node:fs': { readFileSync }, 'node:crypto': require('node:crypto') };
+      return evaluate({ exports }, exports, name => modules[name], '');
+    }`;
+  return { contents };
+}
+
+const { metafile } = await build({
   entryPoints: [join(dist, 'index.js')],
   outfile: join(dist, 'index.cjs'),
   bundle: true,
   platform: 'node',
   format: 'cjs',
   target: 'node20',
-  external: ['pg', 'pg/*', 'pg-connection-string', 'libpg-query', 'lru-cache'],
+  external: ['pg', 'pg/*', 'pg-connection-string', 'lru-cache'],
   // CommonJS test runners do not support import().
   supported: { 'dynamic-import': false },
   // import.meta.url is only passed to createRequire, which also accepts a path.
   define: { 'import.meta.url': '__filename' },
+  plugins: [{ name: 'embed-parser', setup: ({ onLoad }) => onLoad({ filter: /parser-library\.js$/ }, embedParser) }],
   metafile: true,
 });
 const names = Object.values(metafile.outputs)

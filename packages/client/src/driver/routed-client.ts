@@ -76,6 +76,8 @@ export class RoutedClient extends pg.Client implements CancellableClient {
    * its consistency token. Callbacks of later queries also wait for this promise, so that all callbacks run in order.
    */
   #tokenUpdate: Promise<void> | null = null;
+  /** Older versions of pg do not keep the transaction status. */
+  #isInTransaction = false;
 
   constructor(config?: string | ClientConfig) {
     const options: ClientConfig = typeof config === 'string' ? { connectionString: config } : (config ?? {});
@@ -93,6 +95,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     });
     this.#options = options;
     this.#router = router;
+    this.connection.on('readyForQuery', ({ status }: { status: string }) => (this.#isInTransaction = status !== 'I'));
     socket.routerSide.on('data', startup => void this.#startRouterSession(startup, socket.routerSide));
   }
 
@@ -242,7 +245,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
    */
   #deferUntilTokenIncludesCommit(text: string, appSession: Session, onResult: QueryCallback): QueryCallback {
     return (error, result) => {
-      if (!error && this.getTransactionStatus() === 'I' && this.#router.mayHaveCommitted(text)) {
+      if (!error && !this.#isInTransaction && this.#router.mayHaveCommitted(text)) {
         const tokenUpdate = (this.#tokenUpdate ?? Promise.resolve()).then(() => appSession.waitForPositions());
         this.#tokenUpdate = tokenUpdate;
         void tokenUpdate.then(() => {

@@ -5,7 +5,7 @@ import { connect, Socket } from 'node:net';
 import { Readable } from 'node:stream';
 import type { IdentifiedAddress } from '@understudy/core/routing';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
-import { MAX_BYTEWISE_COPY } from './write-buffer.ts';
+import { IS_NODE, MAX_BYTEWISE_COPY } from './write-buffer.ts';
 
 export interface ServerAddress extends IdentifiedAddress {
   /** Path of the server's Unix socket, if the server is on this machine. */
@@ -70,7 +70,7 @@ export function consumeSocket(
   listener: (chunk: Buffer) => void,
 ): void {
   socket.on('data', listener);
-  if (!(socket instanceof Socket) || socket.push !== Readable.prototype.push) return;
+  if (!IS_NODE || !(socket instanceof Socket) || socket.push !== Readable.prototype.push) return;
   const fields = Object.getOwnPropertySymbols(socket);
   const [buffer, callback] = ['kBuffer', 'kBufferCb'].map(name => fields.find(field => field.description === name));
   const handle = (socket as { _handle?: { useUserBuffer?(buffer: Buffer): void } })._handle;

@@ -25,6 +25,8 @@ export const MAX_BYTEWISE_COPY = 256;
 /** The lists of ranges are reused from write to write, up to this length. */
 const MAX_KEPT_RANGES = 256;
 const NO_DESCRIPTOR = -1;
+/** Other runtimes imitate the internals of Node's sockets only in part, so they get the public interface. */
+export const IS_NODE: boolean = !['bun', 'deno', 'electron'].some(name => name in process.versions);
 
 /** Holds a small write while it is assembled. */
 const scratch = Buffer.allocUnsafeSlow(MAX_COPY_BYTES);
@@ -157,6 +159,6 @@ export class WriteBuffer {
 
 /** Returns a negative number with TLS, behind queued output, or if Node.js does not show the descriptor. */
 function findDescriptor(socket: WritableSocket): number {
-  if (socket.constructor !== Socket || (socket as Socket).writableLength > 0) return NO_DESCRIPTOR;
+  if (!IS_NODE || socket.constructor !== Socket || (socket as Socket).writableLength > 0) return NO_DESCRIPTOR;
   return (socket as { _handle?: { fd?: number } })._handle?.fd ?? NO_DESCRIPTOR;
 }
