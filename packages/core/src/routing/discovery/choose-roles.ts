@@ -64,26 +64,25 @@ export function findDeposingTimeline(
   incumbent: Incumbent,
   previous: number | null,
 ): number | null {
-  const reports = servers.map(({ report }) => report).filter(report => isSameCluster(report, incumbent.report));
-  const isNewer = ({ timeline }: ServerRoleReport): boolean => timeline > incumbent.report.timeline;
-  const old = reports.find(report => report.role === 'primary' && !isNewer(report));
-  const replicas = reports.filter(({ role }) => role === 'replica');
-  const isStreaming = ({ receiverPid }: ServerRoleReport): boolean => receiverPid !== null;
-  const isOldSending = old !== undefined && old.hasSenders !== false;
-  if (isOldSending && replicas.some(replica => !isNewer(replica) && isStreaming(replica))) return null;
-  const rival = reports.find(report => {
-    // Without pg_read_all_stats, a replica shows its new timeline late.
-    const follows = (replica: ServerRoleReport): boolean =>
-      replica.timeline === report.timeline ||
-      (old !== undefined && !replica.isTimelineExact && isStreaming(replica) && report.hasSenders === true);
-    return (
-      report.role === 'primary' &&
-      isNewer(report) &&
-      replicas.some(follows) &&
-      (old !== undefined || replicas.every(follows))
-    );
-  });
-  return rival?.timeline ?? previous;
+  const members = servers.filter(({ report }) => isSameCluster(report, incumbent.report));
+  const isNewer = ({ report }: DiscoveredServer): boolean => report.timeline > incumbent.report.timeline;
+  const old = members.find(server => isWritable(server) && !isNewer(server))?.report;
+  const replicas = members.filter(server => !isWritable(server));
+  const streamsOldTimeline = (replica: DiscoveredServer): boolean =>
+    old !== undefined && !isNewer(replica) && replica.report.receiverPid !== null;
+  // Without pg_read_all_stats, a replica shows its new timeline late.
+  const mayHaveLeft = ({ report, upstream }: DiscoveredServer): boolean =>
+    !report.isTimelineExact && (old?.senderCount === 0 || upstream === 'ahead' || upstream === 'unconfirmed');
+  if (replicas.some(replica => streamsOldTimeline(replica) && !mayHaveLeft(replica))) return null;
+  const rival = members
+    .filter(isWritable)
+    .filter(isNewer)
+    .find(({ report }) => {
+      const follows = (replica: DiscoveredServer): boolean =>
+        replica.report.timeline === report.timeline || (streamsOldTimeline(replica) && (report.senderCount ?? 0) > 0);
+      return replicas.some(follows) && (old !== undefined || replicas.every(follows));
+    });
+  return rival?.report.timeline ?? previous;
 }
 
 /**

@@ -56,8 +56,8 @@ export interface ServerRoleReport {
   readonly flushedLsn: Lsn | null;
   /** The process ID of a replica's WAL receiver. Null if it does not stream, or does not say. */
   readonly receiverPid: string | null;
-  /** Whether the server sends physical WAL to anyone. Null if it does not say. */
-  readonly hasSenders: boolean | null;
+  /** The number of WAL senders without a logical slot. Null if it does not say. */
+  readonly senderCount: number | null;
   /** 0 if the server does not report its timeline. */
   readonly timeline: number;
   /** False if a replica may already be on a newer timeline than it reports. */
@@ -98,8 +98,8 @@ export function listMissingFunctions({ role, refusedFunctions }: ServerRoleRepor
 export function buildServerRoleQuery(refused: readonly OptionalFunction[]): string {
   const unlessRefused = (sql: string): string => (refused.some(name => sql.includes(`.${name}(`)) ? 'NULL' : sql);
   const walFile = 'pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn())';
-  const hasSenders = `EXISTS (SELECT pid FROM pg_catalog.pg_stat_get_wal_senders()
-    EXCEPT SELECT active_pid FROM pg_catalog.pg_get_replication_slots() WHERE datoid IS NOT NULL)`;
+  const senderCount = `(SELECT pg_catalog.count(*) FROM (SELECT pid FROM pg_catalog.pg_stat_get_wal_senders()
+    EXCEPT SELECT active_pid FROM pg_catalog.pg_get_replication_slots() WHERE datoid IS NOT NULL) s)`;
   return `SELECT r, CASE WHEN r THEN ${unlessRefused('pg_catalog.pg_last_wal_replay_lsn()')}
     ELSE ${unlessRefused('pg_catalog.pg_current_wal_insert_lsn()')} END,
   CASE WHEN r THEN ${unlessRefused('(SELECT received_tli FROM pg_catalog.pg_stat_get_wal_receiver())')}
@@ -113,7 +113,7 @@ export function buildServerRoleQuery(refused: readonly OptionalFunction[]): stri
   CASE WHEN r THEN ${unlessRefused('pg_catalog.pg_last_wal_receive_lsn()')}
     ELSE ${unlessRefused('pg_catalog.pg_current_wal_flush_lsn()')} END,
   CASE WHEN r THEN ${unlessRefused('(SELECT pid FROM pg_catalog.pg_stat_get_wal_receiver())')} END,
-  ${unlessRefused(hasSenders)}, pg_catalog.pg_conf_load_time(),
+  ${unlessRefused(senderCount)}, pg_catalog.pg_conf_load_time(),
   EXTRACT('epoch' FROM pg_catalog.now() OPERATOR(pg_catalog.-) pg_catalog.pg_postmaster_start_time())
   FROM pg_catalog.pg_is_in_recovery() r`;
 }
@@ -131,7 +131,7 @@ export function parseServerRole(
   refusedFunctions: readonly OptionalFunction[],
 ): ServerRoleReport {
   const [inRecovery, lsnText, currentTimeline, storedTimeline, systemIdentifier, nextXid, feedback, ...rest] = row;
-  const [flushedText, receiverPid = null, hasSenders, configLoadTime, uptimeSeconds] = rest;
+  const [flushedText, receiverPid = null, senderCount, configLoadTime, uptimeSeconds] = rest;
   const role = inRecovery === 't' ? 'replica' : 'primary';
   const lsn = lsnText ? parseLsn(lsnText) : null;
   const flushed = flushedText ? parseLsn(flushedText) : null;
@@ -141,7 +141,7 @@ export function parseServerRole(
     lsn,
     flushedLsn: lsn && (role === 'primary' ? (flushed ?? endOfLastRecord(lsn)) : maxLsn(lsn, flushed ?? 0n)),
     receiverPid,
-    hasSenders: hasSenders ? hasSenders === 't' : null,
+    senderCount: senderCount ? Number(senderCount) : null,
     timeline: exactTimeline || Number(storedTimeline ?? 0),
     isTimelineExact: exactTimeline > 0,
     systemIdentifier: systemIdentifier ?? null,

@@ -325,10 +325,8 @@ export class TopologyDiscovery {
       if (isNewTerm && this.#incumbent !== null)
         externalRestart = detectExternalRestart(this.#topology.term, this.#incumbent, this.#servers.get(run)!);
       this.#makeIncumbent(choice.server);
-      for (const server of this.#servers.values())
-        if (server.report.role === 'replica')
-          server.upstream = reviseUpstreamCheck(server.upstream, server, this.#servers.get(run)!, run);
     }
+    this.#reviseUpstreamChecks();
     const servers = this.#listServers();
     const replicas = servers.filter(
       server =>
@@ -348,6 +346,18 @@ export class TopologyDiscovery {
       ...(replicas.some(({ report }) => !report.hasFeedback) ? { exportObstacle: 'no-standby-feedback' } : {}),
     };
     if (getTopologyComparisonKey(topology) !== getTopologyComparisonKey(this.#topology)) this.#topology = topology;
+  }
+
+  #reviseUpstreamChecks(): void {
+    const run = this.#incumbent?.run ?? '';
+    const primary = this.#servers.get(run);
+    if (primary === undefined) return;
+    const servers = [...this.#servers.values()];
+    const senders = servers.reduce((sum, { report }) => sum + (report.senderCount ?? Number.POSITIVE_INFINITY), 0);
+    const hasUnknownSender = servers.filter(({ report }) => report.receiverPid !== null).length > senders;
+    for (const server of servers)
+      if (server.report.role === 'replica')
+        server.upstream = reviseUpstreamCheck(server.upstream, server, primary, run, hasUnknownSender);
   }
 
   #makeIncumbent({ run, id, report, addresses }: DiscoveredServer): void {

@@ -22,6 +22,7 @@ export type UpstreamCheck =
       readonly sinceMs: number;
       readonly catchUps: number;
       readonly target?: TimedLsn;
+      readonly matchedLsn?: Lsn;
     };
 
 interface TimedLsn {
@@ -31,15 +32,21 @@ interface TimedLsn {
 
 export const beginUpstreamCheck = (sinceMs: number): UpstreamCheck => ({ kind: 'pending', sinceMs, catchUps: 0 });
 
-/** Revises the check with the latest reports of both servers. */
+/**
+ * Revises the check with the latest reports of both servers.
+ *
+ * @param hasUnknownSender True if the known servers have more WAL receivers than senders. One equal position is then
+ *   not enough, because idle copies easily stop at the same offset of a new segment.
+ */
 export function reviseUpstreamCheck(
   check: UpstreamCheck,
   replica: TimedReport,
   primary: TimedReport,
   primaryRun: string,
+  hasUnknownSender: boolean,
 ): UpstreamCheck {
   const { flushedLsn: received, receiverPid, timeline } = replica.report;
-  const { flushedLsn: flushed, lsn: inserted, hasSenders } = primary.report;
+  const { flushedLsn: flushed, lsn: inserted, senderCount } = primary.report;
   const atMs = replica.answeredAtMs;
   if (received === null || flushed === null || inserted === null)
     return { kind: 'unconfirmed', sinceMs: atMs, catchUps: 0 };
@@ -55,11 +62,17 @@ export function reviseUpstreamCheck(
   }
   const { sinceMs, target } = check;
   const kind = atMs - sinceMs > GRACE_MS ? 'unconfirmed' : check.kind;
-  if (receiverPid !== null && hasSenders === false) return { kind, sinceMs, catchUps: 0 };
-  if (received === flushed) return { kind: 'confirmed' };
+  if (receiverPid !== null && senderCount === 0) return { kind, sinceMs, catchUps: 0 };
+  if (received === flushed) {
+    const matches = check.catchUps + Number(check.matchedLsn !== received);
+    return hasUnknownSender && matches < REQUIRED_CATCH_UPS
+      ? { kind, sinceMs, catchUps: matches, matchedLsn: received }
+      : { kind: 'confirmed' };
+  }
   // Only the primary's next report can show whether it has written this WAL.
   if (received > flushed) return { ...check, kind };
-  const isInTime = target !== undefined && atMs - target.atMs <= CATCH_UP_TIMEOUT_MS;
+  if (target === undefined) return { ...check, kind, target: { lsn: flushed, atMs } };
+  const isInTime = atMs - target.atMs <= CATCH_UP_TIMEOUT_MS;
   if (isInTime && received < target.lsn) return { ...check, kind };
   const catchUps = isInTime ? check.catchUps + 1 : 0;
   return catchUps < REQUIRED_CATCH_UPS

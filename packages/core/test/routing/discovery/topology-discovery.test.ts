@@ -21,7 +21,7 @@ const report = (
   lsn: 100n,
   flushedLsn: change.lsn ?? 100n,
   receiverPid: role === 'replica' ? '1' : null,
-  hasSenders: role === 'primary',
+  senderCount: role === 'primary' ? 3 : 0,
   isTimelineExact: true,
   systemIdentifier: '7',
   nextXid: '800',
@@ -299,12 +299,24 @@ describe('the upstream of a replica', () => {
   const pair = (lsn: bigint, change = {}) => new Scene({ a: { A: primary(1, change) }, b: { B: replica(1, { lsn }) } });
   const steps = (at: (i: number) => [number, number]) => Array.from({ length: 15 }, (_, i) => at(i));
   const stalled = () => pair(100n).advance(...steps(() => [100, 200]));
+  const outnumbered = () =>
+    new Scene({ a: { A: primary(1, { senderCount: 1 }) }, b: { B: replica(1) }, c: { C: replica(1) } });
   const overtaken = () => pair(150n).advance([150, 100], [200, 200]);
 
   it.each<[string, () => Scene, string]>([
     ['is not assumed if it is behind', () => pair(50n), 'A'],
     ['or ahead', () => pair(150n), 'A'],
-    ['or if the primary sends no WAL', () => pair(100n, { hasSenders: false }), 'A'],
+    ['or if the primary sends no WAL', () => pair(100n, { senderCount: 0 }), 'A'],
+    ['or too little for all replicas', outnumbered, 'A'],
+    [
+      'except for those that move with it',
+      () =>
+        [200n, 300n].reduce(
+          (scene, lsn) => scene.poll('A', primary(1, { lsn, senderCount: 1 })).poll('B', replica(1, { lsn })),
+          outnumbered(),
+        ),
+      'A B',
+    ],
     ['is confirmed by the same position', () => pair(50n).advance([100, 100]), 'A B'],
     ['or by keeping up', () => pair(50n).advance([190, 200], [290, 300], [390, 400], [490, 500]), 'A B'],
     ['but not by other WAL', () => pair(50n).advance(...steps(i => [50 + 20 * i, 200 + 90 * i])), 'A replica-unused'],
@@ -370,7 +382,7 @@ describe('a primary that the replicas have left', () => {
       () =>
         detachC(direct())
           .poll('B', replica(1, { isTimelineExact: false }))
-          .poll('A', primary(1, { hasSenders: false })),
+          .poll('A', primary(1, { senderCount: 0 })),
       '-',
     ],
     ['or while the others are away', () => deposed().poll('B', null).poll('C', null), '-'],
