@@ -427,7 +427,8 @@ export class TopologyDiscovery {
         ? (findReplicaObstacle(server, servers, incumbent) ??
           (incumbent && describeOlderTimeline(report, incumbent.report)))
         : null;
-      if (obstacle !== null)
+      // The remedy would send the replicas back to a deposed primary.
+      if (obstacle !== null && this.#deposingTimeline === null)
         alarms.push({ code: 'replica-unused', member: id, message: `${id} gets no reads: ${obstacle}` });
       const servesReads = isReplica && obstacle === null && !this.#isPending(server);
       const primaryLsn = primaryRun === null ? null : incumbent!.report.lsn;

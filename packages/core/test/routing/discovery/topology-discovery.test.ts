@@ -375,6 +375,8 @@ describe('a primary that the replicas have left', () => {
       replica(2),
     );
 
+  it('is the subject of the alarms', () => expect(deposed().alarms).toEqual(['no-primary', 'several-primaries']));
+
   it.each<[string, () => Scene, string]>([
     ['gets no writes', deposed, '-'],
     [
