@@ -47,18 +47,21 @@ export function reviseUpstreamCheck(
 ): UpstreamCheck {
   const { flushedLsn: received, receiverPid, timeline } = replica.report;
   const { flushedLsn: flushed, lsn: inserted, senderCount } = primary.report;
-  const atMs = replica.answeredAtMs;
+  // A wait counts from the later answer to the next question, so that slow polls are not blamed on the replica.
+  const atMs = Math.max(replica.answeredAtMs, primary.answeredAtMs);
   if (received === null || flushed === null || inserted === null)
     return { kind: 'unconfirmed', sinceMs: atMs, catchUps: 0 };
   const stream = `${primaryRun} ${receiverPid}`;
-  if (received > inserted && timeline === primary.report.timeline && atMs < primary.askedAtMs)
+  if (received > inserted && timeline === primary.report.timeline && replica.answeredAtMs < primary.askedAtMs)
     return { kind: 'ahead', stream };
   if (check.kind === 'ahead')
     return check.stream === stream ? check : { kind: 'unconfirmed', sinceMs: atMs, catchUps: 0 };
   if (check.kind === 'confirmed') {
     if (receiverPid === null || received >= flushed) return { kind: 'confirmed' };
     if (check.stall?.lsn !== received) return { kind: 'confirmed', stall: { lsn: received, atMs } };
-    return atMs - check.stall.atMs > GRACE_MS ? { kind: 'unconfirmed', sinceMs: atMs, catchUps: 0 } : check;
+    return replica.askedAtMs - check.stall.atMs > GRACE_MS
+      ? { kind: 'unconfirmed', sinceMs: atMs, catchUps: 0 }
+      : check;
   }
   const { sinceMs, target } = check;
   const kind = atMs - sinceMs > GRACE_MS ? 'unconfirmed' : check.kind;
@@ -72,9 +75,9 @@ export function reviseUpstreamCheck(
   // Only the primary's next report can show whether it has written this WAL.
   if (received > flushed) return { ...check, kind };
   if (target === undefined) return { ...check, kind, target: { lsn: flushed, atMs } };
-  const isInTime = atMs - target.atMs <= CATCH_UP_TIMEOUT_MS;
-  if (isInTime && received < target.lsn) return { ...check, kind };
-  const catchUps = isInTime ? check.catchUps + 1 : 0;
+  const hasCaughtUp = received >= target.lsn;
+  if (!hasCaughtUp && replica.askedAtMs - target.atMs <= CATCH_UP_TIMEOUT_MS) return { ...check, kind };
+  const catchUps = hasCaughtUp ? check.catchUps + 1 : 0;
   return catchUps < REQUIRED_CATCH_UPS
     ? { kind, sinceMs, catchUps, target: { lsn: flushed, atMs } }
     : { kind: 'confirmed' };

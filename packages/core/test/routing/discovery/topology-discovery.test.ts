@@ -38,6 +38,7 @@ const replica = (timeline: number, change: Partial<ServerRoleReport> = {}) => re
 /** Feeds a discovery. Addresses are host names, and runs are capital letters. */
 class Scene {
   readonly discovery = new TopologyDiscovery();
+  intervalMs = 500;
   #nowMs = 0;
 
   constructor(addresses: Record<string, Record<string, ServerRoleReport>>) {
@@ -62,10 +63,10 @@ class Scene {
     return this;
   }
 
-  /** Polls B and then A at these positions, every half second. */
+  /** Polls B and then A at these positions, at each interval. */
   advance(...positions: (readonly [b: number, a: number])[]): this {
     for (const [b, a] of positions) {
-      this.#nowMs += 500;
+      this.#nowMs += this.intervalMs;
       this.poll('B', replica(1, { lsn: BigInt(b) })).poll('A', primary(1, { lsn: BigInt(a) }));
     }
     return this;
@@ -319,6 +320,11 @@ describe('the upstream of a replica', () => {
     ],
     ['is confirmed by the same position', () => pair(50n).advance([100, 100]), 'A B'],
     ['or by keeping up', () => pair(50n).advance([190, 200], [290, 300], [390, 400], [490, 500]), 'A B'],
+    [
+      'also if polls are slow',
+      () => Object.assign(pair(50n), { intervalMs: 3000 }).advance([190, 200], [290, 300], [390, 400]),
+      'A B',
+    ],
     ['but not by other WAL', () => pair(50n).advance(...steps(i => [50 + 20 * i, 200 + 90 * i])), 'A replica-unused'],
     ['stays confirmed under lag', () => pair(100n).advance(...steps(i => [100 + i, 900])), 'A B'],
     ['is in doubt if nothing arrives', stalled, 'A replica-unused'],
