@@ -12,7 +12,7 @@ const SLOW = '**/*.slow.test.ts';
 /** Files that fail over under load or need the whole machine. They run one at a time, after all others. */
 const SERIAL = [
   'test/e2e/failover/{failover,second-failure,pgbench,stalled-disks,etcd-outages}{,.slow}.test.ts',
-  'test/{chaos,consistency,machines}/*.test.ts',
+  'test/{chaos,consistency,forms,machines}/*.test.ts',
   'test/network/jitter.slow.test.ts',
 ];
 

@@ -28,6 +28,7 @@ import {
 import type { CommandContext } from '../packages/server/src/cli/context/command-context.ts';
 import { createProgram } from '../packages/server/src/cli/program/program.ts';
 import { toEnvironmentVariableName } from '../packages/server/src/settings/environment.ts';
+import { renderFormsTable } from '../test/forms/table.ts';
 import { MAY_DIFFER } from '../test/twin/may-differ.ts';
 import { runbookLines } from './runbook.ts';
 import { wrapMarkdown } from './wrap-markdown.ts';
@@ -47,6 +48,7 @@ export function referenceFiles(): ReadonlyMap<string, string> {
     ['reference/metrics.md', metricsPage()],
     ['reference/read-reasons.md', readReasonsPage()],
     ['compatibility.md', replaceSection('compatibility.md', 'what differs', differences())],
+    ['operating/forms.md', replaceSection('operating/forms.md', 'events by forms', renderFormsTable())],
     ['../packages/server/src/api/response-schemas.json', responseSchemas()],
   ]);
 }

@@ -1,6 +1,7 @@
 // The list-append workload, whose recorded history the checker verifies.
 
 import pg from 'pg';
+import { until } from '../support/wait.ts';
 import type { Append, AppendOutcome, ListRead } from './checker.ts';
 
 /** The number of lists that are appended to at the same time. */
@@ -30,15 +31,20 @@ export class Workload {
   readonly reads: ListRead[] = [];
   /** Errors that no client should ever see, as SQLSTATE and message. */
   readonly unexpectedErrors: string[] = [];
-  readonly #url: string;
+  readonly #createClient: () => pg.Client;
+  readonly #think: (() => Promise<void>) | undefined;
+  /** The number of statements that each writer and reader has begun. It goes on after a stop and a start. */
+  readonly #counts = new Map<string, number>();
   readonly #primaryUrl: () => Promise<string>;
   readonly #running: Promise<void>[] = [];
   #stopped = false;
   /** The first key of the lists that the fastest writer is using. Readers read those lists. */
   #firstKey = 0;
 
-  constructor(url: string, primaryUrl: () => Promise<string>) {
-    this.#url = url;
+  /** `think` runs after each statement. Without it, the writers never pause. */
+  constructor(target: string | (() => pg.Client), primaryUrl: () => Promise<string>, think?: () => Promise<void>) {
+    this.#createClient = typeof target === 'string' ? () => new pg.Client(target) : target;
+    this.#think = think;
     this.#primaryUrl = primaryUrl;
   }
 
@@ -50,6 +56,7 @@ export class Workload {
   }
 
   start({ writers, readers, direct }: WorkloadSize): void {
+    this.#stopped = false;
     for (let id = 1; id <= writers; id++) this.#running.push(this.#write(id));
     for (let id = 1; id <= readers; id++) this.#running.push(this.#read(id));
     for (let id = writers + 1; id <= writers + direct; id++) this.#running.push(this.#writeDirectly(id));
@@ -60,8 +67,24 @@ export class Workload {
     await Promise.all(this.#running);
   }
 
+  /** Waits until each session has finished a statement that began after the call. */
+  async whenAllSessionsProgress(): Promise<void> {
+    const before = [...this.#counts];
+    const listStuck = () => before.filter(([name, count]) => this.#counts.get(name)! < count + 2).map(([name]) => name);
+    await until(
+      'progress of all sessions',
+      () => listStuck().length === 0 || null,
+      undefined,
+      () => listStuck().join(),
+    );
+  }
+
+  #count(session: string): number {
+    return this.#counts.set(session, (this.#counts.get(session) ?? 0) + 1).get(session)!;
+  }
+
   async #connect(): Promise<pg.Client> {
-    const client = new pg.Client({ connectionString: this.#url });
+    const client = this.#createClient();
     client.on('error', error => this.unexpectedErrors.push(`connection lost: ${error.message}`));
     await client.connect();
     return client;
@@ -71,7 +94,8 @@ export class Workload {
     let client = await this.#connect();
     let isLost = false;
     client.on('error', () => (isLost = true));
-    for (let n = 1; !this.#stopped; n++) {
+    while (!this.#stopped) {
+      const n = this.#count(`writer ${writer}`);
       // A lost connection has already been recorded as a surprise. Reconnect, so that the writer does not spin on
       // errors.
       if (isLost) {
@@ -85,6 +109,7 @@ export class Workload {
         (error: Error & { code?: string }) => this.#classifyError(error),
       );
       this.appends.push({ key, item, sentAtMs, endedAtMs: performance.now(), outcome });
+      await this.#think?.();
     }
     await client.end();
   }
@@ -123,7 +148,8 @@ export class Workload {
 
   async #read(reader: number): Promise<void> {
     const client = await this.#connect();
-    for (let n = reader; !this.#stopped; n++) {
+    while (!this.#stopped) {
+      const n = reader + this.#count(`reader ${reader}`);
       const [key, sentAtMs] = [this.#firstKey + (n % KEYS), performance.now()];
       try {
         const { rows } = await client.query<{ items: string[] }>('select items from lists where key = $1', [key]);
@@ -134,7 +160,7 @@ export class Workload {
         if (code !== '57P01' || !message.includes('while it sent the rows'))
           this.unexpectedErrors.push(`read: ${code ?? 'no code'} ${message}`);
       }
-      await new Promise(resolve => setTimeout(resolve, 20));
+      await (this.#think?.() ?? new Promise(resolve => setTimeout(resolve, 20)));
     }
     await client.end();
   }

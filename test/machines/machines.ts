@@ -1,7 +1,7 @@
 // Sets up and controls a multi-machine cluster in network namespaces.
 
 import type { ChildProcess } from 'node:child_process';
-import { mkdirSync, openSync, readFileSync, writeFileSync } from 'node:fs';
+import { mkdirSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import type { StatusDocument, TermHistoryResponse } from '../../packages/server/src/api/types.ts';
@@ -178,8 +178,14 @@ export class Machines {
   }
 
   startSpare(): void {
-    this.network.add(this.spare);
+    if (!this.#services.has(this.spare)) this.network.add(this.spare);
     this.startService(this.spare);
+  }
+
+  /** Waits until the removed spare has stopped, and empties its disk. */
+  async wipeSpare(): Promise<void> {
+    await this.whenEnded(this.spare);
+    rmSync(join(this.network.directory, 'data', 'n4'), { recursive: true, force: true });
   }
 
   /** Stops this machine's service as systemd would, and resolves with its exit code. */
@@ -222,7 +228,8 @@ export class Machines {
     await this.network.remove();
   }
 
-  async #start(): Promise<void> {
+  /** Runs `understudy init`, which writes the machines' files in place. */
+  async init(...flags: string[]): Promise<void> {
     const out = join(this.network.directory, 'machines');
     const lists = [
       '--etcd',
@@ -235,6 +242,7 @@ export class Machines {
     const init = await run(process.execPath, [
       this.#bin,
       'init',
+      ...flags,
       ...lists,
       '--out',
       out,
@@ -242,13 +250,17 @@ export class Machines {
       join(this.network.directory, 'data'),
     ]);
     if (init.code !== 0) throw new Error(`init ended with ${init.code}: ${init.stderr}`);
+  }
+
+  async #start(): Promise<void> {
+    await this.init();
     // The spare needs its files from `init`, but joins later. The creation of the cluster must not wait for it.
     for (const address of this.members) {
       const file = join(this.#files(address), 'member.yaml');
       writeFileSync(file, readFileSync(file, 'utf8').replace(/^initialMembers: 4$/m, 'initialMembers: 3'));
     }
     mkdirSync(join(this.network.directory, 'data'), { mode: 0o755 });
-    const secrets = JSON.parse(readFileSync(join(out, 'ca', 'secrets.json'), 'utf8')) as {
+    const secrets = JSON.parse(readFileSync(join(this.#files('ca'), 'secrets.json'), 'utf8')) as {
       token: string;
       superuser: string;
     };

@@ -4,13 +4,14 @@
 import { chown, readFile, writeFile } from 'node:fs/promises';
 import { type AddressInfo, connect, createServer, type Server, type Socket } from 'node:net';
 import { join } from 'node:path';
+import { cloneServer } from '@understudy/postgres/datadir';
 import {
   createCertificateAuthority,
   issueRouterCertificate,
 } from '../../packages/server/src/certificates/authority.ts';
 import { waitForReplicaCatchUp } from './manual-failover.ts';
 import { eventually, type Sandbox, sql, type TestMember } from './postgres-fixture.ts';
-import { startTestCluster } from './proxy-fixture.ts';
+import { startReplica, startTestCluster } from './proxy-fixture.ts';
 
 /** The customer's role. The password needs escaping in a URL and in a password file. */
 export const CUSTOMER = { user: 'app', password: 'p@ss:w/rd,', database: 'postgres' } as const;
@@ -56,6 +57,8 @@ export class HostedService {
   /** The certificate of the authority that has signed the servers' certificates, which name only 127.0.0.1. */
   readonly caFile: string;
   readonly #sandbox: Sandbox;
+  readonly #authority = createCertificateAuthority('hosted', Date.now());
+  #addedCount = 0;
   primary: TestMember;
   replicas: readonly TestMember[];
 
@@ -78,12 +81,8 @@ export class HostedService {
     const { sandbox, primary, replicas } = await startTestCluster(replicaCount);
     const endpoints = await Promise.all([new Endpoint().listen(), new Endpoint().listen()]);
     const service = new HostedService(sandbox, primary, replicas, endpoints);
-    const authority = await createCertificateAuthority('hosted', Date.now());
-    const { cert, key } = await issueRouterCertificate(authority, ['127.0.0.1'], Date.now());
-    await writeFile(service.caFile, authority.cert);
-    const pem = join(sandbox.directory, 'server.pem');
-    await writeFile(pem, `${cert}\n${key}`, { mode: 0o600 });
-    if (sandbox.account) await chown(pem, sandbox.account.uid, sandbox.account.gid);
+    await writeFile(service.caFile, (await service.#authority).cert);
+    const pem = await service.renewCertificate();
     await sql(primary, `create role app login password '${CUSTOMER.password}'; grant create on schema public to app`);
     for (const member of [primary, ...replicas]) {
       const { hbaFile } = member.spec.paths;
@@ -123,6 +122,47 @@ export class HostedService {
       await next.server.ensureSlot(upstream.slotName, 20_000);
       await server.streamFrom({ ...upstream, applicationName: `${id}_t2` }, 20_000);
     }
+  }
+
+  /** Gives all servers a new certificate, and returns its path. */
+  async renewCertificate(): Promise<string> {
+    const { directory, account } = this.#sandbox;
+    const { cert, key } = await issueRouterCertificate(await this.#authority, ['127.0.0.1'], Date.now());
+    const pem = join(directory, 'server.pem');
+    await writeFile(pem, `${cert}\n${key}`, { mode: 0o600 });
+    if (account) await chown(pem, account.uid, account.gid);
+    for (const { server } of [this.primary, ...this.replicas]) server.reload();
+    return pem;
+  }
+
+  async restart(member: TestMember): Promise<void> {
+    await member.server.stop(60_000);
+    if (member !== this.primary) return await startReplica(this.primary, member, 1);
+    // postgresql.auto.conf keeps the replication synchronous.
+    await member.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+    await member.server.waitUntilReady(60_000);
+  }
+
+  /** Adds a replica with the settings of the others behind the reader endpoint. */
+  async addReplica(): Promise<void> {
+    const replica = await this.#sandbox.member(`r${++this.#addedCount}`, 100);
+    const source = { host: '127.0.0.1', port: this.primary.spec.settings.port };
+    await cloneServer(replica.spec, {
+      source,
+      systemId: await this.primary.server.systemId(),
+      slotName: `slot_${replica.id}`,
+    });
+    const settingsOf = ({ spec }: TestMember): string => join(spec.paths.dataDirectory, 'postgresql.auto.conf');
+    await writeFile(settingsOf(replica), await readFile(settingsOf(this.replicas[0]!)));
+    await startReplica(this.primary, replica, 1);
+    this.replicas = [...this.replicas, replica];
+    this.moveNames();
+  }
+
+  async removeReplica(replica: TestMember): Promise<void> {
+    this.replicas = this.replicas.filter(each => each !== replica);
+    this.moveNames();
+    await replica.server.stop(60_000);
   }
 
   /** Promotes a replica for separate use. It stays behind the reader endpoint until the names move. */

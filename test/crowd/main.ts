@@ -1,7 +1,7 @@
 // Runs many clients over few backend connections for a long time and checks every result. It exits with 1 if a check
 // fails or the proxy's memory grows.
 //
-//     npm run check -- soak --minutes 10 --clients 2000
+//     npm run check -- crowd --minutes 10 --clients 2000
 
 import { readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';

@@ -1,0 +1,144 @@
+// The events of an ordinary year. The table in docs/operating/forms.md is generated from them.
+
+import assert from 'node:assert/strict';
+import { randomInt, randomUUID } from 'node:crypto';
+import { setTimeout as sleep } from 'node:timers/promises';
+import pg from 'pg';
+import { until } from '../support/wait.ts';
+import { type Form, type FormName, POOL_SIZE, queryOnce, type Role, withClient } from './form.ts';
+
+export interface EventContext {
+  readonly form: Form;
+  /** Waits for a full recovery in the middle of an event. */
+  recover(): Promise<void>;
+  /** Ends the application's sessions, and opens new ones after `change`. */
+  reconnectAfter(change: () => Promise<void>): Promise<void>;
+}
+
+export interface OrdinaryEvent {
+  readonly title: string;
+  /** In these forms a write may end as rolled back or unknown, as on one server. No other statement may fail. */
+  readonly mayFailWrites?: readonly FormName[];
+  /** In these forms the router may close a session that has written. */
+  readonly mayCloseWriters?: readonly FormName[];
+  /** What is different in a form, and why. */
+  readonly limits?: Partial<Record<FormName, string>>;
+  run(context: EventContext): Promise<void>;
+}
+
+const CUT_MS = 12_000;
+const HOSTED: readonly FormName[] = ['proxy', 'client'];
+const OLD_PASSWORD =
+  'Sessions that logged in with the old password must reconnect, because the proxy cannot open further server connections for them.';
+const UNIX_SOCKETS =
+  "The router reaches the servers through Unix sockets, so the suite cuts the application's link and the replication instead.";
+const PROVIDER =
+  'The provider promotes. No acknowledged write is lost only if its replication is synchronous. Unless the role is a member of `pg_monitor`, the remaining replicas serve no reads for minutes, because PostgreSQL hides their new timeline. The suite has both. A session is closed if the router has no proof that the new primary has its last commit.';
+
+const cutOff = (role: Role): OrdinaryEvent => ({
+  title: `The link to ${role === 'primary' ? 'the primary' : 'a replica'} drops all packets for ${CUT_MS / 1000} s`,
+  mayFailWrites: role === 'primary' ? ['machines', ...HOSTED] : [],
+  limits: { up: UNIX_SOCKETS },
+  async run({ form }) {
+    const heal = await form.cut(role);
+    await sleep(CUT_MS).finally(heal);
+  },
+});
+
+export const EVENTS: Readonly<Record<string, OrdinaryEvent>> = {
+  'replica-restart': { title: 'A replica restarts', run: ({ form }) => form.restart('replica') },
+  'primary-restart': {
+    title: 'The primary restarts',
+    mayFailWrites: HOSTED,
+    run: ({ form }) => form.restart('primary'),
+  },
+  switchover: {
+    title: 'A switchover',
+    mayFailWrites: HOSTED,
+    mayCloseWriters: HOSTED,
+    limits: { proxy: PROVIDER, client: PROVIDER },
+    run: ({ form }) => form.switchOver(),
+  },
+  failover: {
+    title: 'A failover',
+    mayFailWrites: ['up', 'machines', ...HOSTED],
+    mayCloseWriters: HOSTED,
+    limits: { proxy: PROVIDER, client: PROVIDER },
+    run: ({ form }) => form.failOver(),
+  },
+  replica: {
+    title: 'A replica is added, and one is removed',
+    async run({ form, recover }) {
+      await form.addReplica();
+      await recover();
+      await form.removeReplica();
+    },
+  },
+  password: {
+    title: "The application's password changes",
+    limits: { up: OLD_PASSWORD, machines: OLD_PASSWORD, proxy: OLD_PASSWORD },
+    run: ({ form, reconnectAfter }) =>
+      reconnectAfter(async () => {
+        const password = randomUUID();
+        await queryOnce(new pg.Client((await form.servers())[0]), `alter role app password '${password}'`);
+        const previous = form.usePassword(password);
+        await until('the new password works', () => queryOnce(form.client(), 'select 1').catch(() => null));
+        await assert.rejects(queryOnce(form.client(previous), 'select 1'), { code: '28P01' });
+      }),
+  },
+  certificate: { title: 'A certificate is renewed', run: ({ form }) => form.renewCertificate() },
+  setting: {
+    title: 'A setting of PostgreSQL and one of the router change',
+    limits: { client: "The router's settings are options of the pool, so a change of those needs a new pool." },
+    async run({ form, recover }) {
+      const read = (client: pg.Client) => client.query("select 'a'::bytea::text as text from lists limit 1");
+      await withClient(form.client(), async client => {
+        const isHex = (await read(client)).rows[0].text !== 'a';
+        await form.setParameter('bytea_output', isHex ? 'escape' : 'hex');
+        await recover();
+        for (let i = 0; i < 20; i++) assert.equal((await read(client)).rows[0].text, isHex ? 'a' : '\\x61');
+      });
+      if (!form.setMaxLag) return;
+      const ms = randomInt(1001, 1_000_000);
+      await form.setMaxLag(ms);
+      await until(
+        'the router has the setting',
+        async () => (await queryOnce(form.client(), 'show understudy.max_lag_ms')) === String(ms) || null,
+      );
+    },
+  },
+  migration: {
+    title: 'A migration changes a table that is in use',
+    async run({ form }) {
+      const migrate = (sql: string) => queryOnce(form.client(), sql);
+      await withClient(form.client(), async reader => {
+        const listColumns = async () =>
+          (await reader.query('select * from lists where key = $1', [0])).fields.map(({ name }) => name);
+        await listColumns();
+        await migrate(
+          'begin; alter table lists add rank int default 7; create table ranks as select 7 as rank; commit',
+        );
+        assert.deepEqual(await listColumns(), ['key', 'items', 'rank']);
+        await migrate('create index concurrently on lists (rank)');
+        await migrate('alter table lists alter rank type bigint');
+        assert.equal((await reader.query('select from lists join ranks using (rank) where key = 0')).rowCount, 1);
+        await migrate('alter table lists drop rank; drop table ranks');
+        assert.deepEqual(await listColumns(), ['key', 'items']);
+      });
+    },
+  },
+  'full-pool': {
+    title: 'Three times as many transactions as the pool has connections',
+    async run({ form }) {
+      const pool = form.pool();
+      const visit = async (_: unknown, id: number): Promise<void> => {
+        await pool.query(`begin; insert into visits values (${id}); select pg_sleep(0.5); commit`);
+        assert.equal((await pool.query('select from visits where id = $1', [id])).rowCount, 1);
+      };
+      await pool.query('drop table if exists visits; create table visits (id int)');
+      await Promise.all(Array.from({ length: 3 * POOL_SIZE }, visit)).finally(() => pool.end());
+    },
+  },
+  'replica-cut': cutOff('replica'),
+  'primary-cut': cutOff('primary'),
+};

@@ -1,0 +1,23 @@
+// Renders the table of events by forms for docs/operating/forms.md.
+
+import { EVENTS } from './events.ts';
+import { FORM_NAMES } from './form.ts';
+
+export function renderFormsTable(): readonly string[] {
+  const events = Object.values(EVENTS);
+  const notes = [...new Set(events.flatMap(({ limits = {} }) => Object.values(limits)))];
+  const rows = events.map(({ title, mayFailWrites = [], limits = {} }) => {
+    const cells = FORM_NAMES.map(form => {
+      const note = limits[form] === undefined ? '' : ` (${notes.indexOf(limits[form]) + 1})`;
+      return `${mayFailWrites.includes(form) ? 'a write may fail' : 'no error'}${note}`;
+    });
+    return `| ${title} | ${cells.join(' | ')} |`;
+  });
+  return [
+    '| event | one machine | several machines | the proxy alone | the client |',
+    '| --- | --- | --- | --- | --- |',
+    ...rows,
+    '',
+    ...notes.map((note, i) => `${i + 1}. ${note}`),
+  ];
+}
