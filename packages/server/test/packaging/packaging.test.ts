@@ -137,5 +137,7 @@ test('no pod runs as root', () => {
 
 test.each(['server', 'client', 'router'])('the package %s pins the SQL parser to the tested version', name => {
   const { version } = JSON.parse(read('../package-lock.json')).packages['node_modules/libpg-query'];
-  expect(JSON.parse(read(`../packages/${name}/package.json`)).dependencies['libpg-query']).toBe(version);
+  const { dependencies, devDependencies } = JSON.parse(read(`../packages/${name}/package.json`));
+  // The client's bundle contains the parser.
+  expect((name === 'client' ? devDependencies : dependencies)['libpg-query']).toBe(version);
 });

@@ -60,13 +60,10 @@ describe('the traffic of several routers', () => {
   };
 
   it('sums every number', () => {
-    const numbers = (value: unknown): number[] =>
-      typeof value === 'number'
-        ? [value]
-        : typeof value === 'object' && value !== null
-          ? Object.values(value).flatMap(numbers)
-          : [];
-    expect(numbers(sumTrafficMetrics(traffic, traffic))).toEqual(numbers(traffic).map(number => number * 2));
+    const doubled = JSON.parse(JSON.stringify(traffic), (_key, value) =>
+      typeof value === 'number' ? 2 * value : value,
+    );
+    expect(sumTrafficMetrics(traffic, traffic)).toEqual(doubled);
   });
 
   it('keeps keys that only one router has', () => {
