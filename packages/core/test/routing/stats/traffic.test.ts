@@ -56,7 +56,7 @@ describe('the traffic of several routers', () => {
     waits: { 'replicas-stale': once },
     holds: once,
     holdFailures: { full: 1 },
-    readRoutes: { total: { 'fresh-replica': 9 }, recent: {} },
+    readRoutes: { total: { 'fresh-replica': 9 }, recent: {}, examples: {} },
   };
 
   it('sums every number', () => {
