@@ -1,8 +1,7 @@
 import { mkdtempSync, rmSync } from 'node:fs';
-import fs from 'node:fs/promises';
-import { syncBuiltinESMExports } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import * as fs from '@understudy/os/fs';
 import { expect, it, onTestFinished, vi } from 'vitest';
 import { DirectoryStorage } from '../../../src/archive/storage/directory.ts';
 
@@ -12,10 +11,8 @@ it('on a file system without hard links, an interrupted write leaves no object a
   const storage = new DirectoryStorage(directory);
   vi.spyOn(fs, 'link').mockRejectedValue(Object.assign(new Error('no hard links'), { code: 'EPERM' }));
   vi.spyOn(fs, 'rename').mockRejectedValueOnce(new Error('the share is gone'));
-  syncBuiltinESMExports();
   onTestFinished(() => {
     vi.restoreAllMocks();
-    syncBuiltinESMExports();
   });
   await expect(storage.create('wal/a', Buffer.from('first'))).rejects.toMatchObject({ code: 'archive-unreachable' });
   expect(await storage.list('wal/')).toEqual([]);
