@@ -27,6 +27,7 @@ const SAMPLES: Partial<Record<keyof SettingTypes | SettingKey, string>> = {
   absolutePath: '/other',
   host: '127.0.0.2',
   conninfo: 'host=127.0.0.2',
+  locale: 'C',
   logLevel: 'debug',
   addresses: '127.0.0.1:1',
   networks: '192.0.2.0/24',
@@ -98,7 +99,10 @@ test('G19: an edit of the file puts each setting in force, or is reported', { ta
       if (key === 'postgres') return (await query('show work_mem')) === '9MB' || null;
       const warning = (await api().status()).settingsWarning ?? '';
       const isInForce = getSettingScope(key).applies === 'at-once' && (await read(key)).value === value;
-      return isInForce || warning.includes(key) || warning.includes('keeps its previous settings') || null;
+      // These are invalid without a second setting or an existing file.
+      const isInvalid = /^(tls\.(cert|key|clientCa)|repository\..*)$/.test(key);
+      if (warning.includes('keeps its previous settings')) return isInvalid || null;
+      return isInForce || warning.includes(key) || null;
     });
     rmSync(file());
     await until('the warning ends', async () => (await api().status()).settingsWarning === undefined || null);
@@ -118,6 +122,13 @@ test('`config set` outlasts a restart and a file that disagrees, which `status` 
   );
   expectSuccess(await cluster.command('config', 'unset', 'consistency'));
   expect(await query('show understudy.consistency')).toBe('session');
+});
+
+test("`config set` passes on a router's problem with its settings", async () => {
+  writeFileSync(file(), 'proxy: { poolSize: plenty }\n');
+  await until('the typo is reported', async () => (await api().status()).settingsWarning?.includes('poolSize') || null);
+  expect((await change('proxy.maxHeld', '9')).message).toContain('keeps its previous settings');
+  rmSync(file());
 });
 
 test.each(['proxy.poolSzie', 'proxi.poolSize', 'routing.poolSize', 'poolSize'])(

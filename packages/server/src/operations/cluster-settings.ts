@@ -137,6 +137,7 @@ export class ClusterSettingsController implements SettingsController {
           ? ['Commits wait for no replica now, so a failover can lose the last writes.']
           : []),
         ...(absent.length > 0 ? [`${absent.join(', ')} will get the change when it reaches etcd again.`] : []),
+        ...new Set(Object.values(processSettings()).flatMap(({ problem }) => (problem ? `Warning: ${problem}` : []))),
       ].join(' '),
     );
   }
