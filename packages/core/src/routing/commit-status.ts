@@ -73,7 +73,7 @@ export function planCommitStatusCheck(
 ): CommitStatusStep {
   if (topology.primary.kind !== 'open') return WAIT;
   if (isSamePrimary(commit, topology))
-    // Each run of an external server has its own term, and nobody records the XID boundary of its restart.
+    // A restart of an external server begins a new term, and no agent records the XID boundary of that restart.
     return topology.primary.server.identity !== undefined && topology.term !== commit.term
       ? RESTARTED
       : CHECK_SAME_PRIMARY;

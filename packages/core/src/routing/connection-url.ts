@@ -36,7 +36,7 @@ const UNSUPPORTED: Readonly<Record<string, readonly [variable: string, ...harmle
   service: ['PGSERVICE'],
 };
 
-/** What to write instead. `sslaccept` and `sslidentity` are Prisma's, and `channelBinding` is JDBC's. */
+/** Replacements for refused parameters. `sslaccept` and `sslidentity` are Prisma's; `channelBinding` is JDBC's. */
 const ALTERNATIVES: Readonly<Record<string, string>> = {
   sslidentity: 'sslcert=FILE&sslkey=FILE, in PEM',
   require_auth: 'channel_binding=require, which accepts only SCRAM',

@@ -61,9 +61,9 @@ export class TwoRegions {
   readonly #rules: typeof REAL_RULES;
   readonly #regions: readonly [SimWorld, SimWorld];
   readonly #servers: readonly SimPostgres[];
-  /** The acknowledged writes whose loss nobody has accepted. */
+  /** The acknowledged writes whose loss the operator has not accepted. */
   #writes: SimWalRecord[] = [];
-  /** What the operator has done. */
+  /** The operator's commands, in order. */
   readonly log: string[] = [];
 
   constructor(seed: number, rules = REAL_RULES) {

@@ -2,7 +2,7 @@
 
 import { createRequire } from 'node:module';
 
-/** Evaluates the library's module anew, so that nobody else shares the result. */
+/** Loads a separate instance of libpg-query, which no other importer shares. */
 export function evaluateParserLibrary(): typeof import('libpg-query') {
   const load = createRequire(import.meta.url);
   const path = load.resolve('libpg-query');

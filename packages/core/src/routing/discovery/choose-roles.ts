@@ -33,11 +33,11 @@ export interface Incumbent {
   readonly writerAddresses: ReadonlySet<string>;
 }
 
-/** What the replicas say about the incumbent. */
+/** The replicas' evidence that another server has replaced the current primary. */
 export interface Succession {
   /** The result of {@link findDeposingTimeline}. */
   readonly timeline: number | null;
-  /** False if more addresses than the incumbent's are silent, so that it may have replicas which nobody sees. */
+  /** False if several addresses are unreachable. The current primary may then still have replicas behind them. */
   readonly isComplete: boolean;
 }
 

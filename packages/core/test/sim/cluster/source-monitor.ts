@@ -1,4 +1,4 @@
-// What a member of a simulated standby cluster sees of the other region.
+// Simulates how a member of a standby cluster observes the source cluster.
 
 import type { MemberId, SourceClusterReport, WalPosition } from '../../../src/cluster/index.ts';
 import { findNewerSourcePosition, type ObservedSourceCluster } from '../../../src/failover/index.ts';
