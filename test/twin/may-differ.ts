@@ -183,7 +183,9 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: '`ALTER ROLE … SET` and connected clients',
     how: 'Clients keep the defaults they logged in with, as on a server. If the router cannot restore one, such as `session_replication_role` or the setting of an extension that is not loaded, the idle clients are disconnected with 55000 as soon as another server connection is needed, so that their pool connects again. So is a client that has waited a second for one of the existing connections. Superuser-only settings for logs, statistics and limits take effect with a new server connection. `pg_settings.source` may show `session` for an old default.',
     why: 'A server connection gets its defaults at login. The router applies the old defaults to connections opened later.',
-    allows: observed => (observed.altered ?? []).length > 0 && isSameExceptSettingSources(observed),
+    allows: ({ altered = [], ...observed }) =>
+      altered.some(name => observed.router.some(line => line.includes(`the default of "${name}" has changed`))) ||
+      (altered.length > 0 && isSameExceptSettingSources({ ...observed, altered })),
   },
   {
     what: 'A role that is dropped, changes its password, or loses the right to log in while its clients are connected',
