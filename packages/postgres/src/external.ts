@@ -1,6 +1,11 @@
 // Servers that Understudy did not create: inspection, adoption and import.
 
-export { findBinaryChangeObstacles, writeBinariesRecord } from './adoption/binary-change.ts';
+export {
+  type BinariesRecord,
+  describeCollationChange,
+  findBinaryChangeObstacles,
+  writeBinariesRecord,
+} from './adoption/binary-change.ts';
 export {
   inspectServerAndInstallation,
   type ServerInspection,

@@ -6,6 +6,7 @@ export {
   buildDatabasesQuery,
   type DatabaseCollations,
   describeCollationMismatches,
+  hasChangedVersion,
   inspectCollations,
   toUsedCollations,
 } from './instance/collations.ts';

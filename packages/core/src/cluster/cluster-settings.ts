@@ -90,11 +90,11 @@ export function findAlterSystemChanges(before: PostgresSettings, after: Postgres
 }
 
 /** True if the member has other collation versions than its indexes and the primary. Its scans can then miss rows. */
-export function hasOtherCollations(member: MemberReport | undefined, primary: MemberReport | undefined): boolean {
-  // The lists of indexes differ while an index is being created or dropped.
-  const describe = (report: MemberReport | undefined): string | undefined =>
-    report?.findings?.find(({ code }) => code === 'collation-changed')?.words.replace(/ \(indexes: [^)]*\)/g, '');
-  return describe(member) !== undefined && describe(member) !== describe(primary);
+export function hasOtherCollations(
+  member: MemberReport | null | undefined,
+  primary: MemberReport | null | undefined,
+): boolean {
+  return typeof member?.changedCollations === 'string' && member.changedCollations !== primary?.changedCollations;
 }
 
 /**

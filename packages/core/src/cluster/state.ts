@@ -283,6 +283,16 @@ export interface MemberReport {
   readonly startedAtMs?: number | null;
   /** server_version_num of the binaries that the next start will use. */
   readonly installedVersion?: number | null;
+  /**
+   * Describes the collations in use that those binaries would change. Absent if there are none, and null until the
+   * agent has checked.
+   */
+  readonly installedCollationChange?: string | null;
+  /**
+   * A digest of the running server's collation versions that differ from those of its indexes. Absent if none does, and
+   * null until the agent has checked this run of the server.
+   */
+  readonly changedCollations?: string | null;
   /** Settings whose new values take effect only after a restart. */
   readonly pendingRestart?: readonly string[];
   /** The `version` of the cluster's settings that the running server has loaded. */

@@ -272,6 +272,11 @@ describe('an election', () => {
     expect(next.history.at(-1)).toMatchObject({ term: 8, primary: 'n3', trigger: 'primary-lost', lostBytes: 0 });
   });
 
+  it('breaks a tie against a voter that sorts text differently', () => {
+    const reports = [report('n1', primary()), { ...vote('n2'), changedCollations: 'a' }, vote('n3')];
+    expect(nextState({ self: 'n2', reports, state: ELECTION, silentMs }).rule).toMatchObject({ primary: 'n3' });
+  });
+
   it('breaks ties by priority, then by name', () => {
     const reports = [report('n1', primary()), vote('n2'), vote('n3')];
     expect(nextState({ self: 'n2', reports, state: ELECTION, silentMs }).rule).toMatchObject({

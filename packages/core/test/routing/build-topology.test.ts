@@ -153,19 +153,16 @@ describe('the primary accepts no new work', () => {
   });
 });
 
-const COLLATION = { code: 'collation-changed', words: 'the machine has another version' } as const;
-
-test('replicas with the same collation change as the primary still serve reads', () => {
-  const findings = [COLLATION];
-  expect(
-    ids(topology({ reports: { n1: { ...OPEN, findings }, n2: report('n2', streaming('n2'), { findings }) } })),
-  ).toEqual(['n2', 'n3']);
-});
-
-test("a replica with another collation change than the primary's serves no reads", () => {
-  const n2 = report('n2', streaming('n2'), { findings: [{ ...COLLATION, words: 'another collation differs' }] });
-  expect(ids(topology({ reports: { n1: { ...OPEN, findings: [COLLATION] }, n2 } }))).toEqual(['n3']);
-});
+test.each([
+  ['a', ['n2', 'n3']],
+  ['b', ['n3']],
+])(
+  "if the primary has the collation change 'a' and a replica has '%s', %j serve reads",
+  (changedCollations, served) => {
+    const n2 = report('n2', streaming('n2'), { changedCollations });
+    expect(ids(topology({ reports: { n1: { ...OPEN, changedCollations: 'a' }, n2 } }))).toEqual(served);
+  },
+);
 
 test('G10: a replica whose settings change results gets no reads', () => {
   const [utc, tokyo] = [{ resultSettings: { timezone: 'a' } }, { resultSettings: { timezone: 'b' } }];
@@ -203,7 +200,8 @@ describe('a replica', () => {
     ['with a failing disk', n2({ kind: 'failing', forMs: 600, was: 'replica', fault: 'fsync' })],
     ['of another cluster', n2(streaming('n2'), { systemId: '43' })],
     ['of an unknown cluster', n2(streaming('n2'), { systemId: null })],
-    ['whose collation differs from that of the primary', n2(streaming('n2'), { findings: [COLLATION] })],
+    ['whose collation differs from that of the primary', n2(streaming('n2'), { changedCollations: 'a' })],
+    ['whose collations are not checked yet', n2(streaming('n2'), { changedCollations: null })],
     ['that is leaving', { state: { members: { ...members, n2: memberSpec('n2', { lifecycle: 'leaving' }) } } }],
   ])('%s serves no reads', (_what, overrides) => {
     expect(ids(topology(overrides))).toEqual(['n3']);

@@ -3,7 +3,7 @@
 
 import { join } from 'node:path';
 import { errnoOf, writeFileAtomically } from '@understudy/os';
-import { readFile } from '@understudy/os/fs';
+import { readFile, realpath } from '@understudy/os/fs';
 import type { ServerSpec } from '../config/spec.ts';
 import { toServerVersionNum } from '../install/provider.ts';
 import { type DatabaseCollation, describeCollationMismatches } from '../instance/collations.ts';
@@ -12,7 +12,8 @@ import { probeCollationVersions } from './installation-support.ts';
 const RECORD_FILE = 'binaries.json';
 
 /** The binaries that a member last ran, and the collations that its data used then. */
-interface BinariesRecord {
+export interface BinariesRecord {
+  /** Without symbolic links, as PostgreSQL reports it. */
   readonly binDirectory: string;
   /** In the format of `server_version_num`. */
   readonly version: number;
@@ -40,14 +41,32 @@ export async function findBinaryChangeObstacles(
   installation: Pick<ServerSpec, 'provider' | 'account'>,
   memberDirectories: readonly string[],
 ): Promise<readonly string[]> {
-  const { binDirectory, version } = installation.provider;
-  const offered = toServerVersionNum(version);
-  const records = (await Promise.all(memberDirectories.map(readBinariesRecord)))
-    .flat()
-    .filter(record => Math.floor(record.version / 10_000) === version.major)
-    .filter(record => record.binDirectory !== binDirectory || record.version !== offered);
-  const newest = Math.max(...records.map(record => record.version));
+  const { version } = installation.provider;
+  const records = (await Promise.all(memberDirectories.map(readBinariesRecord))).flat();
+  const newest = Math.max(...records.filter(record => isOfMajor(record, version.major)).map(record => record.version));
+  const change = await describeCollationChange(installation, records);
+  const isOlder = toServerVersionNum(version) < newest;
+  return [
+    ...(isOlder ? [`it is older than ${version.major}.${newest % 10_000}, which has run on this data`] : []),
+    ...(change === null ? [] : [`it may sort text differently: ${change}`]),
+  ];
+}
+
+const isOfMajor = (record: BinariesRecord, major: number): boolean => Math.floor(record.version / 10_000) === major;
+
+/**
+ * Names the recorded collations that have another version in the installation, or returns null. Takes a second if the
+ * binaries are not the recorded ones. Throws `initdb-failed`.
+ */
+export async function describeCollationChange(
+  installation: Pick<ServerSpec, 'provider' | 'account'>,
+  records: readonly BinariesRecord[],
+): Promise<string | null> {
+  const { version } = installation.provider;
+  const binDirectory = await realpath(installation.provider.binDirectory);
   const byName = records
+    .filter(record => isOfMajor(record, version.major))
+    .filter(record => record.binDirectory !== binDirectory || record.version !== toServerVersionNum(version))
     .flatMap(({ collations }) => collations)
     .filter(({ actualVersion }) => actualVersion !== null)
     // The member that has seen the most indexes comes last, and wins.
@@ -55,7 +74,7 @@ export async function findBinaryChangeObstacles(
     .map(collation => [JSON.stringify([collation.database, collation.name]), collation] as const);
   const collations = [...new Map(byName).values()];
   const versions = collations.length === 0 ? [] : await probeCollationVersions(installation, collations);
-  const mismatches = describeCollationMismatches(
+  return describeCollationMismatches(
     collations.flatMap((collation, i) =>
       versions[i] === collation.actualVersion
         ? []
@@ -66,8 +85,4 @@ export async function findBinaryChangeObstacles(
           },
     ),
   );
-  return [
-    ...(offered < newest ? [`it is older than ${version.major}.${newest % 10_000}, which has run on this data`] : []),
-    ...(mismatches === null ? [] : [`it may sort text differently: ${mismatches}`]),
-  ];
 }

@@ -88,8 +88,11 @@ export async function inspectCollations(
     connection => connection.query(`SET jit = off; ${COLLATIONS_SQL}; ${MAY_DIFFER_SQL}`),
   );
   const collations = toUsedCollations(database, used);
-  return { collations, mayDiffer: differing.length > 0 || describeCollationMismatches(collations) !== null };
+  return { collations, mayDiffer: differing.length > 0 || collations.some(hasChangedVersion) };
 }
+
+export const hasChangedVersion = ({ recordedVersion, actualVersion }: UsedCollation): boolean =>
+  Boolean(recordedVersion && actualVersion) && recordedVersion !== actualVersion;
 
 /** Names the collations whose actual version is not the recorded one, and their indexes. Null if there are none. */
 export function describeCollationMismatches(collations: readonly DatabaseCollation[]): string | null {
@@ -97,9 +100,7 @@ export function describeCollationMismatches(collations: readonly DatabaseCollati
     items.slice(0, MAX_NAMES).join(separator) +
     (items.length > MAX_NAMES ? ` and ${items.length - MAX_NAMES} more` : '');
   const descriptions = collations
-    .filter(
-      ({ recordedVersion, actualVersion }) => recordedVersion && actualVersion && recordedVersion !== actualVersion,
-    )
+    .filter(hasChangedVersion)
     .map(
       ({ database, name, recordedVersion, actualVersion, dependents }) =>
         `in database ${database}, ${name === null ? 'the default collation' : `the collation ${name}`} has version ${actualVersion} instead of ${recordedVersion} (indexes: ${list(dependents, ', ') || 'none'})`,

@@ -169,6 +169,7 @@ export class Agent {
     this.#transitionEvents = new TransitionEventEmitter(options.member, emit);
     this.#monitor = new ServerMonitor(deps.server, options.failover, monotonicMs, () => this.#idleMode.isIdle);
     this.#maintenance = new ServerMaintenance({
+      binaries: deps.binaries,
       member: options.member,
       server: deps.server,
       now: monotonicMs,

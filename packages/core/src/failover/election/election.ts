@@ -29,6 +29,7 @@ import type { ClusterState, MemberId, MemberSpec, QuorumRule, TermRecord, WalPos
 import {
   compareWalPositions,
   hasElectionQuorum,
+  hasOtherCollations,
   isWalAncestor,
   lagBytes,
   MAX_TERM_RECORDS,
@@ -257,13 +258,16 @@ function chooseWinner(
 
 /**
  * Chooses among voters with the same WAL position: the operator's target first, then by priority, then by the WAL
- * left to replay, then by name. A member whose promotion has just failed comes last.
+ * left to replay, then by name. A member comes last if its promotion has just failed, or if it sorts text differently.
  */
 function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): ElectionVote | null {
   const requestedPrimary = getRequestedPrimary(view.state.intent);
   const failedWinner = view.state.rule?.established === false ? view.state.rule.primary : null;
+  const primaryReport = view.state.rule && getMemberReport(view, view.state.rule.primary);
+  const comesLast = (id: MemberId): boolean =>
+    id === failedWinner || hasOtherCollations(getMemberReport(view, id), primaryReport);
   const rank = (id: MemberId): number =>
-    id === requestedPrimary ? 1001 : id === failedWinner ? -1 : (view.state.members[id]?.priority ?? 0);
+    id === requestedPrimary ? 1001 : comesLast(id) ? -1 : (view.state.members[id]?.priority ?? 0);
   const compare = ({ id: a }: ElectionVote, { id: b }: ElectionVote): number =>
     rank(b) - rank(a) || compareReplayBacklog(getMemberReport(view, a), getMemberReport(view, b)) || (a < b ? -1 : 1);
   return mostAdvancedVotes.toSorted(compare)[0] ?? null;

@@ -5,7 +5,7 @@
 
 import { formatBytes } from '../../cluster/bytes.ts';
 import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
-import { lagBytes } from '../../cluster/index.ts';
+import { hasOtherCollations, lagBytes } from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
 import {
   canBecomePrimary,
@@ -111,6 +111,7 @@ function findTargetBlocker(
   if (!canBecomePrimary(spec)) return `${target} is marked ${spec.nofailover ? 'nofailover' : 'leaving'}`;
   const report = reports.get(target);
   if (report === undefined) return `${target} does not answer`;
+  if (hasOtherCollations(report, reports.get(rule.primary))) return `${target} sorts text differently from the primary`;
   return isDiskFull(report) ? `the disk of ${target} is full` : null;
 }
 

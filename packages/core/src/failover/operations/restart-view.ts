@@ -76,11 +76,9 @@ function toRollingRestartMember(
     isElectable: canBecomePrimary(spec),
     limits: report?.limits ?? null,
     hasReplayedPrimaryLimits: hasReplayedPrimaryStartup(report, reports.get(rule.primary)),
-    hasChangedCollation:
-      scope.kind === 'upgrade' &&
-      report !== undefined &&
-      !runsOutdatedVersion(report) &&
-      hasOtherCollations(report, reports.get(rule.primary)),
+    areCollationsUnchecked: report?.changedCollations === null || report?.installedCollationChange === null,
+    hasOtherCollations: hasOtherCollations(report, reports.get(rule.primary)),
+    installedCollationChange: report?.installedCollationChange ?? undefined,
   };
 }
 

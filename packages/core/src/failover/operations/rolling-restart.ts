@@ -26,8 +26,12 @@ export interface RollingRestartMember {
   readonly limits: HotStandbySettingValues | null;
   /** False for a replica that has not yet replayed the WAL record in which the primary logged its limits at startup. */
   readonly hasReplayedPrimaryLimits: boolean;
-  /** Set in an upgrade if the member already runs the installed binaries, and they have changed a collation. */
-  readonly hasChangedCollation?: boolean;
+  /** True until the member has checked the collations of its running server and of its installed binaries. */
+  readonly areCollationsUnchecked?: boolean;
+  /** True if the running server sorts text differently from the primary. */
+  readonly hasOtherCollations?: boolean;
+  /** Describes the collations that a restart with the installed binaries would change. */
+  readonly installedCollationChange?: string | undefined;
 }
 
 /** The input of `nextRestartStep`. */
@@ -66,12 +70,8 @@ export function nextRestartStep(view: RollingRestartView): RestartStep {
   if (primaryMember === undefined) return { kind: 'wait', reason: 'no primary is accepting writes' };
   if (unhealthy !== undefined)
     return { kind: 'wait', reason: `${unhealthy.id} is ${unhealthy.healthProblem ?? 'not back yet'}` };
-  const changed = view.members.find(({ hasChangedCollation }) => hasChangedCollation);
-  if (changed !== undefined && primaryMember.needsRestart)
-    return {
-      kind: 'refused',
-      reason: `${changed.id} now sorts text differently from the primary, and \`understudy status\` names the indexes. Install the previous build again, or stop all servers and follow the advice of the next start.`,
-    };
+  const collationStep = checkCollations(view, primaryMember);
+  if (collationStep !== null) return collationStep;
   const replicasToRestart = view.members
     .filter(member => member.needsRestart && member !== primaryMember)
     .map(member => withRaisedLimits(member, primaryMember));
@@ -83,6 +83,26 @@ export function nextRestartStep(view: RollingRestartView): RestartStep {
       ? planPrimaryRestartInPlace(view, primaryMember)
       : planPrimaryRestart(view, primaryMember);
   return { kind: 'done' };
+}
+
+/**
+ * Returns the step that keeps other collations away from the data, or null. New binaries are checked beforehand, but a
+ * new library of the operating system shows only on the first replica that has restarted.
+ */
+function checkCollations({ members }: RollingRestartView, primaryMember: RollingRestartMember): RestartStep | null {
+  if (!members.some(({ needsRestart }) => needsRestart)) return null;
+  const advice = 'Install the previous build again, or stop all servers and follow the advice of the next start.';
+  for (const { id, needsRestart, areCollationsUnchecked, hasOtherCollations, installedCollationChange } of members) {
+    if (areCollationsUnchecked) return { kind: 'wait', reason: `${id} has not checked its collations yet` };
+    if (needsRestart && installedCollationChange !== undefined)
+      return { kind: 'refused', reason: `${id} would sort text differently: ${installedCollationChange}. ${advice}` };
+    if (!needsRestart && hasOtherCollations && primaryMember.needsRestart)
+      return {
+        kind: 'refused',
+        reason: `${id} sorts text differently from the primary, and \`understudy status\` names the indexes. ${advice}`,
+      };
+  }
+  return null;
 }
 
 /**
@@ -236,7 +256,12 @@ export function simulateRestartStep(view: RollingRestartView, step: RestartStep)
 
 function asRestarted(member: RollingRestartMember): RollingRestartMember {
   const { limits } = member;
-  return { ...member, needsRestart: false, limits: limits && { ...limits, running: limits.configured } };
+  return {
+    ...member,
+    needsRestart: false,
+    hasOtherCollations: false,
+    limits: limits && { ...limits, running: limits.configured },
+  };
 }
 
 /**

@@ -52,9 +52,17 @@ describe('nextRestartStep', () => {
     expect(describePlan(view())).toEqual(['restart n2', 'restart n3', 'switchover n1 to n2', 'done']);
   });
 
-  it('does not bring binaries that have changed a collation to further members', () => {
-    const upgraded = candidate('n2', { needsRestart: false, hasChangedCollation: true });
-    expect(describePlan(view({}, [candidate('n1'), upgraded, candidate('n3')]))).toEqual(['refused']);
+  it.each<[string, Partial<RollingRestartMember>, string[]]>([
+    ['has restarted with other collations', { needsRestart: false, hasOtherCollations: true }, ['refused']],
+    ['would restart with other collations', { installedCollationChange: 'de has version 2' }, ['refused']],
+    ['has not checked its collations', { needsRestart: false, areCollationsUnchecked: true }, ['wait']],
+    [
+      'goes back to the collations of the primary',
+      { hasOtherCollations: true },
+      ['restart n2', 'restart n3', 'switchover n1 to n2', 'done'],
+    ],
+  ])('keeps other collations from the primary if a replica %s', (_what, n2, plan) => {
+    expect(describePlan(view({}, [candidate('n1'), candidate('n2', n2), candidate('n3')]))).toEqual(plan);
   });
 
   it('skips members that need no restart', () => {

@@ -91,3 +91,10 @@ it.each([
   const reports = new Map(healthyReports({ n2: behind(megabytes) }).map(each => [each.id, each]));
   expect(checkSwitchover(buildState(), DEFAULT_RULE, primary(), reports, null)).toEqual({ kind: 'allowed', target });
 });
+
+it('a switchover passes over a replica that sorts text differently', () => {
+  const reports = new Map(healthyReports().map(each => [each.id, each]));
+  reports.set('n2', { ...reports.get('n2')!, changedCollations: 'a' });
+  const check = (to: string | null) => checkSwitchover(buildState(), DEFAULT_RULE, primary(), reports, to);
+  expect([check(null), check('n2').kind]).toEqual([{ kind: 'allowed', target: 'n3' }, 'refused']);
+});

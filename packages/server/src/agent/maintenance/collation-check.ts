@@ -1,15 +1,21 @@
 // Periodic check for collation changes, which silently invalidate indexes on text.
 
+import { createHash } from 'node:crypto';
+import { isDeepStrictEqual } from 'node:util';
+import type { MemberReport } from '@understudy/core/cluster';
 import { queryPrepared } from '@understudy/postgres/client';
-import { writeBinariesRecord } from '@understudy/postgres/external';
+import { type BinariesRecord, describeCollationChange, writeBinariesRecord } from '@understudy/postgres/external';
+import type { PostgresProvider } from '@understudy/postgres/install';
 import {
   buildDatabasesQuery,
   type DatabaseCollations,
   describeCollationMismatches,
+  hasChangedVersion,
   inspectCollations,
   type PostgresServer,
   toUsedCollations,
 } from '@understudy/postgres/instance';
+import type { InstalledBinaries } from '../state/installed-binaries.ts';
 import { runEach } from './failing-steps.ts';
 import { PeriodicTask } from './periodic-task.ts';
 
@@ -19,35 +25,68 @@ const REVISIT_INTERVAL_MS = 300_000;
 const QUERY_TIMEOUT_MS = 5000;
 
 /**
- * Detects that the local server sorts text differently from the one on which the indexes were built, and records the
- * collations in use for the check of other binaries.
+ * Detects that the local server sorts text differently from the one on which the indexes were built, or that the
+ * installed binaries would. Records the collations in use for the check before a start.
  */
 export class CollationCheck {
   readonly #server: PostgresServer;
+  readonly #binaries: Pick<InstalledBinaries, 'provider'>;
   readonly #now: () => number;
   readonly #task: PeriodicTask;
   /** By the database's row in pg_database. */
   #databases = new Map<string, DatabaseCollations & { readonly atMs: number }>();
-  #pid: number | null = null;
-  #record = '';
+  /** The postmaster and the binaries for which the last check was started. */
+  #attempt: { readonly pid: number | null; readonly provider: PostgresProvider } | null = null;
+  #running: { readonly pid: number | null; readonly record: BinariesRecord; readonly digest: string | null } | null =
+    null;
+  #installed: {
+    readonly record: BinariesRecord;
+    readonly provider: PostgresProvider;
+    readonly change: string | null;
+  } | null = null;
+  #written: BinariesRecord | null = null;
 
-  constructor(server: PostgresServer, now: () => number) {
+  constructor(server: PostgresServer, binaries: Pick<InstalledBinaries, 'provider'>, now: () => number) {
     this.#server = server;
+    this.#binaries = binaries;
     this.#now = now;
     this.#task = new PeriodicTask(INTERVAL_MS, now);
   }
 
+  get reportFields(): Pick<MemberReport, 'changedCollations' | 'installedCollationChange'> {
+    const [running, installed] = [this.#running, this.#installed];
+    // The result for a stopped server is kept, so that an election can compare its replicas with it.
+    if (running === null || running.pid !== (this.#server.pid ?? running.pid))
+      return { changedCollations: null, installedCollationChange: null };
+    const isProbed = installed?.record === running.record && installed.provider === this.#binaries.provider;
+    return {
+      ...(running.digest !== null && { changedCollations: running.digest }),
+      ...(!isProbed || installed.change !== null
+        ? { installedCollationChange: isProbed ? installed.change : null }
+        : {}),
+    };
+  }
+
   /**
-   * Checks the running server, at once if it has just started. Calls `onResult` with a description of the changed
-   * collations, or null. Resolves to undefined if the check was not due, and rejects if it has missed a database.
+   * Checks the running server and the installed binaries, at once if either is new. Calls `onResult` with a description
+   * of the changed collations, or null. Resolves to undefined if the check was not due, and rejects if it has missed a
+   * database.
    */
   async runIfDue(onResult: (problem: string | null) => void): Promise<null | undefined> {
-    if (this.#pid !== this.#server.pid) this.#task.markDue();
+    const [{ pid }, { provider }] = [this.#server, this.#binaries];
+    if (this.#attempt?.pid !== pid || this.#attempt.provider !== provider) this.#task.markDue();
     return await this.#task.runIfDue(() => {
-      const maxAgeMs = this.#pid === this.#server.pid ? REVISIT_INTERVAL_MS : 0;
-      this.#pid = this.#server.pid;
-      return this.#check(maxAgeMs, onResult);
+      const maxAgeMs = this.#attempt?.pid === pid && this.#attempt.provider === provider ? REVISIT_INTERVAL_MS : 0;
+      this.#attempt = { pid, provider };
+      return this.#check(maxAgeMs, onResult).finally(() => this.#probe(provider));
     });
+  }
+
+  async #probe(provider: PostgresProvider): Promise<void> {
+    const record = this.#running?.record;
+    if (record === undefined || (this.#installed?.record === record && this.#installed.provider === provider)) return;
+    const change = await describeCollationChange({ provider, account: this.#server.spec.account }, [record]);
+    this.#installed = { record, provider, change };
   }
 
   /** Brings the record up to date, because the next start may have other binaries. Never rejects. */
@@ -56,8 +95,9 @@ export class CollationCheck {
   }
 
   async #check(maxAgeMs: number, onResult: (problem: string | null) => void): Promise<null> {
-    const { endpoint, spec } = this.#server;
-    const sql = `SELECT *, current_setting('server_version_num') AS version
+    const { endpoint, spec, pid } = this.#server;
+    const sql = `SELECT *, current_setting('server_version_num') AS version,
+        (SELECT setting FROM pg_config WHERE name = 'BINDIR') AS bin_directory
       FROM (${buildDatabasesQuery(spec.provider.version.major)}) d WHERE is_open`;
     const [rows = []] = await this.#server.withMaintenanceConnection(QUERY_TIMEOUT_MS, connection =>
       queryPrepared(connection, sql),
@@ -77,12 +117,20 @@ export class CollationCheck {
       this.#databases = databases;
       const collations = [...databases.values()].flatMap(database => database.collations);
       onResult(describeCollationMismatches(collations));
-      const record = { binDirectory: spec.provider.binDirectory, version: Number(rows[0]?.['version']), collations };
-      const text = JSON.stringify(record);
+      const found = {
+        binDirectory: rows[0]?.['bin_directory'] ?? '',
+        version: Number(rows[0]?.['version']),
+        collations,
+      };
+      const record = isDeepStrictEqual(found, this.#running?.record) ? this.#running!.record : found;
+      const changed = collations.filter(hasChangedVersion).map(each => [each.database, each.name, each.actualVersion]);
+      const digest =
+        changed.length === 0 ? null : createHash('sha256').update(JSON.stringify(changed)).digest('base64url');
+      this.#running = { pid, record, digest };
       const isComplete = [...databases.values()].every(({ atMs }) => !Number.isNaN(atMs));
-      if (isComplete && text !== this.#record) {
+      if (isComplete && record !== this.#written) {
         await writeBinariesRecord(spec.paths.memberDirectory, record);
-        this.#record = text;
+        this.#written = record;
       }
     }
   }

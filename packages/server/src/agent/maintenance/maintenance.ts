@@ -24,6 +24,7 @@ import { readFile } from '@understudy/os/fs';
 import { describeExpiry } from '@understudy/postgres/client';
 import { memberTlsFiles } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
+import type { InstalledBinaries } from '../state/installed-binaries.ts';
 import { CollationCheck } from './collation-check.ts';
 import { CorruptionCheck } from './corruption-check.ts';
 import { FailingSteps } from './failing-steps.ts';
@@ -53,6 +54,7 @@ const SHUTDOWN_CHECK_MS = 2000;
 interface MaintenanceDependencies {
   readonly member: MemberId;
   readonly server: PostgresServer;
+  readonly binaries: InstalledBinaries;
   readonly now: () => number;
   /**
    * A monotonic clock that runs slowly while the cluster is idle. Tasks that can be postponed are scheduled by this
@@ -104,7 +106,7 @@ export class ServerMaintenance {
       ),
     );
     this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
-    this.#collationCheck = new CollationCheck(server, maintenanceClock);
+    this.#collationCheck = new CollationCheck(server, deps.binaries, maintenanceClock);
     this.#slotMaintenance = new SlotMaintenance(server, now, maintenanceClock, emit);
     this.#subscriptionGuard = new SubscriptionGuard(server, maintenanceClock, subscription =>
       emit(
@@ -131,10 +133,11 @@ export class ServerMaintenance {
   }
 
   /** The fields for the member's report. */
-  get reportFields(): Pick<MemberReport, 'findings' | 'isDamaged' | 'oldestWalLsn'> {
+  get reportFields(): Partial<MemberReport> {
     const { oldestWalLsn } = this.#slotMaintenance;
     const findings: readonly ServerProblem[] = this.#problems.activeProblems;
     return {
+      ...this.#collationCheck.reportFields,
       ...(findings.length === 0 ? {} : { findings }),
       ...(oldestWalLsn === null ? {} : { oldestWalLsn }),
       ...(this.#damage !== null ? { isDamaged: true as const } : {}),
