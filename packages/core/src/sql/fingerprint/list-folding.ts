@@ -7,14 +7,14 @@
 import { FingerprintBuffer } from './buffer.ts';
 
 /**
- * What a pair of brackets, a CASE expression or the statement itself contains.
+ * The kind of list inside a pair of brackets, a CASE expression or the statement itself. It decides what is removed.
  *
- * - `rows`: the rows of VALUES, which are written as one row.
- * - `expressions`: the list of IN or ARRAY.
- * - `assignments`: the SET list of an UPDATE. Only the right sides are compared.
- * - `case`: the WHEN clauses of a CASE.
- * - `exact`: a list in which every element matters, such as those of a query.
- * - `other`: anything else. Only a constant that follows a constant is removed, as in `f(1, 2)`.
+ * - `rows`: the rows of VALUES. They are joined into one row without repeated elements.
+ * - `expressions`: the list of IN or ARRAY. Repeated elements are removed.
+ * - `assignments`: the SET list of an UPDATE. An assignment is removed if its right side repeats an earlier one.
+ * - `case`: the WHEN clauses of a CASE. Repeated clauses are removed.
+ * - `exact`: a list in which every element matters, such as a select list. Nothing is removed.
+ * - `other`: anything else. A constant that follows a constant is removed, as in `f(1, 2)`.
  */
 export type ListKind = 'rows' | 'expressions' | 'assignments' | 'case' | 'exact' | 'other';
 
@@ -23,6 +23,7 @@ const MAX_COMPARED_ELEMENTS = 32;
 const NONE = -1;
 
 const SPACE = 32;
+const CLOSE_PAREN = 41;
 const COMMA = 44;
 const DIGIT_ONE = 49;
 
@@ -39,6 +40,7 @@ class List {
   /** A constant that starts here and ends the element is a whole value, and not an operand. */
   valueStart = NONE;
   followsConstant = false;
+  hasRemovedConstant = false;
   /** True between the keywords UPDATE and SET. */
   awaitsAssignments = false;
   /** True in an assignment's target, unless that has brackets. */
@@ -62,6 +64,8 @@ export class ListFolder extends FingerprintBuffer {
   /** The rows that the latest token has closed, apart from a comma. */
   #closedRows: List | null = null;
   #closedRowsEnd = NONE;
+  /** The end of the latest closed list, if that has lost a constant. */
+  #shortenedListEnd = NONE;
 
   protected get listKind(): ListKind {
     return this.#list.kind;
@@ -78,6 +82,7 @@ export class ListFolder extends FingerprintBuffer {
 
   protected resetLists(): void {
     this.#list = new List(null, 'other');
+    this.#shortenedListEnd = NONE;
     this.recordToken();
   }
 
@@ -121,6 +126,7 @@ export class ListFolder extends FingerprintBuffer {
     this.#constantStart = NONE;
     this.#closedRows = list.kind === 'rows' ? list : null;
     this.#closedRowsEnd = this.length;
+    this.#shortenedListEnd = list.hasRemovedConstant ? this.length : NONE;
   }
 
   protected writeComma(): void {
@@ -144,7 +150,10 @@ export class ListFolder extends FingerprintBuffer {
       valueStart !== NONE &&
       (start === valueStart || (start === valueStart + 1 && this.bytes[valueStart] === SPACE));
     if (list.kind === 'other' || list.kind === 'exact') {
-      if (isValue && list.followsConstant && list.kind === 'other') this.length = list.elementStart;
+      if (isValue && list.followsConstant && list.kind === 'other') {
+        this.length = list.elementStart;
+        list.hasRemovedConstant = true;
+      }
     } else if (!this.tooLong) {
       // No overload depends on the type of a whole value, so all kinds of constants are alike here.
       if (isValue) {
@@ -193,6 +202,12 @@ export class ListFolder extends FingerprintBuffer {
   protected beforeKeyword(keyword: string): boolean {
     const list = this.#list;
     switch (keyword) {
+      case 'overlaps':
+        // The grammar demands two elements on the left.
+        if (this.#shortenedListEnd !== this.length || this.bytes[this.length - 1] !== CLOSE_PAREN) return true;
+        this.length--;
+        for (const byte of [COMMA, DIGIT_ONE, CLOSE_PAREN]) this.push(byte);
+        return true;
       case 'or':
         return !this.#removeRepeatedOperand(list);
       case 'when':
