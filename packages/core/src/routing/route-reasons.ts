@@ -135,7 +135,7 @@ const ROUTE_REASONS = {
     advice: 'Put the hint understudy:primary on the BEGIN of the transactions that need the primary.',
   },
   'transaction-will-write': {
-    description: 'a write usually follows this quick read in its transaction',
+    description: 'a write usually follows this quick read, or an earlier savepoint or setting of its transaction',
     advice: 'Nothing: a replica would save the primary little. The hint understudy:replica overrides this.',
   },
   'transaction-reads-off': {

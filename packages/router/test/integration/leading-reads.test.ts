@@ -570,6 +570,23 @@ test('a read that usually precedes a write starts on the primary, until the writ
   await eventually(() => readsOnReplica(), 'the read returns to the replica');
 });
 
+test('a savepoint that usually precedes a write starts on the primary, until the writes stop', async () => {
+  await waitForReplicaReads();
+  const c = await connectClient(fixture);
+  let count = 0;
+  const readsOnReplicaAfterRunsOf = async (statement: string): Promise<unknown> => {
+    for (let i = 0; i < 10; i++) await run(c, 'BEGIN', `SAVEPOINT s${++count}`, statement, 'COMMIT');
+    const result = await isOnReplica(await run(c, 'BEGIN', 'SAVEPOINT s0'));
+    await c.query('COMMIT');
+    return result;
+  };
+  const writes = async () => await readsOnReplicaAfterRunsOf('UPDATE parent SET id = id WHERE false');
+  await eventually(() => readsOnReplicaAfterRunsOf('SELECT FROM parent'), 'the transaction begins on the replica');
+  for (let round = 0; round < 4; round++) await writes();
+  expect(await writes()).toBe(false);
+  await eventually(() => readsOnReplicaAfterRunsOf('SELECT FROM parent'), 'the transaction returns to the replica');
+});
+
 describe('a transaction that may write stays on the primary', () => {
   test.each(['REPEATABLE READ', 'SERIALIZABLE'])('at %s', async level => {
     const c = await begin(`SET TRANSACTION ISOLATION LEVEL ${level}`);

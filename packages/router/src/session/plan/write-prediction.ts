@@ -1,5 +1,6 @@
-// Learns which reads are usually followed by their transaction's first write. On a replica, such a read saves the
-// primary about a tenth of the transaction, and costs the replica and the router several times that.
+// Learns which reads, savepoints and settings are usually followed by their transaction's first write. On a replica,
+// such a request saves the primary about a tenth of the transaction, and costs the replica and the router several times
+// that.
 
 import { type StatementCacheEntry } from '@understudy/core/sql';
 import { type ClientRequest } from '../../requests/client-request.ts';
@@ -15,28 +16,36 @@ const MAX_READ_MS = 5;
 /** A later write does not count, because the transaction would hold a connection to the primary meanwhile. */
 const MAX_WRITE_DELAY_MS = 250;
 
-/** Returns true if a transaction that may write should open on the primary with this read. */
+/** Returns true if a transaction that may write should open on the primary with this statement. */
 export const usuallyPrecedesWrite = ({ runStats, parsed }: StatementCacheEntry): boolean =>
   runStats.precedesWriteScore >= MIN_SCORE &&
   runStats.meanDurationMs <= MAX_READ_MS &&
   parsed.hints.route !== 'replica';
 
-/** Scores the reads of one session, wherever they run, by the statement that follows each. */
+/** Scores the requests of one session, wherever they run, by the next statement that is not setup. */
 export class WritePredictor {
   #read: ClientRequest | null = null;
+  /** The first savepoint or setting since the last other statement. */
+  #setup: ClientRequest | null = null;
 
   /** Call this before each attempt to send or answer a request. */
   observe(request: ClientRequest, { isPlainRead, isSetup, mayWrite }: RequestDescription, state: SessionState): void {
-    const read = this.#read;
-    if (read === request || isSetup || request.statements.length === 0) return;
+    if (this.#read === request || request.statements.length === 0) return;
     const isLeading = state.isTransactionWritable && !state.transactionHasWritten;
+    if (isSetup) {
+      if (isLeading) this.#setup ??= request;
+      return;
+    }
+    const writeAtMs = mayWrite && isLeading ? request.arrivedAtMs : Number.POSITIVE_INFINITY;
+    if (this.#read !== null) score(this.#read, writeAtMs);
+    if (this.#setup !== null) score(this.#setup, writeAtMs);
     this.#read = isPlainRead && isLeading ? request : null;
-    if (read === null) return;
-    const { runStats } = read.texts[0]!;
-    const isHit = mayWrite && isLeading && request.arrivedAtMs - read.arrivedAtMs < MAX_WRITE_DELAY_MS;
-    runStats.precedesWriteScore = Math.max(
-      0,
-      Math.min(MAX_SCORE, runStats.precedesWriteScore + (isHit ? 1 : -MISS_PENALTY)),
-    );
+    this.#setup = null;
   }
+}
+
+function score({ texts, arrivedAtMs }: ClientRequest, writeAtMs: number): void {
+  const { runStats } = texts[0]!;
+  const change = writeAtMs - arrivedAtMs < MAX_WRITE_DELAY_MS ? 1 : -MISS_PENALTY;
+  runStats.precedesWriteScore = Math.max(0, Math.min(MAX_SCORE, runStats.precedesWriteScore + change));
 }
