@@ -265,6 +265,7 @@ function createCacheEntry(
       leadingRunCount: 0,
       precedesTimeUntilRun: 0,
       precedesSequenceRead: false,
+      describedCount: 0,
       meanDurationMs: 0,
       meanResponseBytes: 0,
       runCount: 0,

@@ -11,6 +11,8 @@ const REMEMBERED_HASHES = 32_768;
 const DEFAULT_MAX_BYTES = 16 * 1024 * 1024;
 /** The share of the cache that new entries may take. */
 const NEW_SHARE = 1 / 8;
+/** Entries that leave this soon are mostly freed by the cheap collections of V8's young generation. */
+const MAX_NEW_BYTES = 256 * 1024;
 
 interface Slot<T> {
   readonly partition: number;
@@ -113,12 +115,13 @@ export class SegmentedCache<T> {
 
   #evict(): void {
     const maxBytes = this.#getMaxBytes();
-    while (this.#new.bytes > maxBytes * NEW_SHARE) {
+    const maxNewBytes = Math.min(maxBytes * NEW_SHARE, MAX_NEW_BYTES);
+    while (this.#new.bytes > maxNewBytes) {
       const slot = this.#new.shift();
       if (slot.wasUsed) this.#main.push(slot);
       else this.#remove(slot);
     }
-    while (this.#main.bytes > maxBytes * (1 - NEW_SHARE)) {
+    while (this.#main.bytes > maxBytes - maxNewBytes) {
       const slot = this.#main.shift();
       if (slot.wasUsed) this.#main.push(slot);
       else this.#remove(slot);

@@ -24,7 +24,7 @@ export interface StatementRunStats {
   transactionMs: number | null;
   /** When a snapshot transaction that began with the statement last needed the primary (monotonic clock). */
   neededPrimaryAtMs: number | null;
-  /** Rises while the statement after this read is its transaction's first write. */
+  /** Rises while the statement after this one is its transaction's first write. */
   precedesWriteScore: number;
   /** The number of transactions that have run this read before they needed the primary. */
   leadingRunCount: number;
@@ -32,6 +32,8 @@ export interface StatementRunStats {
   precedesTimeUntilRun: number;
   /** True if a later transaction has called currval() or lastval() after this write. */
   precedesSequenceRead: boolean;
+  /** The number of requests with only this statement that the router has described. */
+  describedCount: number;
   /** Moving average of the duration of past runs, or 0 before the first run. */
   meanDurationMs: number;
   /** Moving average of the response size of past runs, or 0 before the first run. */

@@ -12,6 +12,8 @@ import { mayUseTransactionTime } from './transaction-time.ts';
 
 /** A driver uses two or three forms for one text. The descriptions of further forms replace the earlier ones. */
 const MAX_FORMS_PER_QUERY = 8;
+/** Most texts of an ORM never return, and a description is as large as the classification itself. */
+const UNKEPT_DESCRIPTIONS = 2;
 /** A form takes four bits for each message, and must stay a safe integer. */
 const MAX_FORM_MESSAGES = 10;
 
@@ -30,7 +32,8 @@ export function describeRequest(request: ClientRequest): RequestDescription {
 
 function findOrAnalyze(request: ClientRequest): RequestDescription {
   const form = getForm(request);
-  if (form === null) return analyzeRequest(request);
+  if (form === null || ++request.texts[0]!.runStats.describedCount <= UNKEPT_DESCRIPTIONS)
+    return analyzeRequest(request);
   const parsed = request.texts[0]!.parsed.template ?? request.texts[0]!.parsed;
   let forms = descriptionsByForm.get(parsed);
   let description = forms?.get(form);
