@@ -4,6 +4,7 @@ export {
   type BinariesRecord,
   describeCollationChange,
   findBinaryChangeObstacles,
+  isRecordOf,
   writeBinariesRecord,
 } from './adoption/binary-change.ts';
 export {

@@ -6,7 +6,6 @@ import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
-import { until } from '../../support/wait.ts';
 
 useRelaxedTimeouts();
 
@@ -75,11 +74,9 @@ test.runIf(has('micromamba'))('G14: no restart brings a build with another ICU t
   await client.end();
 
   install(newer!);
-  await until('the refusal of a restart', async () => {
-    const { stderr, stdout } = await cluster.command('cluster', 'restart', '--all', '--dry-run');
-    return /would sort text differently.*people_pkey/.test(`${stdout}${stderr}`.replace(/\s+/g, ' ')) || null;
-  });
-  expect((await cluster.command('cluster', 'restart', '--all', '--yes')).stderr).toContain('people_pkey');
+  expect((await cluster.command('cluster', 'restart', '--all', '--yes')).stderr.replace(/\s+/g, ' ')).toMatch(
+    /would sort text differently.*people_pkey/,
+  );
   expectSuccess(await cluster.command('down'));
   expect((await up()).stderr).toContain('people_pkey');
 

@@ -89,12 +89,18 @@ export function findAlterSystemChanges(before: PostgresSettings, after: Postgres
   return Object.fromEntries(changes.filter(([name, value]) => validateClusterSetting(name, value) === null));
 }
 
-/** True if the member has other collation versions than its indexes and the primary. Its scans can then miss rows. */
-export function hasOtherCollations(
-  member: MemberReport | null | undefined,
-  primary: MemberReport | null | undefined,
-): boolean {
-  return typeof member?.changedCollations === 'string' && member.changedCollations !== primary?.changedCollations;
+type Collations = Pick<MemberReport, 'changedCollations'> | null | undefined;
+
+/** True unless the member's collations are known to be those of its indexes, or to be those of the primary. */
+export function mayHaveOtherCollations(member: Collations, primary: Collations): boolean {
+  const own = member?.changedCollations;
+  return own === null || (own !== undefined && own !== primary?.changedCollations);
+}
+
+/** True if the member's collations are known to differ from both. Its scans can then miss rows. */
+export function hasOtherCollations(member: Collations, primary: Collations): boolean {
+  const areKnown = [member, primary].every(report => report && report.changedCollations !== null);
+  return areKnown && mayHaveOtherCollations(member, primary);
 }
 
 /**

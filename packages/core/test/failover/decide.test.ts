@@ -277,6 +277,13 @@ describe('an election', () => {
     expect(nextState({ self: 'n2', reports, state: ELECTION, silentMs }).rule).toMatchObject({ primary: 'n3' });
   });
 
+  it('keeps the priorities if the collations of the primary are unknown', () => {
+    const changed = (id: string) => ({ ...vote(id), changedCollations: 'a' });
+    const reports = [report('n1', primary(), { changedCollations: null }), changed('n2'), changed('n3')];
+    const members = { n1: memberSpec('n1'), n2: memberSpec('n2'), n3: memberSpec('n3', { priority: 200 }) };
+    expect(nextState({ self: 'n2', reports, state: { ...ELECTION, members }, silentMs }).rule?.primary).toBe('n3');
+  });
+
   it('breaks ties by priority, then by name', () => {
     const reports = [report('n1', primary()), vote('n2'), vote('n3')];
     expect(nextState({ self: 'n2', reports, state: ELECTION, silentMs }).rule).toMatchObject({

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { errnoOf, writeFileAtomically } from '@understudy/os';
 import { readFile, realpath } from '@understudy/os/fs';
 import type { ServerSpec } from '../config/spec.ts';
-import { toServerVersionNum } from '../install/provider.ts';
+import { type PostgresProvider, toServerVersionNum } from '../install/provider.ts';
 import { type DatabaseCollation, describeCollationMismatches } from '../instance/collations.ts';
 import { probeCollationVersions } from './installation-support.ts';
 
@@ -41,10 +41,15 @@ export async function findBinaryChangeObstacles(
   installation: Pick<ServerSpec, 'provider' | 'account'>,
   memberDirectories: readonly string[],
 ): Promise<readonly string[]> {
-  const { version } = installation.provider;
+  const { provider } = installation;
+  const { version } = provider;
   const records = (await Promise.all(memberDirectories.map(readBinariesRecord))).flat();
   const newest = Math.max(...records.filter(record => isOfMajor(record, version.major)).map(record => record.version));
-  const change = await describeCollationChange(installation, records);
+  const areSame = await Promise.all(records.map(record => isRecordOf(record, provider)));
+  const change = await describeCollationChange(
+    installation,
+    records.filter((_, i) => !areSame[i]),
+  );
   const isOlder = toServerVersionNum(version) < newest;
   return [
     ...(isOlder ? [`it is older than ${version.major}.${newest % 10_000}, which has run on this data`] : []),
@@ -54,19 +59,22 @@ export async function findBinaryChangeObstacles(
 
 const isOfMajor = (record: BinariesRecord, major: number): boolean => Math.floor(record.version / 10_000) === major;
 
+/** Returns true if the record has the provider's directory and version. */
+export async function isRecordOf(record: BinariesRecord, provider: PostgresProvider): Promise<boolean> {
+  const isSameVersion = record.version === toServerVersionNum(provider.version);
+  return isSameVersion && record.binDirectory === (await realpath(provider.binDirectory));
+}
+
 /**
- * Names the recorded collations that have another version in the installation, or returns null. Takes a second if the
- * binaries are not the recorded ones. Throws `initdb-failed`.
+ * Names the recorded collations that have another version in the installation, or returns null. Takes a second if any
+ * has a version. Throws `initdb-failed`.
  */
 export async function describeCollationChange(
   installation: Pick<ServerSpec, 'provider' | 'account'>,
   records: readonly BinariesRecord[],
 ): Promise<string | null> {
-  const { version } = installation.provider;
-  const binDirectory = await realpath(installation.provider.binDirectory);
   const byName = records
-    .filter(record => isOfMajor(record, version.major))
-    .filter(record => record.binDirectory !== binDirectory || record.version !== toServerVersionNum(version))
+    .filter(record => isOfMajor(record, installation.provider.version.major))
     .flatMap(({ collations }) => collations)
     .filter(({ actualVersion }) => actualVersion !== null)
     // The member that has seen the most indexes comes last, and wins.

@@ -295,8 +295,8 @@ export class OperationRunner implements ClusterFacade {
     const context = this.#context;
     this.#deps.wakeAgents();
     // The agents need time to report newly installed binaries. Without those reports, an upgrade could find nothing to
-    // restart, or could restart the primary while some replicas still run the old version.
-    if (request.kind === 'upgrade') await setTimeout(MAX_VERSION_REPORT_DELAY_MS);
+    // restart, and any restart could start binaries that were not checked.
+    if (request.kind === 'upgrade' || request.kind === 'restart') await setTimeout(MAX_VERSION_REPORT_DELAY_MS);
     if (request.kind === 'promote') await waitForPromotionVerdict(context, request, timeoutMs);
     const plan = await context.checkWithCurrentReports(request);
     await requireNoArchivedLoss(context, request);

@@ -67,16 +67,17 @@ function toRollingRestartMember(
     report === undefined
       ? 'not responding'
       : (describeUnknownPendingRestart(scope, report) ?? describeHealthProblem(state, rule, spec, report));
+  const isDue = report !== undefined && needsRestart(scope, report, reports.get(rule.primary));
   return {
     id: spec.id,
-    needsRestart: report !== undefined && needsRestart(scope, report, reports.get(rule.primary)),
+    needsRestart: isDue,
     isHealthy: healthProblem === null,
     healthProblem,
     isSyncStandby: rule.cohort.includes(spec.id),
     isElectable: canBecomePrimary(spec),
     limits: report?.limits ?? null,
     hasReplayedPrimaryLimits: hasReplayedPrimaryStartup(report, reports.get(rule.primary)),
-    areCollationsUnchecked: report?.changedCollations === null || report?.installedCollationChange === null,
+    areCollationsUnchecked: report?.changedCollations === null || (isDue && report.installedCollationChange === null),
     hasOtherCollations: hasOtherCollations(report, reports.get(rule.primary)),
     installedCollationChange: report?.installedCollationChange ?? undefined,
   };

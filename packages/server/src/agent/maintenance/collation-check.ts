@@ -4,7 +4,12 @@ import { createHash } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
 import type { MemberReport } from '@understudy/core/cluster';
 import { queryPrepared } from '@understudy/postgres/client';
-import { type BinariesRecord, describeCollationChange, writeBinariesRecord } from '@understudy/postgres/external';
+import {
+  type BinariesRecord,
+  describeCollationChange,
+  isRecordOf,
+  writeBinariesRecord,
+} from '@understudy/postgres/external';
 import type { PostgresProvider } from '@understudy/postgres/install';
 import {
   buildDatabasesQuery,
@@ -76,7 +81,8 @@ export class CollationCheck {
     const [{ pid }, { provider }] = [this.#server, this.#binaries];
     if (this.#attempt?.pid !== pid || this.#attempt.provider !== provider) this.#task.markDue();
     return await this.#task.runIfDue(() => {
-      const maxAgeMs = this.#attempt?.pid === pid && this.#attempt.provider === provider ? REVISIT_INTERVAL_MS : 0;
+      if (this.#attempt?.pid !== pid) this.#databases.clear();
+      const maxAgeMs = this.#attempt?.provider === provider ? REVISIT_INTERVAL_MS : 0;
       this.#attempt = { pid, provider };
       return this.#check(maxAgeMs, onResult).finally(() => this.#probe(provider));
     });
@@ -85,7 +91,10 @@ export class CollationCheck {
   async #probe(provider: PostgresProvider): Promise<void> {
     const record = this.#running?.record;
     if (record === undefined || (this.#installed?.record === record && this.#installed.provider === provider)) return;
-    const change = await describeCollationChange({ provider, account: this.#server.spec.account }, [record]);
+    const { spec } = this.#server;
+    // Another build may have the same directory and version. After a restart of the agent, only the record can tell.
+    const isRunning = provider === spec.provider && (await isRecordOf(record, provider));
+    const change = isRunning ? null : await describeCollationChange({ provider, account: spec.account }, [record]);
     this.#installed = { record, provider, change };
   }
 
@@ -126,8 +135,15 @@ export class CollationCheck {
       const changed = collations.filter(hasChangedVersion).map(each => [each.database, each.name, each.actualVersion]);
       const digest =
         changed.length === 0 ? null : createHash('sha256').update(JSON.stringify(changed)).digest('base64url');
-      this.#running = { pid, record, digest };
-      const isComplete = [...databases.values()].every(({ atMs }) => !Number.isNaN(atMs));
+      const inspected = [...databases.values()].filter(({ atMs }) => !Number.isNaN(atMs));
+      const isComplete = inspected.length === databases.size;
+      // All databases use the same libraries, so one that cannot be inspected matters only if those have changed.
+      if (
+        isComplete ||
+        (inspected.length > 0 && !inspected.some(({ mayDiffer }) => mayDiffer)) ||
+        this.#running?.pid === pid
+      )
+        this.#running = { pid, record, digest };
       if (isComplete && record !== this.#written) {
         await writeBinariesRecord(spec.paths.memberDirectory, record);
         this.#written = record;
