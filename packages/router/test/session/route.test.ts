@@ -478,7 +478,7 @@ describe('a read that has been followed by writes', () => {
     requestFromSql(read).texts[0]!.runStats.meanDurationMs = durationMs;
     for (let i = 0; i < 100; i++) {
       const next = { ...requestFromSql(following[i % following.length]!), arrivedAtMs: delayMs };
-      for (const request of [requestFromSql(read), requestFromSql('SAVEPOINT a'), next])
+      for (const request of [requestFromSql(read), requestFromSql('SAVEPOINT trained'), next])
         predictor.observe(request, describeRequest(request), state);
     }
     return read;
@@ -495,4 +495,14 @@ describe('a read that has been followed by writes', () => {
     ['follows its hint', () => train([WRITE], { hint: '/* understudy:replica */ ' }), inTransaction, STRONG_READ],
     ['avoids a full primary', () => train([WRITE]), { ...inTransaction, context: { fullPrimary: 'n1' } }, STRONG_READ],
   ])('%s', (_name, trainRead, facts, expected) => expect(route(trainRead(), facts)).toEqual(expected));
+
+  it('opens on the primary with its savepoint, until one read after it belongs on a replica', () => {
+    train([WRITE]);
+    expect(route('SAVEPOINT trained', inTransaction)).toEqual(primary('a write usually follows'));
+    const [predictor, state] = [new WritePredictor(), createSession()];
+    run(state, 'BEGIN');
+    for (const request of ['SAVEPOINT trained', '/* understudy:replica */ SELECT 1'].map(sql => requestFromSql(sql)))
+      predictor.observe(request, describeRequest(request), state);
+    expect(route('SAVEPOINT trained', inTransaction)).toEqual(STRONG_READ);
+  });
 });

@@ -25,7 +25,7 @@ describe('BackendPins', () => {
 
   it('an audit overrides the pins that it has looked for', () => {
     const pins = pinsAfter('create temp table t (i int)', 'select pg_advisory_lock(1)', "load 'x'", 'listen a');
-    expect([pins.needsAudit, pins.kindsInDoubt]).toEqual([true, ['temporary objects', 'advisory locks']]);
+    expect([pins.needsAudit, pins.unverifiedKinds]).toEqual([true, ['temporary objects', 'advisory locks']]);
     pins.applyAudit({ kinds: ['temporary objects'], pins: [], channels: ['b'] });
     expect([pins.needsAudit, pins.areUnconfirmed, [...pins.channels]]).toEqual([false, true, ['b']]);
     expect(pins.takeLostPins()).toEqual(['advisory locks', 'loaded libraries']);
@@ -52,7 +52,7 @@ describe('BackendPins', () => {
     const pins = new BackendPins();
     pins.count({ pin: 'advisory locks', change: 1 });
     takeLock(pins);
-    pins.applyAudit({ kinds: pins.kindsInDoubt, pins: ['advisory locks'], channels: [] });
+    pins.applyAudit({ kinds: pins.unverifiedKinds, pins: ['advisory locks'], channels: [] });
     pins.count({ pin: 'advisory locks', change: -1 });
     expect([pins.isPinned, pins.areUnconfirmed]).toEqual([true, true]);
   });

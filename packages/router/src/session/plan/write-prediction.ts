@@ -16,11 +16,12 @@ const MAX_READ_MS = 5;
 /** A later write does not count, because the transaction would hold a connection to the primary meanwhile. */
 const MAX_WRITE_DELAY_MS = 250;
 
+const belongsOnReplica = ({ runStats, parsed }: StatementCacheEntry): boolean =>
+  runStats.meanDurationMs > MAX_READ_MS || parsed.hints.route === 'replica';
+
 /** Returns true if a transaction that may write should open on the primary with this statement. */
-export const usuallyPrecedesWrite = ({ runStats, parsed }: StatementCacheEntry): boolean =>
-  runStats.precedesWriteScore >= MIN_SCORE &&
-  runStats.meanDurationMs <= MAX_READ_MS &&
-  parsed.hints.route !== 'replica';
+export const usuallyPrecedesWrite = (statement: StatementCacheEntry): boolean =>
+  statement.runStats.precedesWriteScore >= MIN_SCORE && !belongsOnReplica(statement);
 
 /** Scores the requests of one session, wherever they run, by the next statement that is not setup. */
 export class WritePredictor {
@@ -39,6 +40,9 @@ export class WritePredictor {
     const writeAtMs = mayWrite && isLeading ? request.arrivedAtMs : Number.POSITIVE_INFINITY;
     if (this.#read !== null) score(this.#read, writeAtMs);
     if (this.#setup !== null) score(this.#setup, writeAtMs);
+    // Unrelated transactions begin with the same setup, and their writes must not keep a report from the replicas.
+    if (this.#setup !== null && isPlainRead && belongsOnReplica(request.texts[0]!))
+      this.#setup.texts[0]!.runStats.precedesWriteScore = 0;
     this.#read = isPlainRead && isLeading ? request : null;
     this.#setup = null;
   }
