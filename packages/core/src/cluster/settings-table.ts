@@ -394,7 +394,7 @@ export const SETTINGS_TABLE = {
   },
   'proxy.statementCacheMb': {
     type: { min: 1, max: 4096 },
-    default: 32,
+    default: 20,
     scope: 'routers',
     description:
       'Megabytes in which each worker keeps the analyses and texts of statements. A statement takes about 4 kB for each role and database that uses it. One that does not fit is parsed again.',
