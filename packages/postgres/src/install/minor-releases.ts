@@ -1,4 +1,4 @@
-// What is known about PostgreSQL's minor releases: the newest ones, and the defects of older ones on replicas.
+// Lists PostgreSQL's newest minor releases, and the defects of older ones that affect replicas.
 
 import { type PostgresVersion, toServerVersionNum } from './provider.ts';
 

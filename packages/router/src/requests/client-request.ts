@@ -275,9 +275,9 @@ export function reclassifyRequest(
 function classifyTextsAgain(request: RequestContent, classifier: SqlClassifier): void {
   const { texts, executedTexts, searchPath } = request;
   request.texts = request.executedTexts = request.statements = request.effects = EMPTY_LIST;
-  const isInDoubt =
+  const isPathUnknown =
     request.runsUnknownSql || texts.some(text => mayChangeSearchPath(classifier.forSearchPath(text, searchPath)));
-  const path = isInDoubt ? null : searchPath;
+  const path = isPathUnknown ? null : searchPath;
   for (const text of texts) addSqlTextToRequest(request, classifier.forSearchPath(text, path), false);
   for (const text of executedTexts) addExecution(request, classifier.forSearchPath(text, path));
 }

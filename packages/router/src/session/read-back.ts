@@ -29,9 +29,9 @@ export async function readBackSettings(connection: BackendConnection, state: Ses
   );
 }
 
-/** Queries the channels and the pins that are in doubt. The caller applies the result. */
+/** Queries the channels, and the kinds of pins that may have changed. The caller applies the result. */
 export async function queryPins(connection: BackendConnection, { pins }: SessionState): Promise<PinAuditResult> {
-  const kinds = pins.kindsInDoubt;
+  const kinds = pins.unverifiedKinds;
   if (kinds.length === 0 && pins.channels.size === 0 && !pins.isListening) return { kinds, pins: [], channels: [] };
   const [row] = await connection.query(buildPinAuditQuery(kinds));
   return recordTemporaryObjects(connection, parsePinAuditRow(kinds, row!));

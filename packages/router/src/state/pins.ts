@@ -60,7 +60,7 @@ export class BackendPins {
   /** The number of locks or cursors behind a pin, if every statement that has changed it was counted. */
   readonly #counts = new Map<BackendPinReason, number>();
   /** The kinds of pins that the next audit must look for. */
-  readonly #inDoubt = new Set<AuditablePin>();
+  readonly #unverified = new Set<AuditablePin>();
   /** Channels that the session listens on. */
   #channels: ReadonlySet<string> = NO_CHANNELS;
   /** Channels that the session may have been listening on when the open transaction began. */
@@ -82,22 +82,22 @@ export class BackendPins {
   /** Each method that changes the pins or the channels ends with this. */
   summarize(): void {
     this.isPinned = this.#pins.size > 0 || this.#channels.size > 0;
-    this.areUnconfirmed = this.#inDoubt.size > 0;
+    this.areUnconfirmed = this.#unverified.size > 0;
     this.requiresReadsOnPrimary = this.reasons.some(pin => PINS_VISIBLE_TO_READS.has(pin));
     this.preventsBackendReuse = !this.reasons.every(isAuditable);
   }
 
-  get kindsInDoubt(): readonly AuditablePin[] {
-    return [...this.#inDoubt];
+  get unverifiedKinds(): readonly AuditablePin[] {
+    return [...this.#unverified];
   }
 
   /** Stands in for an audit that has failed. */
   get worstAuditResult(): PinAuditResult {
-    const kinds = this.kindsInDoubt;
+    const kinds = this.unverifiedKinds;
     return { kinds, pins: kinds, channels: [...this.#channels, ...this.#channelsAtTransactionStart] };
   }
 
-  /** Records that the backend may have gained pins of these kinds, or that its channels or settings are in doubt. */
+  /** Records that the backend may have gained pins of these kinds, or changed its channels or settings. */
   requireAudit(kinds: readonly BackendPinReason[] = []): void {
     this.needsAudit = true;
     this.doubt(kinds);
@@ -108,7 +108,7 @@ export class BackendPins {
     this.version += 1;
     for (const kind of kinds.filter(isAuditable)) {
       this.#counts.delete(kind);
-      this.#inDoubt.add(kind);
+      this.#unverified.add(kind);
     }
     this.summarize();
   }
@@ -160,7 +160,7 @@ export class BackendPins {
     for (const kind of kinds) {
       this.#pins.delete(kind);
       this.#counts.delete(kind);
-      this.#inDoubt.delete(kind);
+      this.#unverified.delete(kind);
     }
     for (const pin of pins) this.#pins.add(pin);
     this.#channels = channels.length === 0 ? NO_CHANNELS : new Set(channels);
@@ -241,7 +241,7 @@ export class BackendPins {
     const lost = this.losses;
     this.#pins.clear();
     this.#counts.clear();
-    this.#inDoubt.clear();
+    this.#unverified.clear();
     this.needsAudit = false;
     this.summarize();
     return lost;

@@ -9,7 +9,7 @@ export class SearchPathTracker {
   #previous: ClientRequest | null = null;
   #mayHaveChanged = false;
 
-  /** Returns the path, or null if it is in doubt. Call this before each request is sent. */
+  /** Returns the path, or null if it is unknown. Call this before each request is sent. */
   getPath(request: ClientRequest, { status, settings, pins }: SessionState, isPipelined: boolean): string | null {
     const previous = this.#previous;
     this.#previous = request;
