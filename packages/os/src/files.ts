@@ -7,8 +7,8 @@ import { promisify } from 'node:util';
 import type { OsAccount } from './account.ts';
 import { replaceFile, syncDirectory } from './atomic-file.ts';
 import { withSystemPath } from './command.ts';
-import { errnoOf } from './errno.ts';
-import { access, chmod, chown, lstat, mkdir, open, readdir, stat } from './fs.ts';
+import { errnoOf, nullIfMissing } from './errno.ts';
+import { access, chmod, chown, lstat, mkdir, open, readdir, readFile, stat } from './fs.ts';
 
 /**
  * Writes a file atomically and durably: a reader sees either the old or the new content, even after a crash. The file
@@ -140,4 +140,9 @@ export async function* readChunks(path: string): AsyncGenerator<Buffer> {
 /** True if a relative path from outside, such as from a server or an archive, stays below the directory it is for. */
 export function isContainedPath(path: string): boolean {
   return !path.startsWith('/') && !path.split('/').includes('..');
+}
+
+/** Returns the file's UTF-8 text, or '' if there is no such file. Throws other errors of the file system. */
+export async function readIfExists(path: string): Promise<string> {
+  return (await readFile(path, 'utf8').catch(nullIfMissing)) ?? '';
 }

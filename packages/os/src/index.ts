@@ -30,7 +30,7 @@ export {
   getSharedMemoryBytes,
   isDiskFullError,
 } from './disk.ts';
-export { errnoOf } from './errno.ts';
+export { errnoOf, nullIfMissing } from './errno.ts';
 export {
   chownToAccount,
   exists,
@@ -39,6 +39,7 @@ export {
   isContainedPath,
   makePrivateDirectory,
   readChunks,
+  readIfExists,
   replaceFileWithoutFsync,
   restrictPermissions,
   syncFile,

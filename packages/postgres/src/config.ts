@@ -24,7 +24,7 @@ export {
   type ServerSettings,
   type Upstream,
 } from './config/settings.ts';
-export { copySettingsFiles, readIfExists, removeSettingLines, replaceApplyDelay } from './config/settings-files.ts';
+export { copySettingsFiles, removeSettingLines, replaceApplyDelay } from './config/settings-files.ts';
 export { type SettingsReport } from './config/settings-report.ts';
 export { type ServerSpec } from './config/spec.ts';
 export { toSynchronousStandbyNames } from './config/synchronous-names.ts';

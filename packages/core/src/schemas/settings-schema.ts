@@ -288,8 +288,3 @@ export function describeSettings(): readonly SettingDescription[] {
     return { key, description, default: typeof value === 'object' && value !== null ? '' : value, values };
   });
 }
-
-/** Returns the JSON Schema of the configuration file, for editors. */
-export function buildSettingsJsonSchema(): object {
-  return z.toJSONSchema(schema, { io: 'output' });
-}

@@ -9,7 +9,7 @@ import {
   selectInheritedSettings,
 } from '@understudy/core/adoption';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { errnoOf, exists } from '@understudy/os';
+import { exists, readIfExists } from '@understudy/os';
 import { readFile, realpath } from '@understudy/os/fs';
 import type { Connection } from '../client/connection.ts';
 import type { AdoptionRecord } from '../config/adoption-record.ts';
@@ -149,11 +149,4 @@ async function restoreFiles(
  */
 function includePath({ configFile, dataDirectory }: AdoptionRecord, name: string): string {
   return dirname(configFile) === dataDirectory ? name : join(dataDirectory, name);
-}
-
-async function readIfExists(path: string): Promise<string> {
-  return await readFile(path, 'utf8').catch((error: unknown) => {
-    if (errnoOf(error) === 'ENOENT') return '';
-    throw error;
-  });
 }

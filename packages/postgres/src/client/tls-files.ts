@@ -2,9 +2,9 @@
 
 import { join } from 'node:path';
 import {
-  errnoOf,
   makePrivateDirectory,
   type OsAccount,
+  readIfExists,
   restrictPermissions,
   writeFileAtomically,
 } from '@understudy/os';
@@ -55,13 +55,4 @@ export async function installTlsFiles(
   }
   await restrictPermissions(targets.key, 0o600);
   return changed;
-}
-
-async function readIfExists(path: string): Promise<string | null> {
-  try {
-    return await readFile(path, 'utf8');
-  } catch (error) {
-    if (errnoOf(error) === 'ENOENT') return null;
-    throw error;
-  }
 }

@@ -7,7 +7,14 @@
 // deleted file never reappears.
 
 import { join } from 'node:path';
-import { chownToAccount, errnoOf, exists, type OsAccount, replaceFileWithoutFsync, SerialQueue } from '@understudy/os';
+import {
+  chownToAccount,
+  exists,
+  nullIfMissing,
+  type OsAccount,
+  replaceFileWithoutFsync,
+  SerialQueue,
+} from '@understudy/os';
 import { mkdir, readdir, readFile, rm } from '@understudy/os/fs';
 
 /** Changes run one at a time, so that no deletion can happen between the check and the write of `updatePassfile`. */
@@ -55,13 +62,7 @@ export function removePassfiles(passfileDirectory: string): Promise<void> {
 }
 
 async function removeExcept(directory: string, exceptPath: string | null): Promise<void> {
-  let names: readonly string[];
-  try {
-    names = await readdir(directory);
-  } catch (error) {
-    if (errnoOf(error) === 'ENOENT') return;
-    throw error;
-  }
+  const names = (await readdir(directory).catch(nullIfMissing)) ?? [];
   for (const path of names.map(name => join(directory, name))) {
     if (path !== exceptPath) await rm(path, { force: true });
   }

@@ -9,9 +9,9 @@ import { join } from 'node:path';
 import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
 import {
   chownToAccount,
-  errnoOf,
   exists,
   type OsAccount,
+  readIfExists,
   replaceFileWithoutFsync,
   SerialQueue,
   syncDirectory,
@@ -282,15 +282,6 @@ export async function removeAutoConfOverrides(
     .filter(name => managed.has(name));
   if (names.length > 0) await writeFileAtomically(account, path, removeSettingLines(text, managed));
   return names;
-}
-
-export async function readIfExists(path: string): Promise<string> {
-  try {
-    return await readFile(path, 'utf8');
-  } catch (error) {
-    if (errnoOf(error) === 'ENOENT') return '';
-    throw error;
-  }
 }
 
 /** Returns the text of a configuration file without the lines that set one of `names`. */

@@ -1,7 +1,7 @@
 // Reads postmaster.pid.
 
 import { join } from 'node:path';
-import { errnoOf } from '@understudy/os';
+import { nullIfMissing } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
 
 /** The contents of postmaster.pid (see pidfile.h in PostgreSQL). */
@@ -35,10 +35,6 @@ export function parsePostmasterPidFile(text: string): PostmasterPidFile | null {
 
 /** Returns null if the file does not exist, or if PostgreSQL has not written the PID into it yet. */
 export async function readPostmasterPidFile(dataDirectory: string): Promise<PostmasterPidFile | null> {
-  try {
-    return parsePostmasterPidFile(await readFile(join(dataDirectory, 'postmaster.pid'), 'utf8'));
-  } catch (error) {
-    if (errnoOf(error) === 'ENOENT') return null;
-    throw error;
-  }
+  const text = await readFile(join(dataDirectory, 'postmaster.pid'), 'utf8').catch(nullIfMissing);
+  return text === null ? null : parsePostmasterPidFile(text);
 }

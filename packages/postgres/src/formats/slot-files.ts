@@ -10,7 +10,14 @@ import {
   SLOT_FILE_PATH,
 } from '@understudy/core/cluster';
 import { crc32c } from '@understudy/core/wal';
-import { errnoOf, makePrivateDirectory, type OsAccount, syncDirectory, writeFileAtomically } from '@understudy/os';
+import {
+  makePrivateDirectory,
+  nullIfMissing,
+  type OsAccount,
+  readIfExists,
+  syncDirectory,
+  writeFileAtomically,
+} from '@understudy/os';
 import { readdir, readFile, rename, rm } from '@understudy/os/fs';
 import type { MemberPaths } from './layout.ts';
 
@@ -51,10 +58,7 @@ function statePath(slotName: string): string {
 }
 
 async function listDirectory(path: string): Promise<readonly string[]> {
-  return await readdir(path).catch((error: unknown) => {
-    if (errnoOf(error) === 'ENOENT') return [];
-    throw error;
-  });
+  return (await readdir(path).catch(nullIfMissing)) ?? [];
 }
 
 /**
@@ -165,9 +169,6 @@ export async function recordFormerPrimarySlots(paths: MemberPaths, names?: reado
 
 /** Returns what `recordFormerPrimarySlots` last recorded, by slot name. */
 export async function readFormerPrimarySlots({ memberDirectory }: MemberPaths): Promise<ReadonlyMap<string, Lsn>> {
-  const text = await readFile(join(memberDirectory, FORMER_PRIMARY_SLOTS_FILE), 'utf8').catch((error: unknown) => {
-    if (errnoOf(error) === 'ENOENT') return '[]';
-    throw error;
-  });
+  const text = (await readIfExists(join(memberDirectory, FORMER_PRIMARY_SLOTS_FILE))) || '[]';
   return new Map((JSON.parse(text) as [string, string][]).map(([name, lsn]) => [name, parseLsn(lsn)]));
 }

@@ -4,7 +4,7 @@ import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
 import { formatLsn, PostgresError, parseLsn, type TimelineEnd, type TimelineHistory } from '@understudy/core/cluster';
 import { isTimelineHistoryFileName, timelineHistoryFileName } from '@understudy/core/wal';
-import { errnoOf, type OsAccount, writeFileAtomically } from '@understudy/os';
+import { nullIfMissing, type OsAccount, readIfExists, writeFileAtomically } from '@understudy/os';
 import { readdir, readFile, rm } from '@understudy/os/fs';
 import type { ControlFile } from './control-file.ts';
 
@@ -104,20 +104,16 @@ export async function summarizeHistoryFiles(dataDirectory: string, afterTimeline
     name => isTimelineHistoryFileName(name) && Number.parseInt(name, 16) > afterTimeline,
   );
   const files = await Promise.all(
-    names.map(async name => ({ timeline: Number.parseInt(name, 16), text: await readIfExists(join(directory, name)) })),
+    names.map(async name => ({
+      timeline: Number.parseInt(name, 16),
+      text: await readFile(join(directory, name), 'utf8').catch(nullIfMissing),
+    })),
   );
   const placeholderTimelines = files.filter(({ text }) => text === PLACEHOLDER_TEXT).map(({ timeline }) => timeline);
   const realTimelines = files
     .filter(({ text }) => text !== null && text !== PLACEHOLDER_TEXT)
     .map(({ timeline }) => timeline);
   return { newestTimeline: Math.max(1, ...realTimelines), placeholderTimelines };
-}
-
-async function readIfExists(path: string): Promise<string | null> {
-  return await readFile(path, 'utf8').catch((error: unknown) => {
-    if (errnoOf(error) === 'ENOENT') return null;
-    throw error;
-  });
 }
 
 /**
@@ -170,7 +166,7 @@ export async function reservePromotionTimeline(
   // A promotion starts the new history file with a copy of its parent's, including comments (writeTimeLineHistory in
   // timeline.c). No replica can therefore fetch the new file without the ID.
   const parentPath = join(dataDirectory, 'pg_wal', timelineHistoryFileName(highestKnown));
-  const parentText = (await readIfExists(parentPath)) ?? '';
+  const parentText = await readIfExists(parentPath);
   await writeFileAtomically(account, parentPath, `${parentText}${ID_COMMENT}${randomBytes(8).toString('hex')}\n`);
   for (let timeline = highestKnown + 1; timeline < targetTimeline; timeline += 1) {
     await writeFileAtomically(

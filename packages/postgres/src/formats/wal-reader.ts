@@ -4,7 +4,7 @@
 import { join } from 'node:path';
 import type { Lsn } from '@understudy/core/cluster';
 import { type WalRecord, WalRecordReader, walSegmentName } from '@understudy/core/wal';
-import { errnoOf } from '@understudy/os';
+import { nullIfMissing } from '@understudy/os';
 import { open, readdir, rm } from '@understudy/os/fs';
 import { readControlFile } from './control-file.ts';
 import { readTimelineHistory, summarizeHistoryFiles } from './timeline-files.ts';
@@ -181,10 +181,7 @@ export class WalDirectory {
 
 /** Reads up to `CHUNK_BYTES` from a file, starting at `offset`. Returns null if the file does not exist. */
 async function readFileChunk(path: string, offset: number): Promise<Buffer | null> {
-  const file = await open(path, 'r').catch((error: unknown) => {
-    if (errnoOf(error) === 'ENOENT') return null;
-    throw error;
-  });
+  const file = await open(path, 'r').catch(nullIfMissing);
   if (file === null) return null;
   try {
     const { buffer, bytesRead } = await file.read(Buffer.alloc(Number(CHUNK_BYTES)), 0, Number(CHUNK_BYTES), offset);

@@ -14,7 +14,7 @@ import {
 } from '@understudy/core/archive';
 import { formatLsn, isWalAncestor, minLsn } from '@understudy/core/cluster';
 import { walSegmentName, walSegmentStart } from '@understudy/core/wal';
-import { errnoOf, syncDirectory } from '@understudy/os';
+import { nullIfMissing, syncDirectory } from '@understudy/os';
 import { constants, open, readFile, realpath, stat } from '@understudy/os/fs';
 import { type Endpoint, withConnection } from '@understudy/postgres/client';
 import type { Archive } from './archive.ts';
@@ -32,10 +32,7 @@ export async function readArchiveWriter(sequenceFile: string): Promise<ArchiveWr
   const directory = await realpath(dirname(sequenceFile));
   const { ino } = await stat(directory, { bigint: true });
   const machineId = await readFile('/etc/machine-id', 'utf8').catch(() => '');
-  const sequence = await readFile(sequenceFile, 'utf8').catch((error: unknown) => {
-    if (errnoOf(error) === 'ENOENT') return '0';
-    throw error;
-  });
+  const sequence = (await readFile(sequenceFile, 'utf8').catch(nullIfMissing)) ?? '0';
   return {
     directory,
     fingerprint: createHash('sha256').update([machineId.trim(), ino, directory].join('\n')).digest('hex'),

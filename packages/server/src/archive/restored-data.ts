@@ -2,8 +2,7 @@
 
 import { join } from 'node:path';
 import { formatErrorWithDetail, PostgresError, UnderstudyError } from '@understudy/core/cluster';
-import { errnoOf, writeFileAtomically } from '@understudy/os';
-import { readFile } from '@understudy/os/fs';
+import { readIfExists, writeFileAtomically } from '@understudy/os';
 import {
   computeRecoverySettings,
   copySettingsFiles,
@@ -86,13 +85,6 @@ export async function configureRestoredData(
     'postgresql.auto.conf',
     `${removeSettingLines(autoConf, new Set(Object.keys(overrides)))}\n${lines.join('')}`,
   );
-}
-
-async function readIfExists(path: string): Promise<string> {
-  return await readFile(path, 'utf8').catch((error: unknown) => {
-    if (errnoOf(error) === 'ENOENT') return '';
-    throw error;
-  });
 }
 
 /**

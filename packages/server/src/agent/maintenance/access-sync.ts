@@ -3,10 +3,10 @@
 
 import type { ClusterState, MemberReport } from '@understudy/core/cluster';
 import type { AgentView } from '@understudy/core/failover';
+import { readIfExists } from '@understudy/os';
 import {
   digestOtherLines,
   hasIgnoredEdits,
-  readIfExists,
   rewriteFileAtomically,
   withAccessBlock,
   withManagedHbaRules,

@@ -18,9 +18,9 @@ import {
   planRollbackTrials,
   type SettingSources,
 } from '@understudy/core/failover';
-import { writeFileAtomically } from '@understudy/os';
+import { readIfExists, writeFileAtomically } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
-import { listReloadableSettings, parseAutoConf, readIfExists } from '@understudy/postgres/config';
+import { listReloadableSettings, parseAutoConf } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
 import type { SettingsProposal } from './settings-sync.ts';
 

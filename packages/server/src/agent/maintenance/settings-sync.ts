@@ -12,9 +12,9 @@ import {
   type SettingChanges,
   withSettingChanges,
 } from '@understudy/core/cluster';
-import { exists, writeFileAtomically } from '@understudy/os';
+import { exists, readIfExists, writeFileAtomically } from '@understudy/os';
 import { type FSWatcher, rm, watch } from '@understudy/os/fs';
-import { parseAutoConf, readIfExists, withAutoConfChanges } from '@understudy/postgres/config';
+import { parseAutoConf, withAutoConfChanges } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
 
 const AUTO_CONF = 'postgresql.auto.conf';

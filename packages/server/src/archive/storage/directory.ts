@@ -2,7 +2,15 @@
 
 import { randomBytes } from 'node:crypto';
 import { dirname, join, relative, sep } from 'node:path';
-import { ensureIgnoredByGit, errnoOf, exists, GIT_IGNORE_FILE, isContainedPath, syncDirectory } from '@understudy/os';
+import {
+  ensureIgnoredByGit,
+  errnoOf,
+  exists,
+  GIT_IGNORE_FILE,
+  isContainedPath,
+  nullIfMissing,
+  syncDirectory,
+} from '@understudy/os';
 import { link, lstat, mkdir, open, readdir, rename, rm, stat } from '@understudy/os/fs';
 import { ArchiveError, type ArchiveStorage, type StorageOptions, sliceContent } from './storage.ts';
 import { StallGuard } from './timeout.ts';
@@ -135,11 +143,6 @@ async function readInSlices(path: string, onProgress: () => void): Promise<Buffe
     onProgress();
   }
   return Buffer.concat(slices);
-}
-
-function nullIfMissing(error: unknown): null {
-  if (errnoOf(error) === 'ENOENT') return null;
-  throw error;
 }
 
 /** Gives the temporary file the name `path`. Returns false if that name exists. */
