@@ -267,13 +267,14 @@ describe('BackendStatementCache', () => {
 describe('descriptions', () => {
   const { encodeParse, encodeBind, encodeDescribe, encodeExecute, encodeClose, SYNC } = frontend;
 
-  it('are shared by requests with the same SQL and messages', () => {
-    const describeRun = () => describeRequest(requestOf(...extended('select 1')));
-    expect(describeRun()).toBe(describeRun());
+  it('are shared by requests with the same SQL and messages, from the third on', () => {
+    const runs = [1, 2, 3, 4, 5].map(() => describeRequest(requestOf(...extended('select 1 as repeated'))));
+    expect(runs.map(each => each === runs.at(-1))).toEqual([false, false, true, true, true]);
   });
 
   it('are shared by savepoints with different names, which each request keeps', () => {
-    const [a, b] = ['s1', 's2'].map(name => requestOf(frontend.encodeQuery(`savepoint ${name}`)));
+    const [a, b, ...earlier] = [1, 2, 3, 4].map(n => requestOf(frontend.encodeQuery(`savepoint s${n}`)));
+    for (const request of earlier) describeRequest(request);
     expect(describeRequest(a!)).toBe(describeRequest(b!));
     expect([a, b].map(each => each!.statements)).toMatchObject([
       [{ control: { name: 's1' } }],
