@@ -16,7 +16,7 @@ export interface SlowReaderResult {
 
 const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
 
-/** Queries a large result, stops reading for a while, and then reads the rest. */
+/** Queries a large result, reads nothing for a while, and then reads all of it. */
 export async function runSlowReader(url: string, memory: () => number): Promise<SlowReaderResult> {
   const client = new pg.Client({ connectionString: url });
   await client.connect();
@@ -33,9 +33,9 @@ export async function runSlowReader(url: string, memory: () => number): Promise<
     query.on('end', () => resolve());
     query.on('error', reject);
   });
-  client.query(query);
-  await pause(50);
+  // Rows that the client had read first would count too, as garbage that the proxy has not collected yet.
   stream.pause();
+  client.query(query);
   let peak = before;
   for (let waited = 0; waited < STOPPED_MS; waited += 250) {
     await pause(250);
