@@ -498,6 +498,7 @@ describe('a read that has been followed by writes', () => {
 
   it('opens on the primary with its savepoint, until one read after it belongs on a replica', () => {
     train([WRITE]);
+    requestFromSql('SAVEPOINT trained').texts[0]!.runStats.meanDurationMs = 50;
     expect(route('SAVEPOINT trained', inTransaction)).toEqual(primary('a write usually follows'));
     const [predictor, state] = [new WritePredictor(), createSession()];
     run(state, 'BEGIN');

@@ -16,8 +16,9 @@ const MAX_READ_MS = 5;
 /** A later write does not count, because the transaction would hold a connection to the primary meanwhile. */
 const MAX_WRITE_DELAY_MS = 250;
 
+/** The duration of a savepoint or a setting shows only how busy its server is. */
 const belongsOnReplica = ({ runStats, parsed }: StatementCacheEntry): boolean =>
-  runStats.meanDurationMs > MAX_READ_MS || parsed.hints.route === 'replica';
+  (runStats.meanDurationMs > MAX_READ_MS && !parsed.isTransactionSetup) || parsed.hints.route === 'replica';
 
 /** Returns true if a transaction that may write should open on the primary with this statement. */
 export const usuallyPrecedesWrite = (statement: StatementCacheEntry): boolean =>
