@@ -27,13 +27,7 @@ import {
 } from '../syntax/lexer.ts';
 import { MAX_ANALYZED_BYTES } from '../syntax/limits.ts';
 import { decodeUtf8, toUtf8 } from '../syntax/utf8.ts';
-import {
-  FUNCTIONS_WITH_COUNTED_ARGUMENTS,
-  findKeyword,
-  KEYWORDS_BEFORE_VALUES,
-  LITERAL_STRIPPING_COMMANDS,
-  NAMING_COMMANDS,
-} from './keywords.ts';
+import { findKeyword, KEYWORDS_BEFORE_VALUES, LITERAL_STRIPPING_COMMANDS, NAMING_COMMANDS } from './keywords.ts';
 import { ListFolder, type ListKind } from './list-folding.ts';
 import { toName, toSettingValue } from './statement-data.ts';
 
@@ -562,7 +556,6 @@ export class Fingerprinter extends ListFolder {
 const LISTS_AFTER_KEYWORDS: ReadonlyMap<string, ListKind> = new Map<string, ListKind>([
   ['values', 'rows'],
   ['in', 'expressions'],
-  ...[...FUNCTIONS_WITH_COUNTED_ARGUMENTS].map(name => [name, 'exact'] as const),
 ]);
 
 const isClosingBracket = (byte: number | undefined): boolean => byte === CLOSE_PAREN || byte === CLOSE_BRACKET;

@@ -33,14 +33,10 @@ export const NAMING_COMMANDS: ReadonlySet<string> = new Set([
 /** After these keywords, as after an operator, NULL, TRUE and FALSE can only be values. */
 export const KEYWORDS_BEFORE_VALUES: ReadonlySet<string> = new Set(['select', 'where', 'or', 'when', 'then', 'else']);
 
-/** The grammar checks the number of these arguments. */
-export const FUNCTIONS_WITH_COUNTED_ARGUMENTS: ReadonlySet<string> = new Set(['nullif', 'overlaps']);
-
 const KEYWORDS: ReadonlySet<string> = new Set([
   ...LITERAL_STRIPPING_COMMANDS,
   ...NAMING_COMMANDS,
   ...KEYWORDS_BEFORE_VALUES,
-  ...FUNCTIONS_WITH_COUNTED_ARGUMENTS,
   'explain',
   'create',
   'set',

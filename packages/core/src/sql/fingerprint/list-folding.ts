@@ -14,7 +14,8 @@ import { FingerprintBuffer } from './buffer.ts';
  * - `assignments`: the SET list of an UPDATE. An assignment is removed if its right side repeats an earlier one.
  * - `case`: the WHEN clauses of a CASE. Repeated clauses are removed.
  * - `exact`: a list in which every element matters, such as a select list. Nothing is removed.
- * - `other`: anything else. A constant that follows a constant is removed, as in `f(1, 2)`.
+ * - `other`: anything else. A constant that follows a constant is removed, as in `f(1, 2, 3)`. If it is the second
+ *   element, it becomes `''`, which fits any type, because the grammar of NULLIF and OVERLAPS demands two.
  */
 export type ListKind = 'rows' | 'expressions' | 'assignments' | 'case' | 'exact' | 'other';
 
@@ -23,9 +24,9 @@ const MAX_COMPARED_ELEMENTS = 32;
 const NONE = -1;
 
 const SPACE = 32;
-const CLOSE_PAREN = 41;
 const COMMA = 44;
 const DIGIT_ONE = 49;
+const QUOTE = 39;
 
 /** An open list. All offsets refer to the output. */
 class List {
@@ -40,7 +41,7 @@ class List {
   /** A constant that starts here and ends the element is a whole value, and not an operand. */
   valueStart = NONE;
   followsConstant = false;
-  hasRemovedConstant = false;
+  commaCount = 0;
   /** True between the keywords UPDATE and SET. */
   awaitsAssignments = false;
   /** True in an assignment's target, unless that has brackets. */
@@ -64,8 +65,6 @@ export class ListFolder extends FingerprintBuffer {
   /** The rows that the latest token has closed, apart from a comma. */
   #closedRows: List | null = null;
   #closedRowsEnd = NONE;
-  /** The end of the latest closed list, if that has lost a constant. */
-  #shortenedListEnd = NONE;
 
   protected get listKind(): ListKind {
     return this.#list.kind;
@@ -82,7 +81,6 @@ export class ListFolder extends FingerprintBuffer {
 
   protected resetLists(): void {
     this.#list = new List(null, 'other');
-    this.#shortenedListEnd = NONE;
     this.recordToken();
   }
 
@@ -126,13 +124,13 @@ export class ListFolder extends FingerprintBuffer {
     this.#constantStart = NONE;
     this.#closedRows = list.kind === 'rows' ? list : null;
     this.#closedRowsEnd = this.length;
-    this.#shortenedListEnd = list.hasRemovedConstant ? this.length : NONE;
   }
 
   protected writeComma(): void {
     this.#leaveFalseCases();
     const list = this.#list;
     list.followsConstant = this.endElement();
+    list.commaCount++;
     this.#beginElement(this.length);
     this.push(COMMA);
     this.#constantStart = NONE;
@@ -152,7 +150,7 @@ export class ListFolder extends FingerprintBuffer {
     if (list.kind === 'other' || list.kind === 'exact') {
       if (isValue && list.followsConstant && list.kind === 'other') {
         this.length = list.elementStart;
-        list.hasRemovedConstant = true;
+        if (list.commaCount === 1) for (const byte of [COMMA, QUOTE, QUOTE]) this.push(byte);
       }
     } else if (!this.tooLong) {
       // No overload depends on the type of a whole value, so all kinds of constants are alike here.
@@ -202,12 +200,6 @@ export class ListFolder extends FingerprintBuffer {
   protected beforeKeyword(keyword: string): boolean {
     const list = this.#list;
     switch (keyword) {
-      case 'overlaps':
-        // The grammar demands two elements on the left.
-        if (this.#shortenedListEnd !== this.length || this.bytes[this.length - 1] !== CLOSE_PAREN) return true;
-        this.length--;
-        for (const byte of [COMMA, DIGIT_ONE, CLOSE_PAREN]) this.push(byte);
-        return true;
       case 'or':
         return !this.#removeRepeatedOperand(list);
       case 'when':

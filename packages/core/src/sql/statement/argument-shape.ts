@@ -27,8 +27,8 @@ export const toOperandShape = (...kinds: readonly ArgumentKind[]): ArgumentShape
 });
 
 /**
- * Returns the shape of a function's arguments. The parse tree comes from a fingerprint, in which `1, 2` has become `1`
- * (list-folding.ts). Arguments may therefore be missing after any argument that ends with a constant.
+ * Returns the shape of a function's arguments. The parse tree comes from a fingerprint, in which `x, 1, 2` has become
+ * `x, 1` (list-folding.ts). Arguments may therefore be missing after any argument that ends with a constant.
  *
  * @param aliases The names that may stand for a whole row of a subquery.
  */
@@ -41,7 +41,7 @@ export function getArgumentShape(nodes: readonly unknown[], aliases: ReadonlySet
   };
 }
 
-/** Returns the kind of one expression. A number or an operator's result may be what folding left of `(1, 2)`. */
+/** Returns the kind of one expression. A number or an operator's result counts as `row`, the more permissive kind. */
 export function getArgumentKind(node: unknown, aliases: ReadonlySet<string>): ArgumentKind {
   const { type, fields } = unwrapNode(node) ?? { type: '', fields: {} };
   switch (type) {

@@ -149,6 +149,8 @@ describe('a cached analysis', () => {
     `select "pg_create_physical_replication_slot"('a', true, true)`,
     `select * from t where (a, b) overlaps ('2020-01-01', null)`,
     `select * from t where ($1, $2) overlaps (a, b)`,
+    `select * from t where row(a, b) overlaps row($1, $2)`,
+    `select nullif(1, 2) from t`,
   ])('keeps the arguments that count in %s', text => {
     const fresh = buildParsedQuery(parser.parse(text)!, NO_HINTS, { facts, overrides: OVERRIDES });
     const classifier = new SqlClassifier({ parser, facts, overrides: OVERRIDES });
