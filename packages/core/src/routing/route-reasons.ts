@@ -136,7 +136,8 @@ const ROUTE_REASONS = {
   },
   'transaction-will-write': {
     description: 'a write usually follows this quick read, or an earlier savepoint or setting of its transaction',
-    advice: 'Nothing: a replica would save the primary little. The hint understudy:replica overrides this.',
+    advice:
+      'Nothing: a replica would save the primary little. A transaction that begins with BEGIN READ ONLY is exempt.',
   },
   'transaction-reads-off': {
     description: 'reads in transactions are turned off',
