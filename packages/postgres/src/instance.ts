@@ -6,7 +6,7 @@ export {
   buildDatabasesQuery,
   type DatabaseCollations,
   describeCollationMismatches,
-  hasChangedVersion,
+  digestUnconfirmedVersions,
   inspectCollations,
   toUsedCollations,
 } from './instance/collations.ts';

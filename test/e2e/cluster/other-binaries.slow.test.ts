@@ -1,4 +1,4 @@
-import { readFileSync, renameSync, symlinkSync, writeFileSync } from 'node:fs';
+import { readFileSync, renameSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import pg from 'pg';
 import { expect, onTestFinished, test } from 'vitest';
@@ -35,6 +35,14 @@ test.runIf(has('micromamba'))('G14: a build with another ICU is refused, and the
   expect([code, stderr.replace(/\s+/g, ' ')]).toEqual([6, expect.stringMatching(indexes)]);
   expectSuccess(await cluster.up());
   expectSuccess(await cluster.command('down'));
+
+  // An upgrade of the operating system leaves the directory and version of the binaries as they are.
+  const recordFile = join(cluster.data, 'members', 'n1', 'binaries.json');
+  const record = readFileSync(recordFile, 'utf8');
+  writeFileSync(recordFile, record.replaceAll(/Version":"[\d.]+"/g, 'Version":"1.0"'));
+  rmSync(join(cluster.data, 'members', 'n2', 'binaries.json'));
+  expect((await cluster.up()).stderr.replace(/\s+/g, ' ')).toMatch(indexes);
+  writeFileSync(recordFile, record);
 
   await cluster.up('--provider', 'conda', '--binary-check', 'off');
   await cluster.waitForStatus('an alarm for each member', ({ alarms }) => {

@@ -289,8 +289,8 @@ export interface MemberReport {
    */
   readonly installedCollationChange?: string | null;
   /**
-   * A digest of the running server's collation versions that differ from those of its indexes. Absent if none does, and
-   * null until the agent has checked this run of the server.
+   * A digest of the running server's collation versions that are not known to be those of its indexes. Absent if there
+   * are none, and null until the agent has checked this run of the server.
    */
   readonly changedCollations?: string | null;
   /** Settings whose new values take effect only after a restart. */

@@ -35,7 +35,8 @@ async function readBinariesRecord(memberDirectory: string): Promise<readonly Bin
 
 /**
  * Returns a clause for each reason why these members should not start with the installation: it is an older minor
- * release, or it sorts their text differently. Takes a second if the binaries have changed. Throws `initdb-failed`.
+ * release, or it sorts their text differently. Takes a second if a collation in use has a version. Throws
+ * `initdb-failed`, unless the members last ran this directory and version.
  */
 export async function findBinaryChangeObstacles(
   installation: Pick<ServerSpec, 'provider' | 'account'>,
@@ -45,11 +46,12 @@ export async function findBinaryChangeObstacles(
   const { version } = provider;
   const records = (await Promise.all(memberDirectories.map(readBinariesRecord))).flat();
   const newest = Math.max(...records.filter(record => isOfMajor(record, version.major)).map(record => record.version));
-  const areSame = await Promise.all(records.map(record => isRecordOf(record, provider)));
-  const change = await describeCollationChange(
-    installation,
-    records.filter((_, i) => !areSame[i]),
-  );
+  // The directory and version say nothing about the libraries, which an upgrade of the operating system replaces.
+  const change = await describeCollationChange(installation, records).catch(async (error: unknown) => {
+    // A full temporary directory must not prevent an ordinary start. The agent checks the running server too.
+    if ((await Promise.all(records.map(record => isRecordOf(record, provider)))).every(Boolean)) return null;
+    throw error;
+  });
   const isOlder = toServerVersionNum(version) < newest;
   return [
     ...(isOlder ? [`it is older than ${version.major}.${newest % 10_000}, which has run on this data`] : []),

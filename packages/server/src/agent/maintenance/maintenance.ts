@@ -279,7 +279,7 @@ export class ServerMaintenance {
    * Runs the data checks. A corrupt replica is marked to be cloned again. If the primary is corrupt, or there is no
    * primary to clone, an operator must decide what to do.
    */
-  #checkData({ state, self }: AgentView, { server, operation }: MemberReport): void {
+  #checkData({ state, members, self }: AgentView, { server, operation }: MemberReport): void {
     this.#isBeingRebuilt = operation?.kind === 'cloning' || operation?.kind === 'rewinding';
     if (this.#isBeingRebuilt) {
       this.#sharedTablespaceLocation = null;
@@ -290,10 +290,13 @@ export class ServerMaintenance {
     }
     this.#tablespaceWatcher.setEnabled(server.kind === 'replica' && !isOnlyMemberOnHost(state, self));
     const isElectedPrimary = state.rule?.primary === self;
+    const primary = state.rule === null || isElectedPrimary ? undefined : members[state.rule.primary]?.report;
     if (server.kind === 'primary' || server.kind === 'replica')
       void this.#steps.watch(
         'checking collations',
-        this.#collationCheck.runIfDue(problem => this.#problems.update('collation-changed', problem)),
+        this.#collationCheck.runIfDue(primary?.changedCollations, problem =>
+          this.#problems.update('collation-changed', problem),
+        ),
       );
     const scan = this.#corruptionCheck.runIfDue(isElectedPrimary ? 'primary' : 'replica');
     void this.#steps.watch('looking for damage', scan).then(problem => {
