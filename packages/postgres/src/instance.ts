@@ -6,7 +6,7 @@ export {
   buildDatabasesQuery,
   type DatabaseCollations,
   describeCollationMismatches,
-  digestUnconfirmedVersions,
+  hasChangedVersion,
   inspectCollations,
   toUsedCollations,
 } from './instance/collations.ts';

@@ -289,10 +289,12 @@ export interface MemberReport {
    */
   readonly installedCollationChange?: string | null;
   /**
-   * A digest of the running server's collation versions that are not known to be those of its indexes. Absent if there
-   * are none, and null until the agent has checked this run of the server.
+   * A digest of the running server's collation versions that differ from those of its indexes. Absent if none does, and
+   * null until the agent has checked this run of the server.
    */
   readonly changedCollations?: string | null;
+  /** The version of the C library, if a database's default collation uses it and has no recorded version, as on 14. */
+  readonly libcVersion?: string;
   /** Settings whose new values take effect only after a restart. */
   readonly pendingRestart?: readonly string[];
   /** The `version` of the cluster's settings that the running server has loaded. */

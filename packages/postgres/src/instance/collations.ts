@@ -1,7 +1,6 @@
 // Lists the collations that a server's data uses, with their versions. Another build of PostgreSQL or another release
 // of the operating system may sort text differently, and an index then misses rows without any error.
 
-import { createHash } from 'node:crypto';
 import type { UsedCollation } from '@understudy/core/adoption';
 import { type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
 
@@ -92,23 +91,8 @@ export async function inspectCollations(
   return { collations, mayDiffer: differing.length > 0 || collations.some(hasChangedVersion) };
 }
 
-const hasChangedVersion = ({ recordedVersion, actualVersion }: UsedCollation): boolean =>
+export const hasChangedVersion = ({ recordedVersion, actualVersion }: UsedCollation): boolean =>
   Boolean(recordedVersion && actualVersion) && recordedVersion !== actualVersion;
-
-/**
- * Returns a digest of the collation versions that are not known to be those of the indexes, or null if there are none.
- * Servers with the same data and the same digest sort alike. PostgreSQL 14 records no version for a database's default
- * collation, so that version is always included.
- */
-export function digestUnconfirmedVersions(collations: readonly DatabaseCollation[]): string | null {
-  const versions = collations
-    .filter(({ recordedVersion, actualVersion }) => actualVersion && recordedVersion !== actualVersion)
-    .map(({ provider, locale, actualVersion }) => (provider === 'libc' ? actualVersion : `${locale} ${actualVersion}`));
-  if (versions.length === 0) return null;
-  return createHash('sha256')
-    .update(JSON.stringify([...new Set(versions)].sort()))
-    .digest('base64url');
-}
 
 /** Names the collations whose actual version is not the recorded one, and their indexes. Null if there are none. */
 export function describeCollationMismatches(collations: readonly DatabaseCollation[]): string | null {

@@ -260,6 +260,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     installedVersion,
     JSON.stringify([report.changedCollations === null, report.installedCollationChange === null]),
     report.changedCollations,
+    report.libcVersion,
     report.installedCollationChange,
     sight?.reached.join(),
     sight?.refused?.join(),

@@ -19,12 +19,14 @@ export async function requireSafeBinaries(
   if (binaryCheck === 'off' || !(await isAccessible(paths.members))) return;
   const entries = await readdir(paths.members, { withFileTypes: true });
   const directories = entries.filter(entry => !entry.isFile()).map(({ name }) => memberDirectory(paths, name));
-  const obstacles = await findBinaryChangeObstacles(installation, directories);
-  if (obstacles.length === 0) return;
   for (const directory of directories) {
     const adoption = await readAdoptionRecord(directory);
-    if (await findPostmaster(memberPaths(directory, adoption && getAdoptedServerPaths(adoption)).dataDirectory)) return;
+    const { dataDirectory } = memberPaths(directory, adoption && getAdoptedServerPaths(adoption));
+    // One member's unreadable directory must not keep the others from starting.
+    if (await findPostmaster(dataDirectory).catch(() => null)) return;
   }
+  const obstacles = await findBinaryChangeObstacles(installation, directories);
+  if (obstacles.length === 0) return;
   const { version, binDirectory } = installation.provider;
   throw new UnderstudyError('binaries-refused', {
     version: version.text,

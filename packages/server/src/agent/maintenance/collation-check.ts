@@ -1,5 +1,6 @@
 // Periodic check for collation changes, which silently invalidate indexes on text.
 
+import { createHash } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
 import type { MemberReport } from '@understudy/core/cluster';
 import { queryPrepared } from '@understudy/postgres/client';
@@ -14,7 +15,7 @@ import {
   buildDatabasesQuery,
   type DatabaseCollations,
   describeCollationMismatches,
-  digestUnconfirmedVersions,
+  hasChangedVersion,
   inspectCollations,
   type PostgresServer,
   toUsedCollations,
@@ -27,8 +28,6 @@ const INTERVAL_MS = 10_000;
 /** Each look into a database costs a connection, so one whose collations cannot differ gets it only this often. */
 const REVISIT_INTERVAL_MS = 300_000;
 const QUERY_TIMEOUT_MS = 5000;
-
-type Digest = MemberReport['changedCollations'];
 
 /**
  * Detects that the local server sorts text differently from the one on which the indexes were built, or that the
@@ -59,13 +58,18 @@ export class CollationCheck {
     this.#task = new PeriodicTask(INTERVAL_MS, now);
   }
 
-  get reportFields(): Pick<MemberReport, 'changedCollations' | 'installedCollationChange'> {
+  get reportFields(): Pick<MemberReport, 'changedCollations' | 'installedCollationChange' | 'libcVersion'> {
     const [running, installed] = [this.#running, this.#installed];
+    const libcVersion = running?.record.collations.find(
+      ({ provider, recordedVersion, actualVersion }) => provider === 'libc' && !recordedVersion && actualVersion,
+    )?.actualVersion;
+    const libc = libcVersion ? { libcVersion } : {};
     // The result for a stopped server is kept, so that an election can compare its replicas with it.
     if (running === null || running.pid !== (this.#server.pid ?? running.pid))
-      return { changedCollations: null, installedCollationChange: null };
+      return { ...libc, changedCollations: null, installedCollationChange: null };
     const isProbed = installed?.record === running.record && installed.provider === this.#binaries.provider;
     return {
+      ...libc,
       ...(running.digest !== null && { changedCollations: running.digest }),
       ...(!isProbed || installed.change !== null
         ? { installedCollationChange: isProbed ? installed.change : null }
@@ -77,17 +81,15 @@ export class CollationCheck {
    * Checks the running server and the installed binaries, at once if either is new. Calls `onResult` with a description
    * of the changed collations, or null. Resolves to undefined if the check was not due, and rejects if it has missed a
    * database.
-   *
-   * @param primaryDigest The primary's `changedCollations`, if this server is a replica.
    */
-  async runIfDue(primaryDigest: Digest, onResult: (problem: string | null) => void): Promise<null | undefined> {
+  async runIfDue(onResult: (problem: string | null) => void): Promise<null | undefined> {
     const [{ pid }, { provider }] = [this.#server, this.#binaries];
     if (this.#attempt?.pid !== pid || this.#attempt.provider !== provider) this.#task.markDue();
     return await this.#task.runIfDue(() => {
       if (this.#attempt?.pid !== pid) this.#databases.clear();
       const maxAgeMs = this.#attempt?.provider === provider ? REVISIT_INTERVAL_MS : 0;
       this.#attempt = { pid, provider };
-      return this.#check(maxAgeMs, primaryDigest, onResult).finally(() => this.#probe(provider));
+      return this.#check(maxAgeMs, onResult).finally(() => this.#probe(provider));
     });
   }
 
@@ -103,10 +105,10 @@ export class CollationCheck {
 
   /** Brings the record up to date, because the next start may have other binaries. Never rejects. */
   async runBeforeShutdown(): Promise<void> {
-    await this.#check(0, null, () => undefined).catch(() => undefined);
+    await this.#check(0, () => undefined).catch(() => undefined);
   }
 
-  async #check(maxAgeMs: number, primaryDigest: Digest, onResult: (problem: string | null) => void): Promise<null> {
+  async #check(maxAgeMs: number, onResult: (problem: string | null) => void): Promise<null> {
     const { endpoint, spec, pid } = this.#server;
     const sql = `SELECT *, current_setting('server_version_num') AS version,
         (SELECT setting FROM pg_config WHERE name = 'BINDIR') AS bin_directory
@@ -128,18 +130,16 @@ export class CollationCheck {
     } finally {
       this.#databases = databases;
       const collations = [...databases.values()].flatMap(database => database.collations);
-      const digest = digestUnconfirmedVersions(collations);
-      // On PostgreSQL 14, only the comparison with the primary shows another default collation.
-      const differs = digest && primaryDigest && digest !== primaryDigest;
-      onResult(
-        describeCollationMismatches(collations) ?? (differs ? 'the primary has other collation versions' : null),
-      );
+      onResult(describeCollationMismatches(collations));
       const found = {
         binDirectory: rows[0]?.['bin_directory'] ?? '',
         version: Number(rows[0]?.['version']),
         collations,
       };
       const record = isDeepStrictEqual(found, this.#running?.record) ? this.#running!.record : found;
+      const changed = collations.filter(hasChangedVersion).map(each => [each.database, each.name, each.actualVersion]);
+      const digest =
+        changed.length === 0 ? null : createHash('sha256').update(JSON.stringify(changed)).digest('base64url');
       const inspected = [...databases.values()].filter(({ atMs }) => !Number.isNaN(atMs));
       const isComplete = inspected.length === databases.size;
       // All databases use the same libraries, so one that cannot be inspected matters only if those have changed.

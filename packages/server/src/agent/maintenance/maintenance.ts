@@ -12,6 +12,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import {
   type ClusterState,
+  describeLibcDifference,
   type EventKind,
   listSettingsThatChangeAnswers,
   type MemberId,
@@ -279,7 +280,8 @@ export class ServerMaintenance {
    * Runs the data checks. A corrupt replica is marked to be cloned again. If the primary is corrupt, or there is no
    * primary to clone, an operator must decide what to do.
    */
-  #checkData({ state, members, self }: AgentView, { server, operation }: MemberReport): void {
+  #checkData({ state, members, self }: AgentView, report: MemberReport): void {
+    const { server, operation } = report;
     this.#isBeingRebuilt = operation?.kind === 'cloning' || operation?.kind === 'rewinding';
     if (this.#isBeingRebuilt) {
       this.#sharedTablespaceLocation = null;
@@ -294,8 +296,8 @@ export class ServerMaintenance {
     if (server.kind === 'primary' || server.kind === 'replica')
       void this.#steps.watch(
         'checking collations',
-        this.#collationCheck.runIfDue(primary?.changedCollations, problem =>
-          this.#problems.update('collation-changed', problem),
+        this.#collationCheck.runIfDue(problem =>
+          this.#problems.update('collation-changed', problem ?? describeLibcDifference(report, primary)),
         ),
       );
     const scan = this.#corruptionCheck.runIfDue(isElectedPrimary ? 'primary' : 'replica');
