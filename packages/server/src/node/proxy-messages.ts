@@ -25,7 +25,7 @@ const trafficSchema = z.looseObject({
   ...mapRouterCounters(() => count.optional()),
   lanes: count,
   retries: counts,
-  sessions: counts,
+  sessions: z.object({ pinnedBy: counts.optional() }).catchall(count),
   pools: z.array(z.looseObject({ member: text, role: text, connections: count, idle: count, waiting: count })),
   tenants: z.array(z.looseObject({ member: text, user: text, database: text, busy: count, waiting: count })),
   prepared: counts,

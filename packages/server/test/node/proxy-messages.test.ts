@@ -1,5 +1,6 @@
+import { mapRouterCounters, type RouterTraffic } from '@understudy/core/routing';
 import { expect, test } from 'vitest';
-import { isClientsResponse, parseRemoteEvent } from '../../src/node/proxy-messages.ts';
+import { isClientsResponse, parseRemoteEvent, parseRouterReport } from '../../src/node/proxy-messages.ts';
 
 const event = { atMs: 1, kind: 'of-a-newer-release', member: null, term: null, message: 'Text.', inputs: { n: 1 } };
 
@@ -17,4 +18,16 @@ test.each([{ atMs: 1e300 }, { kind: 'two\nlines' }, { message: null }, { inputs:
 test("a router's list of clients must have the right types", () => {
   const responses = [{ clients: [], terminated: 1 }, { clients: [null] }, { clients: [], terminated: {} }];
   expect(responses.map(isClientsResponse)).toEqual([true, false, false]);
+});
+
+test('the report of a proxy with pinned clients is valid', () => {
+  const sessions = { active: 1, idle: 0, inTransaction: 0, pinned: 1, pinnedBy: { 'advisory lock': 1 } };
+  const traffic: RouterTraffic = {
+    ...mapRouterCounters(() => 0),
+    ...{ lanes: 0, retries: {}, sessions, pools: [], tenants: [], prepared: { sent: 0, reused: 0 } },
+    ...{ answers: {}, waits: {}, holds: { counts: [], sumMs: 0 }, holdFailures: {} },
+    readRoutes: { total: {}, recent: {} },
+  };
+  const status = { clients: 1, reads: {}, writes: 0, held: 0, pid: 1, traffic };
+  expect(parseRouterReport({ host: 'p1', port: 5432, status }).status).toEqual(status);
 });
