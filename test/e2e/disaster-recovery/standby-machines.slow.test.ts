@@ -70,7 +70,7 @@ describe.runIf(has('etcd'))('a standby cluster of services', () => {
       database: 'postgres',
       ssl: { rejectUnauthorized: false },
     });
-    await client.connect();
+    await client.on('error', () => undefined).connect();
     try {
       return (await client.query<T>(text)).rows;
     } finally {

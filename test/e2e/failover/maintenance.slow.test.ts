@@ -42,7 +42,9 @@ test('G14: a step of the maintenance that keeps failing raises an alarm until it
   onTestFinished(() => client.end());
   await client.query('set allow_system_table_mods = on; alter view pg_prepared_xacts rename to renamed');
   const { alarms } = await cluster.waitForStatus('the alarm', status => status.alarms.length > 0);
-  expect(alarms).toMatchObject([{ code: 'maintenance-failing', message: expect.stringContaining('prepared_xacts') }]);
+  // The replica replays the change, so its step fails too.
+  for (const alarm of alarms)
+    expect(alarm).toMatchObject({ code: 'maintenance-failing', message: expect.stringContaining('prepared_xacts') });
   await client.query('alter view renamed rename to pg_prepared_xacts');
   await cluster.waitForStatus('no alarm', status => status.alarms.length === 0);
 });
