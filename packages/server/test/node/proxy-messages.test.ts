@@ -24,8 +24,16 @@ test('the report of a proxy with pinned clients is valid', () => {
   const sessions = { active: 1, idle: 0, inTransaction: 0, pinned: 1, pinnedBy: { 'advisory lock': 1 } };
   const traffic: RouterTraffic = {
     ...mapRouterCounters(() => 0),
-    ...{ lanes: 0, retries: {}, sessions, pools: [], tenants: [], prepared: { sent: 0, reused: 0 } },
-    ...{ answers: {}, waits: {}, holds: { counts: [], sumMs: 0 }, holdFailures: {} },
+    lanes: 0,
+    retries: {},
+    sessions,
+    pools: [],
+    tenants: [],
+    prepared: { sent: 0, reused: 0 },
+    answers: {},
+    waits: {},
+    holds: { counts: [], sumMs: 0 },
+    holdFailures: {},
     readRoutes: { total: {}, recent: {} },
   };
   const status = { clients: 1, reads: {}, writes: 0, held: 0, pid: 1, traffic };
