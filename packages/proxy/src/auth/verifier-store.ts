@@ -76,6 +76,16 @@ interface DerivedVerifier {
   readonly atMs: number;
 }
 
+/** The attempts to connect that were begun under one primary. */
+interface Term {
+  readonly number: number;
+  readonly end: AbortController;
+  /** By address. Concurrent logins share one attempt. */
+  readonly connects: Map<string, Promise<BackendConnection>>;
+}
+
+const beginTerm = (number: number): Term => ({ number, end: new AbortController(), connects: new Map() });
+
 /** How long a server's verdict on a password of the users file stands. Each new verdict costs a login. */
 const PASSWORD_CHECK_TTL_MS = 2_000;
 /** The keys contain names from the startup message, which may have thousands of bytes. */
@@ -109,12 +119,7 @@ export class ScramVerifierStore {
   readonly #md5RolesWarnedAbout = new Set<string>();
   readonly #onWarning: (message: string) => void;
   #connection: BackendConnection | null = null;
-  /** By address. Concurrent logins share one attempt to connect. */
-  readonly #pendingConnects = new Map<
-    string,
-    { readonly abort: AbortController; readonly connection: Promise<BackendConnection> }
-  >();
-  #term = 0;
+  #term = beginTerm(0);
   #hasEnded = false;
 
   constructor(
@@ -235,11 +240,11 @@ export class ScramVerifierStore {
    * retried on another server.
    */
   onTermChange(term: number): void {
-    if (term === this.#term) return;
-    this.#term = term;
+    if (term === this.#term.number) return;
+    this.#term.end.abort();
+    this.#term = beginTerm(term);
     this.#connection?.destroy(new Error('the primary has changed'));
     this.#connection = null;
-    for (const { abort } of this.#pendingConnects.values()) abort.abort();
   }
 
   end(): void {
@@ -355,7 +360,9 @@ export class ScramVerifierStore {
     return verifier;
   }
 
+  /** Asks the first server that answers. If a new term begins meanwhile, starts again with that term's servers. */
   async #query(sql: string): Promise<(string | null)[][]> {
+    const term = this.#term;
     const [preferredServer] = this.#servers();
     // Drop a connection that is not to the preferred server. It may be to a replica that was used while there was no
     // primary, and a replica's copy of the roles may be out of date.
@@ -372,6 +379,7 @@ export class ScramVerifierStore {
         return await this.#queryWithTimeout(this.#connection, sql);
       } catch (error) {
         if (isCausedByName(error)) throw error;
+        if (term !== this.#term) return this.#query(sql);
         this.#connection?.destroy(new Error('asked in vain'));
         this.#connection = null;
       }
@@ -382,6 +390,7 @@ export class ScramVerifierStore {
         return await this.#queryWithTimeout(await this.#open(address), sql);
       } catch (error) {
         if (isCausedByName(error)) throw error;
+        if (term !== this.#term) return this.#query(sql);
         failure = error as Error;
       }
     }
@@ -402,16 +411,10 @@ export class ScramVerifierStore {
 
   #open(address: ServerAddress): Promise<BackendConnection> {
     const key = getServerKey(address);
-    let pending = this.#pendingConnects.get(key);
-    if (pending === undefined) {
-      const abort = new AbortController();
-      pending = {
-        abort,
-        connection: this.#connect(address, abort.signal).finally(() => this.#pendingConnects.delete(key)),
-      };
-      this.#pendingConnects.set(key, pending);
-    }
-    return pending.connection;
+    const { connects, end } = this.#term;
+    const connection = connects.get(key) ?? this.#connect(address, end.signal).finally(() => connects.delete(key));
+    connects.set(key, connection);
+    return connection;
   }
 
   async #connect(address: ServerAddress, signal: AbortSignal): Promise<BackendConnection> {

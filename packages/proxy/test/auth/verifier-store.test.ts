@@ -44,16 +44,18 @@ describe('VerifierStore', () => {
     for (const server of servers.splice(0)) server.close();
   });
 
-  it('a lookup that is stuck on a lost primary moves to the next server when a new term begins', async () => {
-    servers.push(await SilentServer.start(), await SilentServer.start());
-    const [lost, next] = servers as [SilentServer, SilentServer];
+  it('a lookup that is stuck on a lost primary moves to the primary of each new term', async () => {
+    servers.push(await SilentServer.start(), await SilentServer.start(), await SilentServer.start());
     const options = { ...DEFAULT_PROXY_OPTIONS, router: ROUTER, connectTimeoutMs: 3_600_000 };
-    const verifiers = new ScramVerifierStore(options, () => [lost.address, next.address]);
-    const lookup = verifiers.lookup('anna', 'anna');
-    await lost.connected;
-    verifiers.onTermChange(1);
-    await next.connected;
-    verifiers.onTermChange(2);
-    await expect(lookup).rejects.toThrow('the topology has changed');
+    let term = 0;
+    const verifiers = new ScramVerifierStore(options, () => [servers[term]!.address]);
+    const outcome = verifiers.lookup('anna', 'anna').catch((error: Error) => error.message);
+    for (const server of servers) {
+      term = servers.indexOf(server);
+      verifiers.onTermChange(term);
+      expect(await Promise.race([server.connected.then(() => 'connected'), outcome])).toBe('connected');
+    }
+    servers.at(-1)!.close();
+    expect(await outcome).not.toContain('topology');
   });
 });
