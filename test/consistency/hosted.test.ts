@@ -35,8 +35,9 @@ const runCommand = (home: string, ...args: string[]) =>
   run(process.execPath, [UNDERSTUDY_BIN, ...args], { cwd: home, env: { ...process.env, HOME: home, NO_COLOR: '1' } });
 
 /** Runs `understudy proxy` until the test ends. Resolves when it listens. */
-async function startProxy(servers: readonly string[], env: NodeJS.ProcessEnv = {}, home = makeHome()) {
-  const [port, httpPort] = [await freePort(), await freePort()];
+async function startProxy(servers: readonly string[], env: NodeJS.ProcessEnv = {}, home = makeHome(), port?: number) {
+  port ??= await freePort();
+  const httpPort = await freePort();
   const args = ['proxy', '--servers', servers.join(), '--port', String(port), '--http-port', String(httpPort)];
   const child = spawn(process.execPath, [UNDERSTUDY_BIN, ...args], {
     cwd: home,
@@ -203,12 +204,14 @@ describe('a hosted service', () => {
     tags: 'slow',
   }, async () => {
     const service = await startService(1);
-    const env = { UNDERSTUDY_PROXY_WORKERS: '2', UNDERSTUDY_PROXY_DRAIN_TIMEOUT_MS: '600000' };
-    const peer = await startProxy([service.url(service.writer)], env);
-    const proxy = await startProxy([service.url(service.writer)], {
-      ...env,
-      UNDERSTUDY_PROXY_PEERS: `127.0.0.1:${peer.port}`,
-    });
+    const [peerPort, port] = [await freePort(), await freePort()];
+    const env = {
+      UNDERSTUDY_PROXY_WORKERS: '2',
+      UNDERSTUDY_PROXY_DRAIN_TIMEOUT_MS: '600000',
+      UNDERSTUDY_PROXY_PEERS: `127.0.0.1:${peerPort},127.0.0.1:${port}`,
+    };
+    const peer = await startProxy([service.url(service.writer)], env, makeHome(), peerPort);
+    const proxy = await startProxy([service.url(service.writer)], env, makeHome(), port);
     await sql(service.primary, 'create table t (i int); grant all on t to app');
     const clients = await Promise.all(Array.from({ length: 8 }, proxy.connect));
     const writes = clients.map(client => client.query('insert into t select 1 from pg_sleep(600)').catch(e => e.code));
