@@ -125,7 +125,8 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   readonly #client: ClientStream;
   /** Requests whose responses were discarded. They are retried together once no request is in flight. */
   #retrying: ClientRequest[] = [];
-  #lastAttemptEndedAtMs = Number.NEGATIVE_INFINITY;
+  /** Null if no request has waited for a primary since one last left a server. */
+  #holdBeganAtMs: number | null = null;
 
   constructor(client: ClientStream) {
     super();
@@ -138,11 +139,12 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
 
   /**
    * Returns the time (monotonic clock) until which an unsent request may wait for a primary, or for its recovery. The
-   * timeout starts when the request arrives, and again whenever it or an earlier request of the session leaves a
-   * server. Otherwise a long statement would have no time left to wait.
+   * first call starts the timeout, so time spent on a server or in a pool's queue does not count. Pipelined requests
+   * wait together, each from its arrival at the earliest.
    */
   getHoldDeadlineMs(request: ClientRequest, { holdTimeoutMs }: { readonly holdTimeoutMs: number }): number {
-    return Math.max(request.arrivedAtMs, this.#lastAttemptEndedAtMs) + holdTimeoutMs;
+    this.#holdBeganAtMs ??= performance.now();
+    return Math.max(request.arrivedAtMs, this.#holdBeganAtMs) + holdTimeoutMs;
   }
 
   /** Keeps a time for which the router has held back the responses out of the requests' durations. */
@@ -320,7 +322,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
 
   #onReady(entry: Entry): void {
     const { connection } = entry;
-    this.#lastAttemptEndedAtMs = performance.now();
+    this.#holdBeganAtMs = null;
     if (entry.willRetry) {
       this.shift();
       this.#retrying.push(entry.request);
@@ -363,7 +365,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   /** Retries all requests without waiting for their responses. The caller has given up their connection. */
   retryAll(outcome: AttemptOutcome, from: BackendConnection): void {
     this.markForRetry(outcome);
-    this.#lastAttemptEndedAtMs = performance.now();
+    this.#holdBeganAtMs = null;
     this.#observer.onRetry([...this.#takeRetrying(), ...[...this.clear()].map(({ request }) => request)], from);
     this.#observer.flushClient();
   }
@@ -500,7 +502,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
       if (entry.connection === from) lost.push(entry);
       else this.push(entry);
     }
-    if (lost.length > 0) this.#lastAttemptEndedAtMs = performance.now();
+    if (lost.length > 0) this.#holdBeganAtMs = null;
     this.#observer.onConnectionLost(from, lost, lost.length > 0 ? this.#takeRetrying() : [], cause);
   }
 }

@@ -70,7 +70,19 @@ test('a commit that has run for longer than the hold timeout gets its outcome fr
   expect(await rowsOnNewPrimary()).toEqual([1]);
 });
 
-test('in a drain, such a statement gets its response at once, and a write that is pipelined behind it waits', {
+test('a statement that has waited for a backend for longer than the hold timeout waits for the next primary', async () => {
+  await fixture.proxy.reload(testProxyOptions({ ...FAILOVER_OPTIONS, poolSize: 1, queueTimeoutMs: 600_000 }));
+  const c = await connectClient(fixture);
+  const rival = await openTransaction('insert into t values (1)');
+  const inserting = c.query('insert into t values (2)').catch((error: Error) => error);
+  await eventually(async () => fixture.proxy.stats().pools.some(({ waiting }) => waiting > 0), 'the statement waits');
+
+  await failOverAfterHoldTimeout();
+  await rival.query('commit');
+  expect(await inserting).toMatchObject({ rowCount: 1 });
+});
+
+test('in a drain, a long statement gets its response at once, and a write that is pipelined behind it waits', {
   tags: 'slow',
 }, async () => {
   // The end of a hold flushes the response too, so the hold must outlast the client's wait for that response.
