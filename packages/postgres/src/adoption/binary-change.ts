@@ -36,21 +36,23 @@ async function readBinariesRecord(memberDirectory: string): Promise<readonly Bin
 /**
  * Returns a clause for each reason why these members should not start with the installation: it is an older minor
  * release, or it sorts their text differently. Takes a second if a collation in use has a version. Throws
- * `initdb-failed`, unless the members last ran this directory and version.
+ * `initdb-failed`, or only calls `warn` with a clause if the members last ran this directory and version.
  */
 export async function findBinaryChangeObstacles(
   installation: Pick<ServerSpec, 'provider' | 'account'>,
   memberDirectories: readonly string[],
+  warn: (message: string) => void,
 ): Promise<readonly string[]> {
   const { provider } = installation;
   const { version } = provider;
   const records = (await Promise.all(memberDirectories.map(readBinariesRecord))).flat();
   const newest = Math.max(...records.filter(record => isOfMajor(record, version.major)).map(record => record.version));
   // The directory and version say nothing about the libraries, which an upgrade of the operating system replaces.
-  const change = await describeCollationChange(installation, records).catch(async (error: unknown) => {
+  const change = await describeCollationChange(installation, records).catch(async (error: Error) => {
     // A full temporary directory must not prevent an ordinary start. The agent checks the running server too.
-    if ((await Promise.all(records.map(record => isRecordOf(record, provider)))).every(Boolean)) return null;
-    throw error;
+    if (!(await Promise.all(records.map(record => isRecordOf(record, provider)))).every(Boolean)) throw error;
+    warn(`the collations can be checked only after the start: ${error.message}`);
+    return null;
   });
   const isOlder = toServerVersionNum(version) < newest;
   return [

@@ -8,6 +8,7 @@ import { findBinaryChangeObstacles, getAdoptedServerPaths } from '@understudy/po
 import { memberPaths } from '@understudy/postgres/formats';
 import { findPostmaster } from '@understudy/postgres/instance';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import type { ProgressListener } from '../cluster-dir/progress.ts';
 import type { PostgresInstallation } from './binaries.ts';
 
 /** Throws `binaries-refused`, unless a server is still running: a refusal would leave it without its agent. */
@@ -15,6 +16,7 @@ export async function requireSafeBinaries(
   paths: ClusterPaths,
   installation: PostgresInstallation,
   { binaryCheck }: Pick<Settings, 'binaryCheck'>,
+  progress: ProgressListener,
 ): Promise<void> {
   if (binaryCheck === 'off' || !(await isAccessible(paths.members))) return;
   const entries = await readdir(paths.members, { withFileTypes: true });
@@ -25,7 +27,9 @@ export async function requireSafeBinaries(
     // One member's unreadable directory must not keep the others from starting.
     if (await findPostmaster(dataDirectory).catch(() => null)) return;
   }
-  const obstacles = await findBinaryChangeObstacles(installation, directories);
+  const obstacles = await findBinaryChangeObstacles(installation, directories, message =>
+    progress({ kind: 'step', step: 'install', state: 'warning', message }),
+  );
   if (obstacles.length === 0) return;
   const { version, binDirectory } = installation.provider;
   throw new UnderstudyError('binaries-refused', {

@@ -135,7 +135,7 @@ export async function prepareNewOrExistingCluster(
   const { version } = installation.provider;
   // The files of an unfinished first start are not synced, so PG_VERSION may be empty. They are removed below.
   if (await hasClusterData(paths)) await requireMatchingMajorVersion(paths, version.major, version.text);
-  await requireSafeBinaries(paths, installation, effectiveSettings);
+  await requireSafeBinaries(paths, installation, effectiveSettings, options.progress);
   if (inspectedOrigin?.kind === 'archive' && originMajor && originMajor !== version.major)
     throw new UnderstudyError('backup-version', {
       why: `it is of PostgreSQL ${originMajor}, and the programs are ${version.text}`,
