@@ -100,6 +100,8 @@ export function describeLibcDifference(member: Collations, primary: Collations):
 /** True unless the member's collations are known to be those of its indexes, or to be those of the primary. */
 export function mayHaveOtherCollations(member: Collations, primary: Collations): boolean {
   if (describeLibcDifference(member, primary) !== null) return true;
+  // The primary's agent has just started, and may yet report another C library.
+  if (member?.libcVersion && !primary?.libcVersion && primary?.changedCollations === null) return true;
   const own = member?.changedCollations;
   return own === null || (own !== undefined && own !== primary?.changedCollations);
 }

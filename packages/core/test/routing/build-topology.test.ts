@@ -156,7 +156,8 @@ describe('the primary accepts no new work', () => {
 test.each([
   [{ libcVersion: '2.36' }, ['n2', 'n3']],
   [{ libcVersion: '2.31' }, ['n3']],
-  [{ changedCollations: null }, ['n2', 'n3']],
+  [{ changedCollations: null }, ['n3']],
+  [{ changedCollations: null, libcVersion: '2.36' }, ['n2', 'n3']],
 ])('if a replica of PostgreSQL 14 has the C library 2.36 and the primary reports %j, %j serve reads', (n1, served) => {
   const n2 = report('n2', streaming('n2'), { libcVersion: '2.36' });
   expect(ids(topology({ reports: { n1: { ...OPEN, ...n1 }, n2 } }))).toEqual(served);
