@@ -34,10 +34,11 @@ export async function refuseTransactionPooler(
     if (backend.startsWith(`${connection.cancelKey?.processId},`)) return;
     // Gateways and session poolers also invent cancel keys. Only a transaction pooler changes or shares the backend.
     other = await openAnother();
-    // With strict alternation, round robin over two backends would give each connection the same one every time.
-    for (let i = 0; i < ROUNDS; i++)
-      for (const each of [connection, connection, other])
-        if (((await identify(each)) === backend) !== (each === connection)) throw new TransactionPoolerError();
+    // Round robin over two backends would give each connection the same one every time if they strictly took turns.
+    for (let i = 0; i < ROUNDS; i++) {
+      const isKept = (await identify(connection)) === backend && (await identify(connection)) === backend;
+      if (!isKept || (await identify(other)) === backend) throw new TransactionPoolerError();
+    }
   } catch (error) {
     connection.destroy(error as Error);
     throw error;
