@@ -5,6 +5,7 @@ export {
   describeCollationChange,
   findBinaryChangeObstacles,
   isRecordOf,
+  readBinariesRecord,
   writeBinariesRecord,
 } from './adoption/binary-change.ts';
 export {

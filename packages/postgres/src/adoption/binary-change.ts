@@ -2,6 +2,7 @@
 // uses, so its agent keeps a record of them.
 
 import { join } from 'node:path';
+import type { PostgresError } from '@understudy/core/cluster';
 import { errnoOf, writeFileAtomically } from '@understudy/os';
 import { readFile, realpath } from '@understudy/os/fs';
 import type { ServerSpec } from '../config/spec.ts';
@@ -24,7 +25,8 @@ export async function writeBinariesRecord(memberDirectory: string, record: Binar
   await writeFileAtomically(null, join(memberDirectory, RECORD_FILE), JSON.stringify(record));
 }
 
-async function readBinariesRecord(memberDirectory: string): Promise<readonly BinariesRecord[]> {
+/** Returns the member's record, or an empty list if it has none or a damaged one. */
+export async function readBinariesRecord(memberDirectory: string): Promise<readonly BinariesRecord[]> {
   try {
     return [JSON.parse(await readFile(join(memberDirectory, RECORD_FILE), 'utf8')) as BinariesRecord];
   } catch (error) {
@@ -48,10 +50,10 @@ export async function findBinaryChangeObstacles(
   const records = (await Promise.all(memberDirectories.map(readBinariesRecord))).flat();
   const newest = Math.max(...records.filter(record => isOfMajor(record, version.major)).map(record => record.version));
   // The directory and version say nothing about the libraries, which an upgrade of the operating system replaces.
-  const change = await describeCollationChange(installation, records).catch(async (error: Error) => {
-    // A full temporary directory must not prevent an ordinary start. The agent checks the running server too.
+  const change = await describeCollationChange(installation, records).catch(async (error: PostgresError) => {
+    // A full temporary directory must not prevent an ordinary start.
     if (!(await Promise.all(records.map(record => isRecordOf(record, provider)))).every(Boolean)) throw error;
-    warn(`the collations can be checked only after the start: ${error.message}`);
+    warn(`the collations could not be checked before the start: ${error.detail?.trim() || error.message}`);
     return null;
   });
   const isOlder = toServerVersionNum(version) < newest;

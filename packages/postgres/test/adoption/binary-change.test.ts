@@ -23,5 +23,5 @@ test('if the collations cannot be probed, the same binaries start with a warning
 
   expect(await check('18.4')).toEqual([]);
   await expect(check('18.5')).rejects.toMatchObject({ code: 'initdb-failed' });
-  expect(warnings).toEqual([expect.stringContaining('only after the start')]);
+  expect(warnings).toEqual([expect.stringMatching(/not be checked before the start: .*bad option/)]);
 });

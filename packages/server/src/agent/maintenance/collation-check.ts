@@ -8,6 +8,7 @@ import {
   type BinariesRecord,
   describeCollationChange,
   isRecordOf,
+  readBinariesRecord,
   writeBinariesRecord,
 } from '@understudy/postgres/external';
 import type { PostgresProvider } from '@understudy/postgres/install';
@@ -50,17 +51,24 @@ export class CollationCheck {
     readonly change: string | null;
   } | null = null;
   #written: BinariesRecord | null = null;
+  /** The record from before the agent started. */
+  #earlier: BinariesRecord | null = null;
 
   constructor(server: PostgresServer, binaries: Pick<InstalledBinaries, 'provider'>, now: () => number) {
     this.#server = server;
     this.#binaries = binaries;
     this.#now = now;
     this.#task = new PeriodicTask(INTERVAL_MS, now);
+    // Replicas are compared with the primary's C library even while its server is down.
+    readBinariesRecord(server.spec.paths.memberDirectory).then(
+      ([record = null]) => (this.#earlier = record),
+      () => undefined,
+    );
   }
 
   get reportFields(): Pick<MemberReport, 'changedCollations' | 'installedCollationChange' | 'libcVersion'> {
     const [running, installed] = [this.#running, this.#installed];
-    const libcVersion = running?.record.collations.find(
+    const libcVersion = (running?.record ?? this.#earlier)?.collations.find(
       ({ provider, recordedVersion, actualVersion }) => provider === 'libc' && !recordedVersion && actualVersion,
     )?.actualVersion;
     const libc = libcVersion ? { libcVersion } : {};
