@@ -249,6 +249,7 @@ export class ScramVerifierStore {
 
   end(): void {
     this.#hasEnded = true;
+    this.#term.end.abort();
     this.#connection?.end();
     this.#connection = null;
   }
@@ -260,10 +261,11 @@ export class ScramVerifierStore {
   async #retryWhileNoServer<T>(attempt: () => Promise<T>): Promise<T> {
     const deadlineMs = performance.now() + this.#options.holdTimeoutMs;
     for (;;) {
+      const term = this.#term;
       try {
         return await attempt();
       } catch (error) {
-        if (this.#servers().length > 0 || performance.now() > deadlineMs) throw error;
+        if ((term === this.#term && this.#servers().length > 0) || performance.now() > deadlineMs) throw error;
         await sleep(SERVER_POLL_MS);
         if (this.#hasEnded) throw error;
       }
@@ -410,6 +412,7 @@ export class ScramVerifierStore {
   }
 
   #open(address: ServerAddress): Promise<BackendConnection> {
+    if (this.#hasEnded) throw new Error('the proxy is stopping');
     const key = getServerKey(address);
     const { connects, end } = this.#term;
     const connection = connects.get(key) ?? this.#connect(address, end.signal).finally(() => connects.delete(key));

@@ -58,4 +58,14 @@ describe('VerifierStore', () => {
     servers.at(-1)!.close();
     expect(await outcome).not.toContain('topology');
   });
+
+  it('a lookup in progress tries no further server once the store has ended', async () => {
+    servers.push(await SilentServer.start(), await SilentServer.start());
+    const options = { ...DEFAULT_PROXY_OPTIONS, router: ROUTER, connectTimeoutMs: 3_600_000 };
+    const verifiers = new ScramVerifierStore(options, () => servers.map(({ address }) => address));
+    const lookup = verifiers.lookup('anna', 'anna');
+    await servers[0]!.connected;
+    verifiers.end();
+    await expect(lookup).rejects.toThrow('the proxy is stopping');
+  });
 });
