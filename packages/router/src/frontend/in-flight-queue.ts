@@ -125,8 +125,8 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   readonly #client: ClientStream;
   /** Requests whose responses were discarded. They are retried together once no request is in flight. */
   #retrying: ClientRequest[] = [];
-  /** Null if no request has waited for a primary since one last left a server. */
-  #holdBeganAtMs: number | null = null;
+  /** Is reset whenever a request leaves a server. */
+  #holdBeganAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(client: ClientStream) {
     super();
@@ -139,11 +139,11 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
 
   /**
    * Returns the time (monotonic clock) until which an unsent request may wait for a primary, or for its recovery. The
-   * first call starts the timeout, so time spent on a server or in a pool's queue does not count. Pipelined requests
+   * first call starts the timeout, so earlier time on a server or in a pool's queue does not count. Pipelined requests
    * wait together, each from its arrival at the earliest.
    */
   getHoldDeadlineMs(request: ClientRequest, { holdTimeoutMs }: { readonly holdTimeoutMs: number }): number {
-    this.#holdBeganAtMs ??= performance.now();
+    if (request.arrivedAtMs >= this.#holdBeganAtMs + holdTimeoutMs) this.#holdBeganAtMs = performance.now();
     return Math.max(request.arrivedAtMs, this.#holdBeganAtMs) + holdTimeoutMs;
   }
 
@@ -322,7 +322,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
 
   #onReady(entry: Entry): void {
     const { connection } = entry;
-    this.#holdBeganAtMs = null;
+    this.#holdBeganAtMs = Number.NEGATIVE_INFINITY;
     if (entry.willRetry) {
       this.shift();
       this.#retrying.push(entry.request);
@@ -365,7 +365,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   /** Retries all requests without waiting for their responses. The caller has given up their connection. */
   retryAll(outcome: AttemptOutcome, from: BackendConnection): void {
     this.markForRetry(outcome);
-    this.#holdBeganAtMs = null;
+    this.#holdBeganAtMs = Number.NEGATIVE_INFINITY;
     this.#observer.onRetry([...this.#takeRetrying(), ...[...this.clear()].map(({ request }) => request)], from);
     this.#observer.flushClient();
   }
@@ -502,7 +502,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
       if (entry.connection === from) lost.push(entry);
       else this.push(entry);
     }
-    if (lost.length > 0) this.#holdBeganAtMs = null;
+    if (lost.length > 0) this.#holdBeganAtMs = Number.NEGATIVE_INFINITY;
     this.#observer.onConnectionLost(from, lost, lost.length > 0 ? this.#takeRetrying() : [], cause);
   }
 }
