@@ -17,7 +17,7 @@ const SERIAL = [
 ];
 
 /** Tests of the tools in test/ and scripts/, which need no server. */
-const TOOLS = 'test/{apps/server-log,chaos/*-checker,e2e/docs/wrap-markdown,suites/compare}.test.ts';
+const TOOLS = 'test/{apps/server-log,chaos/*-checker,e2e/docs/wrap-markdown,suites/compare,support/*}.test.ts';
 
 const isQuick = process.env['TEST_TIER'] === 'quick';
 

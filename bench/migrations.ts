@@ -54,7 +54,7 @@ function migrate(server: Endpoint): Promise<readonly number[]> {
     await cluster.query(cluster.primary, "SELECT pg_logical_emit_message(true, 'bench', '')");
     await cluster.waitForReplicas();
     const reads = Array.from({ length: READERS }, (_, i) => cluster.query(server, `SELECT id AS c${i} FROM ${table}`));
-    await until('waiting readers', async () => ((await countLockWaiters()) >= READERS ? true : null));
+    await until('waiting readers', async () => (await countLockWaiters()) >= READERS);
     const beganAtMs = performance.now();
     for (let i = 0; i < ALTERATIONS; i++) await client.query(`ALTER TABLE ${table} ADD c${i} int`);
     await client.query('COMMIT');

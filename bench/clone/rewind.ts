@@ -5,7 +5,8 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { runCommand } from '@understudy/os';
 import { cloneServer, rewindServer } from '@understudy/postgres/datadir';
-import { CREDENTIALS, eventually, type Sandbox, sql, type TestMember } from '../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, type Sandbox, sql, type TestMember } from '../../test/support/postgres-fixture.ts';
+import { until } from '../../test/support/wait.ts';
 
 const TIMEOUT_MS = 600_000;
 /** Number of TPC-B transactions between the last checkpoint and the fork, and on each side after the fork. */
@@ -92,9 +93,9 @@ async function diverge(old: TestMember, next: TestMember): Promise<void> {
   await sql(old, 'CHECKPOINT');
   await runTransactions(old, TRANSACTIONS_BEFORE_FORK);
   const [row] = await sql(old, 'SELECT pg_current_wal_flush_lsn() AS lsn');
-  await eventually(
-    async () => (await sql(next, `SELECT WHERE pg_last_wal_replay_lsn() >= '${row!['lsn']}'`)).length,
+  await until(
     'replay',
+    async () => (await sql(next, `SELECT WHERE pg_last_wal_replay_lsn() >= '${row!['lsn']}'`)).length,
   );
   await next.server.stopReceivingWal(TIMEOUT_MS);
   await next.server.promote(null, AbortSignal.timeout(TIMEOUT_MS));

@@ -1,5 +1,6 @@
 // Injects faults into one system while clients write, and records the write outage and any lost commits.
 
+import { until } from '../../test/support/wait.ts';
 import type { Contender, FailoverPhases } from './contender.ts';
 import { CREATE_OUTAGE_TABLE, OutageWriter } from './writer.ts';
 
@@ -112,18 +113,16 @@ async function runRound<F extends string>(
 
 async function waitForSteadyWrites(writer: OutageWriter): Promise<void> {
   const target = writer.acknowledged.length + STEADY_ROWS;
-  await until(() => writer.acknowledged.length >= target);
+  await waitForWrites(() => writer.acknowledged.length >= target);
 }
 
 /** Waits until a row is acknowledged after `afterMs`. */
 async function waitForWriteAfter(writer: OutageWriter, afterMs: number): Promise<void> {
-  await until(() => (writer.acknowledged.at(-1)?.atMs ?? 0) > afterMs);
+  await waitForWrites(() => (writer.acknowledged.at(-1)?.atMs ?? 0) > afterMs);
 }
 
-async function until(condition: () => boolean): Promise<void> {
-  const end = performance.now() + OUTAGE_LIMIT_MS;
-  while (!condition()) {
-    if (performance.now() > end) throw new WriteTimeoutError(`no write was acknowledged for ${OUTAGE_LIMIT_MS} ms`);
-    await new Promise(resolve => setTimeout(resolve, 10));
-  }
+async function waitForWrites(condition: () => boolean): Promise<void> {
+  await until('an acknowledged write', condition, OUTAGE_LIMIT_MS).catch((error: Error) => {
+    throw new WriteTimeoutError(error.message);
+  });
 }

@@ -206,8 +206,9 @@ export class BenchCluster {
     const [at] = await this.query(this.primary, 'SELECT pg_current_wal_flush_lsn() AS lsn');
     for (const replica of this.replicas) {
       const caughtUp = `SELECT pg_last_wal_replay_lsn() >= '${String(at?.['lsn'])}' AS yes`;
-      await until('replicas that have all rows', async () =>
-        (await this.query(replica, caughtUp))[0]?.['yes'] === true ? true : null,
+      await until(
+        'replicas that have all rows',
+        async () => (await this.query(replica, caughtUp))[0]?.['yes'] === true,
       );
     }
   }

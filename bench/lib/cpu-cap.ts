@@ -58,7 +58,7 @@ export class CpuCap {
 
   /** Moves the processes back to the parent cgroup, and removes this one. */
   async remove(): Promise<void> {
-    await until('an empty cgroup', () => this.#tryRemove() || null);
+    await until('an empty cgroup', () => this.#tryRemove());
   }
 
   /** Returns false while a process is exiting, because that can be neither moved nor left behind. */

@@ -5,6 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { expectSuccess } from '../support/program.ts';
+import { until } from '../support/wait.ts';
 import { execute, openPool, selectColumn } from './sql.ts';
 import { LOGICAL_SLOTS, type Snapshot, type World } from './world.ts';
 
@@ -12,17 +13,20 @@ export type Difference = string | null;
 
 /** How long replication, feedback and slot synchronization may take. PostgreSQL's slot sync sleeps for up to 30 s. */
 const TIMEOUT_MS = 60_000;
-const MAX_POLL_MS = 400;
+/** Some checks read whole tables. */
+const PAUSE_MS = 200;
 const MAX_SHOWN_IDS = 10;
 
 /** Repeats a check until it finds no difference, and returns its last result after the timeout. Errors differ too. */
-export async function eventually(check: () => Promise<Difference>): Promise<Difference> {
-  const deadlineAtMs = performance.now() + TIMEOUT_MS;
-  for (let pollMs = 25; ; pollMs = Math.min(2 * pollMs, MAX_POLL_MS)) {
-    const difference = await check().catch((error: Error) => error.message);
-    if (difference === null || performance.now() > deadlineAtMs) return difference;
-    await sleep(pollMs);
-  }
+export async function findLastingDifference(check: () => Promise<Difference>): Promise<Difference> {
+  let difference: Difference = null;
+  const isEqual = async (): Promise<boolean> => {
+    if (difference !== null) await sleep(PAUSE_MS);
+    difference = await check().catch((error: Error) => error.message);
+    return difference === null;
+  };
+  await until('agreement', isEqual, TIMEOUT_MS).catch(() => undefined);
+  return difference;
 }
 
 /** Requires `actual` to have all of `expected`, and apart from those only rows of `optional`. */
@@ -56,7 +60,9 @@ const selectLedger = (pool: pg.Pool, { lastLedgerId }: Snapshot): Promise<number
 export function checkReplicas(world: World, { members }: StatusDocument, snapshot: Snapshot): Promise<Difference> {
   return firstDifference(
     members.map(({ id, port }) =>
-      eventually(async () => compareRows(id, await selectLedger(world.pool(port), snapshot), snapshot.ledger)),
+      findLastingDifference(async () =>
+        compareRows(id, await selectLedger(world.pool(port), snapshot), snapshot.ledger),
+      ),
     ),
   );
 }
@@ -64,19 +70,21 @@ export function checkReplicas(world: World, { members }: StatusDocument, snapsho
 /** The consumer and the outside subscriber have every row of the snapshot, and no row that the cluster has lost. */
 export function checkConsumers({ consumer, outside }: World, snapshot: Snapshot): Promise<Difference> {
   return firstDifference([
-    eventually(async () => {
+    findLastingDifference(async () => {
       const received = [...consumer.received].filter(id => id <= snapshot.lastLedgerId);
       const difference = compareRows('the consumer', received, snapshot.ledger);
       return difference && `${difference}. Its last error: ${consumer.lastError}`;
     }),
-    eventually(async () => compareRows('the subscriber', await selectLedger(outside.pool, snapshot), snapshot.ledger)),
+    findLastingDifference(async () =>
+      compareRows('the subscriber', await selectLedger(outside.pool, snapshot), snapshot.ledger),
+    ),
   ]);
 }
 
 /** VACUUM on the primary removes all rows that an update has just made dead. */
 export async function checkVacuum(primary: pg.Pool): Promise<Difference> {
   await execute(primary, 'update churn set n = n + 1');
-  return await eventually(async () => {
+  return await findLastingDifference(async () => {
     const client = await primary.connect();
     let output = '';
     const collect = ({ message }: { message: string | undefined }): void => void (output += message);
@@ -125,7 +133,7 @@ export function checkSlots(world: World, status: StatusDocument, mark: SlotMark)
     const slots = await selectColumn(world.outside.pool, sql, [mark.outsideLsn]);
     return compareValues(`the publisher's slots, and whether they advance`, slots, ['inbound true']);
   };
-  return eventually(async () => {
+  return findLastingDifference(async () => {
     const difference = await firstDifference([...status.members.map(checkMember), checkPublisher()]);
     // A logical slot advances only at a record of running transactions. A checkpoint writes one without a wait of 15 s.
     if (difference !== null) await execute(world.primaryPool(status), 'checkpoint');
@@ -145,7 +153,7 @@ export function checkStatus(world: World): Promise<Difference> {
     const { role, postmasterPid: pid, timeline } = member;
     return compareValues(`status of ${member.id}`, { role, pid, timeline }, rows[0]);
   };
-  return eventually(async () => {
+  return findLastingDifference(async () => {
     const status = await world.cluster.status();
     const { verdict, alarms, members, durability, archive } = status;
     const replicas = members.flatMap(({ id, role }) => (role === 'replica' ? [id] : [])).sort();
@@ -164,7 +172,7 @@ export function checkStatus(world: World): Promise<Difference> {
 
 /** `status` lists both logical slots. From PostgreSQL 17 on, it must come to promise that they survive. */
 export function checkSlotPromises(world: World): Promise<Difference> {
-  return eventually(async () => {
+  return findLastingDifference(async () => {
     const slots = (await world.cluster.status()).logicalSlots ?? [];
     const unsafe = slots.filter(slot => world.major >= 17 && !(slot.survivesSwitchover && slot.survivesFailover));
     return (
@@ -207,7 +215,7 @@ export async function checkAndDeleteCopy({ copy }: World, port: number, snapshot
 /** According to `status`, the previous step can be restored. The present follows within seconds. */
 export function checkArchiveAdvances({ cluster, snapshots }: World): Promise<Difference> {
   const time = snapshots.at(-2)?.time;
-  return eventually(async () => {
+  return findLastingDifference(async () => {
     const newest = new Date((await cluster.status()).archive?.newestAtMs ?? 0).toISOString();
     return time === undefined || newest >= time ? null : `the archive ends at ${newest}, before ${time}`;
   });

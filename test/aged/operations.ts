@@ -80,7 +80,7 @@ async function performOperation(
     case 'kill-supervisor': {
       process.kill(before.supervisorPid, 'SIGKILL');
       const children = [before.router.pid, ...before.members.map(({ agentPid }) => agentPid)];
-      await until('the exit of its children', () => children.every(pid => !sendSignal(pid!, 0)) || null);
+      await until('the exit of its children', () => children.every(pid => !sendSignal(pid!, 0)));
       await command('up', '--detach');
       return null;
     }
@@ -146,7 +146,7 @@ async function suspendReplication(world: World, status: StatusDocument): Promise
   const walsenders = await selectColumn<number>(world.primaryPool(status), sql);
   for (const pid of walsenders) sendSignal(pid, 'SIGSTOP');
   const { lastId } = world.inbound;
-  await until('more rows on the publisher', () => world.inbound.lastId > lastId + ROWS_AHEAD || null);
+  await until('more rows on the publisher', () => world.inbound.lastId > lastId + ROWS_AHEAD);
   return walsenders;
 }
 

@@ -16,7 +16,7 @@ import {
   checkVacuum,
   compareRows,
   type Difference,
-  eventually,
+  findLastingDifference,
   type SlotMark,
   takeSlotMark,
 } from './checks.ts';
@@ -149,18 +149,18 @@ class Comparison {
     // The rows in doubt are settled once a later commit has been acknowledged.
     const count = ledger.acknowledged.size;
     ledger.start();
-    await until('an acknowledged write', () => ledger.acknowledged.size > count || null);
+    await until('an acknowledged write', () => ledger.acknowledged.size > count);
     await Promise.all([ledger.stop(), inbound.stop()]);
     const rows = await select('ledger');
     await this.#run('rows', async () => compareRows('the cluster', rows, ledger.acknowledged, ledger.inDoubt));
     ledger.reset(rows);
     await this.#run('subscription', () =>
-      eventually(async () => compareRows('the cluster', await select('inbound'), inbound.acknowledged)),
+      findLastingDifference(async () => compareRows('the cluster', await select('inbound'), inbound.acknowledged)),
     );
     const tables = { ledger: new Set(rows), inbound: new Set(await select('inbound')), lastLedgerId: ledger.lastId };
     // The clock is read in whole milliseconds, so the time is rounded up to lie after the last commit.
     const atMs = Date.now() + 1;
-    await until('the time of the snapshot', () => Date.now() > atMs || null);
+    await until('the time of the snapshot', () => Date.now() > atMs);
     snapshots.push({ ...tables, time: new Date(atMs).toISOString() });
     ledger.start();
     inbound.start();

@@ -177,5 +177,5 @@ async function dropSlot(pool: pg.Pool, name: string): Promise<void> {
 
 async function waitForInitialCopy(subscriber: pg.Pool): Promise<void> {
   const sql = `select bool_and(srsubstate = 'r') from pg_subscription_rel`;
-  await until('the initial copy', async () => (await selectColumn<boolean>(subscriber, sql))[0] || null);
+  await until('the initial copy', async () => (await selectColumn<boolean>(subscriber, sql))[0]);
 }

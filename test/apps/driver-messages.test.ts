@@ -26,7 +26,7 @@ beforeAll(async () => {
   const app = await connectClient(fixture, { user: 'app', password: 'app' });
   const isOnReplica = async () =>
     (await app.query('SELECT pg_is_in_recovery() AS is, count(*) FROM articles')).rows[0].is;
-  await until('a read on the replica', async () => (await isOnReplica()) || null);
+  await until('a read on the replica', async () => await isOnReplica());
 });
 afterAll(() => fixture?.close());
 

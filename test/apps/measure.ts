@@ -195,7 +195,7 @@ async function killPrimaries(cluster: TestCluster, workload: Workload, count: nu
       await injectFaults(['kill-postmaster'], cluster, status);
       status = await cluster.waitForStatus('a settled new term', next => next.term > term && isSettled(next));
       const { answered } = workload;
-      await until('an answer after the failover', () => workload.answered > answered || null);
+      await until('an answer after the failover', () => workload.answered > answered);
     }
   } finally {
     stop.abort();

@@ -59,7 +59,7 @@ export async function withServer<T>(options: SiteOptions, work: () => Promise<T>
   } finally {
     process.off('SIGINT', onSignal).off('SIGTERM', onSignal);
     killGroup();
-    await until('the end of the application', async () => !(await isListening(options.httpPort)) || null);
+    await until('the end of the application', async () => !(await isListening(options.httpPort)));
   }
 }
 

@@ -120,7 +120,7 @@ async function runRound(
   const begin = performance.now();
   let isOver = false;
   const bench = pgbench(cluster, mode, round, durationMs).finally(() => (isOver = true));
-  await until('transactions', async () => (isOver || (await count(cluster, round)) > CLIENTS ? true : null));
+  await until('transactions', async () => isOver || (await count(cluster, round)) > CLIENTS);
   const injected = await injectPrimaryFaults(
     cluster,
     faults,

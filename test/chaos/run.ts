@@ -258,7 +258,7 @@ async function injectAll(
 export async function waitForWrites({ appends }: Workload): Promise<void> {
   const seen = appends.length;
   const acknowledged = (): number => appends.slice(seen).filter(({ outcome }) => outcome === 'acknowledged').length;
-  await until(`${WRITES_BETWEEN} more writes`, () => (acknowledged() >= WRITES_BETWEEN ? true : null));
+  await until(`${WRITES_BETWEEN} more writes`, () => acknowledged() >= WRITES_BETWEEN);
 }
 
 /** Summarizes the parts of the status that a fault changes. A stopped agent may change none of them. */

@@ -123,7 +123,10 @@ export class ServiceCluster {
     for (const disk of disks)
       await until(`the unmounting of ${disk.path}`, () => {
         signalAll(pids(), 'SIGKILL');
-        return disk.unmount().catch(() => null);
+        return disk.unmount().then(
+          () => true,
+          () => false,
+        );
       });
     try {
       await work();

@@ -73,7 +73,7 @@ export class Workload {
     const listStuck = () => before.filter(([name, count]) => this.#counts.get(name)! < count + 2).map(([name]) => name);
     await until(
       'progress of all sessions',
-      () => listStuck().length === 0 || null,
+      () => listStuck().length === 0,
       undefined,
       () => listStuck().join(),
     );

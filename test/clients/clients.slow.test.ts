@@ -223,7 +223,7 @@ describe.runIf(has('psql'))('real clients through the router', () => {
       expect(collectOutputs.match(/table public\.followed: INSERT: i\[integer\]:\d/g)).toHaveLength(3);
       // The walsender may outlive the program, and an active slot cannot be dropped.
       const isActive = "/* understudy:primary */ SELECT active FROM pg_replication_slots WHERE slot_name = 'followers'";
-      await until('the slot is free', async () => ((await psql(isActive)) === 'f\n' ? true : null));
+      await until('the slot is free', async () => (await psql(isActive)) === 'f\n');
       await program(recvlogical, '-d', 'postgres', '--slot', 'followers', '--drop-slot');
     });
 

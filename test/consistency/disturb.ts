@@ -74,8 +74,9 @@ export class Disturber {
   async waitForTableOnReplicas(table: string): Promise<void> {
     const { members } = await this.#cluster.status();
     for (const replica of members.filter(({ role }) => role === 'replica')) {
-      await until(`${table} on ${replica.id}`, async () =>
-        (await this.#queryMember(replica, `select to_regclass('${table}') is not null`)) === 'true' ? true : null,
+      await until(
+        `${table} on ${replica.id}`,
+        async () => (await this.#queryMember(replica, `select to_regclass('${table}') is not null`)) === 'true',
       );
     }
   }
@@ -108,12 +109,9 @@ export class Disturber {
   }
 
   /** Queries one value directly from a member, bypassing the router. Waits if the member is starting. */
-  #queryMember(member: MemberStatus, sql: string): Promise<string> {
-    return until(
-      `a response from ${member.id}`,
-      () => this.#queryMemberOnce(member, sql).catch(ignoreIfUnavailable),
-      60_000,
-    );
+  async #queryMember(member: MemberStatus, sql: string): Promise<string> {
+    const ask = () => this.#queryMemberOnce(member, sql).then(value => ({ value }), ignoreIfUnavailable);
+    return (await until(`a response from ${member.id}`, ask, 60_000)).value;
   }
 
   async #queryMemberOnce(member: MemberStatus, sql: string): Promise<string> {

@@ -47,7 +47,7 @@ async function startProxy(servers: readonly string[], env: NodeJS.ProcessEnv = {
   onTestFinished(async () => void (child.kill('SIGKILL'), await exited));
   let log = '';
   child.stderr.on('data', chunk => (log += chunk));
-  await until('the proxy listens', async () => log.includes('listens on') || child.exitCode !== null || null);
+  await until('the proxy listens', async () => log.includes('listens on') || child.exitCode !== null);
   expect(log).toContain('The proxy listens on');
   const get = (path: string): Promise<Response> => fetch(`http://127.0.0.1:${httpPort}${path}`);
   const newClient = (): pg.Client =>
@@ -104,7 +104,7 @@ const GRANT_ROLES = 'create role gate noinherit in role pg_read_all_data; grant 
 
 async function readUntilOnReplica(client: pg.Client): Promise<void> {
   const read = 'select pg_is_in_recovery() as r from pg_am limit 1';
-  await until('a read on a replica', async () => (await client.query(read)).rows[0].r || null);
+  await until('a read on a replica', async () => (await client.query(read)).rows[0].r);
 }
 
 describe('a hosted service', () => {
@@ -119,7 +119,7 @@ describe('a hosted service', () => {
     expect(proxy.log()).toContain('at most 75 connections');
     const workload = await startWorkload(service, 'proxy', proxy.newClient);
     await configure(service.replicas[1]!, { recovery_min_apply_delay: '300ms' });
-    await until('a stale read where that is allowed', async () => workload.anomalies.counts.eventual.stale || null);
+    await until('a stale read where that is allowed', async () => workload.anomalies.counts.eventual.stale);
     await waitForProgress(workload, service.replicas[0]!);
     await service.failOver();
     await configure(service.replicas[0]!, { recovery_min_apply_delay: '0' });
@@ -217,7 +217,7 @@ describe('a hosted service', () => {
     const writes = clients.map(client => client.query('insert into t select 1 from pg_sleep(600)').catch(e => e.code));
     const countWrites = async (): Promise<number> =>
       (await sql(service.primary, "select 1 from pg_stat_activity where wait_event = 'PgSleep'")).length;
-    await until('the writes run', async () => (await countWrites()) === clients.length || null);
+    await until('the writes run', async () => (await countWrites()) === clients.length);
     const stopped = proxy.stop();
     await until('a refused connection', () => {
       const socket = connect(proxy.port, '127.0.0.1');

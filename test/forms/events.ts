@@ -98,7 +98,7 @@ export const EVENTS: Readonly<Record<string, OrdinaryEvent>> = {
       await form.setMaxLag(ms);
       await until(
         'the router has the setting',
-        async () => (await queryOnce(form.client(), 'show understudy.max_lag_ms')) === String(ms) || null,
+        async () => (await queryOnce(form.client(), 'show understudy.max_lag_ms')) === String(ms),
       );
     },
   },

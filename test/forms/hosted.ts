@@ -26,7 +26,7 @@ async function waitForCommits(primary: TestMember): Promise<void> {
   const readXid = async () =>
     Number((await sql(primary, 'select txid_snapshot_xmax(txid_current_snapshot()) as xid'))[0]!['xid']);
   const first = await readXid();
-  await until('further commits', async () => (await readXid()) > first + 5 || null);
+  await until('further commits', async () => (await readXid()) > first + 5);
 }
 
 /** Returns the events that the provider causes. */
@@ -55,7 +55,7 @@ function createHostedForm(service: HostedService) {
       const read = () => readCertificateSerial(toSuperuser(service.primary));
       const before = await read();
       await service.renewCertificate();
-      await until('the new certificate is used', async () => (await read()) !== before || null);
+      await until('the new certificate is used', async () => (await read()) !== before);
     },
     async setParameter(name: string, value: string) {
       for (const member of members()) await configure(member, { [name]: value });
@@ -92,7 +92,7 @@ export async function startProxyForm(): Promise<Form> {
   proxy.stderr.on('data', text => (log += text));
   await until(
     'the proxy listens',
-    () => log.includes('The proxy listens') || null,
+    () => log.includes('The proxy listens'),
     undefined,
     () => log,
   );

@@ -81,7 +81,7 @@ async function createManagedForm({ url, status, command, areServersEncrypted }: 
 async function renewAndWait(config: pg.ClientConfig, renew: () => Promise<void>): Promise<void> {
   const before = await readCertificateSerial(config);
   await renew();
-  await until('the new certificate is used', async () => (await readCertificateSerial(config)) !== before || null);
+  await until('the new certificate is used', async () => (await readCertificateSerial(config)) !== before);
 }
 
 export async function startUpForm(): Promise<Form> {

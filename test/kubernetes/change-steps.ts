@@ -4,7 +4,6 @@ import assert from 'node:assert/strict';
 import pg from 'pg';
 import {
   applicationLogin,
-  eventually,
   followPage,
   get,
   query,
@@ -13,6 +12,7 @@ import {
   status,
   UPGRADE,
   understudy,
+  untilPasses,
 } from './kubectl.ts';
 import { listPodIds, observe, settle } from './observe.ts';
 import { serveMetrics, startBucket } from './services.ts';
@@ -23,12 +23,12 @@ async function switchOverTo(member: string, memberCount?: number): Promise<void>
 }
 
 const awaitReadsOn = (member: string): Promise<void> =>
-  eventually(async () => assert((await status()).router.reads[member], `${member} gets no reads`));
+  untilPasses(async () => assert((await status()).router.reads[member], `${member} gets no reads`));
 
 async function requireOnlyOriginalSlots(): Promise<void> {
   const { password } = await readSecret('db-app');
   for (const { host, port } of (await status()).members)
-    await eventually(async () => {
+    await untilPasses(async () => {
       const [member, ssl] = [await readSecret('db-member-tls'), { rejectUnauthorized: false }];
       const login = {
         host,
@@ -70,7 +70,7 @@ async function changeApplication(): Promise<void> {
   const [before, oldLogin] = [await listPodIds(), await applicationLogin()];
   await followPage('application.extensions');
   await followPage('create job new-url', { PASSWORD: 'a new/password' });
-  await eventually(async () => {
+  await untilPasses(async () => {
     assert.match((await readSecret('db-app'))['url']!, /a%20new%2Fpassword/);
     assert.deepEqual(await query(await applicationLogin(), "select similarity('a', 'a')"), [{ similarity: 1 }]);
   });
@@ -103,7 +103,7 @@ async function autoscale(): Promise<void> {
   });
   await observe('The autoscaler adds and removes a proxy', 'planned', async () => {
     const awaitProxies = (count: string): Promise<void> =>
-      eventually(async () => assert.equal(await get('deploy/db-proxy', '.status.readyReplicas'), count));
+      untilPasses(async () => assert.equal(await get('deploy/db-proxy', '.status.readyReplicas'), count));
     const autoscaling = { maxReplicas: 3, behavior: { scaleDown: atOnce } };
     cpu = '1';
     await sh(`${UPGRADE} --values - <<<'${JSON.stringify({ proxy: { autoscaling } })}'`);
@@ -121,7 +121,7 @@ async function configure(): Promise<void> {
   await startBucket();
   await observe('Settings, access rules and backups change', 'planned', async () => {
     await sh(`${UPGRADE} --set settings.postgres.max_connections=many`);
-    await eventually(() => sh('kubectl logs db-member-2 | grep many'));
+    await untilPasses(() => sh('kubectl logs db-member-2 | grep many'));
     await followPage('s3.env');
   });
   const login = await applicationLogin();
@@ -133,7 +133,7 @@ async function configure(): Promise<void> {
 async function lowerLimit(): Promise<void> {
   await sh(`${UPGRADE} --wait --set settings.postgres.max_connections=250; kubectl rollout status sts/db-member`);
   await settle();
-  await eventually(async () => assert((await status()).members.every(member => member.pendingRestart)));
+  await untilPasses(async () => assert((await status()).members.every(member => member.pendingRestart)));
   await followPage('understudy cluster restart');
   await settle();
   assert.deepEqual(await query(await applicationLogin(), 'show max_connections'), [{ max_connections: '250' }]);
@@ -145,7 +145,7 @@ async function upgrade(): Promise<void> {
   await observe('A new image for members, proxies and etcd', 'planned', () =>
     Promise.all([
       followPage('image.tag="$TAG"', { TAG: 'next' }),
-      eventually(async () => assert.match(await understudy('status || true'), /versions of Understudy differ/)),
+      untilPasses(async () => assert.match(await understudy('status || true'), /versions of Understudy differ/)),
     ]),
   );
   assert.match(Object.keys((await status()).versions!).join(), /^[^,]+-next$/);
@@ -169,7 +169,7 @@ async function renewCertificates(): Promise<void> {
   await observe('All certificates are renewed', 'planned', async () => {
     await followPage('create job renew');
     for (const [kind, address] of servers)
-      await eventually(async () => {
+      await untilPasses(async () => {
         const shown = await sh(`openssl s_client -connect ${address} </dev/null | openssl x509`);
         assert.equal(shown, (await readSecret(`db-${kind}-tls`))['tls.crt']!.trim());
       });

@@ -1,7 +1,7 @@
 // Steps in which pods, nodes and volumes go away.
 
 import assert from 'node:assert/strict';
-import { CLUSTER_SCRIPT, eventually, followPage, get, podOf, sh, status, understudy } from './kubectl.ts';
+import { CLUSTER_SCRIPT, followPage, get, podOf, sh, status, understudy, untilPasses } from './kubectl.ts';
 import { observe, settle } from './observe.ts';
 import type { Workload } from './workload.ts';
 
@@ -44,7 +44,7 @@ export const FAILURE_STEPS: Readonly<Record<string, () => Promise<void>>> = {
       for (const pod of [await primaryPod(), 'db-etcd-1']) {
         const volume = await get(`pvc/data-${pod}`, '.spec.volumeName');
         assert.match(volume, /^volume-/);
-        await eventually(() => sh(`rm -rf volumes/${volume}/*`));
+        await untilPasses(() => sh(`rm -rf volumes/${volume}/*`));
         await followPage('data-$POD', { POD: pod });
       }
     }),

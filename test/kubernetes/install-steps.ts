@@ -4,7 +4,6 @@ import assert from 'node:assert/strict';
 import {
   applicationLogin,
   create,
-  eventually,
   followPage,
   get,
   podOf,
@@ -13,6 +12,7 @@ import {
   sh,
   status,
   understudy,
+  untilPasses,
 } from './kubectl.ts';
 import { observe, settle } from './observe.ts';
 
@@ -48,7 +48,7 @@ export async function install(): Promise<void> {
   for (const pod of ['db-member-0', 'db-etcd-0']) assert(!(await readFiles(pod)).includes(caKey.trim()));
   await assert.rejects(sh('kubectl get secret db-ca --as system:serviceaccount:default:db-member'), /Forbidden/);
   for (const pod of ['db-member-0', 'deploy/db-proxy']) await sh(`kubectl exec ${pod} -- healthcheck.sh`);
-  await eventually(async () => assert.match(await understudy('status', 'deploy/db-proxy'), /HEALTHY/));
+  await untilPasses(async () => assert.match(await understudy('status', 'deploy/db-proxy'), /HEALTHY/));
   await assert.rejects(understudy('url', 'deploy/db-proxy'), /token is missing or wrong/);
 }
 
@@ -62,7 +62,7 @@ export async function restore(): Promise<void> {
   const [login, rows] = [await applicationLogin(), 'select id from ledger order by id'];
   const awaitArchive = async (): Promise<void> => {
     const nowMs = Date.now();
-    await eventually(async () => {
+    await untilPasses(async () => {
       const { archive } = await status(podOf((await status()).primary!));
       assert(archive?.oldestAtMs && archive.newestAtMs! > nowMs, JSON.stringify(archive));
     });
@@ -92,7 +92,7 @@ export async function applyTemplate(): Promise<void> {
     kubectl wait jobs -l app.kubernetes.io/instance=own --for condition=Complete --timeout 300s`);
   assert.deepEqual(await readSecret('own-app'), before);
   const ssl = { ca: (await readSecret('db-ca'))['tls.crt'], checkServerIdentity: () => undefined };
-  await eventually(async () => query({ ...(await applicationLogin('own')), ssl }, 'create table ledger ()'));
+  await untilPasses(async () => query({ ...(await applicationLogin('own')), ssl }, 'create table ledger ()'));
   await sh(`${render} | kubectl delete -f -`);
 }
 

@@ -9,6 +9,7 @@ import { promisify } from 'node:util';
 import pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { findCodeBlock } from '../machines/doc-commands.ts';
+import { until } from '../support/wait.ts';
 
 export const KUBE_DIR: string = process.env['KUBE_DIR'] ?? join(tmpdir(), 'understudy-kubernetes');
 export const STATE_DIR: string = join(KUBE_DIR, 'state');
@@ -28,15 +29,20 @@ export function followPage(words: string, env?: Readonly<Record<string, string>>
   return sh(findCodeBlock('kubernetes.md', words), env);
 }
 
-/** Repeats `check` until it does not throw. At the timeout, throws its last error. */
-export async function eventually<T>(check: () => Promise<T> | T): Promise<T> {
-  for (const deadlineAtMs = performance.now() + TIMEOUT_MS; ; await setTimeout(2000)) {
+/** Repeats `check` until it does not throw. The error at the timeout includes its last error. */
+export async function untilPasses(check: () => unknown): Promise<void> {
+  let lastError = '';
+  const passes = async (): Promise<boolean> => {
     try {
-      return await check();
+      await check();
+      return true;
     } catch (error) {
-      if (performance.now() > deadlineAtMs) throw error;
+      lastError = String((error as Error).stack);
+      // Most checks start kubectl, which would take the CPU from the cluster.
+      return await setTimeout(2000, false);
     }
-  }
+  };
+  await until('a passing check', passes, TIMEOUT_MS, () => lastError);
 }
 
 export async function create(object: object): Promise<void> {

@@ -1,7 +1,7 @@
 // What must hold for every event: no lost write, no stale read, no copied member, and a healthy cluster afterwards.
 
 import assert from 'node:assert/strict';
-import { applicationLogin, eventually, get, query, sh, status } from './kubectl.ts';
+import { applicationLogin, get, query, sh, status, untilPasses } from './kubectl.ts';
 import { Workload } from './workload.ts';
 
 /** The writes of all events so far. */
@@ -9,7 +9,7 @@ const acknowledged: string[] = [];
 
 /** Waits until the cluster is healthy with this many members, and no pod is starting or stopping. */
 export async function settle(memberCount = 3): Promise<void> {
-  await eventually(async () => {
+  await untilPasses(async () => {
     const pods = await sh('kubectl get pods --no-headers -l app.kubernetes.io/instance=db');
     for (const line of pods.split('\n')) assert.match(line, /1\/1 +Running|Completed/);
     const { verdict, summary, members } = await status();

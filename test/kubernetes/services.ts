@@ -3,7 +3,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:https';
 import { join } from 'node:path';
-import { CONTROL_ADDRESS, create, eventually, get, STATE_DIR, sh } from './kubectl.ts';
+import { CONTROL_ADDRESS, create, get, STATE_DIR, sh, untilPasses } from './kubectl.ts';
 
 /** Starts SeaweedFS with the bucket `backups`, and writes s3.env. The server ends with the cluster. */
 export async function startBucket(): Promise<void> {
@@ -15,7 +15,7 @@ export async function startBucket(): Promise<void> {
       -volume.max=100 -volume.minFreeSpace=0 -master.volumeSizeLimitMB=256 -filer.localSocket=filer.sock \
       -s3 -s3.localSocket=s3.sock -s3.port.iceberg=0 >../logs/s3.log 2>&1`);
   const shell = `timeout 20 weed shell -master=${CONTROL_ADDRESS}:9333`;
-  await eventually(() =>
+  await untilPasses(() =>
     sh(`${shell} <<<'s3.bucket.create -name backups' || true; ${shell} <<<s3.bucket.list | grep backups`),
   );
 }

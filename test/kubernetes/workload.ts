@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { setTimeout } from 'node:timers/promises';
 import pg from 'pg';
-import { eventually } from './kubectl.ts';
+import { untilPasses } from './kubectl.ts';
 
 const THINK_MS = 50;
 const REPORT_MS = 200;
@@ -33,7 +33,7 @@ export class Workload {
   /** Resolves after some more writes have succeeded. */
   async progress(): Promise<void> {
     const count = this.acknowledged.length;
-    await eventually(() => assert(this.acknowledged.length > count + 3, `no write succeeds: ${this.errors.at(-1)}`));
+    await untilPasses(() => assert(this.acknowledged.length > count + 3, `no write succeeds: ${this.errors.at(-1)}`));
   }
 
   async stop(): Promise<void> {

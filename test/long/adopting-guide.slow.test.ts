@@ -71,6 +71,6 @@ describeOnMachines('adopting servers on machines', [], () => {
     await runOperation('understudy cluster release');
     await psql(primary, 'insert into ledger values (0)');
     for (const n of SERVERS)
-      await until(`the row on machine ${n}`, async () => (await psql(n, 'select min(n) from ledger')) === '0' || null);
+      await until(`the row on machine ${n}`, async () => (await psql(n, 'select min(n) from ledger')) === '0');
   });
 });

@@ -20,7 +20,7 @@ it.runIf(has('pgbench', 'micromamba'))(
     expectSuccess(await run('pgbench', ['-i', '-q', old.url]));
     const primary = (await old.command('url', '--role', 'primary')).stdout.trim();
     const up = next.up('--postgres', '19', '--from', primary, '--follow').then(expectSuccess);
-    await Promise.race([up, until('the copy follows', () => existsSync(join(next.data, 'run', 'following')) || null)]);
+    await Promise.race([up, until('the copy follows', () => existsSync(join(next.data, 'run', 'following')))]);
     expectSuccess(await run('pgbench', ['-n', '-t', '200', old.url]));
     expectSuccess(await next.command('cluster', 'finish-import'));
     await up;

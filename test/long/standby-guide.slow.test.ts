@@ -10,7 +10,7 @@ describeOnMachines('a standby cluster on machines', [], () => {
   const waitForSum = (n: number, sum: string): Promise<true> =>
     until(
       `the sum ${sum} on machine ${n}`,
-      async () => (await queryOn(n, '/* understudy:consistency=eventual */ select sum(n) from kept')) === sum || null,
+      async () => (await queryOn(n, '/* understudy:consistency=eventual */ select sum(n) from kept')) === sum,
     );
 
   beforeAll(async () => {

@@ -178,10 +178,7 @@ describeOnMachines('the three-machine guide', [], () => {
     const url = (token: string) =>
       type(`UNDERSTUDY_TOKEN=${token} understudy url --ca understudy-machines/ca/ca.crt --url https://10.0.0.1:8008`);
     // Do not poll by logging in, because the proxy backs off after each failed attempt.
-    await until(
-      'the new password in the URL',
-      async () => (await url(after.token)).stdout.includes(after.superuser) || null,
-    );
+    await until('the new password in the URL', async () => (await url(after.token)).stdout.includes(after.superuser));
     for (const login of [
       deriveAgentLogin(after),
       { user: REPLICATION_ROLE, password: after.replication },
@@ -228,9 +225,8 @@ describeOnMachines('the three-machine guide', [], () => {
         readFileSync(join(reader.trusted, 'understudy-machines', machine.address, 'machine.crt')),
       );
       const fetchCertificate = () => run('openssl', ['s_client', '-connect', `${machine.address}:8008`]);
-      await until(
-        `the certificate of ${machine.address}`,
-        async () => (await fetchCertificate()).stdout.includes(issued.toString()) || null,
+      await until(`the certificate of ${machine.address}`, async () =>
+        (await fetchCertificate()).stdout.includes(issued.toString()),
       );
     }
   });

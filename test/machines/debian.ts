@@ -55,7 +55,7 @@ export class DebianMachine {
     });
     const machine = new DebianMachine(network, address, child);
     await until(`the boot of ${name}`, async () =>
-      /^(running|degraded)/.test((await machine.run('systemctl is-system-running')).stdout) ? true : null,
+      /^(running|degraded)/.test((await machine.run('systemctl is-system-running')).stdout),
     );
     for (const [program, text] of Object.entries(INSTALLERS)) {
       const path = machine.path(`/usr/local/sbin/${program}`);

@@ -165,18 +165,14 @@ export function createDocRunner() {
   };
 
   /** Like `query`, but retries until the proxy responds. */
-  const queryOn = (n: number, sql: string): Promise<string> => {
+  const queryOn = async (n: number, sql: string): Promise<string> => {
     let last = '';
     const recordError = ({ message }: Error): null => {
       last = message;
       return null;
     };
-    return until(
-      `a response from the proxy on machine ${n}`,
-      () => query(n, sql).catch(recordError),
-      undefined,
-      () => last,
-    );
+    const ask = () => query(n, sql).then(output => ({ output }), recordError);
+    return (await until(`a response from the proxy on machine ${n}`, ask, undefined, () => last)).output;
   };
 
   const install = async (): Promise<void> => {

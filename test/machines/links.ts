@@ -110,7 +110,7 @@ try {
     const listHung = () => affected.filter(statement => running.has(statement)).map(({ sql }) => sql);
     await until(
       'the end of all statements',
-      () => listHung().length === 0 || null,
+      () => listHung().length === 0,
       MAX_STATEMENT_MS,
       () => listHung().join('; '),
     );

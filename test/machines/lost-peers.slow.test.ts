@@ -37,7 +37,7 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip'))('links that drop packets in sil
       (error: pg.DatabaseError) => error.code,
     );
     const waiting = `/* understudy:primary */ select from pg_locks where objid = ${gate} and not granted`;
-    await until('the statement waits', async () => (await rival.query(waiting)).rowCount || null);
+    await until('the statement waits', async () => (await rival.query(waiting)).rowCount);
     return { outcome, release: () => rival.query('select pg_advisory_unlock($1)', [gate]) };
   }
 

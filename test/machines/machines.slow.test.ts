@@ -105,7 +105,7 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'psql', 'cc', 'as', 'ld', 'postg
       expect(await canRead('')).toBe(false);
       machines.network.heal(old);
       machines.network.heal(proxy);
-      await until('strong reads again', async () => ((await canRead('')) ? true : null));
+      await until('strong reads again', async () => await canRead(''));
       await machines.whenHealthy();
     }, 400_000);
 

@@ -23,7 +23,7 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'prometheus'))('monitoring three
     return ((await response.json()) as { data: { result: [] } }).data.result;
   }
   const whenTrue = (expression: string) =>
-    until(expression, async () => (await query(expression).catch(() => [])).length || null);
+    until(expression, async () => (await query(expression).catch(() => [])).length);
 
   /** Waits until exactly these alarms are raised, and returns the summary. */
   async function whenAlarms(...expected: string[]): Promise<string> {

@@ -55,7 +55,7 @@ export class MachinesRun {
     await this.#workload.prepare();
     this.#workload.start({ writers: 3, readers: 2, direct: 0 });
     // An outage is measured between two acknowledgements, so one must precede the first fault.
-    await until('the first write', async () => (this.#workload.appends.some(isAcknowledged) ? true : null));
+    await until('the first write', async () => this.#workload.appends.some(isAcknowledged));
   }
 
   /** Injects a fault into a healthy cluster, and waits until the cluster is healthy again. */
@@ -87,9 +87,7 @@ export class MachinesRun {
       status => status.term > term && status.primary !== null,
     );
     const count = this.#workload.appends.length;
-    await until(`a write in term ${next}`, async () =>
-      this.#workload.appends.slice(count).some(isAcknowledged) ? true : null,
-    );
+    await until(`a write in term ${next}`, async () => this.#workload.appends.slice(count).some(isAcknowledged));
     return next;
   }
 

@@ -4,7 +4,7 @@ import { ProxyServer } from '@understudy/proxy';
 import { DEFAULT_PROXY_OPTIONS } from '@understudy/proxy/options';
 import pg from 'pg';
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
-import { eventually, sql } from '../support/postgres-fixture.ts';
+import { sql } from '../support/postgres-fixture.ts';
 import {
   ManualTopology,
   type RunningCluster,
@@ -12,6 +12,7 @@ import {
   testProxyOptions,
   toRoutableServer,
 } from '../support/proxy-fixture.ts';
+import { until } from '../support/wait.ts';
 import { startRelay } from './delay.ts';
 import { measureRoundTrips, OPERATIONS, type Operation, SHOP_LOGIN, SHOP_SCHEMA } from './operations.ts';
 import { SimulatedTime } from './simulated-time.ts';
@@ -58,9 +59,9 @@ beforeAll(async () => {
   await sql(cluster.primary, 'ALTER DATABASE postgres SET synchronous_commit = remote_apply');
   await sql(cluster.primary, "ALTER SYSTEM SET synchronous_standby_names = '*'");
   await sql(cluster.primary, 'SELECT pg_reload_conf()');
-  await eventually(
-    async () => (await sql(cluster.primary, "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'"))[0],
+  await until(
     'a synchronous standby',
+    async () => (await sql(cluster.primary, "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'"))[0],
   );
   await sql(cluster.primary, SHOP_SCHEMA);
   for (const { port } of [cluster.primary, ...cluster.replicas].map(({ spec }) => spec.settings))

@@ -40,7 +40,7 @@ export class DirectWriter {
   /** Waits until `count` more rows have been acknowledged. */
   async waitForWrites(count: number): Promise<void> {
     const goal = this.acknowledged.length + count;
-    await until(`${count} more rows`, () => (this.acknowledged.length >= goal ? true : null), 60_000);
+    await until(`${count} more rows`, () => this.acknowledged.length >= goal, 60_000);
   }
 
   /** Returns the acknowledged rows that are missing on the server at this port. */

@@ -53,9 +53,7 @@ export function setup(): () => Promise<void> {
   const removeOrphanedSegments = trackSharedMemory();
 
   const waitForExits = (): Promise<unknown> =>
-    until('no process', async () => findProcessesUsing(directory).length === 0 || null, EXIT_TIMEOUT_MS).catch(
-      () => null,
-    );
+    until('no process', async () => findProcessesUsing(directory).length === 0, EXIT_TIMEOUT_MS).catch(() => null);
 
   return async () => {
     await waitForExits();

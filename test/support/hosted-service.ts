@@ -10,8 +10,9 @@ import {
   issueRouterCertificate,
 } from '../../packages/server/src/certificates/authority.ts';
 import { waitForReplicaCatchUp } from './manual-failover.ts';
-import { eventually, type Sandbox, sql, type TestMember } from './postgres-fixture.ts';
+import { type Sandbox, sql, type TestMember } from './postgres-fixture.ts';
 import { startReplica, startTestCluster } from './proxy-fixture.ts';
+import { until } from './wait.ts';
 
 /** The customer's role. The password needs escaping in a URL and in a password file. */
 export const CUSTOMER = { user: 'app', password: 'p@ss:w/rd,', database: 'postgres' } as const;
@@ -189,5 +190,5 @@ export async function configure(member: TestMember, settings: Readonly<Record<st
   for (const [name, value] of Object.entries(settings)) await sql(member, `alter system set ${name} = '${value}'`);
   await sql(member, 'select pg_reload_conf()');
   const [name, value] = Object.entries(settings).at(-1)!;
-  await eventually(async () => (await sql(member, `show ${name}`))[0]![name] === value, `${name} applies`);
+  await until(`${name} applies`, async () => (await sql(member, `show ${name}`))[0]![name] === value);
 }

@@ -1,8 +1,9 @@
 // Performs a failover by hand, without agents, for tests that set the router's topology themselves.
 
 import { buildServerRoleQuery, type Topology } from '@understudy/core/routing';
-import { eventually, sql, type TestMember } from './postgres-fixture.ts';
+import { sql, type TestMember } from './postgres-fixture.ts';
 import { type ProxyFixture, topologyWithPrimary } from './proxy-fixture.ts';
+import { until } from './wait.ts';
 
 /**
  * Returns a WAL position that replicas can replay to. For an open transaction PostgreSQL writes only complete pages,
@@ -24,7 +25,7 @@ export const sleepOnlyOn = ({ spec }: TestMember): string =>
 /** Waits until at least `count` statements are in pg_sleep on these servers. */
 export async function waitForSleepingQueries(members: readonly TestMember[], count = 1): Promise<void> {
   const sleepers = (member: TestMember) => sql(member, "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
-  await eventually(async () => (await Promise.all(members.map(sleepers))).flat().length >= count, 'the statement runs');
+  await until('the statement runs', async () => (await Promise.all(members.map(sleepers))).flat().length >= count);
 }
 
 /**
@@ -34,9 +35,9 @@ export async function waitForSleepingQueries(members: readonly TestMember[], cou
 export async function waitForReplicaCatchUp(fixture: Pick<ProxyFixture, 'primary' | 'replicas'>): Promise<void> {
   const lsn = (await sql(fixture.primary, WAL_END))[0]?.['l'];
   for (const replica of fixture.replicas) {
-    await eventually(
-      async () => (await sql(replica, `SELECT pg_last_wal_replay_lsn() >= '${String(lsn)}'::pg_lsn AS ok`))[0]?.['ok'],
+    await until(
       'caught up',
+      async () => (await sql(replica, `SELECT pg_last_wal_replay_lsn() >= '${String(lsn)}'::pg_lsn AS ok`))[0]?.['ok'],
     );
   }
 }
@@ -48,14 +49,14 @@ export async function waitForReplicaCatchUp(fixture: Pick<ProxyFixture, 'primary
 export async function promoteExternally(replica: TestMember): Promise<void> {
   await replica.server.stopReceivingWal(5_000);
   await replica.server.setSynchronousNames({ kind: 'none' }, 60_000);
-  const { at } = await eventually(
-    async () => (await sql(replica, `SELECT clock_timestamp()::text AS at WHERE EXISTS (${HAS_REPLAYED_ALL})`))[0],
+  const { at } = await until(
     'the end of replay',
+    async () => (await sql(replica, `SELECT clock_timestamp()::text AS at WHERE EXISTS (${HAS_REPLAYED_ALL})`))[0],
   );
   // pg_stat_activity truncates long queries.
   const hasPolled = `SELECT FROM pg_stat_activity WHERE starts_with(query, $q$${buildServerRoleQuery([]).slice(0, 500)}$q$)
     HAVING bool_and(state = 'idle' AND query_start > '${String(at)}')`;
-  await eventually(async () => (await sql(replica, hasPolled)).length, 'the router has polled the replica');
+  await until('the router has polled the replica', async () => (await sql(replica, hasPolled)).length);
   await replica.server.promote(null, AbortSignal.timeout(60_000));
 }
 
@@ -75,7 +76,7 @@ export async function failOverTo(
   await next.server.setSynchronousNames({ kind: 'none' }, 60_000);
   // A promotion waits only briefly for the end of replay. Without it there is no transaction ID boundary, and the
   // status of an in-doubt commit stays unknown.
-  await eventually(async () => (await sql(next, HAS_REPLAYED_ALL)).length, 'the end of replay');
+  await until('the end of replay', async () => (await sql(next, HAS_REPLAYED_ALL)).length);
   const promoted = next.server.promote(null, AbortSignal.timeout(60_000));
   await next.server.advanceSequences(promoted, 60_000);
   const { timeline, switchLsn, xidBoundary } = await promoted;

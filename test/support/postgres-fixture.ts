@@ -150,20 +150,3 @@ export async function sql(
     await client.end();
   }
 }
-
-/** Polls until `probe` returns a truthy value, and returns that value. Throws after `timeoutMs`. */
-export async function eventually<T>(
-  probe: () => Promise<T>,
-  description: string,
-  timeoutMs = 60_000,
-): Promise<NonNullable<T>> {
-  const end = performance.now() + timeoutMs;
-  for (;;) {
-    const found = await probe();
-    if (found) return found;
-    if (performance.now() > end) throw new Error(`not within ${timeoutMs} ms: ${description}`);
-    await new Promise(resolve => {
-      setTimeout(resolve, 20);
-    });
-  }
-}

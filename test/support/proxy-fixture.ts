@@ -11,11 +11,11 @@ import {
   CREDENTIALS,
   copyTemplate,
   createSandbox,
-  eventually,
   type Sandbox,
   startPrimary,
   type TestMember,
 } from './postgres-fixture.ts';
+import { until } from './wait.ts';
 
 // These routers stall whenever the test process does. They would then consider their replicas unresponsive and read
 // from the primary. No option controls this timeout, so the default is changed.
@@ -128,10 +128,10 @@ export async function startReplica(primary: TestMember, replica: TestMember, ter
   };
   await replica.server.start({ role: 'replica', upstream });
   await replica.server.waitUntilReady(20_000);
-  await eventually(async () => {
+  await until(`${replica.id} streams`, async () => {
     const seen = await replica.server.observe(20_000);
     return seen.kind === 'replica' && seen.receiver?.streaming === true;
-  }, `${replica.id} streams`);
+  });
 }
 
 export function testProxyOptions(change: Partial<ProxyOptions>): ProxyOptions {

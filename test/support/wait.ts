@@ -1,25 +1,27 @@
-// Polling helpers for end-to-end tests.
+// Waits for a condition in a test.
 
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 
-/** Generous, because test machines can be slow. */
-const DEFAULT_TIMEOUT_MS = 120_000;
+/** Generous, because test machines can be slow, but shorter than the timeout of an integration test. */
+const DEFAULT_TIMEOUT_MS = 100_000;
+
+type Truthy<T> = Exclude<T, false | null | undefined>;
 
 /**
- * Polls until the result is not null, and returns it. Throws after `timeoutMs`; the message includes `lastSeen()`,
+ * Polls until the result is truthy, and returns it. Throws after `timeoutMs`; the message includes `lastSeen()`,
  * which describes the last observed state.
  */
 export async function until<T>(
   description: string,
-  poll: () => T | null | Promise<T | null>,
+  poll: () => T | Promise<T>,
   timeoutMs: number = DEFAULT_TIMEOUT_MS,
   lastSeen: () => string = () => '',
-): Promise<T> {
+): Promise<Truthy<T>> {
   const end = performance.now() + timeoutMs;
   for (;;) {
     const result = await poll();
-    if (result !== null) return result;
-    if (performance.now() > end) throw new Error(`${description} did not happen within ${timeoutMs} ms. ${lastSeen()}`);
+    if (result) return result as Truthy<T>;
+    if (performance.now() > end) throw new Error(`not within ${timeoutMs} ms: ${description}. ${lastSeen()}`);
     await new Promise(resolve => setTimeout(resolve, 20));
   }
 }

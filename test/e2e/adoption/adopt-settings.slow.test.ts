@@ -54,7 +54,7 @@ it.runIf(has('postgresql-15'))('an adopted server keeps its command line setting
   const isCopiedAgain = (): boolean => existsSync(server.data) && !existsSync(join(server.data, 'of-the-old-copy'));
   await until(
     'n1 is copied again',
-    async () => (isCopiedAgain() && (await cluster.command('status')).code === 0) || null,
+    async () => isCopiedAgain() && (await cluster.command('status')).code === 0,
     120_000,
   );
   expect(readlinkSync(link)).toBe(walDisk);

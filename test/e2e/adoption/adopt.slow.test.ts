@@ -186,9 +186,7 @@ describe.runIf(has('etcd', 'postgresql-15'))('a manually configured cluster', ()
     const restarted = followers[0]!;
     unmanaged.stop(serverOf(restarted));
     unmanaged.start(serverOf(restarted));
-    await until('the replica streams again', async () =>
-      (await queryMember(primaryMember, STREAMS)).length === 2 ? true : null,
-    );
+    await until('the replica streams again', async () => (await queryMember(primaryMember, STREAMS)).length === 2);
     expect(await writer.findLostRows(primaryMember.port)).toEqual([]);
     const again = await run(process.execPath, [UNDERSTUDY_BIN, 'member', '--config', restarted.file], {
       env: { NO_COLOR: '1' },

@@ -101,7 +101,7 @@ describe('up --from postgresql://…', () => {
     const cluster = await TestCluster.prepare();
     try {
       const up = withPassword(() => cluster.up('--replicas', '1', '--provider', 'system', '--from', from, '--follow'));
-      await until('the copy follows', () => (existsSync(join(cluster.data, 'run', 'following')) ? true : null), 60_000);
+      await until('the copy follows', () => existsSync(join(cluster.data, 'run', 'following')), 60_000);
       expectSuccess(await cluster.command('cluster', 'finish-import', '--dry-run'));
       expect(await cluster.command('status')).toMatchObject({
         code: 4,
@@ -127,7 +127,7 @@ describe('up --from postgresql://…', () => {
       rmSync(join(cluster.data, 'run', 'following'), { force: true });
       const ports = ['--port', String(cluster.port), '--http-port', String(cluster.httpPort)];
       const up = withPassword(() => cluster.command('up', '--json', ...ports, ...options, ...more));
-      await until('the copy follows', () => (existsSync(join(cluster.data, 'run', 'following')) ? true : null), 60_000);
+      await until('the copy follows', () => existsSync(join(cluster.data, 'run', 'following')), 60_000);
       return { up };
     };
     try {

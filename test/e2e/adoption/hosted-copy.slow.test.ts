@@ -9,10 +9,11 @@ import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts';
 import { TestCluster } from '../../support/cluster.ts';
-import { CREDENTIALS, createSandbox, eventually, type Sandbox } from '../../support/postgres-fixture.ts';
+import { CREDENTIALS, createSandbox, type Sandbox } from '../../support/postgres-fixture.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
+import { until } from '../../support/wait.ts';
 
 useRelaxedTimeouts();
 
@@ -113,7 +114,7 @@ describe.runIf(has('postgresql-15'))('a copy of a hosted database', () => {
         .filter(line => line !== '' && !line.startsWith('extension citext'));
     const from = withLogin(admin, 'migrator');
     const up = cluster.up('--replicas', '0', '--provider', 'embedded', '--postgres', '18', '--from', from, '--follow');
-    await Promise.race([up.then(expectSuccess), eventually(async () => existsSync(importCutoverFile), 'the copy')]);
+    await Promise.race([up.then(expectSuccess), until('the copy', async () => existsSync(importCutoverFile))]);
     const early = differences();
     expect(early).toEqual([
       expect.stringMatching(/^extension seg \(database shop\): lost owner postgres/),

@@ -52,7 +52,7 @@ it.runIf(has('etcd') && process.platform === 'linux')(
     const tls = { ssl: { rejectUnauthorized: false } };
     const expectEverywhere = async (members: readonly MemberService[], proxies: readonly number[]): Promise<void> => {
       for (const port of proxies) {
-        await until('the rules', async () => (await tryQuery({ port, user: 'svc', ssl })) === 'admitted' || null);
+        await until('the rules', async () => (await tryQuery({ port, user: 'svc', ssl })) === 'admitted');
         expect(await tryQuery({ port, user: 'legacy', from: '127.0.0.2' })).toBe('admitted');
       }
       for (const port of [...members.map(member => member.port), ...proxies]) {
@@ -71,7 +71,7 @@ it.runIf(has('etcd') && process.platform === 'linux')(
     expect(await tryQuery({ port: old.port, user: 'postgres', password: n1.secrets.superuser }, ROLES_SQL)).toBe(
       'undefined',
     );
-    await until('the proxy', async () => (await tryQuery({ port: proxies[0]!, user: 'app' })) === 'admitted' || null);
+    await until('the proxy', async () => (await tryQuery({ port: proxies[0]!, user: 'app' })) === 'admitted');
     const replicate = () => WireClient.login(proxies[0]!, 'postgres', n1.secrets.superuser, { replication: 'true' });
     await expect(replicate()).rejects.toThrow('needs an access rule');
     for (const port of [old.port, ...proxies])

@@ -39,7 +39,7 @@ describe.runIf(process.platform === 'linux')('access rules on one machine', () =
     await cluster.waitForStatus('the alarm', ({ alarms }) => alarms.some(({ code }) => code === 'access-differs'));
     expectSuccess(await setRules(RULES));
     await cluster.waitUntilHealthy();
-    await until('the rules', async () => (await login({ user: 'outsider' })).includes('no pg_hba.conf entry') || null);
+    await until('the rules', async () => (await login({ user: 'outsider' })).includes('no pg_hba.conf entry'));
   });
 
   it('are refused if they lock everybody out', async () => {
@@ -72,10 +72,7 @@ describe.runIf(process.platform === 'linux')('access rules on one machine', () =
     for (const { port } of (await cluster.status()).members)
       expect(await tryQuery({ port, user: 'svc' })).toContain('rejects connection');
     expectSuccess(await setRules(`hostssl all app all cert\n${RULES}`));
-    await until(
-      'the refusal',
-      async () => /certificate authentication/.test(await login({ user: 'app', ssl })) || null,
-    );
+    await until('the refusal', async () => /certificate authentication/.test(await login({ user: 'app', ssl })));
   });
 
   it('survive a restore', async () => {

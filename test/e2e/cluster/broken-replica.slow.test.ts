@@ -41,5 +41,5 @@ it('`replica rebuild` copies a broken replica again, and never the primary', asy
   expect(await breakControlFile(cluster, 'n2')).toContain('understudy replica rebuild');
   expect(await cluster.command('replica', 'rebuild', 'n1', '--yes')).toMatchObject({ code: 6 });
   expectSuccess(await cluster.command('replica', 'rebuild', 'n2', '--yes'));
-  await until('a healthy cluster', async () => ((await cluster.status()).verdict === 'healthy' ? true : null));
+  await until('a healthy cluster', async () => (await cluster.status()).verdict === 'healthy');
 });

@@ -59,9 +59,8 @@ it('a new cluster knows letters beyond ASCII, follows `memory`, and writes JSON 
     return lines.map(line => JSON.parse(line)).find(({ message }) => message === 'marker') ?? null;
   });
   expect(entry).toMatchObject({ member: primary, error_severity: 'WARNING' });
-  await until(
-    'the line in the log',
-    async () => (await cluster.command('logs', primary!)).stdout.includes('WARNING:  marker') || null,
+  await until('the line in the log', async () =>
+    (await cluster.command('logs', primary!)).stdout.includes('WARNING:  marker'),
   );
   expect((await cluster.command('logs', 'n9')).code).toBe(2);
 });

@@ -140,7 +140,7 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     await client.connect();
     await client.query('BEGIN; SELECT pg_advisory_xact_lock(1)');
     const upgrading = cluster.command(...UPGRADE);
-    await until('the step hold', () => readStep() === 'hold' || null);
+    await until('the step hold', () => readStep() === 'hold');
     await client.query("SELECT pg_create_logical_replication_slot('late', 'pgoutput')");
     await client.query('COMMIT').finally(() => client.end());
     expect(await upgrading).toMatchObject({ code: 1, stderr: expect.stringContaining('slots: late') });

@@ -226,9 +226,7 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
       )?.message ?? null;
     await machines.stopMember(id);
     await machines.init('--rotate');
-    await until('all others', async () =>
-      (await lastEventMessage('secrets-waiting'))?.endsWith(`of ${id}.`) ? true : null,
-    );
+    await until('all others', async () => (await lastEventMessage('secrets-waiting'))?.endsWith(`of ${id}.`));
     expect(await lastEventMessage('secrets-rotated')).toBeNull();
     machines.startMember(id);
     await until('the rotation', () => lastEventMessage('secrets-rotated'));

@@ -138,7 +138,7 @@ describe.runIf(process.platform === 'linux')('a minor version upgrade', () => {
     const refused = await cluster.command('cluster', 'upgrade');
     expect([refused.code, refused.stderr]).toEqual([6, expect.stringContaining('--allow-downgrade')]);
     const interrupted = cluster.command('cluster', 'upgrade', '--allow-downgrade');
-    await until('the start of the first replica', () => (existsSync(join(gate, 'reached')) ? true : null));
+    await until('the start of the first replica', () => existsSync(join(gate, 'reached')));
     process.kill(supervisorPid, 'SIGKILL');
     writeFileSync(join(gate, 'open'), '');
     expect((await interrupted).code).not.toBe(0);

@@ -114,7 +114,7 @@ test('G19: an edit of the file puts each setting in force, or is reported', { ta
       return isInForce || warning.includes(key) || null;
     });
     rmSync(file());
-    await until('the warning ends', async () => (await api().status()).settingsWarning === undefined || null);
+    await until('the warning ends', async () => (await api().status()).settingsWarning === undefined);
   }
 });
 
@@ -135,7 +135,7 @@ test('`config set` outlasts a restart and a file that disagrees, which `status` 
 
 test("`config set` passes on a router's problem with its settings", async () => {
   writeFileSync(file(), 'proxy: { poolSize: plenty }\n');
-  await until('the typo is reported', async () => (await api().status()).settingsWarning?.includes('poolSize') || null);
+  await until('the typo is reported', async () => (await api().status()).settingsWarning?.includes('poolSize'));
   expect((await change('proxy.maxHeld', '9')).message).toContain('keeps its previous settings');
   rmSync(file());
 });

@@ -99,7 +99,7 @@ describe('PostgreSQL settings and rolling restarts', () => {
     const refusal = /invalid value for parameter \\?"work_mem\\?"/;
     const events = async (): Promise<string> =>
       (await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=1000`)).text();
-    await until('the refusal', async () => (refusal.test(await events()) ? true : null));
+    await until('the refusal', async () => refusal.test(await events()));
     expect(await currentSettings()).toEqual({ work_mem: '16MB', max_connections: '240' });
   });
 

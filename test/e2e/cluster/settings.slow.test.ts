@@ -22,7 +22,7 @@ describe("the cluster's PostgreSQL settings", () => {
   const valuesOf = async (name: string): Promise<unknown[]> =>
     Promise.all((await cluster.status()).members.map(({ port }) => query(`SHOW ${name}`, port)));
   const whenAllHave = (name: string, value: string) =>
-    until(`${name} = ${value}`, async () => (await valuesOf(name)).every(each => each === value) || null);
+    until(`${name} = ${value}`, async () => (await valuesOf(name)).every(each => each === value));
   const config = (...args: string[]) => cluster.command('config', ...args);
   const fileOf = (member: string, name: string): string => join(cluster.data, 'members', member, 'data', name);
 

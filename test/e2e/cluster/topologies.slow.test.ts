@@ -55,7 +55,7 @@ describe('delayed, cascading and zoned replicas', () => {
     await onRouter('delete from t where i > 1');
     const before = await cluster.waitUntilHealthy();
     expect(memberOf(before, 'n3')).toMatchObject({ applyDelayMs: 3_600_000, inCohort: false });
-    await until('the deletion on n2', async () => ((await rowsOn('n2')) === 1 ? true : null));
+    await until('the deletion on n2', async () => (await rowsOn('n2')) === 1);
     await cluster.waitForStatus('WAL that n3 has and does not apply', s => {
       const { receiveLsn } = memberOf(s, 'n1');
       const n3 = memberOf(s, 'n3');
@@ -103,7 +103,7 @@ describe('delayed, cascading and zoned replicas', () => {
       s => s.term > before.term && from(upstream)(s),
     );
     await onRouter('insert into t values (7)');
-    await until('the row', async () => ((await rowsOn(id)) === 2 ? true : null));
+    await until('the row', async () => (await rowsOn(id)) === 2);
 
     const now = await cluster.status();
     if (now.primary === upstream) await cluster.switchover();

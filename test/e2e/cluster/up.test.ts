@@ -186,7 +186,7 @@ describe('one command starts a cluster', () => {
     process.kill(loopPid, 'SIGSTOP');
     process.kill(supervisorPid, 'SIGKILL');
     expectSuccess(await cluster.up().finally(() => process.kill(loopPid, 'SIGCONT')));
-    await until('the end of the restart loop', async () => !isProcessAlive(loopPid) || null);
+    await until('the end of the restart loop', async () => !isProcessAlive(loopPid));
     expect(countRestarts()).toBe(restarts + 1);
   });
 });

@@ -78,7 +78,7 @@ describe("a project's database", () => {
   it('does not exist after an interrupted one', async () => {
     project.write('init/2.sql', "copy t to program 'touch ../reached'; select pg_sleep(600);");
     const starting = project.run(['up', '--detach', ...args]);
-    await until('the second file', async () => existsSync(join(project.data, 'members/n1/reached')) || null);
+    await until('the second file', async () => existsSync(join(project.data, 'members/n1/reached')));
     expectSuccess(await project.run(['down']));
     expect((await starting).code).not.toBe(0);
     expect((await project.run(['status'])).stderr).toContain('There is no cluster');
@@ -118,10 +118,10 @@ describe("a project's database", () => {
 
   it('applies or reports a new configuration file, and stops in spite of a broken one', async () => {
     const untilStatusSays = (text: string): Promise<unknown> =>
-      until(text, async () => (await project.run(['status', '--json'])).stdout.includes(text) || null);
+      until(text, async () => (await project.run(['status', '--json'])).stdout.includes(text));
     project.write('understudy.yaml', 'data: elsewhere\npostgres: { work_mem: 33MB }\n');
     await untilStatusSays('The change of data waits for a restart of Understudy');
-    await until('work_mem', async () => (await project.sql('show work_mem')).stdout === '33MB\n' || null);
+    await until('work_mem', async () => (await project.sql('show work_mem')).stdout === '33MB\n');
     project.write('understudy.yaml', 'data: [');
     await untilStatusSays('keeps its previous settings');
     expect((await project.run(['destroy', '--yes'])).code).toBe(2);
@@ -166,7 +166,7 @@ describe('two projects', () => {
     const pids = [supervisorPid, ...members.flatMap(member => [member.agentPid!, member.postmasterPid!])];
     // The running cluster may create a file in a directory that was just emptied. The rest is removed all the same.
     spawnSync('rm', ['-rf', first.data]);
-    await until('the end of all processes', async () => !pids.some(isProcessAlive) || null);
+    await until('the end of all processes', async () => !pids.some(isProcessAlive));
     const { stdout } = await second.run(['cluster', 'list']);
     expect([stdout.includes(first.data), stdout.includes(second.data)]).toEqual([false, true]);
   });

@@ -110,7 +110,7 @@ describe('an archive', () => {
     const generated = new URL(cluster.url).password;
     await command('psql', '--', '-c', "alter role postgres password 'my-own'");
     const targetTime = new Date(Date.now() + 1).toISOString();
-    await until('the target time has passed', () => (new Date().toISOString() > targetTime ? true : null));
+    await until('the target time has passed', () => new Date().toISOString() > targetTime);
     const query = async (text: string): Promise<unknown> => {
       const client = new pg.Client({
         host: '127.0.0.1',

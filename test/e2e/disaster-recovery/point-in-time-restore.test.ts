@@ -27,7 +27,7 @@ it('G12: a restore has every commit up to the target time, and no later one; des
   await query('create table orders as select generate_series(1, 3) as id');
   // The clock is read in whole milliseconds, so the target is rounded up to lie after that commit.
   const targetTime = new Date(Date.now() + 1).toISOString();
-  await until('the target time has passed', () => new Date().toISOString() > targetTime || null);
+  await until('the target time has passed', () => new Date().toISOString() > targetTime);
   await query('delete from orders');
 
   expectSuccess(await cluster.command('restore', '--to', targetTime, '--yes'));

@@ -127,8 +127,9 @@ describe.runIf(has('etcd'))('a standby cluster of services', () => {
 
   async function waitForRows(count: number): Promise<void> {
     for (const member of [...east, ...west])
-      await until(`${count} rows at ${member.name}`, async () =>
-        (await queryMember(member, 'table t').catch(() => [])).length === count ? true : null,
+      await until(
+        `${count} rows at ${member.name}`,
+        async () => (await queryMember(member, 'table t').catch(() => [])).length === count,
       );
     for (const [member] of [east, west]) await member!.waitForStatus('health', s => s.verdict === 'healthy');
   }

@@ -203,7 +203,7 @@ describe('a standby cluster', () => {
     const writer = new Writer(source);
     try {
       const before = await source.waitUntilHealthy();
-      await until('rows', async () => (writer.acknowledged > 20 ? true : null));
+      await until('rows', async () => writer.acknowledged > 20);
       process.kill(primaryOf(before).postmasterPid!, 'SIGKILL');
       const after = await source.waitForStatus(
         'another primary',
@@ -229,7 +229,7 @@ describe('a standby cluster', () => {
     }
     const rows = await rowsOn(source);
     expect(rows).toBe(writer.acknowledged + 1);
-    await until('all rows on the standby', async () => ((await rowsOn(standby)) === rows ? true : null));
+    await until('all rows on the standby', async () => (await rowsOn(standby)) === rows);
   });
 
   it('is promoted without data loss after a clean shutdown of its source', async () => {
@@ -265,7 +265,7 @@ describe('a standby cluster', () => {
     expect((await source.up('--consistency', 'eventual')).code).toBe(0);
     await source.waitUntilHealthy();
     const rows = await rowsOn(standby);
-    await until('the new row on the former source', async () => ((await rowsOn(source)) === rows ? true : null));
+    await until('the new row on the former source', async () => (await rowsOn(source)) === rows);
     await expect(runQueries(source, 'insert into t values (-2)')).rejects.toMatchObject({ code: '25006' });
   });
 

@@ -19,7 +19,7 @@ it('the primary dies under blog traffic: no reader sees an error, and authors re
   const waitForMoreReads = (more: number): Promise<true> => {
     const reads = (): number => Object.values(blog.pool.routes.reads).reduce((sum, n) => sum + n, 0);
     const wanted = reads() + more;
-    return until(`${more} reads`, () => (reads() >= wanted ? true : null));
+    return until(`${more} reads`, () => reads() >= wanted);
   };
   await waitForMoreReads(500);
   expect(await cluster.killPrimary()).not.toBe('n1');

@@ -46,7 +46,7 @@ describe.runIf(has('etcd'))('a cluster whose etcd', () => {
   const healthy = (member: MemberService): Promise<StatusDocument> =>
     member.waitForStatus('health', ({ verdict, durability }) => verdict === 'healthy' && durability.protected);
   const waitForCheck = (member: MemberService, path: string, code: number): Promise<unknown> =>
-    until(`${code} for ${path}`, async () => (await member.check(path)) === code || null);
+    until(`${code} for ${path}`, async () => (await member.check(path)) === code);
   const checks = (member: MemberService): Promise<unknown> =>
     Promise.all(['primary', 'replica', 'health', 'readiness'].map(path => member.check(path)));
   const expectTraffic = async (): Promise<void> => {

@@ -37,11 +37,11 @@ describe('the primary dies', () => {
     const before = await cluster.waitUntilHealthy();
     const old = primaryOf(before);
     const writers = await startWriters(4);
-    await until('some acknowledged rows', () => (writers.every(w => w.acknowledged.length > 20) ? true : null));
+    await until('some acknowledged rows', () => writers.every(w => w.acknowledged.length > 20));
     await cluster.killPrimary();
     const atKill = writers.map(w => w.acknowledged.length);
     await until('rows acknowledged by the new primary', () =>
-      writers.every((w, i) => w.acknowledged.length > atKill[i]! + 20) ? true : null,
+      writers.every((w, i) => w.acknowledged.length > atKill[i]! + 20),
     );
     await Promise.all(writers.map(w => w.writer.stop()));
 
@@ -77,10 +77,10 @@ describe('the primary dies', () => {
         reads += 1;
       }
     });
-    await until('some reads', () => (reads > 50 ? true : null));
+    await until('some reads', () => reads > 50);
     process.kill(replica.postmasterPid!, 'SIGKILL');
     const atKill = reads;
-    await until('reads after the kill', () => (reads > atKill + 200 ? true : null));
+    await until('reads after the kill', () => reads > atKill + 200);
     stopped = true;
     await Promise.all(readers);
     await pool.end();

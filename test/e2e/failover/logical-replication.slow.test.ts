@@ -91,16 +91,12 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
       const held = `select slot_name from pg_replication_slots
         where greatest(age(xmin), age(catalog_xmin)) >= age((${xid}::int8 % 4294967296)::text::xid)`;
       const { port } = primaryOf(await cluster.status());
-      await until('the vacuum horizon to move', async () =>
-        (await queryMember(port, held)).length === 0 ? true : null,
-      );
+      await until('the vacuum horizon to move', async () => (await queryMember(port, held)).length === 0);
     };
     const waitForFeedback = async (): Promise<void> => {
       const { port } = primaryOf(await cluster.waitForStatus('a settled cluster', isSettled));
       const holding = 'select slot_name from pg_replication_slots where xmin is not null';
-      await until('feedback from both replicas', async () =>
-        (await queryMember(port, holding)).length === 2 ? true : null,
-      );
+      await until('feedback from both replicas', async () => (await queryMember(port, holding)).length === 2);
     };
 
     it('a switchover keeps an ordinary logical slot at its position, and the old primary holds nothing back', async () => {
@@ -167,8 +163,9 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
       await pool.query(
         `create subscription "In" connection 'port=1' publication p with (connect = false, slot_name = none)`,
       );
-      await until('synchronous_commit on the subscription', async () =>
-        (await queryMember(port, 'select subsynccommit from pg_subscription'))[0] === 'on' ? true : null,
+      await until(
+        'synchronous_commit on the subscription',
+        async () => (await queryMember(port, 'select subsynccommit from pg_subscription'))[0] === 'on',
       );
       await pool.query('drop subscription "In"');
     });
@@ -213,7 +210,7 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
       const before = await cluster.waitForStatus('a settled cluster', isSettled);
       const { port, postmasterPid } = primaryOf(before);
       const waitFor = (description: string, text: string) =>
-        until(description, async () => ((await queryMember(port, text)).length > 0 ? true : null));
+        until(description, async () => (await queryMember(port, text)).length > 0);
       await waitFor('a protected subscription', "select 1 from pg_subscription where subsynccommit = 'on'");
       const senders = (await queryMember(
         port,
@@ -225,7 +222,7 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
       signalAll([postmasterPid!, ...senders], 'SIGKILL');
       await cluster.waitForStatus('another primary', s => s.primary !== before.primary && s.verdict !== 'no-primary');
       await sql(publisher, 'insert into prices values (2)');
-      await until('the second row', async () => ((await column('select n from prices')).includes(2) ? true : null));
+      await until('the second row', async () => (await column('select n from prices')).includes(2));
       expect(await column('select n from prices order by n')).toEqual([1, 2]);
       await pool.query('drop subscription s');
     });
@@ -296,7 +293,7 @@ it('with async durability, a consumer receives a change only when the replica ha
     await direct.query('insert into notes values (1)');
     const changes = client.query("select data from pg_logical_slot_get_changes('feed', null, null)");
     const waiting = "select from pg_stat_activity where wait_event = 'WaitForStandbyConfirmation'";
-    await until('a waiting consumer', async () => (await direct.query(waiting)).rowCount || null);
+    await until('a waiting consumer', async () => (await direct.query(waiting)).rowCount);
     thaw();
     expect((await changes).rows).toContainEqual({ data: expect.stringContaining('INSERT: n[integer]:1') });
   } finally {

@@ -16,7 +16,7 @@ async function start(...options: string[]) {
   expectSuccess(await cluster.up('--replicas', '1', ...options));
   const pool = cluster.pool(1);
   onTestFinished(() => pool.end());
-  const waitFor = (sql: string) => until(sql, async () => (await pool.query(sql)).rowCount || null);
+  const waitFor = (sql: string) => until(sql, async () => (await pool.query(sql)).rowCount);
   return { cluster, pool, waitFor };
 }
 

@@ -30,8 +30,9 @@ describe.runIf(has('pgbench'))('pgbench TPC-B with 16 clients', () => {
   /** Waits until `more` additional transactions have committed. */
   async function waitForTransactions(more: number): Promise<void> {
     const target = Number((await queryPrimary('select count(*) as n from pgbench_history'))['n']) + more;
-    await until('transactions', async () =>
-      Number((await queryPrimary('select count(*) as n from pgbench_history'))['n']) >= target ? true : null,
+    await until(
+      'transactions',
+      async () => Number((await queryPrimary('select count(*) as n from pgbench_history'))['n']) >= target,
     );
   }
 

@@ -30,12 +30,10 @@ describe('a second failure', () => {
         return { id: number, writer, acknowledged: writer.acknowledged, client };
       }),
     );
-    await until('acknowledged rows', () => (writers.every(w => w.acknowledged.length > 20) ? true : null));
+    await until('acknowledged rows', () => writers.every(w => w.acknowledged.length > 20));
     await fault();
     const after = writers.map(w => w.acknowledged.length);
-    await until('rows after the fault', () =>
-      writers.every((w, i) => w.acknowledged.length > after[i]! + 20) ? true : null,
-    );
+    await until('rows after the fault', () => writers.every((w, i) => w.acknowledged.length > after[i]! + 20));
     await Promise.all(writers.map(w => w.writer.stop()));
     const auditor = cluster.client();
     await auditor.connect();

@@ -120,7 +120,7 @@ describe.runIf(hasLoopDisks())('stalled disks', () => {
   it('nothing is killed or replaced when all disks stall together', async () => {
     // An agent that is still changing the synchronous standbys would decide nothing.
     const standbys = `select from pg_stat_replication where sync_state = 'quorum'`;
-    await until('two standbys', async () => (await pool.query(standbys)).rowCount === 2 || null);
+    await until('two standbys', async () => (await pool.query(standbys)).rowCount === 2);
     await cluster.waitForStatus('idle agents', ({ members }) => members.every(({ detail }) => detail === null));
     for (const disk of Object.values(disks)) await disk.freeze();
     const written = write();

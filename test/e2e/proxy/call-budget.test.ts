@@ -34,7 +34,7 @@ beforeAll(async () => {
   await client.query('CREATE TABLE posts (id serial PRIMARY KEY, title text)');
   await client.query('INSERT INTO posts (title) SELECT i FROM generate_series(1, 100) i');
   const readsOnReplica = async () => (await client.query('SELECT pg_is_in_recovery() AS r FROM posts')).rows[0].r;
-  await until('a read on the replica', async () => (await readsOnReplica()) || null);
+  await until('a read on the replica', async () => await readsOnReplica());
 });
 
 afterAll(async () => {
@@ -46,7 +46,7 @@ afterAll(async () => {
 async function takeCounts(): Promise<number[]> {
   rmSync(countsFile, { force: true });
   process.kill(proxyPid, 'SIGUSR2');
-  await until('the call counts', () => existsSync(countsFile) || null);
+  await until('the call counts', () => existsSync(countsFile));
   return JSON.parse(readFileSync(countsFile, 'utf8'));
 }
 

@@ -47,7 +47,7 @@ beforeAll(async () => {
   proxy.stderr!.on('data', text => (log += text));
   await until(
     'the proxy listens',
-    () => log.includes('The proxy listens') || null,
+    () => log.includes('The proxy listens'),
     undefined,
     () => log,
   );
@@ -71,9 +71,9 @@ test('an edit of the users file applies, and `activity terminate` ends the clien
 test("an edit of the password file applies to all of the proxy's own connections", async () => {
   await sql(cluster.primary, "alter role app password 'next'");
   await sql(cluster.primary, "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app'");
-  await until('the proxy has lost its server', async () => (await command('status')).code === 4 || null);
+  await until('the proxy has lost its server', async () => (await command('status')).code === 4);
   write('pgpass', '*:*:*:app:next\n');
-  await until('the proxy is healthy', async () => (await command('status')).code === 0 || null);
+  await until('the proxy is healthy', async () => (await command('status')).code === 0);
   expect(await logIn('joiner')).not.toBeNull();
 });
 
@@ -87,7 +87,7 @@ test('a broken configuration file does not hold up an edit of the users file', a
 test('the proxy keeps its password while the password file has none', async () => {
   write('pgpass', '');
   onTestFinished(() => write('pgpass', '*:*:*:app:next\n'));
-  await until('a warning', () => log.includes('no longer has a password for app') || null);
+  await until('a warning', () => log.includes('no longer has a password for app'));
   await sql(cluster.primary, "select pg_terminate_backend(pid, 60000) from pg_stat_activity where usename = 'app'");
   const listSessions = () => sql(cluster.primary, "select pid from pg_stat_activity where usename = 'app'");
   await until('the proxy logs in again', async () => (await listSessions())[0] ?? null);
@@ -101,6 +101,6 @@ test('`config get` shows the connection limit that the proxy derived from the se
 
 test('a hung router is replaced', { tags: 'slow' }, async () => {
   process.kill(JSON.parse((await command('status', '--json')).stdout).router.pid, 'SIGSTOP');
-  await until('the watchdog acts', () => log.includes('killed and restarted') || null);
+  await until('the watchdog acts', () => log.includes('killed and restarted'));
   await until('the next router serves', () => logIn('joiner'));
 });

@@ -9,8 +9,9 @@ import { checkExternalServer } from '../../../packages/server/src/node/server-ch
 import { freePort } from '../../support/free-port.ts';
 import { CUSTOMER, configure, HostedService } from '../../support/hosted-service.ts';
 import { tryQuery } from '../../support/logins.ts';
-import { eventually, sql } from '../../support/postgres-fixture.ts';
+import { sql } from '../../support/postgres-fixture.ts';
 import { has } from '../../support/requirements.ts';
+import { until } from '../../support/wait.ts';
 
 let service: HostedService;
 
@@ -75,7 +76,7 @@ describe.runIf(has('pgbouncer'))('behind PgBouncer', () => {
     const exited = once(child, 'exit');
     onTestFinished(async () => void (child.kill('SIGKILL'), await exited));
     const query = (text: string) => tryQuery({ port, user: 'app' }, text);
-    await eventually(async () => (await query('select 1')) === '1', 'the pooler answers');
+    await until('the pooler answers', async () => (await query('select 1')) === '1');
     return { url: service.url({ address: `127.0.0.1:${port}` }, ''), query };
   }
 

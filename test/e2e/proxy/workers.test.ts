@@ -60,8 +60,9 @@ describe('several workers act as one proxy', () => {
     if (outcome.code !== 0) throw new Error(outcome.stderr);
     [a, b] = await Promise.all([connectToWorker('1'), connectToWorker('2')]);
     await a.query('CREATE TABLE notes (i int)');
-    await until('the connections to the wrong worker are closed', async () =>
-      (await a.query('SHOW understudy.clients')).rows.length === 2 ? true : null,
+    await until(
+      'the connections to the wrong worker are closed',
+      async () => (await a.query('SHOW understudy.clients')).rows.length === 2,
     );
   });
   afterAll(async () => {
@@ -241,7 +242,7 @@ describe('several workers act as one proxy', () => {
         .map(({ message }) => message);
     };
     const waitForEvent = (text: string): Promise<true> =>
-      until(text, async () => ((await events()).some(message => message.includes(text)) ? true : null));
+      until(text, async () => (await events()).some(message => message.includes(text)));
     // Use an ordinary role, because a superuser would still get a reserved connection slot.
     await b.query("CREATE ROLE app LOGIN PASSWORD 'app-secret'");
     const asApp = new URL(cluster.url);

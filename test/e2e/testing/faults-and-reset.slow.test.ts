@@ -66,7 +66,7 @@ it('lags only the named replica, which then catches up by itself', async () => {
   await cluster.resumeReplication('n2');
   expect(await idsOnReplicas()).toEqual({ n2: [1, 2], n3: [1] });
   await cluster.setLag(100, 'n3');
-  await until('n3 has the row', async () => (await idsOnReplicas())['n3']?.length === 2 || null);
+  await until('n3 has the row', async () => (await idsOnReplicas())['n3']?.length === 2);
 });
 
 it('resets rows, sequences, schema, settings, privileges and the pause, and keeps the pools', async () => {
@@ -87,7 +87,7 @@ it('resets rows, sequences, schema, settings, privileges and the pause, and keep
     has_database_privilege('clerk', 'shop', 'connect') as connect, has_database_privilege('clerk', 'shop', 'create') as create`);
   expect(rows).toEqual([{ extra: null, connect: false, create: true }]);
   await insert();
-  await until('the row on a replica', async () => (await ids(eventual)).join() === '1,2' || null);
+  await until('the row on a replica', async () => (await ids(eventual)).join() === '1,2');
 });
 
 it('does not keep the result type of a statement over a reset', async () => {
@@ -115,7 +115,7 @@ it.each(['killPrimary', 'killPrimary', 'switchover'] as const)('%s loses nothing
   expect(await cluster.members()).toContainEqual(expect.objectContaining({ id: before, role: 'replica' }));
   await insert();
   await until('all rows on the replicas', async () =>
-    Object.values(await idsOnReplicas()).every(rows => rows.length === 3) ? true : null,
+    Object.values(await idsOnReplicas()).every(rows => rows.length === 3),
   );
 });
 

@@ -47,14 +47,14 @@ it.each(['starting', 'running'])('removes a %s cluster whose test process group 
   const consumer = spawnConsumer("console.log('up'); setInterval(() => {}, 1000)");
   let isUp = false;
   consumer.stdout!.once('data', () => (isUp = true));
-  await until(phase, () => (phase === 'running' ? isUp : findProcessesUsing(parent).length > 0) || null);
+  await until(phase, () => (phase === 'running' ? isUp : findProcessesUsing(parent).length > 0));
   process.kill(-consumer.pid!, 'SIGKILL');
-  await until('the removal', () => listLeftovers().length === 0 || null);
+  await until('the removal', () => listLeftovers().length === 0);
 });
 
 it('lets a process end that has not stopped its cluster', async () => {
   expect(await waitForExit(spawnConsumer(''), '', 120_000)).toMatchObject({ code: 0, stderr: '' });
-  await until('the removal', () => listLeftovers().length === 0 || null);
+  await until('the removal', () => listLeftovers().length === 0);
 });
 
 it('says why a cluster does not start, and leaves nothing', async () => {

@@ -2,7 +2,8 @@ import { once } from 'node:events';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest';
 import { ClusterTemplate } from '../../../../test/support/cluster-template.ts';
 import { promoteExternally, sleepOnlyOn, waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
-import { eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { type ClientBench, clientBenchOn, type RoutedPool } from './fixture.ts';
 
 describe('a failover that the pool is not notified of', () => {
@@ -36,7 +37,7 @@ describe('a failover that the pool is not notified of', () => {
       client.release(true);
       return reported === 'commits' ? true : null;
     };
-    await eventually(check, 'a new client gets the settings of its role');
+    await until('a new client gets the settings of its role', check);
   });
 
   it('closes an idle client that has lost its advisory lock', async () => {

@@ -1,6 +1,7 @@
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { type ClientBench, openClientBench, type RoutedPool } from './fixture.ts';
 
 let bench: ClientBench;
@@ -33,11 +34,11 @@ describe('shared connections', () => {
     await untilShared(pool, READ, [1]);
     const many = Array.from({ length: 200 }, (_, i) => i + 1);
     // If the machine stalls, some or all reads move to dedicated connections.
-    const results = await eventually(async () => {
+    const results = await until('answers from a shared connection', async () => {
       const before = pool.routes.shared;
       const all = await Promise.all(many.map(id => pool.query(READ, [id])));
       return pool.routes.shared > before ? all : null;
-    }, 'answers from a shared connection');
+    });
     results.forEach((result, i) => {
       expect(result).toBeInstanceOf(pg.Result);
       expect(result).toMatchObject({ command: 'SELECT', rowCount: 1, rows: [{ id: i + 1, label: `item ${i + 1}` }] });
@@ -55,11 +56,11 @@ describe('shared connections', () => {
     const values = [[1, 2], Buffer.from([0, 255]), new Date(0), { a: ['ü'] }, null, true];
     await untilShared(pool, text, values);
     // After a slow response, the next reads use dedicated connections.
-    const { rows } = await eventually(async () => {
+    const { rows } = await until('an answer from a shared connection', async () => {
       const before = pool.routes.shared;
       const result = await pool.query(text, values);
       return pool.routes.shared === before + 1 ? result : null;
-    }, 'an answer from a shared connection');
+    });
     expect(rows).toEqual([
       { list: [1, 2], bytes: Buffer.from([0, 255]), at: new Date(0), doc: { a: ['ü'] }, nothing: null, yes: true },
     ]);
@@ -108,10 +109,10 @@ describe('shared connections', () => {
     expect(slowIsOver).toBe(false);
     const cancel =
       "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE state = 'active' AND query LIKE 'SELECT count(*)::int AS n %'";
-    await eventually(async () => {
+    await until('the end of the slow query', async () => {
       for (const member of [...bench.replicas, bench.primary]) await sql(member, cancel);
       return slowIsOver;
-    }, 'the end of the slow query');
+    });
     expect(await slow).toMatchObject({ code: '57014' });
   });
 

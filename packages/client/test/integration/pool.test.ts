@@ -1,8 +1,9 @@
 import pg from 'pg';
 import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest';
 import { waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
 import { startReplica } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { ROUTES } from '../../../router/test/session/routes.ts';
 import { defineCluster } from '../../src/index.ts';
 import { addressOf, type ClientBench, openClientBench, type RoutedPool } from './fixture.ts';
@@ -22,10 +23,10 @@ describe('a pool over an unmanaged primary and two replicas', () => {
   beforeEach(() => waitForReplicaRead('table posts'));
 
   async function waitForReplicaRead(text: string): Promise<void> {
-    await eventually(async () => {
+    await until(`a replica runs ${text}`, async () => {
       await pool.query(text);
       return pool.last?.role === 'replica';
-    }, `a replica runs ${text}`);
+    });
   }
 
   it('is a pg.Pool, and its clients are pg.Clients', async () => {
@@ -51,12 +52,12 @@ describe('a pool over an unmanaged primary and two replicas', () => {
       expect(rows).toEqual([{ title: `post ${id}`, replica: true }]);
     }
     // The faster replica may have served all reads so far.
-    await eventually(async () => {
+    await until('each replica has answered', async () => {
       await pool.query('select title from posts where id = 1');
       return cluster.replicas.every(replica =>
         pool.seen.slice(before).some(({ server }) => server === addressOf(replica)),
       );
-    }, 'each replica has answered');
+    });
   });
 
   it.each(ROUTES)('$what goes to the $to', async ({ before, statement, to }) => {
@@ -240,9 +241,9 @@ describe('a pool over an unmanaged primary and two replicas', () => {
   });
 
   it('explains a route without running the statement', async () => {
-    await eventually(
-      async () => (await pool.explain('select * from posts')).role === 'replica',
+    await until(
       'replicas are known to replay again',
+      async () => (await pool.explain('select * from posts')).role === 'replica',
     );
     expect(await pool.explain('delete from posts')).toMatchObject({
       role: 'primary',

@@ -1,6 +1,7 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import {
   currentSession,
   honoSessions,
@@ -25,7 +26,7 @@ describe('sessions across requests and processes', () => {
     await here.query('create table posts(id int primary key)');
     await waitForReplicaCatchUp(cluster);
     // This pool never waits, so it reads on the primary until it has discovered the replica and the table.
-    await eventually(async () => (await reads(there.session(), 0)).r, 'a read on the replica');
+    await until('a read on the replica', async () => (await reads(there.session(), 0)).r);
   });
   afterAll(() => cluster.close());
 
@@ -36,7 +37,7 @@ describe('sessions across requests and processes', () => {
       await sql(replica, 'select pg_reload_conf()');
       const isApplied = async (): Promise<boolean> =>
         (await sql(replica, 'show recovery_min_apply_delay'))[0]?.['recovery_min_apply_delay'] === by;
-      await eventually(isApplied, `a delay of ${by}`);
+      await until(`a delay of ${by}`, isApplied);
     }
   };
   const withDelayedReplay = async (work: () => Promise<void>): Promise<void> => {

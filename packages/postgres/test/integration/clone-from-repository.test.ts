@@ -5,12 +5,12 @@ import { makePrivateDirectory } from '@understudy/os';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import {
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { cloneServer } from '../../src/datadir/clone.ts';
 import { cloneFromRepository } from '../../src/datadir/clone-from-repository.ts';
 
@@ -46,7 +46,7 @@ test('a replica is built from a backup, WAL from the repository and streamed WAL
   await sql(primary, 'CREATE TABLE orders AS SELECT 1 AS n');
   const [switched] = await sql(primary, 'SELECT pg_walfile_name(pg_switch_wal()) AS name');
   const file = join(primary.spec.paths.dataDirectory, 'pg_wal', String(switched!['name']));
-  await eventually(() => sql(primary, 'CHECKPOINT').then(() => !existsSync(file)), 'the primary removes archived WAL');
+  await until('the primary removes archived WAL', () => sql(primary, 'CHECKPOINT').then(() => !existsSync(file)));
   await sql(primary, "ALTER SYSTEM SET work_mem = '7MB'");
   await sql(primary, 'INSERT INTO orders VALUES (2)');
   const replica = await sandbox.member('n2');
@@ -57,7 +57,7 @@ test('a replica is built from a backup, WAL from the repository and streamed WAL
   });
   await replica.server.waitUntilReady(60_000);
   await sql(primary, 'INSERT INTO orders VALUES (3)');
-  await eventually(async () => (await sql(replica, 'TABLE orders').catch(() => [])).length === 3, 'all rows');
+  await until('all rows', async () => (await sql(replica, 'TABLE orders').catch(() => [])).length === 3);
   const settings = "SELECT current_setting('work_mem') AS memory, current_setting('restore_command') AS restore";
   expect(await sql(replica, settings)).toEqual([{ memory: '7MB', restore: '' }]);
 });
@@ -79,12 +79,9 @@ test('a fetch command that fails, fetches nothing or is aborted leaves no files 
   await expect(fetchInto(member, 'true')).rejects.toThrow('backup_label is missing');
   const stop = new AbortController();
   const fetching = fetchInto(member, `tail -f /dev/null & echo $! >${wal}/pid; wait`, stop.signal);
-  const pid = Number(await eventually(() => readFile(join(wal, 'pid'), 'utf8').catch(() => ''), 'the command runs'));
+  const pid = Number(await until('the command runs', () => readFile(join(wal, 'pid'), 'utf8').catch(() => '')));
   stop.abort();
   await expect(fetching).rejects.toMatchObject({ name: 'AbortError' });
-  await eventually(
-    async () => (await readFile(`/proc/${pid}/cmdline`, 'utf8').catch(() => '')) === '',
-    'its child ends',
-  );
+  await until('its child ends', async () => (await readFile(`/proc/${pid}/cmdline`, 'utf8').catch(() => '')) === '');
   expect(await readdir(member.spec.paths.memberDirectory)).toEqual([]);
 });

@@ -1,12 +1,12 @@
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import {
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { cloneServer } from '../../src/datadir/clone.ts';
 
 const HOUR_MS = 3_600_000;
@@ -42,13 +42,13 @@ async function observeReplica() {
 async function waitUntilReceived(): Promise<void> {
   const primary = await n1.server.observe(20_000);
   const flushed = primary.kind === 'primary' ? primary.flushLsn : 0n;
-  await eventually(async () => ((await observeReplica()).receiveLsn ?? 0n) >= flushed, 'n2 has received all WAL');
+  await until('n2 has received all WAL', async () => ((await observeReplica()).receiveLsn ?? 0n) >= flushed);
 }
 
 test('a delayed replica receives WAL immediately and applies it later', async () => {
   await n2.server.start({ role: 'replica', upstream: upstream(1) });
   await n2.server.waitUntilReady(20_000);
-  await eventually(async () => (await observeReplica()).receiver?.streaming, 'n2 streams');
+  await until('n2 streams', async () => (await observeReplica()).receiver?.streaming);
   await sql(n1, 'DELETE FROM t');
   await waitUntilReceived();
   expect([await countRows(n1), await countRows(n2)]).toEqual([0, 3]);

@@ -4,11 +4,11 @@ import {
   availableProviders,
   connect,
   createSandbox,
-  eventually,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { cloneServer } from '../../src/datadir/clone.ts';
 import { findLostChange } from '../../src/rewind/lost-changes.ts';
 
@@ -34,7 +34,7 @@ test.each(availableProviders())(
       await server.waitUntilReady(20_000);
     }
     const streaming = "SELECT FROM pg_stat_replication WHERE state = 'streaming'";
-    await eventually(async () => (await sql(source, streaming)).length === 2, 'both stream');
+    await until('both stream', async () => (await sql(source, streaming)).length === 2);
     await source.server.stop(20_000);
     for (const { server } of [a, b]) {
       await server.setSynchronousNames({ kind: 'none' }, 5000);

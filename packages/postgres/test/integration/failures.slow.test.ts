@@ -11,12 +11,12 @@ import { freePort } from '../../../../test/support/free-port.ts';
 import {
   connect,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { removePassfiles } from '../../src/config/passfile.ts';
 import { cloneServer } from '../../src/datadir/clone.ts';
 import { initializeDataDirectory } from '../../src/datadir/initdb.ts';
@@ -76,9 +76,9 @@ describe('a clone', () => {
     });
     await expect(attempt).rejects.toMatchObject({ code: 'clone-aborted' });
     expect(await n3.server.observeStoppedServer()).toEqual({ kind: 'absent' });
-    await eventually(
-      async () => (await sql(n1, 'SELECT 1 FROM pg_stat_replication')).length === 0,
+    await until(
       'the walsender has exited',
+      async () => (await sql(n1, 'SELECT 1 FROM pg_stat_replication')).length === 0,
     );
     const unfinished = `${n3.spec.paths.dataDirectory}.unfinished`;
     await mkdir(unfinished, { recursive: true });
@@ -101,32 +101,32 @@ test('a standby that is still replaying its local WAL does not report the end of
   await sql(n1, "SELECT pg_logical_emit_message(false, 'understudy', 'half-way')");
   const halfway = (await n1.server.observe(20_000)) as { insertLsn: Lsn };
   await sql(n1, "SELECT pg_logical_emit_message(false, 'understudy', repeat('x', 1000000)) FROM generate_series(1, 5)");
-  const end = await eventually(async () => {
+  const end = await until('n5 holds all WAL', async () => {
     const [primary, replica] = [await n1.server.observe(20_000), await n5.server.observe(20_000)];
     return primary.kind === 'primary' && replica.kind === 'replica' && replica.walEnd?.lsn === primary.insertLsn
       ? replica.walEnd
       : null;
-  }, 'n5 holds all WAL');
+  });
   await n5.server.fence();
   // Pause replay in the middle of the local WAL, to simulate a slow machine.
   const userConf = join(n5.spec.paths.dataDirectory, 'user.conf');
   await writeFile(userConf, `recovery_target_lsn = '${formatLsn(halfway.insertLsn)}'\n`);
   await n5.server.start({ role: 'replica', upstream: null });
   await n5.server.waitUntilReady(20_000);
-  const early = await eventually(async () => {
+  const early = await until('n5 pauses', async () => {
     const seen = await n5.server.observe(20_000);
     return seen.kind === 'replica' && seen.replayPaused ? seen : null;
-  }, 'n5 pauses');
+  });
   expect(early).toMatchObject({ walEnd: null, receiveLsn: null });
   expect(early.replayLsn).toBeLessThan(end.lsn);
   await n5.server.fence();
   await writeFile(userConf, '');
   await n5.server.start({ role: 'replica', upstream: null });
   await n5.server.waitUntilReady(20_000);
-  const known = await eventually(async () => {
+  const known = await until('the end of WAL is known', async () => {
     const seen = await n5.server.observe(20_000);
     return seen.kind === 'replica' ? seen.walEnd : null;
-  }, 'the end of WAL is known');
+  });
   // The primary writes some WAL in the background. What matters is that the reported end is never too low.
   expect(known.timeline).toBe(end.timeline);
   expect(known.lsn).toBeGreaterThanOrEqual(end.lsn);
@@ -142,13 +142,10 @@ test('a replica whose password was revoked cannot stream, regardless of its sett
   await n6.server.waitUntilReady(20_000);
   const isStreaming = async (): Promise<boolean> =>
     (await sql(n1, "SELECT 1 FROM pg_stat_replication WHERE application_name = 'n6_t1'")).length === 1;
-  await eventually(isStreaming, 'n6 streams');
+  await until('n6 streams', isStreaming);
   await removePassfiles(n6.spec.paths.passfileDirectory);
   await sql(n1, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE application_name = 'n6_t1'");
-  await eventually(
-    async () => /fe_sendauth: no password supplied/.test(await n6.server.readLogTail()),
-    'n6 is refused',
-  );
+  await until('n6 is refused', async () => /fe_sendauth: no password supplied/.test(await n6.server.readLogTail()));
   expect(await isStreaming()).toBe(false);
 });
 
@@ -181,7 +178,7 @@ test('PostgreSQL survives its agent; the next agent adopts it and detects its ex
   const [backend] = (await client.query('SELECT pg_backend_pid() AS pid')).rows as { pid: number }[];
   process.kill(backend?.pid ?? 0, 'SIGSTOP');
   process.kill(pid, 'SIGKILL');
-  await eventually(async () => n7.exits.length === 1, 'the exit of the adopted postmaster');
+  await until('the exit of the adopted postmaster', async () => n7.exits.length === 1);
   expect(n7.exits).toEqual([{ pid, exitCode: null, signal: null }]);
   expect((await listServerProcesses(n7.spec.paths.dataDirectory)).map(info => info.pid)).toContain(backend?.pid);
   await n7.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });

@@ -8,13 +8,13 @@ import {
   CREDENTIALS,
   connect,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../test/support/requirements.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { type Credentials, deriveAgentLogin } from '../../src/client/credentials.ts';
 import { PostgresServer } from '../../src/instance/server.ts';
 
@@ -109,10 +109,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
         // use, hence the retry.
         const seen = await member.server.observe(5000, 'cached').catch(() => member.server.observe(5000, 'cached'));
         expect(seen).toMatchObject({ kind: 'primary' });
-        await eventually(
-          async () => (await fresh.reconcileManagedObjects(5000)).length === 0,
-          'no repairs are pending',
-        );
+        await until('no repairs are pending', async () => (await fresh.reconcileManagedObjects(5000)).length === 0);
         for (const server of [member.server, fresh])
           expect(await server.observe(5000)).toMatchObject({ kind: 'primary', senders: [] });
         const { rows } = await dba.query(
@@ -149,9 +146,9 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     };
     const reconcileWith = (credentials: Credentials): Promise<unknown> => {
       member.server.setCredentials(credentials);
-      return eventually(
-        async () => (await member.server.reconcileManagedObjects(5000).catch(() => null))?.length === 0,
+      return until(
         'all repairs are done',
+        async () => (await member.server.reconcileManagedObjects(5000).catch(() => null))?.length === 0,
       );
     };
     await reconcileWith(rotated);
@@ -220,9 +217,9 @@ describe.each(availableProviders())('a single server from the %s provider', kind
       () => 'committed',
       () => 'failed',
     );
-    await eventually(
-      async () => (await sql(member, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'")).length > 0,
+    await until(
       'the commit waits',
+      async () => (await sql(member, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'")).length > 0,
     );
     await member.server.setSynchronousNames({ kind: 'none' }, 5000);
     expect(await pending).toBe('committed');
@@ -266,10 +263,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     const agentDatabase = await connect(member, 'postgres', CREDENTIALS.superuser, 'understudy_agent');
     await agentDatabase.query(everything);
     await agentDatabase.end();
-    await eventually(
-      async () => (await member.server.reconcileManagedObjects(5000)).length === 0,
-      'no repairs are pending',
-    );
+    await until('no repairs are pending', async () => (await member.server.reconcileManagedObjects(5000)).length === 0);
     const router = await connect(member, 'understudy_router', CREDENTIALS.router, 'understudy_agent');
     const { rows } = await router.query(
       "SELECT rolname FROM pg_catalog.pg_roles, pg_catalog.pg_database WHERE rolname = 'postgres' AND datname = 'postgres' AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting WHERE false)",
@@ -298,7 +292,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
       const before = openSockets();
       expect(await member.server.observe(5000, 'cached')).toMatchObject({ kind: 'primary' });
       await expect(member.server.observe(300)).rejects.toMatchObject({ code: 'server-unresponsive' });
-      await eventually(async () => openSockets() <= before, 'the socket is closed');
+      await until('the socket is closed', async () => openSockets() <= before);
     } finally {
       process.kill(postmaster, 'SIGCONT');
     }
@@ -308,7 +302,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
   test('the exit of the postmaster is detected, and the next start recovers', async () => {
     const pid = member.server.pid as number;
     process.kill(pid, 'SIGKILL');
-    await eventually(async () => member.server.pid === null, 'the exit');
+    await until('the exit', async () => member.server.pid === null);
     expect(member.exits.at(-1)).toMatchObject({ pid, signal: 'SIGKILL' });
     expect(await member.server.observeStoppedServer()).toMatchObject({
       kind: 'stopped',

@@ -4,13 +4,13 @@ import {
   CREDENTIALS,
   connect,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../test/support/requirements.ts';
+import { until } from '../../../../test/support/wait.ts';
 import type { ImportCutoverCommand, ImportStreamingOptions } from '../../src/datadir/import-streaming.ts';
 import { findPgDumpDirectory } from '../../src/import/logical/dump-programs.ts';
 import { runLogicalImport } from '../../src/import/logical/import.ts';
@@ -147,7 +147,7 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
     expect(copying.notes).toEqual([expect.stringContaining('public.audit')]);
     await sql(old, "BEGIN; INSERT INTO orders (total) VALUES (7); PREPARE TRANSACTION 'open'", SHOP);
     copying.command = 'switch';
-    await eventually(async () => copying.notes.at(-1)?.includes('prepared transactions'), 'a refusal');
+    await until('a refusal', async () => copying.notes.at(-1)?.includes('prepared transactions'));
     await sql(old, "COMMIT PREPARED 'open'", SHOP);
     const last = `SET synchronous_commit = off; UPDATE orders SET total = 0 WHERE id < 9; DELETE FROM audit WHERE id = 1; UPDATE "a*" SET id = id + 5;
       UPDATE parts SET id = id + 10; INSERT INTO cache VALUES (1); SELECT lo_put(7000, 0, 'later'), lo_create(7001); REFRESH MATERIALIZED VIEW sums`;

@@ -5,11 +5,11 @@ import {
   availableProviders,
   connect,
   createSandbox,
-  eventually,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { cloneServer } from '../../src/datadir/clone.ts';
 
 const endpointOf = ({ spec }: TestMember) => ({ host: '127.0.0.1', port: spec.settings.port });
@@ -54,26 +54,26 @@ test.each(availableProviders())(
     // at any time, so the test looks at the replicas only after they have stopped receiving.
     const writer = await connect(n1);
     await writer.query('BEGIN');
-    const fragment = await eventually(async () => {
+    const fragment = await until('both replicas end with a fragment', async () => {
       for (const member of [n2, n3]) await member.server.streamFrom(upstreamOf(n1, member), 5000);
       const { rows } = await writer.query(
         "SELECT pg_logical_emit_message(false, 't', repeat('x', 40000)) - '0/0' AS lsn",
       );
       const lastPageLsn = ((BigInt(rows[0].lsn) - 1n) / 8192n) * 8192n;
       for (const member of [n2, n3]) {
-        await eventually(async () => ((await observe(member)).receiveLsn ?? 0n) >= lastPageLsn, 'the pages arrive');
+        await until('the pages arrive', async () => ((await observe(member)).receiveLsn ?? 0n) >= lastPageLsn);
         await member.server.stopReceivingWal(5000);
       }
       const hasFragment = [await observe(n2), await observe(n3)].every(seen => seen.receiveLsn === lastPageLsn);
       return hasFragment ? { lastPageLsn } : null;
-    }, 'both replicas end with a fragment');
+    });
     await writer.end();
     await n1.server.fence();
     await n2.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n3'] }, 5000);
     const { switchLsn } = await n2.server.promote(3, AbortSignal.timeout(60_000));
     expect(switchLsn).toBeLessThan(fragment.lastPageLsn);
 
-    await eventually(async () => (await observe(n3)).replayLsn === switchLsn, 'n3 has replayed its records');
+    await until('n3 has replayed its records', async () => (await observe(n3)).replayLsn === switchLsn);
     expect(await observe(n3)).toMatchObject({
       walEnd: { timeline: 2, lsn: fragment.lastPageLsn },
       endsWithFragment: true,
@@ -81,7 +81,7 @@ test.each(availableProviders())(
     await sql(n2, "SELECT pg_create_physical_replication_slot('slot_n3', true)");
     await n3.server.streamFrom(upstreamOf(n2, n3), 5000);
     await sql(n2, 'INSERT INTO t VALUES (1)');
-    await eventually(async () => (await sql(n3, 'SELECT FROM t')).length === 1, 'n3 has the row');
+    await until('n3 has the row', async () => (await sql(n3, 'SELECT FROM t')).length === 1);
     await n3.server.stopReceivingWal(5000);
     expect(await observe(n3)).not.toHaveProperty('endsWithFragment');
   },
@@ -103,7 +103,7 @@ test.each(availableProviders())(
     await sql(n1, 'CREATE TABLE t AS SELECT generate_series(1, 1000)');
     const countRows = async (member: TestMember) => (await sql(member, 'SELECT FROM t').catch(() => [])).length;
     for (const member of [n3, n2]) {
-      await eventually(async () => (await countRows(member)) === 1000, 'the rows arrive');
+      await until('the rows arrive', async () => (await countRows(member)) === 1000);
       if (member === n3) await n3.server.fence();
     }
     await n1.server.fence();
@@ -120,7 +120,7 @@ test.each(availableProviders())(
 
     await n3.server.start({ role: 'replica', upstream: null });
     await n3.server.waitUntilReady(20_000);
-    await eventually(async () => (await observe(n3)).walEnd !== null, 'n3 has replayed its WAL');
+    await until('n3 has replayed its WAL', async () => (await observe(n3)).walEnd !== null);
     expect(await countRows(n3)).toBe(1000);
   },
 );

@@ -2,12 +2,12 @@ import { afterEach, beforeEach, expect } from 'vitest';
 import {
   connect,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { cloneServer } from '../../src/datadir/clone.ts';
 import { rewindServer } from '../../src/rewind/rewind.ts';
 
@@ -45,9 +45,9 @@ export async function start(member: TestMember, primary: TestMember | null): Pro
 
 export async function waitForReplay(primary: TestMember, replica: TestMember): Promise<void> {
   const [row] = await sql(primary, 'SELECT pg_current_wal_flush_lsn() AS lsn');
-  await eventually(
-    async () => (await sql(replica, `SELECT WHERE pg_last_wal_replay_lsn() >= '${row!['lsn']}'`)).length,
+  await until(
     'replay',
+    async () => (await sql(replica, `SELECT WHERE pg_last_wal_replay_lsn() >= '${row!['lsn']}'`)).length,
   );
 }
 

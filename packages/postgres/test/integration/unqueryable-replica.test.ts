@@ -2,12 +2,12 @@ import { afterAll, beforeAll, expect, test } from 'vitest';
 import {
   connect,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { cloneServer } from '../../src/datadir/clone.ts';
 import { readWalEndFromFiles } from '../../src/formats/wal-reader.ts';
 
@@ -41,7 +41,7 @@ test('a replica that never accepted connections reports the end of its WAL, and 
   await cloneServer(n2.spec, { source, systemId: await n1.server.systemId(), slotName: 'slot_n2' });
 
   await n2.server.start({ role: 'replica', upstream: { ...source, applicationName: 'n2_t1', slotName: 'slot_n2' } });
-  await eventually(() => n2.server.isUnqueryableReplica(), 'n2 is closed');
+  await until('n2 is closed', () => n2.server.isUnqueryableReplica());
   expect(await n2.server.observeUnqueryableReplica()).toEqual({
     kind: 'starting',
     closed: { followsAs: 'n2_t1' },
@@ -53,12 +53,12 @@ test('a replica that never accepted connections reports the end of its WAL, and 
   await sql(n1, 'INSERT INTO t VALUES (1)');
   const [{ lsn: committed } = {}] = await sql(n1, "SELECT pg_current_wal_flush_lsn() - '0/0' AS lsn");
   const hasFlushed = `SELECT 1 FROM pg_stat_replication WHERE flush_lsn - '0/0' >= ${committed}`;
-  await eventually(async () => (await sql(n1, hasFlushed)).length === 1, 'n2 has flushed the commit');
+  await until('n2 has flushed the commit', async () => (await sql(n1, hasFlushed)).length === 1);
   await n1.server.fence();
 
   await n2.server.fence();
   await n2.server.start({ role: 'replica', upstream: null });
-  await eventually(() => n2.server.isUnqueryableReplica(), 'n2 is closed again');
+  await until('n2 is closed again', () => n2.server.isUnqueryableReplica());
   const isolated = await n2.server.observeUnqueryableReplica();
   if (isolated.kind !== 'replica') throw new Error(`n2 is ${isolated.kind}`);
   expect(isolated).toMatchObject({
@@ -81,10 +81,10 @@ test('the WAL files of an isolated replica give the same end position as the ser
     const upstream = { host: '127.0.0.1', port: source.spec.settings.port, applicationName: member.id, slotName: null };
     await member.server.start({ role: 'replica', upstream });
     await member.server.waitUntilReady(20_000);
-    await eventually(async () => {
+    await until(`${member.id} streams`, async () => {
       const seen = await member.server.observe(20_000);
       return seen.kind === 'replica' && seen.receiver?.streaming;
-    }, `${member.id} streams`);
+    });
   };
   await n2.server.setSynchronousNames({ kind: 'none' }, 20_000);
   await cloneServer(n3.spec, {
@@ -100,11 +100,11 @@ test('the WAL files of an isolated replica give the same end position as the ser
   await n3.server.setSynchronousNames({ kind: 'none' }, 20_000);
   await follow(n2, n3);
   await sql(n3, 'INSERT INTO t VALUES (2)');
-  await eventually(async () => (await sql(n2, 'SELECT 1 FROM t WHERE i = 2')).length === 1, 'n2 has the row');
+  await until('n2 has the row', async () => (await sql(n2, 'SELECT 1 FROM t WHERE i = 2')).length === 1);
   await n2.server.stopReceivingWal(20_000);
-  const seen = await eventually(async () => {
+  const seen = await until('n2 reports the end of its WAL', async () => {
     const now = await n2.server.observe(20_000);
     return now.kind === 'replica' ? now.walEnd : null;
-  }, 'n2 reports the end of its WAL');
+  });
   expect(await readWalEndFromFiles(n2.spec.paths.dataDirectory)).toEqual({ timeline: 7, lsn: seen.lsn });
 });

@@ -76,10 +76,7 @@ test('a serializable default of the whole cluster is given as the reason, and a 
     await client.query('TABLE notes');
     return await lastRoute(client);
   };
-  await until(
-    'the reason',
-    async () => /^n1: .*isolation level serializable/.test(await routeOf(serializable)) || null,
-  );
+  await until('the reason', async () => /^n1: .*isolation level serializable/.test(await routeOf(serializable)));
   await admin.query('INSERT INTO notes VALUES (1)');
-  await until('a read on a replica', async () => (await routeOf(readCommitted)).startsWith('n2: ') || null);
+  await until('a read on a replica', async () => (await routeOf(readCommitted)).startsWith('n2: '));
 });

@@ -3,8 +3,9 @@ import { expect, it, onTestFinished } from 'vitest';
 import { configure } from '../../../../test/support/hosted-service.ts';
 import { tryQuery } from '../../../../test/support/logins.ts';
 import { promoteExternally, waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
 import { testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { checkExternalServer } from '../../../server/src/node/server-check.ts';
 import { addressOf, ExternalServers } from './external-fixture.ts';
 
@@ -28,7 +29,7 @@ const AS_APP = {
 const readsOnReplica = async (client: pg.Client): Promise<boolean> =>
   (await client.query('select pg_is_in_recovery() as r from t')).rows[0].r;
 const waitForAlarm = (servers: ExternalServers, pattern: RegExp) =>
-  eventually(async () => pattern.test(servers.alarms()), `the alarms match ${pattern}`);
+  until(`the alarms match ${pattern}`, async () => pattern.test(servers.alarms()));
 
 it.each(['behind', 'ahead'])('G10: a replica of a copy of the primary serves no reads if it is %s', async where => {
   // Both clusters start from the same data directory.
@@ -58,7 +59,7 @@ it("G10: a replica serves reads only while it has the primary's settings", async
     await waitForAlarm(servers, new RegExp(`differs from the primary in ${name},`, 'i'));
     expect(await readsOnReplica(client)).toBe(false);
     await configure(servers.replica, { [name]: value });
-    await eventually(() => readsOnReplica(client), 'a read on the replica');
+    await until('a read on the replica', () => readsOnReplica(client));
     expect(servers.alarms()).toBe('');
   }
   await sql(servers.primary, 'alter role app set search_path = other, public');
@@ -88,7 +89,7 @@ it('G6, G18: after a restart of the primary, no session waits for a report of it
   // The checkpointer puts the new value into force.
   await sql(servers.primary, 'checkpoint');
   const commit = inDoubt.query('commit').catch((error: unknown) => error);
-  await eventually(async () => (await sql(servers.primary, waitingCommits)).length, 'the commit waits');
+  await until('the commit waits', async () => (await sql(servers.primary, waitingCommits)).length);
   const closed = new Promise(resolve => unflushed.once('end', () => resolve(true)));
   for (let i = 0; i < 2; i++) {
     await servers.primary.server.fence();
@@ -97,7 +98,7 @@ it('G6, G18: after a restart of the primary, no session waits for a report of it
   }
   expect(await commit).toMatchObject({ code: '08007' });
   await closed;
-  await eventually(() => readsOnReplica(writer), 'a read on the replica');
+  await until('a read on the replica', () => readsOnReplica(writer));
 });
 
 it('G6: a switchover closes no session whose last commit no standby had confirmed, unless it is lost', async () => {
@@ -108,9 +109,9 @@ it('G6: a switchover closes no session whose last commit no standby had confirme
   await sql(servers.replica, 'select pg_wal_replay_pause()');
   await kept.query('insert into t values ($1)', [3]);
   const [{ lsn } = {}] = await sql(servers.primary, 'select pg_current_wal_flush_lsn() as lsn');
-  await eventually(
-    async () => (await sql(servers.replica, `select where pg_last_wal_receive_lsn() >= '${lsn}'`)).length,
+  await until(
     'the WAL arrives',
+    async () => (await sql(servers.replica, `select where pg_last_wal_receive_lsn() >= '${lsn}'`)).length,
   );
   await servers.replica.server.stopReceivingWal(20_000);
   await lost.query('insert into t values ($1)', [4]);
@@ -155,7 +156,7 @@ it.each([
   const acknowledged = (await writes).flatMap(({ status }, n) => (status === 'fulfilled' ? [{ i: n + 2 }] : []));
   expect(acknowledged).toContainEqual({ i: 2 });
   expect(await sql(next, 'select i from t where i > 1 order by i')).toEqual(acknowledged);
-  await eventually(async () => (await writer.query('update t set i = i'), readsOnReplica(writer)), 'a replica read');
+  await until('a replica read', async () => (await writer.query('update t set i = i'), readsOnReplica(writer)));
 });
 
 it('G16: a password that the server no longer accepts admits nobody, although its pool has connections', async () => {
@@ -171,7 +172,7 @@ it('G16: a password that the server no longer accepts admits nobody, although it
     "alter role app password 'new'; alter role hashed password 'new'; alter role expired valid until '2020-01-01'",
   );
   for (const user in passwords)
-    await eventually(async () => (await tryQuery({ port, user })).includes('password authentication failed'), user);
+    await until(user, async () => (await tryQuery({ port, user })).includes('password authentication failed'));
   await waitForAlarm(servers, /^login-refused/);
   await servers.reload({
     router: { ...AS_APP.router, password: 'new' },

@@ -4,7 +4,7 @@ import pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest';
 import { tryQuery } from '../../../../test/support/logins.ts';
 import { promoteExternally, waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
-import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import { lastRoute, testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
 import { checkExternalServer, decideProxyReadiness } from '../../../server/src/node/server-check.ts';
@@ -43,7 +43,7 @@ describe('a proxy that discovers the roles of external servers', () => {
     const logIn = () => tryQuery({ port, user: 'salted' });
     expect(await logIn()).toBe('admitted');
     await admin.query("alter role salted password 'other'");
-    await until('a refusal', async () => (await logIn()).includes('password authentication failed') || null);
+    await until('a refusal', async () => (await logIn()).includes('password authentication failed'));
   });
 
   it('shows the same salt for an unknown role as another proxy does', async () => {
@@ -85,9 +85,9 @@ describe('a proxy that discovers the roles of external servers', () => {
     const c = await fixture.client(await fixture.proxy({}, { kind: 'patroni', apis }));
     await c.query('create table named(i int)');
     members.push(addressOf(fixture.replica));
-    await eventually(
-      async () => (await c.query('select pg_is_in_recovery() as r from pg_am limit 1')).rows[0].r === true,
+    await until(
       'the new member takes reads',
+      async () => (await c.query('select pg_is_in_recovery() as r from pg_am limit 1')).rows[0].r === true,
     );
   });
 

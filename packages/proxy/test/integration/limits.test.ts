@@ -4,7 +4,7 @@ import { CorruptionScan } from '@understudy/postgres/instance';
 import { frontend, readErrorFields } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
-import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -13,6 +13,7 @@ import {
   startProxyFixture,
   testProxyOptions,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 import { ProxyServer } from '../../src/proxy-server.ts';
 
@@ -73,7 +74,7 @@ describe('limits of the proxy', () => {
     const result = connectClient(stopping, { options: '-c post_auth_delay=3 -c understudy.route=primary' }).then(c =>
       c.query('select 1 as n'),
     );
-    await eventually(async () => stopping.proxy.stats().clients === 1, 'the client is authenticated');
+    await until('the client is authenticated', async () => stopping.proxy.stats().clients === 1);
     const [{ rows }] = await Promise.all([result, stopping.proxy.drain(3_600_000)]);
     expect(rows).toEqual([{ n: 1 }]);
   });
@@ -84,7 +85,7 @@ describe('limits of the proxy', () => {
     const writing = await WireClient.login(port, 'postgres', CREDENTIALS.superuser);
     writing.send(frontend.encodeQuery('create table interrupted as select pg_sleep(60)::text'));
     const sleeping = "from pg_stat_activity where wait_event = 'PgSleep' and query like 'create table interrupted%'";
-    await eventually(async () => (await sql(fixture.primary, `select pid ${sleeping}`)).length > 0, 'the write runs');
+    await until('the write runs', async () => (await sql(fixture.primary, `select pid ${sleeping}`)).length > 0);
     const [code] = await Promise.all([fatalErrorCode(writing), stopping.stop()]);
     expect(code).toBe('08007');
     await sql(fixture.primary, `select pg_terminate_backend(pid) ${sleeping}`);
@@ -122,7 +123,7 @@ describe('limits of the proxy', () => {
     const all = await Promise.all(Array.from({ length: 6 }, () => login(small)));
     await expect(login(small)).rejects.toThrow('too many clients');
     await all[0]?.end();
-    await eventually(async () => small.proxy.stats().clients === 5, 'the member has left');
+    await until('the member has left', async () => small.proxy.stats().clients === 5);
     all[0] = await login(small);
     await Promise.all(all.map(c => c.end()));
   });
@@ -141,9 +142,9 @@ describe('limits of the proxy', () => {
     for (let i = 0; i < 30; i++) silent.push((await WireClient.raw(small.port)).socket);
     const c = await login(small);
     await c.end();
-    await eventually(
-      async () => silent.filter(socket => !socket.destroyed).length <= 6,
+    await until(
       'the connections over the limit are closed',
+      async () => silent.filter(socket => !socket.destroyed).length <= 6,
     );
     for (const socket of silent) socket.destroy();
   });
@@ -213,10 +214,10 @@ describe('limits of the proxy', () => {
   test('the constants of a statement that is too long to be parsed do not pin the session', async () => {
     const c = await connectClient(fixture);
     await c.query(`select length('; reset all ${'x'.repeat(300_000)}')`);
-    await eventually(async () => {
+    await until('a read runs on the replica', async () => {
       await c.query('select 1');
       return (await lastRoute(c)).startsWith('n2');
-    }, 'a read runs on the replica');
+    });
   });
 
   test("a path in a client's error text is reported as corrupt only if the server needs the file", async () => {

@@ -11,7 +11,7 @@ import {
 } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
-import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -23,6 +23,7 @@ import {
   topologyWithPrimary,
   toRoutableServer,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
 
 /** Returns the largest number of received but unread bytes on any connection to this local port. */
@@ -89,10 +90,7 @@ describe('logging in through the proxy', () => {
       await before.end();
       process.kill(pid, 'SIGSTOP');
       const connecting = connectClient(fixture, { application_name: 'another', options: '-c work_mem=7MB' });
-      await eventually(
-        async () => unreadBytes(fixture.primary.spec.settings.port) > 0,
-        'a query is sent to the server',
-      );
+      await until('a query is sent to the server', async () => unreadBytes(fixture.primary.spec.settings.port) > 0);
       process.kill(pid, 'SIGTERM');
       process.kill(pid, 'SIGCONT');
       expect((await (await connecting).query('SHOW work_mem')).rows).toEqual([{ work_mem: '7MB' }]);
@@ -323,9 +321,9 @@ describe('logging in through the proxy', () => {
     ])('loses its transaction on a replica when the primary terminates the role: %s', async (role, change, code) => {
       await sql(fixture.primary, `CREATE ROLE ${role} LOGIN PASSWORD 'pw'`);
       const old = await login(role, 'pw');
-      await eventually(
-        async () => (await old.query('SELECT pg_is_in_recovery() AS r FROM pg_am LIMIT 1')).rows[0].r,
+      await until(
         'a read on the replica',
+        async () => (await old.query('SELECT pg_is_in_recovery() AS r FROM pg_am LIMIT 1')).rows[0].r,
       );
       await old.query('/* understudy:replica */ BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
       await old.query('SELECT 1');
@@ -348,9 +346,9 @@ describe('logging in through the proxy', () => {
     });
 
     const untilDisconnected = (role: string) =>
-      eventually(
-        async () => (await sql(fixture.primary, `SELECT FROM pg_stat_activity WHERE usename = '${role}'`)).length === 0,
+      until(
         `${role} has no backend on the primary`,
+        async () => (await sql(fixture.primary, `SELECT FROM pg_stat_activity WHERE usename = '${role}'`)).length === 0,
       );
 
     test('can write in its transaction after a rotation, although unused connections are closed', async () => {
@@ -384,7 +382,7 @@ describe('logging in through the proxy', () => {
       const [reader, idle] = [await connectWith('old'), await connectWith('old')];
       const isOnReplica = async () =>
         (await reader.query('SELECT pg_is_in_recovery() AS r FROM pg_am LIMIT 1')).rows[0].r;
-      await eventually(isOnReplica, 'a read on the replica');
+      await until('a read on the replica', isOnReplica);
       await reader.query('BEGIN READ ONLY');
       expect(await isOnReplica()).toBe(true);
       const ended = once(idle, 'error');
@@ -421,17 +419,16 @@ describe('logging in through the proxy', () => {
       user: 'viewer',
       password: 'pw',
     });
-    await eventually(
-      () => viewer.query('TABLE seen').then(async () => (await lastRoute(viewer)).startsWith('n2')),
-      'a read on the replica',
+    await until('a read on the replica', () =>
+      viewer.query('TABLE seen').then(async () => (await lastRoute(viewer)).startsWith('n2')),
     );
     const replica = fixture.replicas[0]!;
     const delayReplay = async (delay: string): Promise<void> => {
       await sql(replica, `ALTER SYSTEM SET recovery_min_apply_delay = '${delay}'`);
       await sql(replica, 'SELECT pg_reload_conf()');
-      await eventually(
-        async () => (await sql(replica, "SELECT current_setting('recovery_min_apply_delay') AS d"))[0]?.['d'] === delay,
+      await until(
         'the reload',
+        async () => (await sql(replica, "SELECT current_setting('recovery_min_apply_delay') AS d"))[0]?.['d'] === delay,
       );
     };
     await delayReplay('1h');
@@ -542,10 +539,10 @@ describe('logging in through the proxy', () => {
       };
       await zone(fixture.port);
       await sql(fixture.primary, 'SELECT pg_reload_conf()');
-      await eventually(async () => (await zone(port)) === 'Asia/Tokyo', 'the server has read its configuration');
-      await eventually(
-        async () => (await zone(fixture.port)) === 'Asia/Tokyo',
+      await until('the server has read its configuration', async () => (await zone(port)) === 'Asia/Tokyo');
+      await until(
         'the router reports the new time zone',
+        async () => (await zone(fixture.port)) === 'Asia/Tokyo',
         60_000,
       );
       await sql(fixture.primary, 'ALTER SYSTEM RESET timezone');

@@ -47,7 +47,7 @@ describe('G10: two proxies behind one load balancer', () => {
     const [client, observer] = [await connectClient(proxy, config), await connectClient(first)];
     const outcome = client.query('INSERT INTO t SELECT 1 FROM pg_sleep(600)').catch(({ code }) => code);
     const isSleeping = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    await until('the write is running', async () => (await observer.query(isSleeping)).rowCount || null);
+    await until('the write is running', async () => (await observer.query(isSleeping)).rowCount);
     return { client, outcome };
   }
 

@@ -1,5 +1,4 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { eventually } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -7,6 +6,7 @@ import {
   startProxyFixture,
   testProxyOptions,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { createCertificateAuthority, issueRouterCertificate } from '../../../server/src/certificates/authority.ts';
 import type { ClientTlsOptions } from '../../src/auth/client-tls.ts';
 
@@ -65,7 +65,7 @@ describe('reloading the options of a running proxy', () => {
       await c.query('SELECT made_of_strings()');
       return lastRoute(c);
     };
-    await eventually(async () => (await route()).startsWith('n1'), 'the primary runs the statement');
+    await until('the primary runs the statement', async () => (await route()).startsWith('n1'));
     await fixture.proxy.reload(testProxyOptions({ tls: first, allowFunctions: ['made_of_strings'] }));
     expect(await route()).toMatch(/^n2/);
     await fixture.proxy.reload(testProxyOptions({ tls: first, denyFunctions: ['made_of_strings'] }));
@@ -84,7 +84,7 @@ describe('reloading the options of a running proxy', () => {
     await holdAll();
     await fixture.proxy.reload(testProxyOptions({ tls: first, poolSize: 1 }));
     await commitAll();
-    await eventually(async () => (await connections()) === 1, 'one connection is left');
+    await until('one connection is left', async () => (await connections()) === 1);
     await fixture.proxy.reload(testProxyOptions({ tls: first, poolSize: 4 }));
     await holdAll();
     expect(await connections()).toBe(4);

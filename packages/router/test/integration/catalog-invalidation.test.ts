@@ -4,7 +4,7 @@ import { CatalogIndex, PREPARE_CATALOG_POLLS_SQL, readCatalogChanges } from '@un
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { buildTenantSql } from '../../../../test/support/large-catalog.ts';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -12,6 +12,7 @@ import {
   startProxyOn,
   startTestCluster,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { connectDirectly } from './support/statement-results.ts';
 
 let fixture: ProxyFixture;
@@ -166,9 +167,9 @@ test.each([
   };
   // The router shares no prepared statements while its catalog is stale.
   const waitForCatalog = (): Promise<unknown> =>
-    eventually(
-      async () => (await migrator.query(text)) && (await lastRoute(migrator)).startsWith('n2'),
+    until(
       'the catalog snapshot is loaded',
+      async () => (await migrator.query(text)) && (await lastRoute(migrator)).startsWith('n2'),
     );
   await waitForCatalog();
   for (let i = 0; i < 4; i++) await runQuery();
@@ -185,13 +186,13 @@ test('a view that replaces a table without the router seeing it is classified by
   const c = await connectClient(fixture);
   const read = async (): Promise<string> =>
     `${(await c.query('SELECT n FROM numbers')).rows[0].n} from ${await lastRoute(c)}`;
-  await eventually(async () => (await read()).startsWith('1 from n2'), 'a replica answers');
+  await until('a replica answers', async () => (await read()).startsWith('1 from n2'));
   // A replica sees a sequence 32 values ahead of the primary.
   await sql(
     fixture.primary,
     "SELECT nextval('s'), nextval('s'); ALTER TABLE numbers RENAME TO old; ALTER VIEW drawn RENAME TO numbers",
   );
-  await eventually(async () => (await read()).startsWith('2 from n1'), 'the primary answers');
+  await until('the primary answers', async () => (await read()).startsWith('2 from n1'));
 });
 
 test('a frequently prepared query is parsed again after a configuration reload changes the time zone', async () => {
@@ -201,19 +202,19 @@ test('a frequently prepared query is parsed again after a configuration reload c
   const isLocal = async (): Promise<boolean> =>
     (await c.query({ name: randomUUID(), text, values: [1] })).rows[0].local;
   // The router shares no prepared statements while its catalog is stale.
-  await eventually(
-    async () => (await c.query('TABLE events')) && (await lastRoute(c)).startsWith('n2'),
+  await until(
     'the catalog snapshot is loaded',
+    async () => (await c.query('TABLE events')) && (await lastRoute(c)).startsWith('n2'),
   );
   for (let i = 0; i < 4; i++) await isLocal();
   await sql(fixture.primary, "ALTER SYSTEM SET timezone = 'Asia/Kathmandu'");
   await sql(fixture.primary, 'SELECT pg_reload_conf()');
   const offset = async (): Promise<unknown> =>
     (await c.query("INSERT INTO events VALUES (now()) RETURNING to_char(at, 'OF') AS o")).rows[0].o;
-  await eventually(async () => (await offset()) === '+05:45', 'the server has reloaded its configuration');
-  await eventually(
-    async () => (await isLocal()) && (await isLocal()) && (await isLocal()),
+  await until('the server has reloaded its configuration', async () => (await offset()) === '+05:45');
+  await until(
     'the constant is read in the new zone',
+    async () => (await isLocal()) && (await isLocal()) && (await isLocal()),
   );
 });
 
@@ -222,18 +223,18 @@ test('a catalog that has changed but cannot be read is treated as stale', { tags
   const c = await connectClient(fixture);
   const isServedBy = async (id: string): Promise<boolean> =>
     (await c.query('SELECT memory()')) && (await lastRoute(c)).startsWith(id);
-  await eventually(() => isServedBy('n2'), 'a replica answers');
+  await until('a replica answers', () => isServedBy('n2'));
   // The fingerprint query does not read this table, but loading the catalog does.
   await sql(
     fixture.primary,
     "REVOKE SELECT ON pg_language FROM PUBLIC; CREATE OR REPLACE FUNCTION memory() RETURNS text LANGUAGE sql AS $$ SELECT set_config('work_mem', '7MB', false) $$",
   );
   try {
-    await eventually(() => isServedBy('n1'), 'the primary answers');
+    await until('the primary answers', () => isServedBy('n1'));
     expect((await c.query("SELECT current_setting('work_mem') AS set, txid_current()")).rows).toMatchObject([
       { set: '7MB' },
     ]);
-    await eventually(async () => fixture.proxy.stats().unreadableCatalogs === 1, 'the proxy reports the catalog');
+    await until('the proxy reports the catalog', async () => fixture.proxy.stats().unreadableCatalogs === 1);
     // The router cannot know the name of this setting, and must still keep it from the next client.
     await sql(
       fixture.primary,
@@ -245,9 +246,9 @@ test('a catalog that has changed but cannot be read is treated as stale', { tags
   } finally {
     await sql(fixture.primary, 'GRANT SELECT ON pg_language TO PUBLIC');
   }
-  await eventually(
-    async () => (await c.query('TABLE words')) && (await lastRoute(c)).startsWith('n2'),
+  await until(
     'the catalog snapshot is loaded',
+    async () => (await c.query('TABLE words')) && (await lastRoute(c)).startsWith('n2'),
   );
   expect(fixture.proxy.stats().unreadableCatalogs).toBeUndefined();
 });
@@ -263,9 +264,9 @@ test('a schema change that another session commits with COMMIT PREPARED takes ef
     PREPARE TRANSACTION 'defines'`);
   await preparer.query("BEGIN; PREPARE TRANSACTION 'other'");
   await preparer.query("COMMIT PREPARED 'other'");
-  await eventually(
-    async () => (await c.query('SELECT phased()')) && (await lastRoute(c)).startsWith('n2'),
+  await until(
     'a replica answers',
+    async () => (await c.query('SELECT phased()')) && (await lastRoute(c)).startsWith('n2'),
   );
   await committer.query("COMMIT PREPARED 'defines'");
   await c.query('SELECT phased()');
@@ -277,7 +278,7 @@ test('a schema change that another session commits with COMMIT PREPARED takes ef
 describe('a run of DDL', () => {
   const connect = async (): Promise<pg.Client> => {
     const c = await connectClient(fixture, { database: 'migrated' });
-    await eventually(async () => (await c.query('SELECT 1')) && (await lastRoute(c)).startsWith('n2'), 'the catalog');
+    await until('the catalog', async () => (await c.query('SELECT 1')) && (await lastRoute(c)).startsWith('n2'));
     return c;
   };
 

@@ -1,6 +1,6 @@
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -8,6 +8,7 @@ import {
   startProxyOn,
   startTestCluster,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { DatabaseRegistry } from '../../src/catalog/database-registry.ts';
 
 let fixture: ProxyFixture;
@@ -22,9 +23,9 @@ async function waitForCatalog(): Promise<void> {
   const name = `marker_${++markerCount}`;
   await sql(fixture.primary, `CREATE TABLE ${name} ()`);
   const c = await connectClient(fixture);
-  await eventually(
-    async () => (await c.query(`TABLE ${name}`)) && (await lastRoute(c)).startsWith('n2'),
+  await until(
     'a replica',
+    async () => (await c.query(`TABLE ${name}`)) && (await lastRoute(c)).startsWith('n2'),
     20_000,
   );
   await c.end();
@@ -59,9 +60,9 @@ describe.each(['pg_temp', 'private'])('objects in the schema %s of another role'
   test.each(['SELECT count(*)::int8 FROM item WHERE i < 2', 'SELECT total()'])('leave %s on a replica', async text => {
     const app = await connectAs('app');
     await app.query('ANALYZE item');
-    await eventually(
-      async () => (await valueOf(app, text)) === '1' && (await lastRoute(app)).startsWith('n2'),
+    await until(
       'a replica',
+      async () => (await valueOf(app, text)) === '1' && (await lastRoute(app)).startsWith('n2'),
       10_000,
     );
     await app.end();
@@ -186,7 +187,7 @@ test("one client's DDL on plain tables leaves reads on replicas before the route
   const [guest, app] = [await connectAs('guest'), await connectAs('app')];
   const findCatalogBackend =
     "SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router' AND datname = 'postgres' AND state = 'idle'";
-  const { pid } = await eventually(async () => (await sql(fixture.primary, findCatalogBackend))[0], 'an idle poller');
+  const { pid } = await until('an idle poller', async () => (await sql(fixture.primary, findCatalogBackend))[0]);
   process.kill(Number(pid), 'SIGSTOP');
   try {
     for (const table of ['TEMP TABLE mine', 'TABLE private.mine'])

@@ -1,6 +1,6 @@
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -8,6 +8,7 @@ import {
   startProxyOn,
   startTestCluster,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 
 /**
  * `k.write` logs the application name of its caller; `k.mine` counts the log entries of the session's own application
@@ -211,9 +212,9 @@ describe('routing follows what a statement does indirectly, not only its text', 
     await sql(fixture.primary, COMMON);
     for (const [, definition] of KINDS) if (definition !== '') await sql(fixture.primary, definition);
     directPort = fixture.primary.spec.settings.port;
-    await eventually(
-      async () => (await sql(laggingReplica(), "SELECT to_regclass('k.tr') AS last"))[0]?.['last'],
+    await until(
       'the replica has replayed the definitions',
+      async () => (await sql(laggingReplica(), "SELECT to_regclass('k.tr') AS last"))[0]?.['last'],
     );
   });
 
@@ -261,9 +262,9 @@ describe('routing follows what a statement does indirectly, not only its text', 
       await c.query('SELECT n FROM k.changing');
       return await lastRoute(c);
     };
-    await eventually(async () => (await route()).startsWith('n2'), 'a replica answers');
+    await until('a replica answers', async () => (await route()).startsWith('n2'));
     await sql(fixture.primary, 'CREATE OR REPLACE VIEW k.changing AS SELECT k.write() AS n');
-    await eventually(async () => (await route()).includes('k.changing → k.write() → INSERT'), 'the primary answers');
+    await until('the primary answers', async () => (await route()).includes('k.changing → k.write() → INSERT'));
   });
 
   test('a schema change through the router takes effect immediately, also for statements prepared earlier', async () => {
@@ -285,8 +286,7 @@ describe('routing follows what a statement does indirectly, not only its text', 
       await other.query(`SELECT k.${name}()`);
       return await lastRoute(other);
     };
-    const onReplica = (): Promise<unknown> =>
-      eventually(async () => (await route()).startsWith('n2'), 'a replica answers');
+    const onReplica = (): Promise<unknown> => until('a replica answers', async () => (await route()).startsWith('n2'));
     await one.query(`CREATE FUNCTION k.${name}() RETURNS bool RETURN true`);
     await onReplica();
     await one.query(`BEGIN; CREATE OR REPLACE FUNCTION k.${name}() RETURNS bool RETURN pg_try_advisory_xact_lock(7)`);

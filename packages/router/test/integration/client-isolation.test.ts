@@ -2,13 +2,14 @@ import { once } from 'node:events';
 import { backend, frontend, readErrorFields } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
-import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   type ProxyFixture,
   startExtraProxy,
   startProxyFixture,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 
 const {
@@ -75,7 +76,7 @@ describe('clients that share a few backends are isolated from each other', () =>
     const holder = await wire();
     const isOnReplica = async () =>
       (await roundTrip(holder, encodeQuery('SELECT pg_is_in_recovery() FROM pg_am LIMIT 1')))[0] === 't';
-    await eventually(isOnReplica, 'the catalog');
+    await until('the catalog', isOnReplica);
     await roundTrip(holder, encodeParse('', 'SELECT $1', [oid]), encodeBind('', '', ['77']), encodeExecute(), SYNC);
     expect(await queryValue(observer, 'SELECT pg_try_advisory_lock(77)')).toBe(false);
     await observer.query('DROP DOMAIN locking');
@@ -87,7 +88,7 @@ describe('clients that share a few backends are isolated from each other', () =>
     // Loading PL/pgSQL reserves its prefix on the connection to the primary, but not on the one to the replica.
     await listener.query('DO $$ BEGIN END $$');
     await listener.query('LISTEN kept');
-    await eventually(() => queryValue(listener, 'SELECT pg_is_in_recovery() FROM pg_am LIMIT 1'), 'the catalog');
+    await until('the catalog', () => queryValue(listener, 'SELECT pg_is_in_recovery() FROM pg_am LIMIT 1'));
     for (const text of ['BEGIN READ ONLY', 'SELECT 1', 'SET plpgsql.nothing = 1', 'COMMIT']) await listener.query(text);
     await expect(listener.query('NOTIFY kept')).rejects.toMatchObject({ severity: 'FATAL', code: '57P01' });
     const channels = '/* understudy:primary */ SELECT pg_listening_channels()';
@@ -312,14 +313,14 @@ describe('clients that share a few backends are isolated from each other', () =>
       };
       // Until the router knows that no trigger in this database changes session state, it audits the session after
       // every write.
-      await eventually(async () => {
+      await until('the proxy has loaded the catalog of the database', async () => {
         const start = await transactions();
         for (let i = 0; i < 10; i++) await (i % 2 === 0 ? a : b).query('INSERT INTO t VALUES (1)');
         return (await transactions()) - start < 15;
-      }, 'the proxy has loaded the catalog of the database');
+      });
       const before = await transactions();
       for (let i = 0; i < 100; i++) await (i % 2 === 0 ? a : b).query('INSERT INTO t VALUES (1)');
-      await eventually(async () => (await transactions()) - before >= 100, 'the transactions are counted');
+      await until('the transactions are counted', async () => (await transactions()) - before >= 100);
       expect((await transactions()) - before).toBeLessThan(150);
       await endAll([a, b]);
     });
@@ -584,14 +585,11 @@ describe('clients that share a few backends are isolated from each other', () =>
       await a.query('SELECT pg_advisory_unlock(11)');
       expect(await queryValue(b, 'SELECT pg_try_advisory_lock(11)')).toBe(true);
       await b.end();
-      await eventually(
-        async () => (await queryValue(a, 'SELECT pg_try_advisory_lock(11)')) === true,
-        'the lock is free',
-      );
+      await until('the lock is free', async () => (await queryValue(a, 'SELECT pg_try_advisory_lock(11)')) === true);
       await endAll([a, ...others]);
-      await eventually(
-        async () => (await sql(fixture.primary, "SELECT 1 FROM pg_locks WHERE locktype = 'advisory'")).length === 0,
+      await until(
         'no lock is left',
+        async () => (await sql(fixture.primary, "SELECT 1 FROM pg_locks WHERE locktype = 'advisory'")).length === 0,
       );
     });
 
@@ -730,16 +728,14 @@ describe('clients that share a few backends are isolated from each other', () =>
     test('trap 23: a flood of valid and invalid cancel requests does not affect other clients', async () => {
       const [target, bystander] = await Promise.all([wire(), wire()]);
       target.send(encodeQuery('SELECT pg_sleep(60)'));
-      await eventually(
-        async () =>
-          (
-            await Promise.all(
-              [fixture.primary, ...fixture.replicas].map(s =>
-                sql(s, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"),
-              ),
-            )
-          ).some(rows => rows.length > 0),
-        'the backend is sleeping',
+      await until('the backend is sleeping', async () =>
+        (
+          await Promise.all(
+            [fixture.primary, ...fixture.replicas].map(s =>
+              sql(s, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"),
+            ),
+          )
+        ).some(rows => rows.length > 0),
       );
       const wrong = { processId: target.key?.processId ?? 0, secret: Buffer.alloc(4, 9) };
       await Promise.all(Array.from({ length: 100 }, (_, i) => target.cancel(i % 2 === 0 ? wrong : target.key)));
@@ -761,7 +757,8 @@ describe('clients that share a few backends are isolated from each other', () =>
       for (let i = 0; i < COUNT; i++)
         c.send(encodeParse('', 'SELECT $1::text'), encodeBind('', '', [`${i}${payload}`]), encodeExecute(), SYNC);
       // The data exceeds all buffers in between, so everything stalls until the client reads.
-      await eventually(
+      await until(
+        'backpressure has built up',
         async () =>
           (
             await Promise.all(
@@ -770,7 +767,6 @@ describe('clients that share a few backends are isolated from each other', () =>
               ),
             )
           ).some(rows => rows.length > 0) || c.socket.writableLength > 0,
-        'backpressure has built up',
       );
       c.socket.resume();
       const rows = (await c.untilReady(COUNT)).filter(m => m.type === 'D').map(m => backend.readDataRow(m.frame)[0]);

@@ -5,7 +5,7 @@ import { parseLsn } from '@understudy/core/cluster';
 import { advanceCommitBound } from '@understudy/core/routing';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, onTestFinished, test, vi } from 'vitest';
-import { eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -15,6 +15,7 @@ import {
   testProxyOptions,
   toRoutableServer,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { WalPositionMonitor } from '../../src/freshness/position-monitor.ts';
 import { PrimaryProber } from '../../src/freshness/primary-probe.ts';
 import { connectDirectly } from './support/statement-results.ts';
@@ -31,13 +32,13 @@ async function read(): Promise<string> {
 }
 
 async function expectReplicaToAnswer(count: number): Promise<void> {
-  await eventually(async () => (await read()) === `${count} on n2`, 'the replica answers');
+  await until('the replica answers', async () => (await read()) === `${count} on n2`);
 }
 
 async function setOnReplica(name: string, value: string): Promise<void> {
   await sql(n2, `ALTER SYSTEM SET ${name} = '${value}'`);
   await sql(n2, 'SELECT pg_reload_conf()');
-  await eventually(async () => (await sql(n2, `SHOW ${name}`))[0]?.[name] === value, `${name} is set`);
+  await until(`${name} is set`, async () => (await sql(n2, `SHOW ${name}`))[0]?.[name] === value);
 }
 
 async function changeRouterDatabase(change: string, undo: string): Promise<void> {
@@ -112,7 +113,7 @@ test('a read sees a commit that has waited for its standby, although the WAL has
     await withoutStreaming(async () => {
       const committed = writer.query('INSERT INTO t VALUES (1)');
       const waiting = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-      await eventually(async () => (await sql(fixture.primary, `SELECT ${waiting}`)).length > 0, 'the commit waits');
+      await until('the commit waits', async () => (await sql(fixture.primary, `SELECT ${waiting}`)).length > 0);
       expect(await read()).toMatch(/^0 /);
       await sql(fixture.primary, `SELECT pg_cancel_backend(pid) ${waiting}`);
       await committed;
@@ -148,7 +149,7 @@ test("beside a logical slot, the router's own empty commit keeps the bound, unle
   expect(bound.position).toEqual(before.position);
 
   await monitor.query('SELECT pg_terminate_backend(pg_backend_pid())').catch(() => undefined);
-  const reconnected = await eventually(() => monitor.probePrimary().catch(() => null), 'a new connection');
+  const reconnected = await until('a new connection', () => monitor.probePrimary().catch(() => null));
   expect(advanceCommitBound(bound, reconnected, emptyCommit)).toBe(reconnected);
 });
 
@@ -171,7 +172,7 @@ test('a snapshot counts as unchanged only on the backend that took it, and until
 
   const after = await monitor.probePrimary();
   await monitor.query('SELECT pg_terminate_backend(pg_backend_pid())').catch(() => undefined);
-  const reconnected = await eventually(() => monitor.probePrimary().catch(() => null), 'a new connection');
+  const reconnected = await until('a new connection', () => monitor.probePrimary().catch(() => null));
   expect(await monitor.isSnapshotUnchanged(reconnected)).toBe(true);
   expect(await monitor.isSnapshotUnchanged({ ...reconnected, backend: after.backend })).toBe(false);
 });
@@ -217,11 +218,11 @@ test('while no transaction ends, a read asks a local primary only for its snapsh
   const probe = vi.spyOn(WalPositionMonitor.prototype, 'probePrimary');
   onTestFinished(() => void vi.restoreAllMocks());
   // The periodic sample of the primary's position may fall into an attempt.
-  await eventually(async () => {
+  await until('a read needs no position', async () => {
     vi.clearAllMocks();
     await read();
     return check.mock.calls.length > 0 && probe.mock.calls.length === 0;
-  }, 'a read needs no position');
+  });
   await delayCommits();
   await writer.query('INSERT INTO t VALUES (1)');
   expect(await read()).toBe('1 on n1');
@@ -230,10 +231,10 @@ test('while no transaction ends, a read asks a local primary only for its snapsh
 test('reads stop waiting for a replica that is late, and return to it when it has caught up', async () => {
   await delayCommits();
   await writer.query('INSERT INTO t VALUES (1)');
-  await eventually(async () => {
+  await until('a read does not wait', async () => {
     expect(await read()).toBe('1 on n1');
     return (await lastRoute(reader)).includes('too slowly');
-  }, 'a read does not wait');
+  });
   await setOnReplica('recovery_min_apply_delay', '0');
   await expectReplicaToAnswer(1);
 });

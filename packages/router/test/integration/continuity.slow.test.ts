@@ -7,8 +7,9 @@ import {
   waitForReplicaCatchUp,
   waitForSleepingQueries,
 } from '../../../../test/support/manual-failover.ts';
-import { CREDENTIALS, connect, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, connect, sql } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, topologyWithPrimary } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 import { COPY_DONE, copyData } from './support/exchanges.ts';
 import {
@@ -68,9 +69,9 @@ test('reads of new relations that are lost with the primary are retried, unless 
     runStatements(reader, ['table fresh']),
     runStatements(writer, ['select * from scratch, pg_locks, adding']),
   ]);
-  await eventually(
-    async () => (await sql(fixture.primary, 'SELECT 1 AS one FROM pg_locks WHERE NOT granted')).length === 2,
+  await until(
     'both wait',
+    async () => (await sql(fixture.primary, 'SELECT 1 AS one FROM pg_locks WHERE NOT granted')).length === 2,
   );
   await failOverTo(fixture, n2, n3);
   expect(await outcome).toEqual([['SELECT [[1]] I'], [expect.stringMatching(/^08007 /)]]);
@@ -130,7 +131,7 @@ test('responses stay in order when more requests are pipelined behind reads that
   await waitForReplicaCatchUp(fixture);
   c.send(read('adds()'), read('waits()'));
   const waiting = () => Promise.all([n2, n3].map(replica => sql(replica, 'SELECT FROM pg_locks WHERE NOT granted')));
-  await eventually(async () => (await waiting()).flat().length, 'the second waits');
+  await until('the second waits', async () => (await waiting()).flat().length);
   await other.query('select 1');
   c.send(read('9'));
   await other.query('select 1');
@@ -168,7 +169,7 @@ test('a COMMIT that arrives together with Terminate takes effect', async () => {
   c.send(frontend.encodeQuery('begin'), extendedQuery('insert into t values (7)'), frontend.SYNC);
   await c.untilReady(2);
   c.send(frontend.encodeQuery('commit'), frontend.TERMINATE);
-  expect(await eventually(async () => (await sql(fixture.primary, 'TABLE t'))[0], 'the commit')).toEqual({ i: 7 });
+  expect(await until('the commit', async () => (await sql(fixture.primary, 'TABLE t'))[0])).toEqual({ i: 7 });
 });
 
 test('a write pipelined behind a SET is retried with that setting', async () => {
@@ -244,9 +245,9 @@ describe('an open transaction whose primary is lost', () => {
     await killPrimaryAndFailOver();
     expect(await runStatements(c, ['insert into t values (8)', 'commit'])).toEqual(['INSERT [] T', 'COMMIT [] I']);
     expect(await rowsOnNewPrimary()).toEqual([7, 8, 100, 101, 102, 103, 104]);
-    await eventually(
-      async () => fixture.events.find(({ kind }) => kind === 'interrupted') ?? null,
+    await until(
       'the interrupted event is emitted',
+      async () => fixture.events.find(({ kind }) => kind === 'interrupted') ?? null,
     );
     expect(fixture.events.find(({ kind }) => kind === 'interrupted')).toMatchObject({
       term: 2,
@@ -329,9 +330,9 @@ describe('an open transaction whose primary is lost', () => {
       await other.query('begin; lock table t in share mode');
     });
     const outcome = runStatements(c, ['insert into t values (8)', 'commit']);
-    await eventually(
-      async () => (await sql(n2, "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event_type = 'Lock'")).length === 1,
+    await until(
       'the replayed transaction waits for the lock',
+      async () => (await sql(n2, "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event_type = 'Lock'")).length === 1,
     );
     await n2.server.fence();
     await n3.server.stopReceivingWal(5_000);
@@ -400,7 +401,7 @@ describe('an open transaction whose primary is lost', () => {
       await other.query('begin; lock table post in share mode');
     });
     const waiting = "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
-    await eventually(async () => (await sql(n2, waiting)).length === clients.length, 'all wait');
+    await until('all wait', async () => (await sql(n2, waiting)).length === clients.length);
     await other!.query('rollback');
     // The router stops holding back commits once all replays wait for locks, and a commit would fail the later replays.
     await Promise.all(clients.map(c => c.query('SELECT 1')));
@@ -491,7 +492,7 @@ describe('an open transaction whose primary is lost', () => {
     await killPrimaryAndFailOver();
     expect(await runStatements(c, ['commit'])).toEqual([expect.stringMatching(/^40001 /)]);
     const busy = "SELECT FROM pg_stat_activity WHERE usename = 'postgres' AND query LIKE 'insert%'";
-    await eventually(async () => (await sql(n2, busy)).length === 0, 'its connection has ended');
+    await until('its connection has ended', async () => (await sql(n2, busy)).length === 0);
     expect(await rowsOnNewPrimary()).not.toContain(7);
   });
 

@@ -3,7 +3,7 @@
 import { once } from 'node:events';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
-import { eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -11,6 +11,7 @@ import {
   startExtraProxy,
   startProxyFixture,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 
 let fixture: ProxyFixture;
 let replica: TestMember;
@@ -22,7 +23,7 @@ const value = async (c: pg.Client, text: string, values?: unknown[]): Promise<un
 async function connect(user = 'shop', on = fixture): Promise<pg.Client> {
   const c = await connectClient(on, user === 'postgres' ? {} : { user, password: 'secret' });
   onTestFinished(() => c.end());
-  await eventually(() => value(c, WHERE), 'a read goes to the replica');
+  await until('a read goes to the replica', () => value(c, WHERE));
   return c;
 }
 
@@ -34,7 +35,7 @@ async function run(c: pg.Client, ...texts: readonly string[]): Promise<pg.Client
 const countBackends = async (member: TestMember, condition: string): Promise<number> =>
   (await sql(member, `SELECT FROM pg_stat_activity WHERE usename = 'shop' AND ${condition}`)).length;
 const awaitBackends = (member: TestMember, condition: string, count: number): Promise<unknown> =>
-  eventually(async () => (await countBackends(member, condition)) === count, `${count} backends with ${condition}`);
+  until(`${count} backends with ${condition}`, async () => (await countBackends(member, condition)) === count);
 const IN_TRANSACTION = "state = 'idle in transaction'";
 
 beforeAll(async () => {

@@ -12,13 +12,14 @@ import {
   waitForReplicaCatchUp,
   waitForSleepingQueries,
 } from '../../../../test/support/manual-failover.ts';
-import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   type ProxyFixture,
   startProxyOn,
   toRoutableServer,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
 
 describe('a primary is lost', () => {
@@ -67,7 +68,7 @@ describe('a primary is lost', () => {
     markPrimaryAbsent('n1 is down');
     expect((await c.query('SELECT i, pg_is_in_recovery() AS r FROM t')).rows).toEqual([{ i: 1, r: true }]);
     const writing = c.query('INSERT INTO t VALUES (2)');
-    await eventually(async () => fixture.proxy.stats().held === 1, 'the write is held');
+    await until('the write is held', async () => fixture.proxy.stats().held === 1);
     await failOver();
     expect((await writing).rowCount).toBe(1);
     expect(histogramCount(fixture.proxy.stats().holds)).toBe(1);
@@ -83,7 +84,7 @@ describe('a primary is lost', () => {
     const writing = c.query('INSERT INTO t VALUES (2)');
     const late = await connectClient(fixture);
     const reading = late.query('SELECT 1 AS one');
-    await eventually(async () => fixture.proxy.stats().held >= 1, 'the write is held');
+    await until('the write is held', async () => fixture.proxy.stats().held >= 1);
     markPrimaryAbsent('n1 is down');
     await failOver();
     expect((await writing).rowCount).toBe(1);
@@ -144,12 +145,12 @@ describe('a primary is lost', () => {
     await d.query('/* understudy:primary */ BEGIN');
     const writing = expectFailure(c.query('WITH s AS (SELECT pg_sleep(60)) INSERT INTO t SELECT 5 FROM s'));
     const sleeping = expectFailure(d.query('SELECT pg_sleep(60)'));
-    await eventually(
+    await until(
+      'both statements are running',
       async () =>
         (
           await sql(fixture.primary, "SELECT count(*)::int AS n FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
         )[0]?.['n'] === 2,
-      'both statements are running',
     );
     await fixture.primary.server.fence();
     expect((await writing).code).toBe('08007');
@@ -258,12 +259,12 @@ describe('a primary is lost', () => {
       primary: { kind: 'draining', server: toRoutableServer(fixture.primary), drainUntilMs: Number.POSITIVE_INFINITY },
     });
     const waiting = d.query('INSERT INTO t VALUES (2)');
-    await eventually(async () => fixture.proxy.stats().held === 1, 'the new write is held');
+    await until('the new write is held', async () => fixture.proxy.stats().held === 1);
     await c.query('INSERT INTO t VALUES (3)');
     await c.query('COMMIT');
-    await eventually(
-      async () => fixture.proxy.busyOnPrimaryCount === 0,
+    await until(
       'the session side effects of the transaction are recorded',
+      async () => fixture.proxy.busyOnPrimaryCount === 0,
     );
     await caughtUp();
     await fixture.primary.server.stop(10_000);
@@ -276,7 +277,8 @@ describe('a primary is lost', () => {
     const c = await connectClient(fixture);
     await fixture.primary.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
     const writing = expectFailure(c.query('INSERT INTO t VALUES (1)'));
-    await eventually(
+    await until(
+      'it waits',
       async () =>
         (
           await sql(
@@ -284,7 +286,6 @@ describe('a primary is lost', () => {
             "SELECT pg_cancel_backend(pid) AS ok FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE 'INSERT%'",
           )
         )[0]?.['ok'],
-      'it waits',
     );
     expect((await writing).code).toBe('08007');
     await fixture.primary.server.setSynchronousNames({ kind: 'none' }, 60_000);
@@ -309,12 +310,12 @@ describe('a primary is lost', () => {
     );
     const first = await c.untilReady(1);
     expect(first.map(m => m.type).join('')).toBe('12CZ');
-    await eventually(
+    await until(
+      'it runs',
       async () =>
         (
           await sql(fixture.primary, "SELECT count(*)::int AS n FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
         )[0]?.['n'] === 1,
-      'it runs',
     );
     await fixture.primary.server.fence();
     markPrimaryAbsent('n1 is down');

@@ -4,7 +4,7 @@ import { formatLsn } from '@understudy/core/cluster';
 import { backend, frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
-import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -14,6 +14,7 @@ import {
   testProxyOptions,
   toRoutableServer,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 import { WalPositionMonitor } from '../../src/freshness/position-monitor.ts';
 import { connectDirectly } from './support/statement-results.ts';
@@ -37,9 +38,9 @@ const count = async (c: pg.Client): Promise<[number, string]> => {
 async function delayReplay(by: string): Promise<void> {
   await sql(n2, `ALTER SYSTEM SET recovery_min_apply_delay = '${by}'`);
   await sql(n2, 'SELECT pg_reload_conf()');
-  await eventually(
-    async () => (await sql(n2, 'SHOW recovery_min_apply_delay'))[0]?.['recovery_min_apply_delay'] === by,
+  await until(
     `a delay of ${by}`,
+    async () => (await sql(n2, 'SHOW recovery_min_apply_delay'))[0]?.['recovery_min_apply_delay'] === by,
   );
 }
 
@@ -58,7 +59,7 @@ describe('a lagging replica', () => {
     await bounded.query('SET understudy.max_lag_ms = 60000');
     await writer.query('INSERT INTO t VALUES (1)');
     for (const c of [writer, strong, session, eventual, bounded])
-      await eventually(async () => (await count(c)).join() === '1,n2', 'all reads go to the replica');
+      await until('all reads go to the replica', async () => (await count(c)).join() === '1,n2');
 
     await delayReplay('1h');
     await writer.query('INSERT INTO t VALUES (2)');
@@ -68,7 +69,7 @@ describe('a lagging replica', () => {
     expect(await count(eventual)).toEqual([1, 'n2']);
     expect(await count(bounded)).toEqual([1, 'n2']);
     await bounded.query('SET understudy.max_lag_ms = 1');
-    await eventually(async () => (await count(bounded)).join() === '2,n1', 'the lag is over the bound');
+    await until('the lag is over the bound', async () => (await count(bounded)).join() === '2,n1');
     await session.query('INSERT INTO t VALUES (3)');
     expect(await count(session)).toEqual([3, 'n1']);
     const { rows } = await strong.query('/* understudy:consistency=eventual */ SELECT count(*)::int AS n FROM t');
@@ -77,7 +78,7 @@ describe('a lagging replica', () => {
     await delayReplay('0');
     await bounded.query('SET understudy.max_lag_ms = 60000');
     for (const c of [writer, strong, session, eventual, bounded])
-      await eventually(async () => (await count(c)).join() === '3,n2', 'all reads go to the replica again');
+      await until('all reads go to the replica again', async () => (await count(c)).join() === '3,n2');
   });
 
   test.each([
@@ -96,7 +97,7 @@ describe('a lagging replica', () => {
       await sql(fixture.primary, 'UPDATE t SET i = i');
       c.send(read);
       // Cancel repeatedly, because a cancel request that arrives before its statement has no effect.
-      await eventually(() => c.cancel().then(() => c.pending !== ''), 'an answer', 20_000);
+      await until('an answer', () => c.cancel().then(() => c.pending !== ''), 20_000);
       expect((await c.untilReady()).map(formatWireMessage)).toEqual([
         expect.stringContaining('57014'),
         expect.stringContaining(status),
@@ -126,7 +127,7 @@ describe('a lagging replica', () => {
     try {
       await sql(fixture.primary, 'INSERT INTO t VALUES (-1)');
       c.send(frontend.encodeQuery(text));
-      await eventually(() => c.cancel().then(() => c.pending !== ''), 'an answer', 20_000);
+      await until('an answer', () => c.cancel().then(() => c.pending !== ''), 20_000);
       expect((await c.untilReady()).map(formatWireMessage).join()).toContain(code);
       await delayReplay('0');
       for (const query of ['SELECT 1', 'SHOW understudy.route']) expect(await roundTrip(query)).toContain('25P02');
@@ -162,7 +163,7 @@ describe('a lagging replica', () => {
   test('a token gives read-your-writes across sessions', async () => {
     const [writer, reader] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
     await reader.query("SET understudy.consistency = 'session'");
-    await eventually(async () => (await count(reader))[1] === 'n2', 'reads on the replica');
+    await until('reads on the replica', async () => (await count(reader))[1] === 'n2');
     await delayReplay('1h');
     const [before] = await count(reader);
     await writer.query('INSERT INTO t VALUES (4)');
@@ -174,14 +175,14 @@ describe('a lagging replica', () => {
       code: '22023',
     });
     await delayReplay('0');
-    await eventually(async () => (await count(reader)).join() === `${before + 1},n2`, 'reads go to the replica again');
+    await until('reads go to the replica again', async () => (await count(reader)).join() === `${before + 1},n2`);
 
     // A forged token can raise the floor of its own session, and can lower none.
     for (const lsn of ['FFFFFFFF/0', '0/1']) {
       await reader.query(`SET understudy.token = '${token.replace(/[^:]+$/, lsn)}'`);
       expect(await count(reader)).toEqual([before + 1, 'n1']);
     }
-    await eventually(async () => (await count(writer))[1] === 'n2', 'other sessions read on the replica');
+    await until('other sessions read on the replica', async () => (await count(writer))[1] === 'n2');
   });
 });
 
@@ -194,11 +195,11 @@ describe('a replica whose replay is paused', () => {
       const routes = await Promise.all(sessions.map(count));
       return routes.every(route => route[1] === memberId);
     };
-    await eventually(allReadFrom('n2'), 'all reads go to the replica');
+    await until('all reads go to the replica', allReadFrom('n2'));
     await sql(n2, 'SELECT pg_wal_replay_pause()');
-    await eventually(allReadFrom('n1'), 'all reads go to the primary');
+    await until('all reads go to the primary', allReadFrom('n1'));
     await sql(n2, 'SELECT pg_wal_replay_resume()');
-    await eventually(allReadFrom('n2'), 'all reads go to the replica again');
+    await until('all reads go to the replica again', allReadFrom('n2'));
   });
 });
 
@@ -276,13 +277,13 @@ describe('a read after a Flush sees writes made since the previous read', () => 
       wire.send(frontend.SYNC, frontend.encodeQuery('ROLLBACK'));
       await wire.untilReady(2);
     };
-    const before = await eventually(async () => {
+    const before = await until('a replica answers', async () => {
       await end();
       wire.send(frontend.encodeQuery(first));
       await wire.untilReady();
       const [rows, isReplica] = (await read()).split(',');
       return isReplica === 't' && rows;
-    }, 'a replica answers');
+    });
     await delayReplay('1h');
     await writer.query('INSERT INTO t VALUES (10)');
     const text = 'SELECT count(*) FROM t';
@@ -301,14 +302,14 @@ test('a transaction that cannot leave its replica gets an error for a primary-on
     frontend.encodeBind('', ''),
     frontend.encodeExecute(),
   ];
-  await eventually(async () => {
+  await until('the transaction runs on a replica', async () => {
     // Behind a ROLLBACK that is still on the primary, the next attempt would run there too.
     wire.send(frontend.encodeQuery('ROLLBACK'));
     await wire.untilReady();
     const texts = ['BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SELECT pg_is_in_recovery() FROM pg_am LIMIT 1'];
     wire.send(...texts.map(text => frontend.encodeQuery(text)));
     return (await wire.untilReady(2)).some(({ type, frame }) => type === 'D' && backend.readDataRow(frame)[0] === 't');
-  }, 'the transaction runs on a replica');
+  });
   // While an earlier request is still pending, a request is not split at its Flush.
   wire.send(...run('SELECT 1'), frontend.SYNC, ...run('SELECT 2'), frontend.FLUSH);
   await wire.untilReady();
@@ -320,7 +321,7 @@ test('a transaction that cannot leave its replica gets an error for a primary-on
 
 test('uncommitted writes of an open transaction do not keep reads off the replicas', async () => {
   const [writer, reader] = [await connectClient(fixture), await connectClient(fixture)];
-  await eventually(async () => (await count(reader))[1] === 'n2', 'reads on the replica');
+  await until('reads on the replica', async () => (await count(reader))[1] === 'n2');
   // Suspend these processes, because they occasionally write a WAL record that flushes all earlier WAL with it.
   const others = await sql(
     fixture.primary,
@@ -336,7 +337,7 @@ test('uncommitted writes of an open transaction do not keep reads off the replic
       await reader.query('SELECT 1');
       return await lastRoute(reader);
     };
-    await eventually(async () => (await route()).startsWith('n2'), 'reads on the replica');
+    await until('reads on the replica', async () => (await route()).startsWith('n2'));
     await writer.query('ROLLBACK');
   } finally {
     for (const pid of pids) process.kill(pid, 'SIGCONT');
@@ -353,7 +354,7 @@ test("a router's request for a flush does not raise the floor of other routers",
   // Only a transaction with an ID changes the snapshot that other routers see.
   expect(await monitor.requestFlush(2n ** 60n)).toBeNull();
   const isFlushed = `SELECT WHERE pg_current_wal_flush_lsn() > '${formatLsn(lsn)}'`;
-  await eventually(async () => (await monitor.query(isFlushed)).length > 0, 'the flush');
+  await until('the flush', async () => (await monitor.query(isFlushed)).length > 0);
   await writer.query('ROLLBACK');
 });
 
@@ -363,9 +364,9 @@ test('a read that fails on the disk of a replica is retried on the primary', asy
     fixture.primary,
     "SELECT pg_relation_filepath('cold') AS path, pg_current_wal_flush_lsn()::text AS lsn",
   );
-  await eventually(
-    async () => (await sql(n2, `SELECT pg_last_wal_replay_lsn() >= '${row?.['lsn']}' AS there`))[0]?.['there'] === true,
+  await until(
     'the replica has replayed the write',
+    async () => (await sql(n2, `SELECT pg_last_wal_replay_lsn() >= '${row?.['lsn']}' AS there`))[0]?.['there'] === true,
   );
   const path = join(n2.spec.paths.dataDirectory, String(row?.['path']));
   const c = await connectClient(fixture);

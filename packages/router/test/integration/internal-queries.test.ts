@@ -4,13 +4,13 @@ import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
 import {
   CREDENTIALS,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
 import { testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { BackendConnection } from '../../src/backend/connection.ts';
 import { PreparedInternalQuery } from '../../src/backend/internal-query.ts';
 import { WalPositionMonitor } from '../../src/freshness/position-monitor.ts';
@@ -121,10 +121,10 @@ test('a connection for one server is not opened to another that has taken over i
   const topology = createPolledTopology(options, { kind: 'addresses', addresses: [{ host: '127.0.0.1', port }] });
   onTestFinished(() => topology.stop());
   const awaitPrimary = (term: number) =>
-    eventually(async () => {
+    until(`the primary of term ${term}`, async () => {
       const { primary: state, term: current } = topology.current();
       return current === term && state.kind === 'open' ? state.server : null;
-    }, `the primary of term ${term}`);
+    });
   await topology.start();
   const first = await awaitPrimary(1);
   await primary.server.fence();

@@ -1,6 +1,7 @@
 import { expect, onTestFinished, test, vi } from 'vitest';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, startProxyFixture } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { FreshnessTracker } from '../../src/freshness/freshness-tracker.ts';
 
 test("a read keeps its session's defaults if the role's defaults change while it waits for a replica", async () => {
@@ -21,13 +22,13 @@ test("a read keeps its session's defaults if the role's defaults change while it
     await run();
     return fixture.proxy.stats().laneReads > laneReads;
   };
-  await eventually(async () => (await usesLane(read)) && (await usesLane(readAsOther)), 'both reads use a lane');
+  await until('both reads use a lane', async () => (await usesLane(read)) && (await usesLane(readAsOther)));
   const replica = fixture.replicas[0]!;
   await sql(replica, "ALTER SYSTEM SET recovery_min_apply_delay = '1h'");
   await sql(replica, 'SELECT pg_reload_conf()');
-  await eventually(
-    async () => (await sql(replica, 'SHOW recovery_min_apply_delay'))[0]?.['recovery_min_apply_delay'] === '1h',
+  await until(
     'the replica delays commits',
+    async () => (await sql(replica, 'SHOW recovery_min_apply_delay'))[0]?.['recovery_min_apply_delay'] === '1h',
   );
   await sql(fixture.primary, 'ALTER ROLE app SET search_path = b');
 

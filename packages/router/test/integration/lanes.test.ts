@@ -3,7 +3,7 @@ import { connect } from 'node:net';
 import { encodeCancelRequest, frontend, readErrorFields } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   ManualTopology,
@@ -12,6 +12,7 @@ import {
   startProxyFixture,
   topologyWithPrimary,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { type ReceivedMessage, WireClient } from '../../../../test/support/wire-client.ts';
 
 const ROWS = 400;
@@ -94,10 +95,10 @@ describe('multiplexed reads of many clients', () => {
       );
     const countReused = (): number => fixture.proxy.stats().prepared.reused;
     const before = countReused();
-    await eventually(async () => {
+    await until('lookups share a Parse', async () => {
       expect(await lookUp()).toEqual(clients.map(() => [{ n: 0 }]));
       return countReused() > before + 10;
-    }, 'lookups share a Parse');
+    });
     await sql(fixture.primary, change.replace('#', table));
     expect(await lookUp()).toEqual(clients.map(() => rows));
   });
@@ -114,7 +115,7 @@ describe('multiplexed reads of many clients', () => {
     ];
     const clients = await Promise.all(endings.map(() => connectClient(fixture)));
     const stranger = await connectClient(fixture);
-    await eventually(async () => {
+    await until('all of the statements use a lane', async () => {
       const before = laneReads();
       await Promise.all(
         clients.map(async (c, i) => {
@@ -132,7 +133,7 @@ describe('multiplexed reads of many clients', () => {
         expect(await read(c)).toBe('');
       }
       return onLanes === 2 * clients.length;
-    }, 'all of the statements use a lane');
+    });
   });
 
   test('every client gets its own rows, errors and messages', async () => {
@@ -269,7 +270,7 @@ describe('multiplexed reads of many clients', () => {
     const before = laneReads();
     const c = await connectClient(fixture, { options: '-c statement_timeout=60000' });
     // On a busy machine, the router needs more reads to measure the statement as quick.
-    await eventually(async () => (await c.query(READ, [1])) && laneReads() > before, 'a read uses a lane');
+    await until('a read uses a lane', async () => (await c.query(READ, [1])) && laneReads() > before);
   });
 
   test('a lane does not inherit a setting that another client made with dynamic SQL', async () => {

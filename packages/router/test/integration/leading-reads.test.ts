@@ -3,7 +3,7 @@
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
-import { CREDENTIALS, connect, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, connect, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -12,6 +12,7 @@ import {
   startProxyFixture,
   toRoutableServer,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 import { connectDirectly, runStatements } from './support/statement-results.ts';
 
@@ -32,7 +33,7 @@ const begin = async (...statements: readonly string[]): Promise<pg.Client> =>
 
 async function waitForReplicaReads(on: ProxyFixture = fixture): Promise<void> {
   const c = await connectClient(on);
-  await eventually(() => isOnReplica(c), 'a read goes to the replica');
+  await until('a read goes to the replica', () => isOnReplica(c));
 }
 
 const countOpenTransactions = async (member: TestMember): Promise<unknown> =>
@@ -48,14 +49,11 @@ async function commitHiddenRow(id: number): Promise<() => Promise<void>> {
   const requireStandby = (kind: 'blocked' | 'none') => fixture.primary.server.setSynchronousNames({ kind }, 20_000);
   await requireStandby('blocked');
   const writer = await connect(fixture.primary);
-  await eventually(
-    async () => (await value(writer, 'SHOW synchronous_standby_names')) !== '',
-    'the standby is required',
-  );
+  await until('the standby is required', async () => (await value(writer, 'SHOW synchronous_standby_names')) !== '');
   const committing = writer.query(`INSERT INTO parent VALUES (${id})`);
-  await eventually(
-    async () => (await sql(replica, `SELECT FROM parent WHERE id = ${id}`)).length === 1,
+  await until(
     'the replica shows it',
+    async () => (await sql(replica, `SELECT FROM parent WHERE id = ${id}`)).length === 1,
   );
   return async () => {
     await requireStandby('none');
@@ -170,11 +168,11 @@ describe('G13: a read with a row limit in a READ COMMITTED transaction', () => {
       await sql(replica, 'ALTER SYSTEM RESET max_standby_streaming_delay');
       await sql(replica, 'SELECT pg_reload_conf()');
     });
-    const fetch = await eventually(async () => {
+    const fetch = await until('the table is read on the replica', async () => {
       const inTransaction = await beginWithPortals();
       if ((await inTransaction('TABLE altered', 1)) === '12DsZ on replica') return inTransaction;
       return void (await inTransaction('ROLLBACK', 0));
-    }, 'the table is read on the replica');
+    });
     await sql(fixture.primary, 'ALTER TABLE altered ADD j int');
     await waitForReplicaReads();
     expect(await fetch('UPDATE altered SET j = 1', 0)).toBe('12CZ on primary');
@@ -233,7 +231,7 @@ describe('G13: a READ COMMITTED transaction', () => {
     const c = await begin();
     const divide = (by: number) => c.query('SELECT 1 / $1::int FROM parent', [by]);
     const before = fixture.proxy.stats().laneReads;
-    await eventually(async () => (await divide(1)) && fixture.proxy.stats().laneReads > before, 'a read uses a lane');
+    await until('a read uses a lane', async () => (await divide(1)) && fixture.proxy.stats().laneReads > before);
     await expect(divide(0)).rejects.toMatchObject({ code: '22012' });
     await expect(divide(1)).rejects.toMatchObject({ code: '25P02' });
     expect((await c.query('COMMIT')).command).toBe('ROLLBACK');
@@ -288,7 +286,7 @@ describe('G13: a READ COMMITTED transaction', () => {
     const identity = "current_user || current_setting('app.user')";
     const read = `SELECT ${identity} || pg_is_in_recovery() FROM pg_am LIMIT 1`;
     expect(await value(c, read)).toBe('tenant7true');
-    await eventually(async () => (await countOpenTransactions(replica)) === 0, 'the transaction leaves the replica');
+    await until('the transaction leaves the replica', async () => (await countOpenTransactions(replica)) === 0);
     expect(await value(c, read)).toBe('tenant7true');
     expect(await value(c, `INSERT INTO child VALUES (1) RETURNING ${identity}`)).toBe('tenant7');
     await c.query('ROLLBACK');
@@ -309,7 +307,7 @@ describe('G13: a READ COMMITTED transaction', () => {
     const read = `SELECT ${state} || pg_is_in_recovery() FROM pg_am LIMIT 1`;
     await run(c, 'BEGIN', 'RESET work_mem', 'RESET ROLE');
     expect(await value(c, read)).toBe('tenant1234kBtrue');
-    await eventually(async () => (await countOpenTransactions(replica)) === 0, 'the transaction leaves the replica');
+    await until('the transaction leaves the replica', async () => (await countOpenTransactions(replica)) === 0);
     expect(await value(c, read)).toBe('tenant1234kBtrue');
     await c.query('DELETE FROM child WHERE false');
     expect(await value(c, read)).toBe('tenant1234kBfalse');
@@ -351,7 +349,7 @@ describe('G13: a READ COMMITTED transaction', () => {
     const c = await WireClient.login(small.port, 'postgres', CREDENTIALS.superuser);
     const other = await run(await connectClient(small), 'BEGIN', 'INSERT INTO child VALUES (1)');
     c.send(...['BEGIN', 'SAVEPOINT s', 'INSERT INTO child VALUES (1)'].map(text => frontend.encodeQuery(text)));
-    await eventually(async () => small.proxy.stats().pools.some(pool => pool.waiting > 0), 'the write waits');
+    await until('the write waits', async () => small.proxy.stats().pools.some(pool => pool.waiting > 0));
     await c.cancel();
     await other.query('ROLLBACK');
     c.send(frontend.encodeQuery('ROLLBACK TO s'));
@@ -411,7 +409,7 @@ describe('G13: a READ COMMITTED transaction', () => {
       one => (outcome = one),
       (error: Error) => (outcome = error),
     );
-    await eventually(async () => outcome !== null || impatient.proxy.stats().held > 0, 'the read is held');
+    await until('the read is held', async () => outcome !== null || impatient.proxy.stats().held > 0);
     fixture.topology.set(topology);
     expect(await reading).toBe(1);
     await c.query('COMMIT');
@@ -447,7 +445,7 @@ describe('G13: a READ COMMITTED transaction', () => {
     let hasFinished = false;
     void updating.then(() => (hasFinished = true));
     const isWaiting = `SELECT FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND query LIKE '%${waitingSql}%'`;
-    await eventually(async () => hasFinished || (await sql(fixture.primary, isWaiting)).length > 0, 'the router waits');
+    await until('the router waits', async () => hasFinished || (await sql(fixture.primary, isWaiting)).length > 0);
     await reveal();
     expect((await updating).rowCount).toBe(1);
     await c.query('ROLLBACK');
@@ -488,9 +486,9 @@ describe('G13: a READ COMMITTED transaction', () => {
     for (const text of ['BEGIN', WHERE]) await ask(frontend.encodeQuery(text));
     const writing = ask(frontend.encodeBind('', 'write'), frontend.encodeExecute(), frontend.SYNC);
     const isWaiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    await eventually(
-      async () => own.proxy.stats().retries['preamble'] || (await sql(fixture.primary, isWaiting)).length > 0,
+    await until(
       'the write waits',
+      async () => own.proxy.stats().retries['preamble'] || (await sql(fixture.primary, isWaiting)).length > 0,
     );
     await wire.cancel();
     expect(await writing).toContain('57014');
@@ -530,7 +528,7 @@ describe('a READ UNCOMMITTED transaction, which PostgreSQL treats as READ COMMIT
 
   test('leaves the replica while its client is idle, and then reads there again', async () => {
     const c = await run(await connectClient(fixture), BEGIN, WHERE);
-    await eventually(async () => (await countOpenTransactions(replica)) === 0, 'the transaction leaves the replica');
+    await until('the transaction leaves the replica', async () => (await countOpenTransactions(replica)) === 0);
     expect(await value(c, `SELECT ${LEVEL} || pg_is_in_recovery() FROM pg_am LIMIT 1`)).toBe('read uncommittedtrue');
     await c.query('COMMIT');
   });
@@ -562,12 +560,12 @@ test('a read that usually precedes a write starts on the primary, until the writ
     return result;
   };
   const write = 'UPDATE parent SET id = id WHERE false';
-  await eventually(() => readsOnReplica(write), 'the read begins on the replica');
-  await eventually(async () => {
+  await until('the read begins on the replica', () => readsOnReplica(write));
+  await until('the read opens its transaction on the primary', async () => {
     await readsOnReplica(write);
     return fixture.proxy.stats().readRoutes.total['transaction-will-write'];
-  }, 'the read opens its transaction on the primary');
-  await eventually(() => readsOnReplica(), 'the read returns to the replica');
+  });
+  await until('the read returns to the replica', () => readsOnReplica());
 });
 
 test('a savepoint that usually precedes a write starts on the primary, until the writes stop', async () => {
@@ -581,10 +579,10 @@ test('a savepoint that usually precedes a write starts on the primary, until the
     return result;
   };
   const writes = async () => await readsOnReplicaAfterRunsOf('UPDATE parent SET id = id WHERE false');
-  await eventually(() => readsOnReplicaAfterRunsOf('SELECT FROM parent'), 'the transaction begins on the replica');
+  await until('the transaction begins on the replica', () => readsOnReplicaAfterRunsOf('SELECT FROM parent'));
   for (let round = 0; round < 4; round++) await writes();
   expect(await writes()).toBe(false);
-  await eventually(() => readsOnReplicaAfterRunsOf('SELECT FROM parent'), 'the transaction returns to the replica');
+  await until('the transaction returns to the replica', () => readsOnReplicaAfterRunsOf('SELECT FROM parent'));
 });
 
 describe('a transaction that may write stays on the primary', () => {
@@ -613,11 +611,11 @@ describe('a transaction that may write stays on the primary', () => {
     const c = await connectClient(fixture);
     await sql(fixture.primary, "ALTER SYSTEM SET default_transaction_isolation = 'repeatable read'");
     await sql(fixture.primary, 'SELECT pg_reload_conf()');
-    await eventually(async () => {
+    await until('the transaction uses the primary', async () => {
       await run(c, 'BEGIN', WHERE);
       const route = await lastRoute(c);
       await c.query('COMMIT');
       return route.includes('REPEATABLE READ or SERIALIZABLE');
-    }, 'the transaction uses the primary');
+    });
   });
 });

@@ -1,8 +1,8 @@
 import { once } from 'node:events';
 import type pg from 'pg';
 import { expect, test } from 'vitest';
-import { eventually } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { fixture, useFailoverFixture } from './support/failover-fixture.ts';
 
 useFailoverFixture();
@@ -30,7 +30,7 @@ function beginDrain(): void {
 }
 
 const waitUntilDrained = (): Promise<unknown> =>
-  eventually(async () => fixture.proxy.busyOnPrimaryCount === 0, 'the primary is drained');
+  until('the primary is drained', async () => fixture.proxy.busyOnPrimaryCount === 0);
 
 test('G6: a listener is closed when the drained primary shuts down', async () => {
   const closed = once((await listen()).client, 'error');

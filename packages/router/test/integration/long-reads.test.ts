@@ -6,7 +6,7 @@ import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { signalAll } from '../../../../test/support/freeze.ts';
-import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -15,6 +15,7 @@ import {
   startProxyOn,
   startTestCluster,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
 import { PositionTracker } from '../../src/freshness/position-tracker.ts';
 
@@ -29,9 +30,9 @@ beforeAll(async () => {
 afterAll(() => cluster.close());
 afterEach(async () => {
   for (const client of clients.splice(0)) client.connection.stream.destroy();
-  await eventually(
-    async () => (await findOnServers("state <> 'idle' AND usename = 'postgres'")).length === 0,
+  await until(
     'nothing is left',
+    async () => (await findOnServers("state <> 'idle' AND usename = 'postgres'")).length === 0,
   );
   await fixture.proxy.stop();
 });
@@ -41,10 +42,7 @@ async function setUp(schema: string, options: Parameters<typeof startExtraProxy>
   await sql(cluster.primary, schema);
   fixture = await startExtraProxy(cluster, { readsInTransactions: 'all', ...options });
   const client = await connect();
-  await eventually(
-    async () => (await value(client, 'SELECT pg_is_in_recovery() FROM other')) === true,
-    'a replica reads',
-  );
+  await until('a replica reads', async () => (await value(client, 'SELECT pg_is_in_recovery() FROM other')) === true);
   return client;
 }
 
@@ -70,8 +68,7 @@ async function findOnServers(condition: string, columns: string = 'pid'): Promis
   const text = `SELECT ${columns} FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND backend_type IN ('client backend', 'startup') AND ${condition}`;
   return (await Promise.all([cluster.primary, ...cluster.replicas].map(member => sql(member, text)))).flat();
 }
-const untilServerHas = (condition: string) =>
-  eventually(async () => (await findOnServers(condition)).length > 0, condition);
+const untilServerHas = (condition: string) => until(condition, async () => (await findOnServers(condition)).length > 0);
 const REPLAY_WAITS = "backend_type = 'startup' AND wait_event_type = 'Lock'";
 const BUILD_WAITS = "query LIKE '%CONCURRENTLY%' AND wait_event = 'virtualxid'";
 const HOLDER = "query LIKE '/* understudy: holds%' AND state = 'idle in transaction'";
@@ -287,16 +284,13 @@ describe('a slow read stops on its server', () => {
     const client = await setUp('', { lanes });
     const before = fixture.proxy.stats().laneReads;
     if (lanes === 'on')
-      await eventually(
-        async () => (await client.query(PAIRS, [1])) && fixture.proxy.stats().laneReads > before,
-        'a lane',
-      );
+      await until('a lane', async () => (await client.query(PAIRS, [1])) && fixture.proxy.stats().laneReads > before);
     const outcome = client.query(PAIRS, [1_000_000]).catch((error: pg.DatabaseError) => error.code);
     await untilServerHas(RUNNING);
     if (ending === 'disconnect') client.connection.stream.destroy();
     else cancel(client);
     expect(await outcome).toBe(ending === 'cancel' ? '57014' : undefined);
-    await eventually(async () => (await findOnServers(RUNNING)).length === 0, 'the read has stopped');
+    await until('the read has stopped', async () => (await findOnServers(RUNNING)).length === 0);
   });
 });
 
@@ -306,13 +300,13 @@ test('G14: reads that hang on one replica finish on another, and that replica is
   const readAll = () => Promise.all(readers.map(each => value(each, 'SELECT inet_server_port()')));
   const frozen = new Set<number>();
   onTestFinished(() => signalAll([...frozen], 'SIGCONT'));
-  const reported = await eventually(async () => {
+  const reported = await until('the replica is reported', async () => {
     await readAll();
     const idle = "SELECT pid FROM pg_stat_activity WHERE state = 'idle' AND query = 'SELECT inet_server_port()'";
     for (const { pid } of await sql(cluster.replicas[0]!, idle)) frozen.add(Number(pid));
     signalAll([...frozen], 'SIGSTOP');
     return fixture.proxy.stats().stallingReplicas;
-  }, 'the replica is reported');
+  });
   expect(reported).toEqual(['n2']);
 });
 
@@ -323,11 +317,11 @@ test('a replica that was slow gets a trial read, also if a lane must first be op
   const { candidates } = (start.mock.contexts[0] as PositionTracker).view;
   const slow = candidates.find(({ server }) => server.id === 'n2')!;
 
-  await eventually(async () => {
+  await until('the read uses lanes', async () => {
     const before = fixture.proxy.stats().laneReads;
     await client.query('TABLE other');
     return fixture.proxy.stats().laneReads > before;
-  }, 'the read uses lanes');
+  });
   // No lane has this setting yet. Only the slow replica is due for a trial.
   const tenant = await connect({ options: '-c work_mem=7MB' });
   for (const replica of candidates) {
@@ -361,9 +355,9 @@ test('a read that was cancelled on a frozen backend does not run on another serv
   const nap = 'SELECT pg_sleep($1 * pg_is_in_recovery()::int) FROM other';
   await client.query(nap, [0]);
   const outcome = client.query(nap, [600]).catch((error: pg.DatabaseError) => error.code);
-  const { pid } = await eventually(
-    async () => (await sql(cluster.replicas[0]!, "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))[0],
+  const { pid } = await until(
     'the read runs',
+    async () => (await sql(cluster.replicas[0]!, "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))[0],
   );
   signalAll([Number(pid)], 'SIGSTOP');
   try {

@@ -9,8 +9,9 @@ import {
   waitForReplicaCatchUp,
   waitForSleepingQueries,
 } from '../../../../test/support/manual-failover.ts';
-import { CREDENTIALS, connect, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, connect, sql } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, lastRoute, testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
 import {
   blockCatalogRefresh,
@@ -136,19 +137,19 @@ describe('a commit in flight', () => {
     const c = await connectClient(fixture);
     await runStatements(c, ['begin', 'insert into slow values (7)']);
     const outcome = runStatements(c, ['commit', 'select 1']);
-    await eventually(
+    await until(
+      'the commit is in progress',
       async () =>
         (await sql(fixture.primary, "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event = 'advisory'")).length ===
         1,
-      'the commit is in progress',
     );
     const before = fixture.topology.current();
     fixture.topology.set({ ...before, primary: { kind: 'absent', reason: 'nobody asks it yet' } });
     process.kill(pid, 'SIGKILL');
-    await eventually(
+    await until(
+      'the server accepts writes again',
       async () =>
         (await sql(fixture.primary, 'INSERT INTO t SELECT generate_series(100, 104)').catch(() => null)) !== null,
-      'the server accepts writes again',
     );
     fixture.topology.set(before);
     expect(await outcome).toEqual([expect.stringMatching(/^08007 .* I$/), 'SELECT [[1]] I']);
@@ -256,7 +257,7 @@ describe('a commit in flight', () => {
         const openAtMs = performance.now();
         // The router must have known the new primary for a while. Only then can it be sure that the old one sent no
         // response before the failover.
-        await eventually(async () => performance.now() - openAtMs > 500, 'the new primary has been open for 500 ms');
+        await until('the new primary has been open for 500 ms', async () => performance.now() - openAtMs > 500);
         for (const { pid } of backends) process.kill(Number(pid), 'SIGCONT');
       } else await fixture.primary.server.fence();
       expect((await outcome).rows).toEqual([{ i: 7 }]);
@@ -333,9 +334,9 @@ describe('a commit in flight', () => {
     let isAcknowledged = false;
     void outcome.then(() => (isAcknowledged = true));
     const waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    await eventually(
-      async () => isAcknowledged || (await sql(fixture.primary, waits)).length,
+    await until(
       'the commit is acknowledged or waits for a standby again',
+      async () => isAcknowledged || (await sql(fixture.primary, waits)).length,
     );
     expect(isAcknowledged).toBe(false);
     await fixture.primary.server.setSynchronousNames({ kind: 'none' }, 60_000);
@@ -351,10 +352,10 @@ describe('a commit in flight', () => {
     );
     await waitForReplicaCatchUp(fixture);
     const c = await connectClient(fixture);
-    await eventually(async () => {
+    await until('the statement is classified as a read', async () => {
       await c.query('table seen');
       return !(await lastRoute(c)).startsWith(fixture.primary.id);
-    }, 'the statement is classified as a read');
+    });
     await blockCatalogRefresh();
     await c.query('CREATE OR REPLACE VIEW seen AS SELECT adds() AS i');
     const { outcome } = await blockCommit('replicated', () => runStatements(c, ['table seen']));
@@ -473,5 +474,5 @@ test('a setting made by a new function is not lost silently with the transaction
   await waitForSleepingQueries([fixture.primary]);
   await killPrimaryAndFailOver();
   expect(messageTypes(await c.until('E'))).toBe('E');
-  await eventually(async () => c.closed, 'the connection is closed');
+  await until('the connection is closed', async () => c.closed);
 });

@@ -2,8 +2,9 @@ import { Socket } from 'node:net';
 import type pg from 'pg';
 import { describe, expect, test } from 'vitest';
 import { failOverTo, waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
-import { connect, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { connect, sql } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import {
   blockCatalogRefresh,
   COMMITTED,
@@ -37,9 +38,9 @@ describe('a transaction that held locks on the lost primary', () => {
     const append = (text: string): string => `update post set title = title || '${text}'`;
     const holder = await openTransaction(append('holder '));
     const waiter = runStatements(await connectClient(fixture), [`!${append('waiter')}`]);
-    await eventually(async () => (await sql(fixture.primary, LOCK_WAITS)).length, 'the second client waits');
+    await until('the second client waits', async () => (await sql(fixture.primary, LOCK_WAITS)).length);
     await killPrimaryAndFailOver();
-    await eventually(async () => (await sql(n2, LOCK_WAITS)).length, 'the second client waits again');
+    await until('the second client waits again', async () => (await sql(n2, LOCK_WAITS)).length);
     expect([await commit(holder), await waiter]).toEqual([COMMITTED, ['UPDATE [] I']]);
     expect(await sql(n2, 'SELECT title FROM post')).toEqual([{ title: 'holder waiter' }]);
   });
@@ -85,10 +86,10 @@ describe('a transaction that held locks on the lost primary', () => {
     await setUp('INSERT INTO t VALUES (1)');
     const c = await openTransaction('update t set i = i');
     await failOverBehindOtherRouter(async () => (await connect(n2)).query('BEGIN; UPDATE t SET i = i'));
-    await eventually(async () => (await sql(n2, LOCK_WAITS)).length, 'the replay waits');
+    await until('the replay waits', async () => (await sql(n2, LOCK_WAITS)).length);
     await (await connectClient(fixture)).query('insert into post default values');
     expect(await runStatements(c, ['rollback', 'insert into t values (2)'])).toEqual(['ROLLBACK [] I', 'INSERT [] I']);
-    await eventually(async () => (await sql(n2, LOCK_WAITS)).length === 0, 'the replay has ended');
+    await until('the replay has ended', async () => (await sql(n2, LOCK_WAITS)).length === 0);
   });
 });
 
@@ -172,7 +173,7 @@ describe('a read that a schema change has turned into a write, unseen by the rou
     await fixture.primary.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
     const outcome = commit(c);
     const waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    await eventually(async () => (await sql(fixture.primary, waits)).length, 'the commit waits');
+    await until('the commit waits', async () => (await sql(fixture.primary, waits)).length);
     await waitForReplicaCatchUp(fixture);
     await killPrimaryAndFailOver();
     expect(await outcome).toMatch(/^08007 .* I$/);

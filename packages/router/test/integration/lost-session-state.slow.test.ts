@@ -7,13 +7,14 @@ import {
   waitForReplicaCatchUp,
   waitForSleepingQueries,
 } from '../../../../test/support/manual-failover.ts';
-import { eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
   topologyWithPrimary,
   toRoutableServer,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import {
   blockCatalogRefresh,
   fixture,
@@ -42,10 +43,10 @@ const SCHEMA = `
 async function createSchema(): Promise<void> {
   await sql(fixture.primary, SCHEMA);
   const c = await connectClient(fixture);
-  await eventually(async () => {
+  await until('the router knows the tables', async () => {
     await c.query('table copied');
     return !(await lastRoute(c)).startsWith(fixture.primary.id);
-  }, 'the router knows the tables');
+  });
 }
 
 /** Resolves to the first error of an idle client, with the list of the lost state in place of the message. */
@@ -74,9 +75,9 @@ async function openSessions(scripts: readonly (readonly string[])[]): Promise<pg
     for (const statement of script) await c.query(statement);
     clients.push(c);
   }
-  await eventually(
-    async () => fixture.proxy.busyOnPrimaryCount === scripts.filter(script => script.includes('begin')).length,
+  await until(
     'the audits have ended',
+    async () => fixture.proxy.busyOnPrimaryCount === scripts.filter(script => script.includes('begin')).length,
   );
   return clients;
 }
@@ -169,7 +170,7 @@ test.each([
   for (const table of tables) await sql(fixture.primary, `ALTER TABLE ${table} SET LOGGED`);
   const primary = { kind: 'draining', server: toRoutableServer(fixture.primary), drainUntilMs: Infinity } as const;
   fixture.topology.set({ ...fixture.topology.current(), primary });
-  await eventually(async () => fixture.proxy.busyOnPrimaryCount === 0, 'the primary is drained');
+  await until('the primary is drained', async () => fixture.proxy.busyOnPrimaryCount === 0);
   await waitForReplicaCatchUp(fixture);
   await fixture.primary.server.stop(60_000);
   await failOverTo(fixture, n2, n3);
@@ -194,9 +195,9 @@ test('a lock holder whose commit is in doubt is closed without waiting for the n
   const [c] = await openSessions([['select pg_advisory_lock(1)']]);
   await fixture.primary.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
   const outcome = c!.query({ text: 'insert into t values ($1)', values: [1] }).catch((error: unknown) => error);
-  await eventually(
-    async () => (await sql(fixture.primary, "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'")).length,
+  await until(
     'the commit waits',
+    async () => (await sql(fixture.primary, "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'")).length,
   );
   await fixture.primary.server.fence();
   expect(await outcome).toMatchObject({ severity: 'FATAL', code: '08007' });

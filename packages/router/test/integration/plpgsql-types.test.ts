@@ -1,6 +1,6 @@
 import type pg from 'pg';
 import { afterEach, beforeEach, expect, test } from 'vitest';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -8,6 +8,7 @@ import {
   startProxyOn,
   startTestCluster,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 
 // PL/pgSQL resolves %type once per backend. With a pool size of one, all clients share that result.
 let fixture: ProxyFixture;
@@ -26,10 +27,10 @@ beforeEach(async () => {
   );
   fixture = await startProxyOn(cluster, { poolSize: 1 });
   [a, b] = [await connectClient(fixture), await connectClient(fixture)];
-  await eventually(async () => {
+  await until('the catalog snapshot is loaded', async () => {
     await b.query('SELECT * FROM item');
     return !(await lastRoute(b)).startsWith(fixture.primary.id);
-  }, 'the catalog snapshot is loaded');
+  });
 });
 afterEach(() => fixture?.close());
 

@@ -2,7 +2,7 @@ import { type ProxyOptions } from '@understudy/proxy/options';
 import { frontend } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -11,6 +11,7 @@ import {
   startProxyFixture,
   testProxyOptions,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 
 /** One connection per server, so that all clients must share it. */
@@ -172,7 +173,7 @@ describe('backends shared by sessions', () => {
         expect(await backendOf(b), make).not.toBe(pinned);
         expect([await backendOf(a), countPinned()], make).toEqual([pinned, before + 1]);
         await a.query(drop);
-        await eventually(async () => countPinned() === before, `the pin ends after ${drop}`);
+        await until(`the pin ends after ${drop}`, async () => countPinned() === before);
       }
     });
 
@@ -207,10 +208,10 @@ describe('backends shared by sessions', () => {
       );
       const connect = (): Promise<pg.Client> => connectClient(fixture, { user, password: 'pw' });
       const [a, b] = [await connect(), await connect()];
-      await eventually(async () => {
+      await until('the catalog has the table', async () => {
         await a.query(`TABLE ${user}`);
         return (await lastRoute(a)).startsWith('n2');
-      }, 'the catalog has the table');
+      });
       for (const [i, c] of [a, b, a].entries())
         expect(await queryValue(c, `INSERT INTO ${user} DEFAULT VALUES RETURNING id`)).toBe(i + 1);
       await b.query(`INSERT INTO ${user} SELECT WHERE false`);
@@ -225,10 +226,10 @@ describe('backends shared by sessions', () => {
       );
       const a = await connectClient(fixture, { user: 'flusher', password: 'pw' });
       const b = await WireClient.login(fixture.port, 'flusher', 'pw');
-      await eventually(async () => {
+      await until('the catalog has the table', async () => {
         await a.query('TABLE flushed');
         return (await lastRoute(a)).startsWith('n2');
-      }, 'the catalog has the table');
+      });
       await a.query('INSERT INTO flushed DEFAULT VALUES');
       const run = (text: string): Buffer =>
         Buffer.concat([frontend.encodeParse('', text), frontend.encodeBind(text, ''), frontend.encodeExecute(text)]);
@@ -392,7 +393,7 @@ describe('backends shared by sessions', () => {
       const other = await startExtraProxy(fixture, { serverIdleMs: 100 });
       const c = await connectClient(other);
       await c.query(onPrimary('SELECT 1'));
-      await eventually(async () => (await countBackends()) <= before, 'the backend connection is closed');
+      await until('the backend connection is closed', async () => (await countBackends()) <= before);
       expect(await queryValue(c, onPrimary('SELECT 1 AS one'))).toBe(1);
     });
   });

@@ -1,6 +1,6 @@
 import { expect, onTestFinished, test } from 'vitest';
-import { eventually } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, lastRoute, startProxyFixture } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 
 const POLL = 'SELECT id FROM outbox WHERE NOT sent ORDER BY id LIMIT 10';
 
@@ -9,10 +9,10 @@ test('G11: the poll of an outbox runs on the primary while replicas must visit i
   onTestFinished(() => fixture.close());
   const client = await connectClient(fixture);
   const pollUntil = (route: RegExp) =>
-    eventually(async () => {
+    until(`the route ${route}`, async () => {
       for (let i = 0; i < 50; i++) expect((await client.query(POLL)).rows).toEqual([{ id: 100_000 }]);
       return route.test(await lastRoute(client));
-    }, `the route ${route}`);
+    });
   await client.query(`CREATE TABLE outbox WITH (autovacuum_enabled = off) AS
     SELECT id, false AS sent FROM generate_series(1, 100000) id; CREATE INDEX ON outbox (id) WHERE NOT sent`);
   await client.query('UPDATE outbox SET sent = true WHERE id < 100000');
@@ -27,8 +27,8 @@ test('G11: the poll of an outbox runs on the primary while replicas must visit i
   await client.query('RESET understudy.route');
 
   await client.query('VACUUM (INDEX_CLEANUP ON) outbox');
-  await eventually(async () => {
+  await until('the return to the replica', async () => {
     await pollUntil(/^n2: /);
     return (await client.query(`SET understudy.explain = '${POLL}'`)).rows[0].destination === 'replica';
-  }, 'the return to the replica');
+  });
 });

@@ -4,13 +4,14 @@ import { readFileSync } from 'node:fs';
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { eventually, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
   type ProxyFixture,
   startProxyFixture,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
 
 const { encodeQuery: query, encodeParse, encodeBind, encodeExecute, SYNC, FLUSH } = frontend;
@@ -37,7 +38,7 @@ beforeAll(async () => {
     GRANT ALL ON items, visits, cache TO app;
     ALTER ROLE app SET log_statement = 'all'`);
   const app = await connectClient(fixture, { user: 'app', password: 'secret' });
-  await eventually(async () => (await app.query(READ)) && !(await lastRoute(app)).startsWith('n1'), 'a replica reads');
+  await until('a replica reads', async () => (await app.query(READ)) && !(await lastRoute(app)).startsWith('n1'));
 });
 afterAll(() => fixture.close());
 

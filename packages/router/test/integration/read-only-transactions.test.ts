@@ -1,7 +1,7 @@
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -9,6 +9,7 @@ import {
   startProxyFixture,
   toRoutableServer,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 
 let fixture: ProxyFixture;
@@ -51,7 +52,7 @@ describe('a read-only transaction', () => {
     const client = await connectClient(fixture);
     const closed = new Promise<Error>(resolve => client.on('error', resolve));
     await client.query('CREATE FUNCTION take() RETURNS bool LANGUAGE sql AS $$ SELECT pg_try_advisory_lock(7) $$');
-    await eventually(async () => (await servingMember(client, 'BEGIN READ ONLY', 'TABLE t')) === 'n2', 'the catalog');
+    await until('the catalog', async () => (await servingMember(client, 'BEGIN READ ONLY', 'TABLE t')) === 'n2');
     for (const text of ['BEGIN READ ONLY', '/* understudy:replica */ SELECT take()', 'COMMIT'])
       await client.query(text);
     expect(await closed).toMatchObject({ severity: 'FATAL', message: expect.stringContaining('lock on a replica') });
@@ -79,7 +80,7 @@ describe('a read-only transaction', () => {
       primary: { kind: 'draining', server: toRoutableServer(fixture.primary), drainUntilMs: Infinity },
     });
     const held = count(late);
-    await eventually(async () => fixture.proxy.stats().held === 1, 'the new transaction waits');
+    await until('the new transaction waits', async () => fixture.proxy.stats().held === 1);
     expect(await count(early)).toBe(before);
     await early.query('COMMIT');
     expect(fixture.proxy.busyOnPrimaryCount).toBe(0);
@@ -107,7 +108,7 @@ describe('a read-only transaction', () => {
       await writer.query(write);
       await c.query('SELECT pg_backend_pid(), count(*) FROM t').finally(() => c.query('ROLLBACK'));
     };
-    await eventually(async () => (await servingMember(reader, REPEATABLE, 'SELECT 1')) === 'n2', 'a replica answers');
+    await until('a replica answers', async () => (await servingMember(reader, REPEATABLE, 'SELECT 1')) === 'n2');
     await report(reader, 'a', '');
     await expect(report(reader, 'b', 'INSERT INTO t VALUES (5)')).rejects.toMatchObject({ code: '40001' });
     await report(reader, 'c', 'INSERT INTO t VALUES (6)');
@@ -128,7 +129,7 @@ describe('a read-only transaction', () => {
     ['SELECT FROM t FOR UPDATE', '25006'],
   ])('at repeatable read keeps its snapshot when %s fails with %s', async (text, code) => {
     const [writer, reader] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
-    await eventually(async () => (await servingMember(reader, REPEATABLE, 'TABLE t')) === 'n2', 'a replica answers');
+    await until('a replica answers', async () => (await servingMember(reader, REPEATABLE, 'TABLE t')) === 'n2');
     await reader.query(REPEATABLE);
     const before = await count(reader);
     await writer.query('INSERT INTO t VALUES (3)');
@@ -155,9 +156,9 @@ describe('a read-only transaction', () => {
   test('that must move to the primary fails instead of getting a different now() from a view', async () => {
     await sql(fixture.primary, 'CREATE VIEW moment AS SELECT now()::text AS at; CREATE SEQUENCE counter');
     const reader = await connectClient(fixture);
-    await eventually(
-      async () => (await servingMember(reader, 'BEGIN READ ONLY', 'TABLE moment')) === 'n2',
+    await until(
       'a replica answers',
+      async () => (await servingMember(reader, 'BEGIN READ ONLY', 'TABLE moment')) === 'n2',
     );
     for (const statement of ['BEGIN READ ONLY', 'TABLE moment']) await reader.query(statement);
     await expect(reader.query('TABLE counter')).rejects.toMatchObject({ code: '40001' });
@@ -275,12 +276,12 @@ describe('router settings in a transaction', () => {
 test('a report keeps its snapshot while its replica is out of the topology, as during a reload', async () => {
   const c = await connectClient(fixture);
   const begin = 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY';
-  await eventually(async () => {
+  await until('a snapshot on the replica', async () => {
     await c.query('ROLLBACK');
     await c.query(begin);
     await c.query('SELECT max(i) AS unlisted FROM t');
     return (await lastRoute(c)).startsWith('n2');
-  }, 'a snapshot on the replica');
+  });
   const before = await count(c);
   await sql(fixture.primary, 'INSERT INTO t VALUES (1)');
   const fullTopology = fixture.topology.current();

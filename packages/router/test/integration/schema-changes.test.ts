@@ -1,9 +1,10 @@
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, type ProxyFixture, startProxyFixture } from '../../../../test/support/proxy-fixture.ts';
 import { byTier } from '../../../../test/support/tier.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
 import { formatWithColumns, SCHEMA_CHANGE_SCENARIOS, type ScenarioStep } from './support/schema-change-scenarios.ts';
 
@@ -21,7 +22,8 @@ describe('statements whose schema changes while they are in use', () => {
   /** Waits until the replica has replayed all WAL of the primary. */
   async function waitForReplay(): Promise<void> {
     const [end] = await sql(fixture.primary, 'SELECT pg_current_wal_flush_lsn() AS lsn');
-    await eventually(
+    await until(
+      'the replica has replayed',
       async () =>
         (
           await sql(
@@ -29,7 +31,6 @@ describe('statements whose schema changes while they are in use', () => {
             `SELECT pg_last_wal_replay_lsn() >= '${String(end?.['lsn'])}' AS there`,
           )
         )[0]?.['there'] === true,
-      'the replica has replayed',
     );
   }
 

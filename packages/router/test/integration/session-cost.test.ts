@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs';
 import type { ProxyOptions } from '@understudy/proxy/options';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -12,6 +12,7 @@ import {
   startExtraProxy,
   startProxyFixture,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 
 let fixture: ProxyFixture;
 let roleCount = 0;
@@ -47,7 +48,7 @@ async function connectClients(count: number, options: Partial<ProxyOptions> = {}
   const clients: pg.Client[] = [];
   while (clients.length < count) clients.push(await connectClient(proxy, { user, password: 'app' }));
   onTestFinished(() => proxy.proxy.stop());
-  await eventually(() => readsOnReplica(clients[0]!), 'the catalog is known');
+  await until('the catalog is known', () => readsOnReplica(clients[0]!));
   return clients;
 }
 
@@ -129,10 +130,10 @@ describe('G11: with a pool of two connections', () => {
     await writer!.query('DELETE FROM t');
     expect(await getPinReasons(writer!)).toEqual(['', ...others.map(() => reason)]);
     await Promise.all(others.map(c => c.query(unpin)));
-    await eventually(async () => {
+    await until('the pool has its size again', async () => {
       const { rows } = await writer!.query('SHOW understudy.pools');
       return Number(rows.find(row => row.role === 'primary').connections) <= 2;
-    }, 'the pool has its size again');
+    });
   });
 
   test('a setting whose name is a parameter or the constant argument of a helper pins nobody', async () => {
@@ -229,7 +230,7 @@ test('nothing follows the FATAL error of a session whose request waits for a con
   const ended = new Promise(resolve => connection.once('end', resolve));
   void waiter!.query('DELETE FROM marked').catch(() => undefined);
   const isWaiting = async () => (await holder!.query('SHOW understudy.pools')).rows.some(row => row.waiting === '1');
-  await eventually(isWaiting, 'the request waits');
+  await until('the request waits', isWaiting);
   await holder!.query(`SELECT pg_terminate_backend(${processID})`);
   await ended;
   expect(severities).toEqual(['FATAL']);

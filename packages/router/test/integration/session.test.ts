@@ -2,13 +2,14 @@ import { once } from 'node:events';
 import { connect } from 'node:net';
 import { encodeCancelRequest, frontend, readErrorFields } from '@understudy/wire';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
   type ProxyFixture,
   startProxyFixture,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { WireClient } from '../../../../test/support/wire-client.ts';
 
 describe('sessions through the proxy', () => {
@@ -163,25 +164,19 @@ describe('sessions through the proxy', () => {
       expect(await queryValue(c, '/* understudy:replica */ SELECT sly()')).toBe(1);
       expect(await queryValue(c, 'SELECT count(*)::int FROM log')).toBe(1);
       // A background refresh of the catalog may make the proxy reclassify the statement once more.
-      await eventually(async () => {
+      await until('the refusal is remembered', async () => {
         const before = refusals();
         expect(await queryValue(c, '/* understudy:replica */ SELECT sly()')).toBe(1);
         return refusals() === before;
-      }, 'the refusal is remembered');
+      });
     });
 
     test('user-defined functions run on replicas if they only read, regardless of their declared volatility', async () => {
       const c = await connectClient(fixture);
       await c.query('CREATE FUNCTION calm() RETURNS bool LANGUAGE sql STABLE AS $$ SELECT pg_is_in_recovery() $$');
       await c.query('CREATE FUNCTION wild() RETURNS bool LANGUAGE sql VOLATILE AS $$ SELECT pg_is_in_recovery() $$');
-      await eventually(
-        async () => (await queryValue(c, 'SELECT calm()')) === true,
-        'calm() is in the catalog snapshot',
-      );
-      await eventually(
-        async () => (await queryValue(c, 'SELECT wild()')) === true,
-        'wild() is in the catalog snapshot',
-      );
+      await until('calm() is in the catalog snapshot', async () => (await queryValue(c, 'SELECT calm()')) === true);
+      await until('wild() is in the catalog snapshot', async () => (await queryValue(c, 'SELECT wild()')) === true);
       await c.query(
         'CREATE OR REPLACE FUNCTION calm() RETURNS bool LANGUAGE sql STABLE AS $$ SELECT pg_is_in_recovery() FROM pg_advisory_xact_lock(1) $$',
       );
@@ -235,7 +230,7 @@ describe('sessions through the proxy', () => {
     test('cancels the rest of a split query string if the part in flight completes', async () => {
       const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
       const find = "SELECT pid FROM pg_stat_activity WHERE query LIKE '%before_split'";
-      const pid = await eventually(async () => {
+      const pid = await until('a transaction on a replica', async () => {
         for (const text of [
           'rollback',
           '/* understudy:replica */ begin isolation level repeatable read read only',
@@ -245,7 +240,7 @@ describe('sessions through the proxy', () => {
           await c.untilReady();
         }
         return Number((await Promise.all(fixture.replicas.map(replica => sql(replica, find)))).flat()[0]?.['pid']);
-      }, 'a transaction on a replica');
+      });
       // A backend ignores a cancel that arrives before it has read its query.
       process.kill(pid, 'SIGSTOP');
       c.send(frontend.encodeQuery('savepoint s; select 2'));
@@ -265,13 +260,13 @@ describe('sessions through the proxy', () => {
       expect(key.secret.length).toBe(bytes);
       for (const text of ['select pg_sleep(30)', 'begin; select pg_sleep(30)']) {
         c.send(frontend.encodeQuery(text));
-        await eventually(async () => {
+        await until('it runs', async () => {
           for (const server of [fixture.primary, ...fixture.replicas]) {
             if ((await sql(server, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'")).length > 0)
               return true;
           }
           return false;
-        }, 'it runs');
+        });
         await cancelWith({ ...key, secret: Buffer.alloc(bytes, 1) });
         expect(c.pending.replaceAll(/[TC]/g, '')).toBe('');
         await cancelWith(key);
@@ -298,12 +293,10 @@ describe('sessions through the proxy', () => {
       c.send(frontend.encodeQuery(`SELECT repeat('x', ${ROW_BYTES}) FROM generate_series(1, ${ROWS})`));
       const waitingOnClient =
         "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'ClientWrite' AND query LIKE '%generate_series%'";
-      await eventually(
-        async () =>
-          (await Promise.all([fixture.primary, ...fixture.replicas].map(s => sql(s, waitingOnClient)))).some(
-            rows => rows.length > 0,
-          ),
-        'the server waits for the client',
+      await until('the server waits for the client', async () =>
+        (await Promise.all([fixture.primary, ...fixture.replicas].map(s => sql(s, waitingOnClient)))).some(
+          rows => rows.length > 0,
+        ),
       );
       expect(process.memoryUsage().rss - before).toBeLessThan(100_000_000);
       c.socket.resume();

@@ -1,7 +1,7 @@
 import type { ProxyOptions } from '@understudy/proxy/options';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -10,6 +10,7 @@ import {
   startProxyFixture,
   testProxyOptions,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { renderWaitingTenants } from '../../../server/src/cli/output/tenants-view.ts';
 import { BackendConnection } from '../../src/backend/connection.ts';
 
@@ -35,7 +36,7 @@ const login = (proxy: ProxyFixture, user: string, database = 'postgres'): Promis
 const write = (client: pg.Client): Promise<unknown> => client.query('INSERT INTO orders VALUES (1)');
 const hold = (client: pg.Client): Promise<unknown> => client.query('BEGIN; INSERT INTO orders VALUES (1)');
 const untilWaiting = ({ proxy }: ProxyFixture, count: number): Promise<unknown> =>
-  eventually(async () => proxy.stats().pools.some(({ waiting }) => waiting === count), `${count} clients wait`);
+  until(`${count} clients wait`, async () => proxy.stats().pools.some(({ waiting }) => waiting === count));
 const countBackends = async (where = 'true'): Promise<number> =>
   (
     await sql(
@@ -103,16 +104,12 @@ describe('the budget of a server', () => {
       expect(await countBackends()).toBeLessThanOrEqual(limits.maxServerConnections);
     }
     await proxy.proxy.reload(testProxyOptions({ ...limits, serverIdleMs: 100 }));
-    await eventually(
-      async () => (await countBackends("datname LIKE 'd_'")) === 0,
-      'the connections are closed',
-      30_000,
-    );
+    await until('the connections are closed', async () => (await countBackends("datname LIKE 'd_'")) === 0, 30_000);
   });
 
   test('is shared by proxies, and moves to the one that needs it', { tags: 'slow' }, async () => {
     const proxies = await times(2, () => startExtraProxy(fixture, { maxServerConnections: 20 }));
-    await eventually(async () => (await countBackends("application_name LIKE '%claim=10 %'")) === 2, 'each has half');
+    await until('each has half', async () => (await countBackends("application_name LIKE '%claim=10 %'")) === 2);
     for (const proxy of proxies) {
       const clients = await times(10, () => login(proxy, 'web'));
       await Promise.all(clients.map(hold));
@@ -147,10 +144,10 @@ describe('one tenant cannot starve the others', () => {
     const proxy = await startExtraProxy(fixture, { poolSize: 3, freshWaitMs: 20, lanes: 'off' });
     const [writer, ...readers] = await times(5, () => login(proxy, 'web'));
     const locker = await login(proxy, 'jobs');
-    await eventually(async () => {
+    await until('the replica serves reads', async () => {
       await writer!.query('SELECT * FROM locked');
       return (await lastRoute(writer!)).startsWith('n2');
-    }, 'the replica serves reads');
+    });
     await sql(fixture.replicas[0]!, 'SELECT pg_wal_replay_pause()');
     try {
       await write(locker);
@@ -207,7 +204,7 @@ describe.each([
       ports.add(port);
       await client.query('COMMIT');
       await client.end();
-      await eventually(isQuiet, 'the connection is back in its pool');
+      await until('the connection is back in its pool', isQuiet);
     }
     expect(ports.size).toBe(2);
   });
@@ -226,7 +223,7 @@ describe.each([
       expect((await client.query(READ)).rows).toMatchObject([{ a: `${value}`, b: names === 'ab' ? `${value}` : null }]);
       await client.query('COMMIT');
       await client.end();
-      await eventually(async () => proxy.proxy.stats().clients === 1, 'only the first client is connected');
+      await until('only the first client is connected', async () => proxy.proxy.stats().clients === 1);
     }
     // Each of the two sets of names needs at most a lane and a connection for the transaction.
     expect(opened.mock.calls.length).toBeLessThanOrEqual(4);

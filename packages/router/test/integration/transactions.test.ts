@@ -1,11 +1,12 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
   type ProxyFixture,
   startProxyFixture,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { connectDirectly, runRoutedAndDirect, runStatements } from './support/statement-results.ts';
 
 let fixture: ProxyFixture;
@@ -204,5 +205,5 @@ test('no statement of a transaction runs if its BEGIN fails', async () => {
     expect.stringMatching(/^ROLLBACK \[\] I$/),
   ]);
   fixture.topology.set({ ...fullTopology, term: 3 });
-  await eventually(async () => (await routed.query('select 1')).rows.length === 1, 'the primary serves again');
+  await until('the primary serves again', async () => (await routed.query('select 1')).rows.length === 1);
 });

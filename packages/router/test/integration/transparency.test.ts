@@ -4,7 +4,7 @@ import { connect } from 'node:net';
 import { encodeStartupMessage, frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -13,6 +13,7 @@ import {
   startProxyOn,
   startTestCluster,
 } from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 import { define } from './extensions/routes.ts';
 import { DRIVER_SCHEMA, DRIVER_SESSIONS, type DriverSession, RELATED_SESSIONS } from './support/driver-sessions.ts';
@@ -87,11 +88,11 @@ describe('the statements that drivers send', () => {
     const direct = await run(fixture.primary.spec.settings.port, session);
     expect(await countLinesOnPrimary()).toBeGreaterThan(before);
     // The router uses the primary for the first login of a role, and until it has read the catalog.
-    await eventually(async () => {
+    await until('a session adds nothing to the log of the primary', async () => {
       const lines = await countLinesOnPrimary();
       await run(fixture.port, session);
       return (await countLinesOnPrimary()) === lines;
-    }, 'a session adds nothing to the log of the primary');
+    });
     expect(await run(fixture.port, session)).toEqual(direct);
   });
 
@@ -100,7 +101,7 @@ describe('the statements that drivers send', () => {
   );
 
   const waitForPinned = (count: number): Promise<unknown> =>
-    eventually(async () => fixture.proxy.stats().sessions.pinned === count, `${count} clients are pinned`);
+    until(`${count} clients are pinned`, async () => fixture.proxy.stats().sessions.pinned === count);
 
   test.each([
     ['DECLARE c CURSOR WITH HOLD FOR SELECT 1', 'CLOSE c'],
@@ -110,9 +111,9 @@ describe('the statements that drivers send', () => {
   ])('after %s, reads use a replica, and %s ends the pin', async (pin, release) => {
     const c = await connectClient(fixture);
     await c.query(pin);
-    await eventually(
-      async () => (await c.query('SELECT count(*) FROM driven')) && (await lastRoute(c)).startsWith('n2'),
+    await until(
       'a read runs on the replica',
+      async () => (await c.query('SELECT count(*) FROM driven')) && (await lastRoute(c)).startsWith('n2'),
     );
     await waitForPinned(1);
     await c.query(release);
@@ -123,16 +124,13 @@ describe('the statements that drivers send', () => {
   test('the backend of a pinned session does not stay idle while its client reads on a replica', async () => {
     const c = await connectClient(fixture);
     const [{ pid }] = (await c.query('SELECT pg_backend_pid() AS pid, pg_advisory_lock(8) FROM pg_am LIMIT 1')).rows;
-    await eventually(
-      async () => (await c.query('SELECT 1')) && (await lastRoute(c)).startsWith('n2'),
-      'it reads there',
-    );
+    await until('it reads there', async () => (await c.query('SELECT 1')) && (await lastRoute(c)).startsWith('n2'));
     const idleSince = async (): Promise<unknown> =>
       (await sql(fixture.primary, `SELECT state_change::text FROM pg_stat_activity WHERE pid = ${pid}`))[0]?.[
         'state_change'
       ];
     const before = await idleSince();
-    await eventually(async () => (await c.query('SELECT 1')) && (await idleSince()) !== before, 'the backend is woken');
+    await until('the backend is woken', async () => (await c.query('SELECT 1')) && (await idleSince()) !== before);
     await c.end();
   });
 });
@@ -342,5 +340,5 @@ test('a connection past its lifetime is replaced when it is idle', async () => {
   const process = async (): Promise<unknown> =>
     (await c.query('SELECT pg_backend_pid() AS p FROM pg_am LIMIT 1')).rows[0]?.p;
   const first = await process();
-  await eventually(async () => (await process()) !== first, 'another backend serves the client', 60_000);
+  await until('another backend serves the client', async () => (await process()) !== first, 60_000);
 });

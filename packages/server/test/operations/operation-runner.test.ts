@@ -3,12 +3,13 @@ import type { ClusterState, SoftwareList } from '@understudy/core/cluster';
 import { DEFAULT_SETTINGS } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, test } from 'vitest';
+import { until } from '../../../../test/support/wait.ts';
 import { DEFAULT_RULE, healthyReports } from '../../../core/test/failover/view-builder.ts';
 import { OperationContext } from '../../src/operations/context.ts';
 import { OperationRunner } from '../../src/operations/operation-runner.ts';
 import { EventLog } from '../../src/status/event-log.ts';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
-import { testDirectory, threeMembers, until } from '../store/fixture.ts';
+import { testDirectory, threeMembers } from '../store/fixture.ts';
 import { member, status } from '../support/status.ts';
 
 const RULE = DEFAULT_RULE;
@@ -69,7 +70,7 @@ async function settle(
   reason: string,
   eventDelayMs: number,
 ): Promise<void> {
-  await until(() => store.current.state.intent !== null, 'the stored intent');
+  await until('the stored intent', () => store.current.state.intent !== null);
   const { revision, state } = store.current;
   const after = { ...next(state), intent: null };
   await store.compareAndSwap(revision, after);
@@ -101,7 +102,7 @@ describe('a change of the primary', () => {
   test('succeeds even if the agent died before it sent the event', async () => {
     const made = await operator();
     const pending = made.operator.perform(SWITCHOVER, 10_000);
-    await until(() => made.store.current.state.intent !== null, 'the stored intent');
+    await until('the stored intent', () => made.store.current.state.intent !== null);
     const { revision, state } = made.store.current;
     await made.store.compareAndSwap(revision, {
       ...state,
@@ -122,7 +123,7 @@ describe('a change of the primary', () => {
     const made = await operator();
     const pending = made.operator.perform(SWITCHOVER, 300);
     const late = expect(pending).rejects.toMatchObject({ code: 'timed-out' });
-    await until(() => made.store.current.state.intent !== null, 'the stored intent');
+    await until('the stored intent', () => made.store.current.state.intent !== null);
     const { revision, state } = made.store.current;
     const proposal = { term: 8, by: 'n1', trigger: 'switchover', atMs: 0, noticedMs: 0 } as const;
     await made.store.compareAndSwap(revision, { ...state, proposal });
@@ -176,7 +177,7 @@ describe('members', () => {
   test('a removed member is marked as leaving until the agents drop it from the state', async () => {
     const made = await operator();
     const removal = made.operator.perform({ kind: 'remove-replica', id: 'n3' }, 10_000);
-    await until(() => made.store.current.state.members['n3']?.lifecycle === 'leaving', 'the mark');
+    await until('the mark', () => made.store.current.state.members['n3']?.lifecycle === 'leaving');
     const { revision, state } = made.store.current;
     const { n3: _gone, ...members } = state.members;
     await made.store.compareAndSwap(revision, { ...state, members });

@@ -2,7 +2,8 @@
 
 import type { ClusterState, MemberReport, Store, VersionedState } from '@understudy/core/cluster';
 import { expect, test } from 'vitest';
-import { makeReport, until } from './fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
+import { makeReport } from './fixture.ts';
 
 /** A store listener that records everything that it receives. */
 export class RecordingListener {
@@ -85,7 +86,7 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     const { revision: first, state } = await store.read();
     let last = first;
     for (let i = 0; i < 5; i++) last = (await store.compareAndSwap(last, paused(state, i))).current.revision;
-    await until(() => listener.states.at(-1)?.revision === last, 'the last state');
+    await until('the last state', () => listener.states.at(-1)?.revision === last);
     expect(listener.revisions).toEqual(listener.revisions.toSorted((a, b) => a - b));
     expect(listener.states[0]?.revision).toBe(first);
     expect(listener.states.at(-1)?.state.paused).toEqual({ atMs: 4 });
@@ -97,11 +98,11 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     store.watch(early);
     await store.publishReport(makeReport('n1'));
     await store.publishReport(makeReport('n1', { sequence: 2 }));
-    await until(() => early.reports.at(-1)?.sequence === 2, 'the second report');
+    await until('the second report', () => early.reports.at(-1)?.sequence === 2);
     expect(early.reports.at(-1)).toEqual(makeReport('n1', { sequence: 2 }));
     const late = new RecordingListener();
     store.watch(late);
-    await until(() => late.reports.length > 0, 'a report for a late subscriber');
+    await until('a report for a late subscriber', () => late.reports.length > 0);
     expect(late.reports).toEqual([makeReport('n1', { sequence: 2 })]);
     expect(late.states).toHaveLength(1);
   });
@@ -117,8 +118,8 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     const { current } = await store.compareAndSwap(revision, paused(state, 1));
     await store.publishReport(makeReport('n1'));
     await until(
-      () => subscribed.reports.length === 1 && subscribed.states.at(-1)?.revision === current.revision,
       'an update for the remaining subscriber',
+      () => subscribed.reports.length === 1 && subscribed.states.at(-1)?.revision === current.revision,
     );
     expect(unsubscribed.states).toHaveLength(receivedCount);
     expect(unsubscribed.reports).toHaveLength(0);
@@ -142,8 +143,8 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     expect(kind).toBe('done');
     await store.publishReport(makeReport('n1'));
     await until(
-      () => listener.reports.length === 1 && listener.states.at(-1)?.revision === current.revision,
       'an update for the other subscriber',
+      () => listener.reports.length === 1 && listener.states.at(-1)?.revision === current.revision,
     );
     expect(thrown).toBeGreaterThanOrEqual(2);
   });

@@ -67,12 +67,3 @@ function toLink(port: MessagePort): IpcLink {
     onClose: listener => port.once('close', listener),
   };
 }
-
-/** Polls until the condition holds. Throws after the timeout. */
-export async function until(condition: () => boolean, what: string, timeoutMs = 60_000): Promise<void> {
-  const end = performance.now() + timeoutMs;
-  while (!condition()) {
-    if (performance.now() > end) throw new Error(`not within ${timeoutMs} ms: ${what}`);
-    await new Promise(resolve => setTimeout(resolve, 2));
-  }
-}

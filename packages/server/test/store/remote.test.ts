@@ -2,13 +2,14 @@ import { fork } from 'node:child_process';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, onTestFinished, test } from 'vitest';
+import { until } from '../../../../test/support/wait.ts';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
 import { type IpcLink, openChannel, type StoreRequest } from '../../src/store/link.ts';
 import { createLinkToChild } from '../../src/store/process-link.ts';
 import { RemoteStore } from '../../src/store/remote.ts';
 import { serveStore } from '../../src/store/serve.ts';
 import { RecordingListener, testStoreContract } from './contract.ts';
-import { createLinkPair, makeReport, testDirectory, threeMembers, until } from './fixture.ts';
+import { createLinkPair, makeReport, testDirectory, threeMembers } from './fixture.ts';
 
 const embedded = (): Promise<EmbeddedStore> =>
   EmbeddedStore.create(join(testDirectory(), 'state.json'), threeMembers());
@@ -32,8 +33,8 @@ describe('the remote store', () => {
     await remotes[0]!.publishReport(makeReport('n1'));
     await remotes[0]!.compareAndSwap(1, { ...threeMembers(), paused: { atMs: 1 } });
     await until(
-      () => recorder.reports.length === 1 && recorder.states.at(-1)?.revision === 2,
       'an update from the other store',
+      () => recorder.reports.length === 1 && recorder.states.at(-1)?.revision === 2,
     );
     expect((await remotes[1]!.compareAndSwap(1, threeMembers())).kind).toBe('conflict');
   });
@@ -167,6 +168,6 @@ test('channels on one link are isolated from each other', async () => {
   openChannel(clientEnd, 'control').send({ kind: 'stop' });
   clientEnd.send('no envelope at all');
   openChannel(clientEnd, 'store').send({ kind: 'read', id: 1 } satisfies StoreRequest);
-  await until(() => received.length > 0, 'a message');
+  await until('a message', () => received.length > 0);
   expect(received).toEqual([{ kind: 'read', id: 1 }]);
 });

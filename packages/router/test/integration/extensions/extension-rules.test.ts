@@ -1,8 +1,9 @@
 // Tests each kind of object that extensions create, with contrib modules and plain SQL.
 
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, type ProxyFixture, startProxyFixture } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { define, routeOf, valueOf } from './routes.ts';
 
 const ASIDE_FIRST = '"Aside", pg_catalog, public';
@@ -118,7 +119,7 @@ test('the search path of a role or of the cluster counts too', async () => {
   ] as const) {
     await sql(fixture.primary, `ALTER SYSTEM SET search_path = ${path}`);
     await sql(fixture.primary, 'SELECT pg_reload_conf()');
-    await eventually(async () => (await routeOf(c, 'SELECT version()')).includes(route), `the route has ${route}`);
+    await until(`the route has ${route}`, async () => (await routeOf(c, 'SELECT version()')).includes(route));
   }
 });
 

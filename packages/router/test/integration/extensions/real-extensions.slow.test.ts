@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { failOverTo, sleepOnlyOn, waitForSleepingQueries } from '../../../../../test/support/manual-failover.ts';
-import { eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
+import { sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   type ProxyFixture,
@@ -16,6 +16,7 @@ import {
   startTestCluster,
 } from '../../../../../test/support/proxy-fixture.ts';
 import { DEBIAN_BIN, has } from '../../../../../test/support/requirements.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { define, routeOf, valueOf } from './routes.ts';
 
 const lines = (text: string): string[] => text.trim().split(/\n\s*/);
@@ -119,7 +120,7 @@ function testInstallation(getBin: () => string | undefined, extensions: string[]
   test('DDL does not pin its session', async () => {
     const c = await connectClient(fixture);
     await c.query('CREATE TABLE made (id int PRIMARY KEY, c cube); ALTER TABLE made ADD name text; ANALYZE made');
-    await eventually(async () => (await routeOf(c, 'TABLE made')) === 'replica', 'a replica answers');
+    await until('a replica answers', async () => (await routeOf(c, 'TABLE made')) === 'replica');
   });
 
   test("isn's weak mode stays with its session", async () => {
@@ -243,9 +244,9 @@ describe.runIf(has('micromamba'))('pgvector', () => {
 
   test('the settings are known after a search on another connection', async () => {
     const c = await connectClient(await startExtraProxy(fixture, {}), { user: 'app', password: 'pw' });
-    await eventually(
-      async () => (await routeOf(c, "SELECT FROM item ORDER BY v <-> '[1,1]'")) === 'replica',
+    await until(
       'a replica searches',
+      async () => (await routeOf(c, "SELECT FROM item ORDER BY v <-> '[1,1]'")) === 'replica',
     );
     expect(await valueOf(c, "SELECT setting FROM pg_settings WHERE name = 'hnsw.ef_search'")).toBe('40');
   });

@@ -1,8 +1,9 @@
 // Helpers for the tests of extensions.
 
 import type pg from 'pg';
-import { eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, lastRoute, type ProxyFixture } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 
 export const valueOf = async (c: pg.Client, text: string): Promise<unknown> =>
   (await c.query({ text, rowMode: 'array' })).rows[0]?.[0];
@@ -22,6 +23,6 @@ export async function define(fixture: ProxyFixture, ddl: string): Promise<void> 
   await sql(fixture.primary, `${ddl}; CREATE TABLE public.${marker} ()`);
   const c = await connectClient(fixture);
   const isKnown = async (): Promise<boolean> => !/catalog|does not know/.test(await routeOf(c, `TABLE ${marker}`));
-  await eventually(isKnown, 'the router has read the catalog', 60_000);
+  await until('the router has read the catalog', isKnown, 60_000);
   await c.end();
 }

@@ -4,8 +4,9 @@ import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { sleepOnlyOn, waitForSleepingQueries } from '../../../../../test/support/manual-failover.ts';
-import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, lastRoute, startReplica, toRoutableServer } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
 import { WalPositionMonitor } from '../../../src/freshness/position-monitor.ts';
 import {
@@ -27,10 +28,10 @@ useFailoverFixture();
 async function readOn(replica: TestMember, ...setup: readonly string[]): Promise<pg.Client> {
   const c = await connectClient(fixture);
   await waitForCatalog(c);
-  await eventually(async () => {
+  await until(`the transaction reads on ${replica.id}`, async () => {
     for (const text of ['rollback', 'begin', ...setup, 'table t']) await c.query(text);
     return (await lastRoute(c)).startsWith(replica.id);
-  }, `the transaction reads on ${replica.id}`);
+  });
   return c;
 }
 

@@ -2,8 +2,9 @@ import { frontend } from '@understudy/wire';
 import pg from 'pg';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { failOverTo } from '../../../../../test/support/manual-failover.ts';
-import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, testProxyOptions, toRoutableServer } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { WireClient } from '../../../../../test/support/wire-client.ts';
 import {
   blockCommit,
@@ -39,7 +40,7 @@ const drainingPrimary = () =>
 
 async function waitForBlockedStatement(): Promise<void> {
   const findWaiter = 'SELECT FROM pg_locks WHERE NOT granted';
-  await eventually(async () => (await sql(fixture.primary, findWaiter)).length > 0, 'the statement waits');
+  await until('the statement waits', async () => (await sql(fixture.primary, findWaiter)).length > 0);
 }
 
 test('a statement that has run for longer than the hold timeout waits for the next primary', {
@@ -75,7 +76,7 @@ test('a statement that has waited for a backend for longer than the hold timeout
   const c = await connectClient(fixture);
   const rival = await openTransaction('insert into t values (1)');
   const inserting = c.query('insert into t values (2)').catch((error: Error) => error);
-  await eventually(async () => fixture.proxy.stats().pools.some(({ waiting }) => waiting > 0), 'the statement waits');
+  await until('the statement waits', async () => fixture.proxy.stats().pools.some(({ waiting }) => waiting > 0));
 
   await failOverAfterHoldTimeout();
   await rival.query('commit');
@@ -121,7 +122,7 @@ test('a read that is taken off a stalled replica after the hold timeout waits fo
     .catch((error: Error) => error)
     .finally(() => (hasEnded = true));
   const findSleeper = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-  await eventually(async () => hasEnded || (await sql(n2, findSleeper)).length > 0, 'the read runs on the replica');
+  await until('the read runs on the replica', async () => hasEnded || (await sql(n2, findSleeper)).length > 0);
   // The router leaves a read alone while its replica reports it as active.
   const findBackends = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep' OR usename = 'understudy_router'";
   const pids = (await sql(n2, findBackends)).map(({ pid }) => Number(pid));
@@ -134,7 +135,7 @@ test('a read that is taken off a stalled replica after the hold timeout waits fo
   const replicas = open.replicas.map(replica => ({ ...replica, weight: 0 }));
   fixture.topology.set({ ...open, primary: drainingPrimary(), replicas });
   advanceClock(FAILOVER_OPTIONS.holdTimeoutMs);
-  await eventually(async () => hasEnded || fixture.proxy.stats().held === 1, 'the read is held');
+  await until('the read is held', async () => hasEnded || fixture.proxy.stats().held === 1);
   fixture.topology.set({ ...open, replicas });
   expect(await reading).toMatchObject({ rowCount: 1 });
 });

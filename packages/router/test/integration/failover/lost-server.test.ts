@@ -1,13 +1,14 @@
 import pg from 'pg';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { signalAll } from '../../../../../test/support/freeze.ts';
-import { eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
+import { sql } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   type ProxyFixture,
   startProxyFixture,
   topologyWithPrimary,
 } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 
 let fixture: ProxyFixture;
 let frozen: number[] = [];
@@ -38,11 +39,11 @@ test('G18: a read that waits for the preparation of a lane on a former primary i
   const [first, second] = [await connectClient(fixture), await connectClient(fixture)];
   const read = (client: pg.Client) => client.query('SELECT $1::int AS n', [7]);
   await second.query("SET timezone = 'Europe/Paris'");
-  await eventually(async () => (await read(first), fixture.proxy.stats().laneReads > 0), 'reads use a lane');
-  await eventually(async () => countBusy() === 0, 'the lane is closed');
+  await until('reads use a lane', async () => (await read(first), fixture.proxy.stats().laneReads > 0));
+  await until('the lane is closed', async () => countBusy() === 0);
   await freezeBackends();
   const result = read(second);
-  await eventually(async () => countBusy() === 1, 'the read has a connection');
+  await until('the read has a connection', async () => countBusy() === 1);
   expect(fixture.proxy.stats().lanes).toBe(0);
   beginNextTerm();
   expect((await result).rows).toEqual([{ n: 7 }]);

@@ -4,8 +4,9 @@ import type { Socket } from 'node:net';
 import { frontend } from '@understudy/wire';
 import { expect, onTestFinished, test } from 'vitest';
 import { failOverTo } from '../../../../../test/support/manual-failover.ts';
-import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, lastRoute, toRoutableServer } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
 import { fixture, n2, n3, rowsOnNewPrimary, useFailoverFixture, waitForCatalog } from '../support/failover-fixture.ts';
 
@@ -69,7 +70,7 @@ test.each(REPLICAS)('G9: a transaction finishes its read and can then write if i
   const reading = c.query("select repeat('x', 1000) from generate_series(1, 60000)");
   await new Promise(resolve => void stream.once('data', () => resolve(stream.pause())));
   const isBlocked = "SELECT FROM pg_stat_activity WHERE wait_event = 'ClientWrite'";
-  await eventually(async () => (await sql(replica(), isBlocked)).length, 'the replica waits for the client');
+  await until('the replica waits for the client', async () => (await sql(replica(), isBlocked)).length);
   await failOver();
   stream.resume();
   expect((await reading).rowCount).toBe(60_000);

@@ -6,9 +6,10 @@ import { type AddressInfo, connect, createServer } from 'node:net';
 import { pipeline } from 'node:stream';
 import pg from 'pg';
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
-import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, testProxyOptions } from '../../../../../test/support/proxy-fixture.ts';
 import { byTier } from '../../../../../test/support/tier.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import type { BackendConnectOptions } from '../../../src/backend/connect-options.ts';
 import { isServerStillRunning } from '../../../src/backend/ping.ts';
 import {
@@ -36,10 +37,7 @@ const terminate = (marker: string): string =>
 
 /** Returns the PID of the backend that waits for a lock. */
 const waitForBlockedLogin = (admin: pg.Client): Promise<number> =>
-  eventually(
-    async () => (await admin.query('SELECT pid FROM pg_locks WHERE NOT granted')).rows[0]?.pid,
-    'a login waits',
-  );
+  until('a login waits', async () => (await admin.query('SELECT pid FROM pg_locks WHERE NOT granted')).rows[0]?.pid);
 
 test('a locked database does not delay the termination of a session in another database', {
   tags: 'slow',
@@ -53,7 +51,7 @@ test('a locked database does not delay the termination of a session in another d
   // The command takes its lock, and then waits for the database's sessions to end.
   const renamed = admin.query('BEGIN; ALTER DATABASE locked RENAME TO renamed');
   const findLock = "SELECT FROM pg_locks WHERE locktype = 'object' AND mode = 'AccessExclusiveLock' AND database = 0";
-  await eventually(async () => (await sql(fixture.primary, findLock)).length > 0, 'the database is locked');
+  await until('the database is locked', async () => (await sql(fixture.primary, findLock)).length > 0);
   await sql(fixture.primary, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'locked'");
   await renamed;
   await waitForBlockedLogin(admin);
@@ -76,7 +74,7 @@ test('a restart right after the termination of one session closes no other sessi
   process.kill(loginPid, 'SIGSTOP');
   const { server } = fixture.primary;
   const stopped = server.stop(60_000);
-  await eventually(async () => !existsSync(`/proc/${otherPid}`), 'the other backend has exited').finally(() =>
+  await until('the other backend has exited', async () => !existsSync(`/proc/${otherPid}`)).finally(() =>
     process.kill(loginPid, 'SIGCONT'),
   );
   await stopped;
@@ -126,7 +124,7 @@ describe.each(byTier({ quick: ['replica'], full: ['primary', 'replica'] }))('on 
       await admin.query(`LOCK ${table}; SELECT pg_switch_wal()`);
       const findLock = `SELECT FROM pg_locks WHERE relation = '${table}'::regclass AND mode = 'AccessExclusiveLock'`;
       for (const observer of observers)
-        await eventually(async () => (await observer.query(findLock)).rowCount === 1, `${table} is locked`);
+        await until(`${table} is locked`, async () => (await observer.query(findLock)).rowCount === 1);
     };
     await admin.query('BEGIN');
     await lock('t');
@@ -135,11 +133,11 @@ describe.each(byTier({ quick: ['replica'], full: ['primary', 'replica'] }))('on 
     onTestFinished(() => clock.mockRestore());
     const reading = c.query("select 'slow' from t").catch((error: Error) => error);
     const reader = "FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%''slow'' from t%'";
-    const observer = await eventually(async () => {
+    const observer = await until('the read waits', async () => {
       for (const candidate of observers)
         if ((await candidate.query(`SELECT ${reader}`)).rowCount === 1) return candidate;
       return undefined;
-    }, 'the read waits');
+    });
 
     // The replicas replay this lock before the clock advances, because the router moves old reads if replay lags.
     await lock('pg_db_role_setting');

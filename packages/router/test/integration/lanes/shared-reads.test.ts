@@ -6,7 +6,7 @@ import pg from 'pg';
 import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
 import { Crowd } from '../../../../../test/consistency/crowd.ts';
 import { WorkloadStats } from '../../../../../test/consistency/tally.ts';
-import { CREDENTIALS, eventually } from '../../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   ManualTopology,
@@ -15,6 +15,7 @@ import {
   startProxyFixture,
   topologyWithPrimary,
 } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
 import { type SharedRead, SharedReads } from '../../../src/lanes/shared-reads.ts';
 import { SharedReader } from '../../../src/session/shared-read.ts';
@@ -51,11 +52,11 @@ const executedReads = (): number => Object.values(fixture.proxy.stats().reads).r
 async function untilShared(work: (client: pg.Client, index: number) => Promise<unknown>): Promise<number> {
   const before = sharedReads();
   let rounds = 0;
-  await eventually(async () => {
+  await until('a read is shared', async () => {
     rounds += 1;
     await Promise.all(clients.map(work));
     return sharedReads() > before;
-  }, 'a read is shared');
+  });
   return rounds;
 }
 
@@ -120,11 +121,11 @@ test.each(['leader', 'follower'] as const)('a cancel fails only the read of its 
   const readers = [await login()];
   const read = frontend.encodeQuery('SELECT id FROM gate');
   const enter = vi.spyOn(SharedReads.prototype, 'enter');
-  await eventually(async () => {
+  await until('the router knows the table', async () => {
     readers[0]!.send(read);
     await readers[0]!.untilReady();
     return enter.mock.calls.length > 0;
-  }, 'the router knows the table');
+  });
   enter.mockClear();
   await locker.query('BEGIN; LOCK gate');
   readers[0]!.send(read);
@@ -138,14 +139,14 @@ test.each(['leader', 'follower'] as const)('a cancel fails only the read of its 
       reader.send(read);
       while (enter.mock.calls.length < readers.length) await setImmediate();
     }
-    await eventually(async () => enter.mock.calls.at(-1)![0].group?.waiting === null, 'the waiting reads start');
+    await until('the waiting reads start', async () => enter.mock.calls.at(-1)![0].group?.waiting === null);
   }
   const [cancelled] = readers.splice(findLeader() + (role === 'leader' ? 0 : 1), 1);
   // A server ignores a cancel that arrives before the statement has started.
-  await eventually(async () => {
+  await until('the read is cancelled', async () => {
     await cancelled!.cancel();
     return cancelled!.pending !== '';
-  }, 'the read is cancelled');
+  });
   expect((await cancelled!.untilReady()).map(formatWireMessage).join()).toContain('57014');
   await locker.query('ROLLBACK');
   for (const reader of readers) expect((await reader.untilReady()).map(({ type }) => type).join('')).toBe('TDCZ');
@@ -179,7 +180,7 @@ test('a leader whose client has stopped reading does not hold up its followers',
     for (const socket of fullSockets) socket.emit('drain');
     await Promise.all(reading);
   });
-  await eventually(async () => finishedCount === CLIENT_COUNT - 1, 'the other clients have their answers');
+  await until('the other clients have their answers', async () => finishedCount === CLIENT_COUNT - 1);
 });
 
 /** Runs the consistency checker's crowd until `isDone`, and returns what it has found. */

@@ -3,13 +3,14 @@
 import { backend, frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
-import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, sql } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
   type ProxyFixture,
   startProxyFixture,
 } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
 import { WalPositionMonitor } from '../../../src/freshness/position-monitor.ts';
 import { PositionTracker } from '../../../src/freshness/position-tracker.ts';
@@ -53,7 +54,7 @@ async function delayReplay(by: string): Promise<void> {
   await replica.query(`ALTER SYSTEM SET recovery_min_apply_delay = '${by}'`);
   await replica.query('SELECT pg_reload_conf()');
   const show = async () => (await replica.query('SHOW recovery_min_apply_delay')).rows[0].recovery_min_apply_delay;
-  await eventually(async () => (await show()) === by, `a delay of ${by}`);
+  await until(`a delay of ${by}`, async () => (await show()) === by);
   // The postmaster accepts a connection only after it has signalled all processes, including the one that replays.
   if (by !== '0') await sql(fixture.replicas[0]!, 'SELECT 1');
 }
@@ -64,13 +65,13 @@ const increment = async (writer: pg.Client): Promise<number> =>
 /** Returns when the router knows that the replica has caught up. */
 async function settle(): Promise<void> {
   const client = writers['the router'];
-  await eventually(
-    async () => (await client.query('SELECT n FROM t')) && (await lastRoute(client)).startsWith('n2'),
+  await until(
     'the replica answers',
+    async () => (await client.query('SELECT n FROM t')) && (await lastRoute(client)).startsWith('n2'),
   );
-  await eventually(
-    async () => positions.serverStates.get('n2')!.position.lsn >= positions.consistencyState.floor.lsn,
+  await until(
     'its position is known',
+    async () => positions.serverStates.get('n2')!.position.lsn >= positions.consistencyState.floor.lsn,
   );
 }
 
@@ -80,7 +81,7 @@ async function readAfterMiss<T>(writer: pg.Client, read: (n: number) => Promise<
   await delayReplay('1h');
   const n = await increment(writer);
   const validate = vi.spyOn(SpeculativeReads.prototype, 'validate');
-  const missed = eventually(async () => validate.mock.results.some(({ value }) => !value), 'a response is rejected');
+  const missed = until('a response is rejected', async () => validate.mock.results.some(({ value }) => !value));
   const [result] = await Promise.all([read(n), missed.then(() => delayReplay('0'))]);
   return [result, n];
 }
@@ -218,9 +219,9 @@ function holdProbes() {
 }
 
 const findBackend = (text: string): Promise<number> =>
-  eventually(
-    async () => (await replica.query('SELECT pid FROM pg_stat_activity WHERE query = $1', [text])).rows[0]?.pid,
+  until(
     'the replica has got the read',
+    async () => (await replica.query('SELECT pid FROM pg_stat_activity WHERE query = $1', [text])).rows[0]?.pid,
   );
 
 test('a large response that arrives before its probe is delivered whole', async () => {

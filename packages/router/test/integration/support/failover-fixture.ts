@@ -5,7 +5,7 @@ import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach } from 'vitest';
 import { ClusterTemplate } from '../../../../../test/support/cluster-template.ts';
 import { failOverTo, waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
-import { eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
+import { sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
@@ -13,6 +13,7 @@ import {
   startProxyOn,
   testProxyOptions,
 } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { type ReceivedMessage } from '../../../../../test/support/wire-client.ts';
 import { runStatements } from './statement-results.ts';
 
@@ -66,10 +67,10 @@ export async function killPrimaryAndFailOver(): Promise<void> {
  * simple-protocol write into several statements.
  */
 export async function waitForCatalog(c: pg.Client): Promise<void> {
-  await eventually(async () => {
+  await until('a read goes to a replica', async () => {
     await c.query('select i from t');
     return !(await lastRoute(c)).startsWith(fixture.primary.id);
-  }, 'a read goes to a replica');
+  });
 }
 
 /**
@@ -79,9 +80,9 @@ export async function waitForCatalog(c: pg.Client): Promise<void> {
 export async function blockCatalogRefresh(): Promise<() => void> {
   const findCatalogBackend =
     "SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router' AND datname = 'postgres' AND state = 'idle'";
-  const { pid } = await eventually(
-    async () => (await sql(fixture.primary, findCatalogBackend))[0],
+  const { pid } = await until(
     'its connection is idle',
+    async () => (await sql(fixture.primary, findCatalogBackend))[0],
   );
   process.kill(Number(pid), 'SIGSTOP');
   return () => void process.kill(Number(pid), 'SIGCONT');
@@ -91,10 +92,10 @@ export async function blockCatalogRefresh(): Promise<() => void> {
 export async function waitForCatalogRefresh(table = 'refreshed'): Promise<void> {
   await sql(fixture.primary, `CREATE TABLE ${table} ()`);
   const c = await connectClient(fixture);
-  await eventually(async () => {
+  await until('the router knows the new table', async () => {
     await c.query(`table ${table}`);
     return !(await lastRoute(c)).startsWith(fixture.primary.id);
-  }, 'the router knows the new table');
+  });
 }
 
 /** Shortens the wait for a fresh replica. Use it before a read that no replica will be fresh enough to serve. */
@@ -116,10 +117,10 @@ export async function blockCommit<T>(
   if (wal === 'lost') for (const replica of [n2, n3]) await replica.server.stopReceivingWal(5_000);
   await fixture.primary.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
   const outcome = commit();
-  await eventually(
+  await until(
+    'the commit waits',
     async () =>
       (await sql(fixture.primary, "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event = 'SyncRep'")).length === 1,
-    'the commit waits',
   );
   if (wal === 'replicated') await waitForReplicaCatchUp(fixture);
   return { outcome };

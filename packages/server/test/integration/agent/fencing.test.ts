@@ -5,7 +5,8 @@ import { chownToAccount } from '@understudy/os';
 import { DEFAULT_SETTINGS } from '@understudy/postgres/config';
 import { PostgresServer } from '@understudy/postgres/instance';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { CREDENTIALS, createSandbox, eventually, type Sandbox } from '../../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, createSandbox, type Sandbox } from '../../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { Agent } from '../../../src/agent/agent.ts';
 import { InstalledBinaries } from '../../../src/agent/state/installed-binaries.ts';
 import { PromisedTermFile } from '../../../src/agent/state/promise-file.ts';
@@ -77,7 +78,7 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
   );
   const running = agent.run();
   const waitUntilOpen = (term: number) =>
-    eventually(async () => report?.openTerm === term, `a primary open in term ${term}`);
+    until(`a primary open in term ${term}`, async () => report?.openTerm === term);
   try {
     await waitUntilOpen(1);
     const { revision, state } = store.current;

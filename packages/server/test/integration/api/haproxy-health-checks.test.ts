@@ -8,8 +8,8 @@ import { fileURLToPath } from 'node:url';
 import { afterAll, beforeAll, describe, onTestFinished, test } from 'vitest';
 import { freePort } from '../../../../../test/support/free-port.ts';
 import { HttpsApiFixture } from '../../../../../test/support/https-api.ts';
-import { eventually } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { createCertificateAuthority } from '../../../src/certificates/authority.ts';
 
 const PAGE = fileURLToPath(new URL('../../../../../docs/operating/three-machines.md', import.meta.url));
@@ -36,8 +36,8 @@ describe.runIf(has('haproxy'))('HAProxy health checks over HTTPS', () => {
     const other = join(directory, 'other.crt');
     writeFileSync(other, (await createCertificateAuthority('main', Date.now())).cert);
     const [own, foreign] = [await start(api.files.ca, 'own'), await start(other, 'other')];
-    await eventually(async () => (await readCheckStatus(own)) === 'L7OK', 'the primary is found');
-    await eventually(async () => (await readCheckStatus(foreign)) === 'L6RSP', 'it is refused');
+    await until('the primary is found', async () => (await readCheckStatus(own)) === 'L7OK');
+    await until('it is refused', async () => (await readCheckStatus(foreign)) === 'L6RSP');
   });
 
   /** Starts HAProxy and returns the path of its stats socket. */

@@ -19,13 +19,13 @@ import {
   CREDENTIALS,
   connect,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { Archive } from '../../../src/archive/archive.ts';
 import { Archiver } from '../../../src/archive/archiver.ts';
 import { takeBackupToArchive } from '../../../src/archive/base-backup.ts';
@@ -95,7 +95,7 @@ class Writer {
 
   async waitForMoreRows(count: number): Promise<void> {
     const goal = this.acknowledged + count;
-    await eventually(async () => this.acknowledged >= goal, `${count} more rows`);
+    await until(`${count} more rows`, async () => this.acknowledged >= goal);
   }
 
   get acknowledged(): number {
@@ -155,7 +155,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     else status = message.status;
   };
   const waitUntilArchived = (ms: number): Promise<true> =>
-    eventually(async () => (status?.newestAtMs ?? 0) > ms, 'all earlier WAL is archived') as Promise<true>;
+    until('all earlier WAL is archived', async () => (status?.newestAtMs ?? 0) > ms) as Promise<true>;
 
   beforeAll(async () => {
     sandbox = await createSandbox('embedded');
@@ -197,7 +197,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     void archiver.run();
     writer = new Writer(n1);
     writer.start();
-    await eventually(async () => events.includes('backup-taken'), 'a base backup');
+    await until('a base backup', async () => events.includes('backup-taken'));
   });
 
   afterAll(async () => {
@@ -213,7 +213,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     await sql(n1, 'SELECT pg_switch_wal()');
     await writer.waitForMoreRows(50);
     storage.isUnreachable = true;
-    await eventually(async () => status?.state === 'failing', 'the archive failure is reported');
+    await until('the archive failure is reported', async () => status?.state === 'failing');
     await sql(n1, 'SELECT pg_switch_wal()');
     await writer.waitForMoreRows(50);
     targetTimes.push(Date.now());
@@ -247,7 +247,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     const archive = (await Archive.openIfExists(storage))!;
     const reached = async (): Promise<boolean> =>
       ((await archive.readPosition())?.lsn ?? 0n) >= parseLsn(String(written!['lsn']));
-    await eventually(reached, 'the later WAL is archived too');
+    await until('the later WAL is archived too', reached);
     targetTimes.push(Date.now());
     await n2.server.fence();
     await n1.server.setSynchronousNames({ kind: 'none' }, 5000);
@@ -264,7 +264,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     await writer.stop();
     const beforeDrop = Date.now() + 1;
     targetTimes.push(beforeDrop);
-    await eventually(async () => Date.now() > beforeDrop, 'the next millisecond');
+    await until('the next millisecond', async () => Date.now() > beforeDrop);
     const [file] = await sql(n1, "SELECT pg_relation_filenode('ledger')::int AS relfilenode");
     // The commit record of the DROP lists the files of a thousand tables, so it spans several WAL pages.
     await sql(n1, "DO $$ BEGIN FOR i IN 1..1000 LOOP EXECUTE format('CREATE TABLE t%s ()', i); END LOOP; END $$");
@@ -481,7 +481,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     const { memberDirectory } = copy.spec.paths;
     const isTaken = async (): Promise<boolean> =>
       (await readdir(memberDirectory, { recursive: true })).some(path => path.endsWith(join('taken', before!.name)));
-    await eventually(isTaken, 'the server waits for the last segment');
+    await until('the server waits for the last segment', isTaken);
     expect((await restore(name => storage.read(name))).lsn).toBeGreaterThan(last!.startLsn);
     expect(await readdir(memberDirectory)).toEqual(['data']);
   });
@@ -491,7 +491,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
     storage.disk = await openArchiveStorage(store.address('mount-point'));
     await sql(n1, 'SELECT pg_switch_wal()');
     await sql(n1, 'CREATE TABLE while_unmounted ()');
-    await eventually(async () => status?.why?.includes('Is its disk mounted?'), 'the missing archive is reported');
+    await until('the missing archive is reported', async () => status?.why?.includes('Is its disk mounted?'));
     storage.disk = disk;
     await sql(n1, 'SELECT pg_switch_wal()');
     await waitUntilArchived(Date.now());
@@ -511,7 +511,7 @@ describe.runIf(has('micromamba'))('a cluster archive in an S3 bucket', () => {
 
   test('advances the replication slot past archived WAL', async () => {
     const kept = `SELECT pg_current_wal_lsn() - restart_lsn < 1000000 AS moved FROM pg_replication_slots WHERE slot_name = '${ARCHIVE_SLOT}'`;
-    await eventually(async () => (await sql(n1, kept))[0]?.['moved'], 'the slot has advanced');
+    await until('the slot has advanced', async () => (await sql(n1, kept))[0]?.['moved']);
   });
 
   test('reports recovery targets outside the archived range', async () => {

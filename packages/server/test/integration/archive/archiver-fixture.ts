@@ -3,12 +3,8 @@
 import { join } from 'node:path';
 import type { ArchiveStatus, RecoveryTarget } from '@understudy/core/archive';
 import type { UnsavedEvent } from '@understudy/core/cluster';
-import {
-  CREDENTIALS,
-  eventually,
-  type Sandbox,
-  type TestMember,
-} from '../../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, type Sandbox, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { Archive } from '../../../src/archive/archive.ts';
 import { Archiver } from '../../../src/archive/archiver.ts';
 import { type RecoveryStopPoint, restoreToPointInTime } from '../../../src/archive/point-in-time-recovery.ts';
@@ -56,10 +52,7 @@ export class TestArchiver {
     const nowMs = Date.now();
     // A time in the future is from before the clock was set back.
     const isSinceCall = (atMs: number): boolean => atMs > nowMs && atMs <= Date.now();
-    await eventually(
-      async () => this.status?.backups && isSinceCall(this.status.newestAtMs ?? 0),
-      'all WAL is archived',
-    );
+    await until('all WAL is archived', async () => this.status?.backups && isSinceCall(this.status.newestAtMs ?? 0));
   }
 
   stop(): Promise<void> {

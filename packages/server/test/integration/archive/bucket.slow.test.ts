@@ -2,14 +2,9 @@ import { randomBytes } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
-import {
-  createSandbox,
-  eventually,
-  type Sandbox,
-  sql,
-  startPrimary,
-} from '../../../../../test/support/postgres-fixture.ts';
+import { createSandbox, type Sandbox, sql, startPrimary } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import { FAULTS } from '../../support/fault-proxy.ts';
 import { S3_KEYS, type S3TestServer, startS3TestServer } from '../../support/s3-server.ts';
@@ -99,11 +94,11 @@ describe.runIf(has('micromamba'))('a bucket', () => {
     store.proxy.chooseFault = () => 'stall';
     const archiver = new TestArchiver(sandbox, await open('faults'), primary);
     onTestFinished(() => archiver.stop());
-    await eventually(async () => archiver.status?.alarm === 'archive-failing', 'the alarm');
+    await until('the alarm', async () => archiver.status?.alarm === 'archive-failing');
     const [seen, faults] = [new Set<string>(), [...FAULTS, ...FAULTS, ...FAULTS, ...FAULTS]];
     store.proxy.chooseFault = ({ method, url }) =>
       seen.size < seen.add(`${method} ${url}`).size ? faults.pop() : undefined;
-    await eventually(async () => archiver.status?.backups, 'a backup', 180_000);
+    await until('a backup', async () => archiver.status?.backups, 180_000);
     const [sender] = await sql(
       primary,
       "SELECT pid FROM pg_stat_replication WHERE application_name = 'understudy_archive'",
@@ -112,7 +107,7 @@ describe.runIf(has('micromamba'))('a bucket', () => {
     onTestFinished(() => void process.kill(Number(sender!['pid']), 'SIGCONT'));
     await sql(primary, 'CREATE TABLE t AS SELECT 1 AS n');
     const nowMs = Date.now();
-    await eventually(async () => archiver.status!.newestAtMs! > nowMs, 'the commit is archived', 180_000);
+    await until('the commit is archived', async () => archiver.status!.newestAtMs! > nowMs, 180_000);
     expect(archiver.status?.alarm).toBeUndefined();
     seen.clear();
     faults.push(...FAULTS, ...FAULTS);

@@ -10,12 +10,12 @@ import {
   CREDENTIALS,
   connect,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { analyzeForgottenTables } from '../../../src/agent/maintenance/statistics-refresh.ts';
 import { chooseSlotLimitMb, WalRetentionCheck } from '../../../src/agent/maintenance/wal-retention-check.ts';
 import { Archive } from '../../../src/archive/archive.ts';
@@ -50,7 +50,7 @@ async function writeCheckpoints(count: number): Promise<void> {
     await writeSegments(4);
     const behind = `SELECT FROM (SELECT restart_lsn FROM pg_replication_slots UNION ALL
         SELECT sent_lsn FROM pg_stat_replication) s(lsn) WHERE pg_current_wal_lsn() - lsn > 1e6`;
-    await eventually(async () => (await sql(primary, behind)).length === 0, 'the WAL is received');
+    await until('the WAL is received', async () => (await sql(primary, behind)).length === 0);
     await sql(primary, 'CHECKPOINT');
   }
 }
@@ -58,7 +58,7 @@ async function writeCheckpoints(count: number): Promise<void> {
 /** Suspends the copy's sender, and writes twice the retained WAL. */
 async function outlastRetention<T>(copy: Promise<T>): Promise<T> {
   const senders = 'SELECT pid FROM pg_stat_progress_basebackup WHERE backup_streamed > 1e6';
-  const pid = Number(await eventually(async () => (await sql(primary, senders))[0]?.['pid'], 'a running copy'));
+  const pid = Number(await until('a running copy', async () => (await sql(primary, senders))[0]?.['pid']));
   process.kill(pid, 'SIGSTOP');
   try {
     await writeCheckpoints(3);
@@ -77,7 +77,7 @@ async function cloneAndStart(id: string, wrap = <T>(copy: Promise<T>): Promise<T
   onTestFinished(async () => {
     await replica.server.stop(60_000);
     const drop = `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '${id}' AND NOT active`;
-    await eventually(async () => (await sql(primary, drop)).length, 'the slot is dropped');
+    await until('the slot is dropped', async () => (await sql(primary, drop)).length);
   });
   return replica;
 }
@@ -174,7 +174,7 @@ test("G17: a replica's backup is restored although its checkpoint spans more WAL
   await writer.query('CREATE TABLE dirty AS SELECT generate_series(1, 200000)');
   const spreadCheckpoint = writer.query("SELECT pg_backup_start('spread', false)");
   const isSpreading = "SELECT FROM pg_stat_activity WHERE wait_event = 'CheckpointWriteDelay'";
-  await eventually(async () => (await observer.query(isSpreading)).rowCount, 'a spread checkpoint');
+  await until('a spread checkpoint', async () => (await observer.query(isSpreading)).rowCount);
   await writeSegments(20);
   await waitForReplay(replica);
   await observer.query('ALTER SYSTEM SET checkpoint_completion_target = 0');

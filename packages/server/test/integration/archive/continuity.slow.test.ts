@@ -4,13 +4,13 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import {
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import type { ArchiveStorage } from '../../../src/archive/storage/storage.ts';
 import { type S3TestServer, startS3TestServer } from '../../support/s3-server.ts';
@@ -31,7 +31,7 @@ describe.runIf(has('micromamba'))('a bucket, and a server that was copied before
   async function expectRefusal(reason: RegExp): Promise<void> {
     const before = [await storage.list(''), await storage.read('position.json')];
     const archiver = new TestArchiver(sandbox, storage, copy);
-    await eventually(async () => archiver.status, 'a status').finally(() => archiver.stop());
+    await until('a status', async () => archiver.status).finally(() => archiver.stop());
     expect(archiver.status).toMatchObject({ alarm: 'archive-refused', why: expect.stringMatching(reason) });
     expect([await storage.list(''), await storage.read('position.json')]).toEqual(before);
   }
@@ -69,7 +69,7 @@ describe.runIf(has('micromamba'))('a bucket, and a server that was copied before
 
   test("raises an alarm on the other machines while the primary's machine archives nothing", async () => {
     const archiver = new TestArchiver(sandbox, storage, copy, false);
-    await eventually(async () => archiver.status?.alarm, 'an alarm', 180_000).finally(() => archiver.stop());
+    await until('an alarm', async () => archiver.status?.alarm, 180_000).finally(() => archiver.stop());
     expect(archiver.status).toMatchObject({ alarm: 'archive-failing' });
   }, 240_000);
 
@@ -97,21 +97,20 @@ describe.runIf(has('micromamba'))('a bucket, and a server that was copied before
       await archiver.catchUp();
       const position = JSON.parse(String(await storage.read('position.json'))) as object;
       const foreign = { ...position, timeline: 2, history: [{ timeline: 1, endLsn: '0/1000000' }] };
-      await eventually(async () => {
+      await until('the refusal', async () => {
         if (archiver.status?.state !== 'failing')
           await storage.replace('position.json', Buffer.from(JSON.stringify(foreign)));
         return archiver.status?.alarm === 'archive-refused';
-      }, 'the refusal');
+      });
       // This is more WAL than the server keeps without a slot.
       for (let i = 0; i < 40; i++) await sql(original, "INSERT INTO t VALUES ('more'); SELECT pg_switch_wal()");
       await sql(original, 'CHECKPOINT');
       await storage.replace('position.json', Buffer.from(JSON.stringify(position)));
-      const recovered = await eventually(
-        async () => archiver.events.find(({ kind }) => kind === 'archive-recovered'),
-        'recovery',
+      const recovered = await until('recovery', async () =>
+        archiver.events.find(({ kind }) => kind === 'archive-recovered'),
       );
       expect(recovered.message).toContain('Some WAL is missing');
-      await eventually(async () => archiver.status?.alarm === undefined, 'a base backup after the gap');
+      await until('a base backup after the gap', async () => archiver.status?.alarm === undefined);
       expect(archiver.alarms).toContain('archive-unrestorable');
       expect(archiver.status?.backups).toBe(2);
     } finally {

@@ -6,12 +6,12 @@ import { ARCHIVE_SLOT } from '@understudy/core/failover';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import {
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { Archive, type BackupRecord } from '../../../src/archive/archive.ts';
 import { BackupScheduler } from '../../../src/archive/backup-scheduler.ts';
 import { takeBackupToArchive } from '../../../src/archive/base-backup.ts';
@@ -162,7 +162,7 @@ export function testDamagedArchives(
     if (damage === 'truncated') await archive.recordDamage((await checkArchive(archive)).damage);
     const archiver = new TestArchiver(sandbox, storage, primary);
     onTestFinished(() => archiver.stop());
-    await eventually(async () => archiver.events.some(({ kind }) => kind === 'backup-taken'), 'a new backup');
+    await until('a new backup', async () => archiver.events.some(({ kind }) => kind === 'backup-taken'));
     expect(archiver.alarms).toContain('archive-unrestorable');
     await archiver.catchUp();
     expect(archiver.status).toMatchObject({ why: null, oldestAtMs: (await archive.listBackups())[oldest]!.endedAtMs });

@@ -5,12 +5,12 @@ import { cloneServer } from '@understudy/postgres/datadir';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import {
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { Archive, type BackupRecord, toArchivedBackup } from '../../../src/archive/archive.ts';
 import { BackupScheduler } from '../../../src/archive/backup-scheduler.ts';
 import { DirectoryStorage } from '../../../src/archive/storage/directory.ts';
@@ -149,9 +149,9 @@ test('incremental backups are taken from a replica, and from the same server aft
   const change = async (to: string): Promise<void> => {
     await run(`UPDATE changed SET t = '${to}' WHERE n % 700 = 0`, 'CHECKPOINT');
     const [row] = await sql(source, 'SELECT pg_current_wal_flush_lsn() AS lsn');
-    await eventually(
-      async () => (await sql(replica, `SELECT WHERE pg_last_wal_replay_lsn() >= '${row!['lsn']}'`)).length,
+    await until(
       'replay',
+      async () => (await sql(replica, `SELECT WHERE pg_last_wal_replay_lsn() >= '${row!['lsn']}'`)).length,
     );
   };
   for (const { id } of await archive.listBackups()) await archive.removeBackup(id);

@@ -5,12 +5,12 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import {
   availableProviders,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { compressArchiveObject, decompressArchiveObject } from '../../../src/archive/compression.ts';
 import { DirectoryStorage } from '../../../src/archive/storage/directory.ts';
 import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
@@ -40,7 +40,7 @@ describe.each(availableProviders())('a restore to a point in time, with the %s P
   /** Returns a time after everything that has happened so far, and before everything that follows. */
   async function now(): Promise<RecoveryTarget> {
     const atMs = Date.now() + 1;
-    await eventually(async () => Date.now() > atMs, 'the next millisecond');
+    await until('the next millisecond', async () => Date.now() > atMs);
     return { kind: 'time', atMs, microseconds: 0 };
   }
 

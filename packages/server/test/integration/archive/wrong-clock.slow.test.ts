@@ -1,8 +1,9 @@
 import { renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, onTestFinished, test, vi } from 'vitest';
-import { createSandbox, eventually, sql, startPrimary } from '../../../../../test/support/postgres-fixture.ts';
+import { createSandbox, sql, startPrimary } from '../../../../../test/support/postgres-fixture.ts';
 import { has, LIBFAKETIME } from '../../../../../test/support/requirements.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
 
@@ -37,7 +38,7 @@ test.runIf(has('libfaketime')).each([365, -365])(
     const commit = async (): Promise<number> => {
       await sql(primary, 'INSERT INTO t VALUES (now())');
       const atMs = Date.now() + 1;
-      await eventually(async () => Date.now() > atMs, 'the next millisecond');
+      await until('the next millisecond', async () => Date.now() > atMs);
       return atMs;
     };
 
@@ -46,10 +47,10 @@ test.runIf(has('libfaketime')).each([365, -365])(
     await commit();
     setClock(days);
     await commit();
-    await eventually(async () => archiver.status?.backups === 2, 'a backup with the wrong time');
+    await until('a backup with the wrong time', async () => archiver.status?.backups === 2);
     setClock(0);
     const justAfter = await commit();
-    await eventually(async () => archiver.status?.backups === 3, 'a backup with the right time');
+    await until('a backup with the right time', async () => archiver.status?.backups === 3);
     const later = await commit();
     await commit();
     await archiver.catchUp();

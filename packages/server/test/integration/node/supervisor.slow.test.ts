@@ -7,7 +7,7 @@ import pg from 'pg';
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest';
 import { freePort } from '../../../../../test/support/free-port.ts';
 import { signalAll } from '../../../../../test/support/freeze.ts';
-import { eventually } from '../../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { Archive } from '../../../src/archive/archive.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import { findLockHolderPid, lockDirectory } from '../../../src/cluster-dir/lock.ts';
@@ -69,9 +69,9 @@ describe('a supervisor', () => {
     await (await start()).stop();
     rmSync(memberDirectory(paths, 'n2'), { recursive: true });
     const first = await start();
-    await eventually(
-      async () => first.operator.eventsAfter(0, 1000).some(({ kind }) => kind === 'clone-started'),
+    await until(
       'a copy in progress',
+      async () => first.operator.eventsAfter(0, 1000).some(({ kind }) => kind === 'clone-started'),
       60_000,
     );
     await Promise.all([first.stop(), first.stop()]);
@@ -87,9 +87,8 @@ describe('a supervisor', () => {
     const supervisor = await start();
     const { members } = await supervisor.whenHealthy(60_000);
     for (const { agentPid } of members) process.kill(agentPid!, 'SIGKILL');
-    await eventually(
-      async () => supervisor.status().members.every((m, i) => m.agentPid !== members[i]!.agentPid),
-      'the agents have exited',
+    await until('the agents have exited', async () =>
+      supervisor.status().members.every((m, i) => m.agentPid !== members[i]!.agentPid),
     );
     await supervisor.stop();
     await expectNothingLeft();
@@ -139,19 +138,19 @@ test('a replica that accepts no connections when its primary is lost takes over 
   const { rows } = await other.query('SELECT pg_current_wal_flush_lsn() AS lsn');
   const hasReplayed = async () =>
     (await replica.query('SELECT pg_last_wal_replay_lsn() >= $1 AS yes', [rows[0].lsn])).rows[0].yes;
-  await eventually(hasReplayed, 'n2 has replayed the checkpoint');
+  await until('n2 has replayed the checkpoint', hasReplayed);
   await replica.query('CHECKPOINT');
   process.kill(postmasterOf('n2'), 'SIGKILL');
   const isClosed = async () =>
     supervisor.status().members.some(m => m.id === 'n2' && m.detail?.startsWith('closed until'));
-  await eventually(isClosed, 'n2 is closed');
+  await until('n2 is closed', isClosed);
   await other.query('INSERT INTO t VALUES (1)');
 
   const lost = join(memberDirectory(paths, 'n1'), 'data');
   const postmaster = postmasterOf('n1');
   renameSync(lost, `${lost}.lost`);
   signalAll([postmaster], 'SIGKILL');
-  await eventually(async () => supervisor.status().primary === 'n2', 'n2 is the primary', 60_000);
+  await until('n2 is the primary', async () => supervisor.status().primary === 'n2', 60_000);
   const after = await open('primary');
   expect((await after.query('SELECT i FROM t')).rows).toEqual([{ i: 1 }]);
   await Promise.all([writer, other, replica, after].map(client => client.end().catch(() => undefined)));
@@ -254,12 +253,12 @@ describe('a hung router', () => {
 
   test('is reported, killed and replaced', async () => {
     const supervisor = await start();
-    await eventually(async () => supervisor.status().ready, 'a healthy cluster', 60_000);
+    await until('a healthy cluster', async () => supervisor.status().ready, 60_000);
     const { router, endpoints } = supervisor.status();
     process.kill(router.pid!, 'SIGSTOP');
-    await eventually(async () => (await fetch(`${endpoints.http}/health`)).status === 503, 'a failing check', 60_000);
+    await until('a failing check', async () => (await fetch(`${endpoints.http}/health`)).status === 503, 60_000);
     expect(supervisor.status()).toMatchObject({ verdict: 'degraded', router: { outages: [expect.any(String)] } });
-    await eventually(async () => supervisor.status().ready, 'a new router', 60_000);
+    await until('a new router', async () => supervisor.status().ready, 60_000);
     expect(supervisor.status().router.pid).not.toBe(router.pid);
     const client = new pg.Client(supervisor.operator.url('router'));
     await client.connect();

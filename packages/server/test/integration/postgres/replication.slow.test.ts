@@ -10,12 +10,12 @@ import {
   availableProviders,
   connect,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { TablespaceWatcher } from '../../../src/agent/maintenance/tablespace-watcher.ts';
 
 function upstreamOf(primary: TestMember, replica: TestMember, term: number): Upstream {
@@ -90,10 +90,10 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     expect(progress.length).toBeGreaterThan(10);
 
     await startReplica(n1, n2, 1);
-    await eventually(() => isStreaming(n2), 'n2 streams');
-    await eventually(
-      async () => (await sql(n2, 'SELECT count(*)::int AS n FROM t'))[0]?.['n'] === written,
+    await until('n2 streams', () => isStreaming(n2));
+    await until(
       'n2 has every row',
+      async () => (await sql(n2, 'SELECT count(*)::int AS n FROM t'))[0]?.['n'] === written,
     );
     const seen = await n2.server.observe(20_000);
     expect(seen).toMatchObject({
@@ -114,7 +114,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     const watch = new TablespaceWatcher(n2.server, (_, outcome) => separated.push(outcome));
     watch.setEnabled(true);
     await sql(n1, `CREATE TABLESPACE fast LOCATION '${directory}'`);
-    await eventually(async () => separated.length > 0, 'n2 has its own tablespace directory');
+    await until('n2 has its own tablespace directory', async () => separated.length > 0);
     expect(separated).toEqual(['separated']);
     await sql(n1, 'CREATE TABLE f TABLESPACE fast AS SELECT i FROM generate_series(1, 30000) i');
     const n5 = await sandbox.member('n5');
@@ -123,9 +123,9 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await sql(n1, 'INSERT INTO f SELECT i FROM generate_series(30001, 60000) i');
     const locations = new Set<string>();
     for (const member of [n1, n2, n5]) {
-      await eventually(
-        async () => (await sql(member, 'SELECT count(*)::int AS n FROM f'))[0]?.['n'] === 60_000,
+      await until(
         `${member.id} has every row`,
+        async () => (await sql(member, 'SELECT count(*)::int AS n FROM f'))[0]?.['n'] === 60_000,
       );
       await sql(member, 'CHECKPOINT');
       locations.add(
@@ -149,21 +149,21 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     // Autovacuum is off because a vacuum would send full-page images.
     await sql(n1, 'CREATE TABLE d WITH (autovacuum_enabled = off) AS SELECT i FROM generate_series(1, 30000) i');
     const [row] = await sql(n1, "SELECT pg_relation_filepath('d') AS path");
-    await eventually(
-      async () => (await sql(n2, "SELECT 1 FROM pg_class WHERE relname = 'd'")).length > 0,
+    await until(
       'n2 has the table',
+      async () => (await sql(n2, "SELECT 1 FROM pg_class WHERE relname = 'd'")).length > 0,
     );
-    await eventually(
-      async () => (await sql(n2, 'SELECT count(*)::int AS n FROM d'))[0]?.['n'] === 30_000,
+    await until(
       'n2 has every row',
+      async () => (await sql(n2, 'SELECT count(*)::int AS n FROM d'))[0]?.['n'] === 30_000,
     );
     // Without a checkpoint, the full-page images in the WAL would repair the corruption.
     await sql(n1, 'CHECKPOINT');
-    await eventually(async () => {
+    await until('n2 begins its recovery after the table was made', async () => {
       await sql(n2, 'CHECKPOINT');
       const redo = (member: TestMember) => sql(member, 'SELECT redo_lsn FROM pg_control_checkpoint()');
       return (await redo(n1))[0]?.['redo_lsn'] === (await redo(n2))[0]?.['redo_lsn'];
-    }, 'n2 begins its recovery after the table was made');
+    });
     await n2.server.stop(10_000);
     const { dataDirectory, logFile } = n2.spec.paths;
     const path = join(dataDirectory, String(row?.['path']));
@@ -179,7 +179,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     expect(await search.step(0)).toBe(expectedMessage);
     const fullScan = new CorruptionScan({ dataDirectory, logFile, endpoint: () => n2.server.endpoint });
     await fullScan.beginPass();
-    await eventually(async () => (await fullScan.step(64)) === expectedMessage, 'the pass finds it');
+    await until('the pass finds it', async () => (await fullScan.step(64)) === expectedMessage);
     await writeFile(path, intact);
     expect([await search.step(0), await fullScan.step(0)]).toEqual([null, null]);
     await n2.server.stop(10_000);
@@ -198,19 +198,19 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await n1.server.stop(10_000);
     await n1.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await n1.server.waitUntilReady(20_000);
-    const paused = await eventually(async () => {
+    const paused = await until('n2 stops replaying', async () => {
       const seen = await n2.server.observe(20_000);
       return seen.kind === 'replica' && seen.replayPaused ? seen : null;
-    }, 'n2 stops replaying');
+    });
     expect(paused.lacks).toEqual(['max_connections is 30, the primary has 60']);
     await n2.server.stop(10_000);
     await startReplica(n1, n2, 1);
     expect(await n2.server.observe(20_000)).toMatchObject({ kind: 'replica', replayPaused: false });
     expect(await n2.server.readSettingsReport(20_000)).toMatchObject({ pendingRestart: [] });
     await sql(n1, 'CREATE TABLE after_it (i int)');
-    await eventually(
-      async () => (await sql(n2, "SELECT 1 FROM pg_class WHERE relname = 'after_it'")).length > 0,
+    await until(
       'n2 replays',
+      async () => (await sql(n2, "SELECT 1 FROM pg_class WHERE relname = 'after_it'")).length > 0,
     );
   });
 
@@ -227,7 +227,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await sql(n1, 'ALTER SYSTEM SET array_nulls = off');
     expect((await read()).resultSettings).toEqual(before.resultSettings);
     n1.server.reload();
-    await eventually(async () => 'array_nulls' in (await read()).resultSettings, 'the report has the new value');
+    await until('the report has the new value', async () => 'array_nulls' in (await read()).resultSettings);
     await sql(n1, 'ALTER SYSTEM RESET array_nulls');
     n1.server.reload();
   });
@@ -268,9 +268,9 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
       () => 'acknowledged',
       () => 'failed',
     );
-    await eventually(
-      async () => (await sql(n1, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'")).length > 0,
+    await until(
       'the commit waits',
+      async () => (await sql(n1, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'")).length > 0,
     );
     const after = await n2.server.observe(20_000);
     expect(after.kind === 'replica' && before.kind === 'replica' && after.walEnd?.lsn).toBe(
@@ -283,21 +283,21 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
   });
 
   test('a replica that restarts without an upstream reports the end of its WAL only after replaying it', async () => {
-    await eventually(() => isStreaming(n2), 'n2 streams again');
+    await until('n2 streams again', () => isStreaming(n2));
     await sql(n1, "INSERT INTO t SELECT i, repeat('z', 500) FROM generate_series(100001, 120000) i");
-    const end = await eventually(async () => {
+    const end = await until('n2 has all WAL', async () => {
       const [primary, replica] = [await n1.server.observe(20_000), await n2.server.observe(20_000)];
       return primary.kind === 'primary' && replica.kind === 'replica' && replica.walEnd?.lsn === primary.insertLsn
         ? replica.walEnd
         : null;
-    }, 'n2 has all WAL');
+    });
     await n2.server.fence();
     await n2.server.start({ role: 'replica', upstream: null });
     await n2.server.waitUntilReady(20_000);
-    const known = await eventually(async () => {
+    const known = await until('the end of WAL is known', async () => {
       const seen = await n2.server.observe(20_000);
       return seen.kind === 'replica' ? seen.walEnd : null;
-    }, 'the end of WAL is known');
+    });
     // The primary writes some WAL in the background. What matters is that the reported end is never too low.
     expect(known.timeline).toBe(end.timeline);
     expect(known.lsn).toBeGreaterThanOrEqual(end.lsn);
@@ -318,11 +318,11 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await cloneFrom(n1, n3);
     await startReplica(n1, n3, 1);
     await n2.server.streamFrom(upstreamOf(n1, n2, 1), 5000);
-    await eventually(async () => (await isStreaming(n2)) && (await isStreaming(n3)), 'both stream');
+    await until('both stream', async () => (await isStreaming(n2)) && (await isStreaming(n3)));
     // Isolate n3 first, or background WAL from the primary might reach only n3.
     await n3.server.stopReceivingWal(5000);
     const { flushLsn } = (await n1.server.observe(20_000)) as PrimaryServerReport;
-    await eventually(async () => (await walEndLsn(n2)) >= flushLsn, 'n2 has all WAL that n3 may have');
+    await until('n2 has all WAL that n3 may have', async () => (await walEndLsn(n2)) >= flushLsn);
     await n1.server.fence();
     await n2.server.stopReceivingWal(5000);
     await n2.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n3_t5'] }, 5000);
@@ -339,9 +339,9 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await n2.server.ensureSlot('slot_n3', 20_000);
     await n3.server.streamFrom(upstreamOf(n2, n3, 5), 5000);
     await sql(n2, 'INSERT INTO t VALUES (-5)');
-    await eventually(
-      async () => (await sql(n3, 'SELECT 1 FROM t WHERE i = -5')).length === 1,
+    await until(
       'n3 replays the new timeline',
+      async () => (await sql(n3, 'SELECT 1 FROM t WHERE i = -5')).length === 1,
     );
     expect(await n3.server.observe(20_000)).toMatchObject({
       kind: 'replica',
@@ -351,7 +351,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     // The replica can still start and stream after the skipped timeline numbers.
     await n3.server.fence();
     await startReplica(n2, n3, 5);
-    await eventually(() => isStreaming(n3), 'n3 streams after its restart');
+    await until('n3 streams after its restart', () => isStreaming(n3));
   });
 
   test('refuses to start a standby as a primary', async () => {
@@ -405,8 +405,8 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await n1.server.start({ role: 'replica', upstream: null });
     await n1.server.waitUntilReady(60_000);
     await n1.server.streamFrom(upstreamOf(n2, n1, 5), 5000);
-    await eventually(() => isStreaming(n1), 'n1 streams');
-    await eventually(async () => (await sql(n1, 'SELECT 1 FROM t WHERE i = -6')).length === 1, 'n1 has the new rows');
+    await until('n1 streams', () => isStreaming(n1));
+    await until('n1 has the new rows', async () => (await sql(n1, 'SELECT 1 FROM t WHERE i = -6')).length === 1);
     expect(await sql(n1, 'SELECT 1 FROM t WHERE i = -7')).toEqual([]);
   });
 });

@@ -15,13 +15,13 @@ import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } fro
 import {
   CREDENTIALS,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import {
   readSubscriptionProgress,
   restoreSubscriptionProgress,
@@ -79,7 +79,7 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
     const source = await inspectImportSource(endpoint);
     const plan = await planImport(source, member.spec, {}, context);
     const cutOver = async (): Promise<void> => {
-      await eventually(async () => existsSync(paths.importCutoverFile), 'the copy follows');
+      await until('the copy follows', async () => existsSync(paths.importCutoverFile));
       await beforeSwitch?.();
       requestImportCutover(paths, 'switch');
     };
@@ -99,11 +99,11 @@ describe.runIf(has('postgresql-15'))('a copy of a server', () => {
     const conninfo = `host=127.0.0.1 port=${publisher.spec.settings.port} user=postgres dbname=postgres password=${CREDENTIALS.superuser}`;
     await sql(old, `CREATE SUBSCRIPTION s CONNECTION $$${conninfo}$$ PUBLICATION p`, 'shop');
     const isReady = "SELECT FROM pg_subscription_rel WHERE srsubstate = 'r'";
-    await eventually(async () => (await sql(old, isReady, 'shop')).length > 0, 'the initial sync');
+    await until('the initial sync', async () => (await sql(old, isReady, 'shop')).length > 0);
     return id => sql(publisher, `INSERT INTO prices VALUES (${id})`);
   }
   const waitForPrices = (member: TestMember, count: number): Promise<unknown> =>
-    eventually(async () => (await sql(member, 'SELECT FROM prices', 'shop')).length === count, `${count} prices`);
+    until(`${count} prices`, async () => (await sql(member, 'SELECT FROM prices', 'shop')).length === count);
 
   test.each([
     ['physical', 'system', false],

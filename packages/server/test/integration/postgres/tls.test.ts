@@ -14,13 +14,13 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import {
   CREDENTIALS,
   createSandbox,
-  eventually,
   type Sandbox,
   sql,
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { ManualTopology, testProxyOptions, topologyWithPrimary } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import {
   type CertificateWithKey,
   createCertificateAuthority,
@@ -96,7 +96,7 @@ describe('streaming with certificates', () => {
   });
 
   test('a machine of the cluster streams over TLS', async () => {
-    await eventually(() => isStreaming(replica), 'streaming');
+    await until('streaming', () => isStreaming(replica));
     expect(
       await sql(
         primary,
@@ -200,7 +200,8 @@ describe('streaming with certificates', () => {
         () => 'to the end',
         (error: { code?: string }) => error.code,
       );
-      await eventually(
+      await until(
+        'the statement runs',
         async () =>
           (
             await sql(
@@ -208,7 +209,6 @@ describe('streaming with certificates', () => {
               "select count(*)::int as n from pg_stat_activity where query like '%pg_sleep(60)%' and wait_event = 'PgSleep'",
             )
           )[0]?.['n'] === 1,
-        'the statement runs',
       );
       await cancel(client, port);
       expect(await slept).toBe('57014');
@@ -243,9 +243,9 @@ describe('streaming with certificates', () => {
       member.server.reload();
     }
     await sql(primary, 'SELECT pg_terminate_backend(pid) FROM pg_stat_replication');
-    await eventually(
-      async () => (await isStreaming(replica)) && ![before, undefined].includes((await serial()) as string),
+    await until(
       'streaming with the new certificate',
+      async () => (await isStreaming(replica)) && ![before, undefined].includes((await serial()) as string),
     );
     expect(primary.server.pid).toBe(pidBefore);
   });

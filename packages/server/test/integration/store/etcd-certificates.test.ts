@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { freePort } from '../../../../../test/support/free-port.ts';
 import { has } from '../../../../../test/support/requirements.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import {
   type CertificateWithKey,
   createCertificateAuthority,
@@ -14,7 +15,7 @@ import {
 import { etcdOptionsWithCurrentCertificates, watchEtcdCertificate } from '../../../src/provision/etcd-certificate.ts';
 import { openStoreWithRetry } from '../../../src/provision/open-store.ts';
 import type { EtcdStore } from '../../../src/store/etcd/store.ts';
-import { makeReport, threeMembers, until } from '../../store/fixture.ts';
+import { makeReport, threeMembers } from '../../store/fixture.ts';
 
 const POLL_INTERVAL_MS = 50;
 
@@ -147,25 +148,25 @@ test.runIf(has('etcd'))(
       const both = `${before.cert}${after.cert}`;
       write('etcd-ca.crt', both);
       write('ca.crt', both);
-      await until(() => installed.length === 1, 'both authorities');
+      await until('both authorities', () => installed.length === 1);
       await restartEtcd();
       await reportWithRetry(store, 2);
       const renewed = await issue(after);
       write('machine.crt', renewed.cert);
-      await until(() => warnings.length === 1, 'a certificate without its key');
+      await until('a certificate without its key', () => warnings.length === 1);
       await reportWithRetry(store, 3);
       writeCertificate('machine', await issue(foreignAuthority));
-      await until(() => warnings.length >= 2, 'a certificate that etcd refuses');
+      await until('a certificate that etcd refuses', () => warnings.length >= 2);
       await reportWithRetry(store, 4);
       expect(installed).toHaveLength(1);
       writeCertificate('machine', renewed);
-      await until(() => installed.at(-1) === renewed.cert, 'the new certificate');
+      await until('the new certificate', () => installed.at(-1) === renewed.cert);
 
       // Withdraw the old authority, and with it every certificate that it signed.
       writeCertificate('etcd', await issue(after));
       write('etcd-ca.crt', after.cert);
       write('ca.crt', after.cert);
-      await until(() => installed.length === 3, 'the new authority alone');
+      await until('the new authority alone', () => installed.length === 3);
       await restartEtcd();
       await reportWithRetry(store, 5);
       await expect(store.read()).resolves.toMatchObject({ state: { name: 'main' } });

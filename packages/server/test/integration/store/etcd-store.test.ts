@@ -1,12 +1,12 @@
 import type { Store } from '@understudy/core/cluster';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { EtcdCluster } from '../../../../../test/support/etcd-fixture.ts';
-import { eventually } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { EtcdGateway } from '../../../src/store/etcd/gateway.ts';
 import { EtcdStore, type EtcdStoreOptions } from '../../../src/store/etcd/store.ts';
 import { RecordingListener, testStoreContract } from '../../store/contract.ts';
-import { makeReport, threeMembers, until } from '../../store/fixture.ts';
+import { makeReport, threeMembers } from '../../store/fixture.ts';
 
 let etcd: EtcdCluster;
 let clusters = 0;
@@ -112,8 +112,8 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     );
     expect(results.map(({ kind }) => kind).toSorted()).toEqual(['conflict', 'done']);
     await until(
-      () => witness.reports.length === 1 && witness.states.at(-1)?.revision === results[0]!.current.revision,
       'an update from the other store',
+      () => witness.reports.length === 1 && witness.states.at(-1)?.revision === results[0]!.current.revision,
     );
   });
 
@@ -136,7 +136,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     b.watchTopicMessages(({ topic, from, content }) => received.push([topic, from, content]));
     await a.publishTopicMessage('routers', 'p1', { clients: 1 });
     for (let i = 0; i < 50; i++) a.broadcast('n1', i);
-    await until(() => received.length === 51, 'all published changes');
+    await until('all published changes', () => received.length === 51);
     expect(received).toEqual([
       ['routers', 'p1', { clients: 1 }],
       ...Array.from({ length: 50 }, (_, i) => ['news', 'n1', i]),
@@ -145,7 +145,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     (await open()).watchTopicMessages(({ topic, from, content }) => late.push([topic, from, content]));
     expect(late).toEqual([['routers', 'p1', { clients: 1 }]]);
     await a.close();
-    await until(() => received.length === 52, 'the end of the process');
+    await until('the end of the process', () => received.length === 52);
     expect(received.at(-1)).toEqual(['routers', 'p1', null]);
   });
 
@@ -160,7 +160,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
       const { current } = await changeWithRetry(a, { ...state, paused: { atMs } });
       ({ revision, state } = current);
     }
-    await until(() => witness.states.at(-1)?.revision === revision, 'the changes made in the meantime');
+    await until('the changes made in the meantime', () => witness.states.at(-1)?.revision === revision);
     etcd.startNode(0);
     await etcd.waitUntilHealthy();
   });
@@ -179,8 +179,8 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     etcd.startNode(0);
     await etcd.waitUntilHealthy();
     await until(
-      () => witness.states.at(-1)?.revision === current.revision && witness.reports.length > 0,
       'the state after the gap',
+      () => witness.states.at(-1)?.revision === current.revision && witness.reports.length > 0,
     );
   });
 
@@ -209,7 +209,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     await a.publishTopicMessage('routers', 'p1', 'now');
     etcd.startNode(0);
     await etcd.waitUntilHealthy();
-    await until(() => received.some(each => JSON.stringify(each) === '["routers","p1","now"]'), 'the current state');
+    await until('the current state', () => received.some(each => JSON.stringify(each) === '["routers","p1","now"]'));
     expect(received).toContainEqual(['news', 'n1', 'the last event']);
     await b.publishReport(makeReport('n2'));
   });
@@ -246,13 +246,11 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     const { current } = await changeWithRetry(store, { ...state, paused: { atMs: 2 } });
     expect(current.state.paused).toEqual({ atMs: 2 });
     // The watch may take longer to reconnect than one short attempt lasts.
-    await eventually(
-      () =>
-        store.publishReport(makeReport('n1')).then(
-          () => true,
-          () => false,
-        ),
-      'an answered report',
+    await until('an answered report', () =>
+      store.publishReport(makeReport('n1')).then(
+        () => true,
+        () => false,
+      ),
     );
   });
 

@@ -1,10 +1,11 @@
 import { existsSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, onTestFinished, test } from 'vitest';
+import { until } from '../../../../../test/support/wait.ts';
 import { isProcessAlive } from '../../../src/cluster-dir/lock.ts';
 import { SupervisedProcess } from '../../../src/node/processes/supervised-process.ts';
 import type { IpcLink } from '../../../src/store/link.ts';
-import { testDirectory, until } from '../../store/fixture.ts';
+import { testDirectory } from '../../store/fixture.ts';
 
 interface ChildHistory {
   readonly child: SupervisedProcess;
@@ -31,8 +32,8 @@ function startChild(logFile: string): ChildHistory {
   return { child, ...history };
 }
 
-const waitForStarts = ({ received }: ChildHistory, times: number): Promise<void> =>
-  until(() => received.filter(m => m === 'up').length >= times, 'a child', 20_000);
+const waitForStarts = ({ received }: ChildHistory, times: number): Promise<true> =>
+  until('a child', () => received.filter(m => m === 'up').length >= times, 20_000);
 
 describe('a supervised process', () => {
   test('is restarted when it dies, and the cause is reported', async () => {
@@ -70,7 +71,7 @@ describe('a supervised process', () => {
     const history = startChild(join(testDirectory(), 'child.log'));
     await waitForStarts(history, 1);
     history.links[0]!.send({ kind: 'crash' });
-    await until(() => history.exits.length === 1, 'the exit');
+    await until('the exit', () => history.exits.length === 1);
     await history.child.stop(0);
     await new Promise(resolve => setTimeout(resolve, 250));
     expect(history.pids).toHaveLength(1);
@@ -83,7 +84,7 @@ describe('a supervised process', () => {
       process.execPath = real;
     });
     const history = startChild(join(testDirectory(), 'child.log'));
-    await until(() => history.exits.length >= 2, 'two failures');
+    await until('two failures', () => history.exits.length >= 2);
     expect(history.exits[0]).toContain('ENOENT');
     expect(history.pids).toEqual([]);
     process.execPath = real;
@@ -109,7 +110,7 @@ describe('the log of a supervised process', () => {
     const history = startChild(log);
     await waitForStarts(history, 1);
     history.links[0]!.send({ kind: 'talk', bytes: 1000 });
-    await until(() => existsSync(log) && statSync(log).size === 1000, "the child's output");
+    await until("the child's output", () => existsSync(log) && statSync(log).size === 1000);
     expect(statSync(log).mode & 0o777).toBe(0o600);
   });
 
@@ -118,7 +119,7 @@ describe('the log of a supervised process', () => {
     await waitForStarts(history, 1);
     // More than a pipe's buffer, so the child would block if its output were not consumed.
     history.links[0]!.send({ kind: 'talk', bytes: 1_000_000 });
-    await until(() => history.received.includes('talked'), 'the child to continue');
+    await until('the child to continue', () => history.received.includes('talked'));
     expect(history.exits).toEqual([]);
   });
 
@@ -128,7 +129,7 @@ describe('the log of a supervised process', () => {
     const history = startChild(log);
     await waitForStarts(history, 1);
     history.links[0]!.send({ kind: 'talk', bytes: 10 });
-    await until(() => statSync(log, { throwIfNoEntry: false })?.size === 10, 'a new log');
+    await until('a new log', () => statSync(log, { throwIfNoEntry: false })?.size === 10);
     expect(readFileSync(log, 'utf8')).toBe('x'.repeat(10));
     expect(statSync(`${log}.1`).size).toBe(9 * 1024 * 1024);
   });
