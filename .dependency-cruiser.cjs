@@ -7,7 +7,6 @@ const PACKAGES = {
   os: ['core'],
   postgres: ['core', 'wire', 'os'],
   router: ['core', 'wire', 'os'],
-  client: ['core', 'wire', 'os', 'router'],
   proxy: ['core', 'wire', 'os', 'router'],
   server: ['core', 'wire', 'os', 'postgres', 'router', 'proxy'],
   dashboard: ['core', 'server'],

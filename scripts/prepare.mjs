@@ -124,17 +124,15 @@ if (readStamp('installed') !== lock && !(isForStart && readStamp('installed') ==
   writeStamp('installed', omitsTools ? withoutTools : lock);
 }
 
-const packages = ['core', 'wire', 'os', 'postgres', 'router', 'proxy', 'client', 'server'];
+const packages = ['core', 'wire', 'os', 'postgres', 'router', 'proxy', 'server'];
 const code = hashSources(...packages.map(name => `packages/${name}`));
 if (
   readStamp('built') !== code ||
   packages.some(name => !existsSync(join(root, 'packages', name, 'dist'))) ||
-  !existsSync(join(root, 'packages/client/dist/index.cjs')) ||
   !existsSync(join(root, 'packages/server/dist/bundle/cli-main.js'))
 ) {
   const check = isForStart ? ['--noCheck'] : [];
   run('Building', process.execPath, [join(root, 'node_modules', 'typescript', 'bin', 'tsc'), '-b', ...check]);
-  run('Bundling the client', process.execPath, [join(root, 'packages/client/build.mjs')]);
   run('Bundling the programs', process.execPath, [join(root, 'packages/server/build.mjs')]);
   writeStamp('built', code);
 }

@@ -11,7 +11,6 @@ const PROGRAMS = {
     archive: ['bench/archive/main.ts', 'backup and restore beside pgBackRest'],
     blog: ['examples/blog/src/measure.ts', 'the example blog with more and more replicas'],
     catalog: ['bench/catalog.ts', 'loading and refreshing the catalog of a database with 100,000 relations'],
-    client: ['bench/client/main.ts', "the in-process client beside pg's own pool"],
     clone: ['bench/clone/main.ts', 'cloning and rewinding beside pg_basebackup and pg_rewind'],
     continuity: ['bench/continuity.ts', 'the cost of being able to replay transactions'],
     failover: ['bench/failover/main.ts', 'failover on one machine beside Patroni'],
@@ -75,8 +74,6 @@ const root = fileURLToPath(new URL('..', import.meta.url));
 const node = (...argv) => spawnSync(process.execPath, argv, { cwd: root, stdio: 'inherit' }).status ?? 1;
 
 if (node('scripts/prepare.mjs') !== 0) process.exit(1);
-// The client's benchmark measures the built package, as an application would load it.
-const conditions = name === 'client' ? [] : ['--conditions=source'];
 // The terminal sends Ctrl-C to the program too. This process stays until the program has stopped its servers.
 process.on('SIGINT', () => undefined);
-process.exit(node('--import', 'tsx', ...conditions, programs[name][0], ...args));
+process.exit(node('--import', 'tsx', '--conditions=source', programs[name][0], ...args));

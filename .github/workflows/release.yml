@@ -24,24 +24,21 @@ jobs:
           node-version: 24
       - uses: azure/setup-helm@v4
 
-      - name: Compare the tag with the packages and the changelog
+      - name: Compare the tag with the package and the changelog
         run: |
           version=${GITHUB_REF_NAME#v}
-          for package in server client; do
-            test "$(jq -r .version "packages/$package/package.json")" = "$version"
-          done
+          test "$(jq -r .version packages/server/package.json)" = "$version"
           awk -v heading="## $version" '/^## / { found = $0 == heading; next } found' CHANGELOG.md >notes.txt
           test -s notes.txt
           echo "VERSION=$version" >>"$GITHUB_ENV"
           echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
 
-      - name: Build the packages, the image and the chart
+      - name: Build the package, the image and the chart
         run: |
           # npm's provenance needs the repository's address.
-          npm pkg set -w packages/server -w packages/client repository.type=git \
+          npm pkg set -w packages/server repository.type=git \
             "repository.url=git+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY.git"
           node scripts/pack.mjs understudy-packages
-          npm pack -w packages/client
           docker build -f packaging/docker/Dockerfile -t "$IMAGE:$VERSION" .
           test "$(docker run --rm --entrypoint understudy "$IMAGE:$VERSION" --version)" = "$VERSION"
           yq -i '.image.repository = strenv(IMAGE)' packaging/helm/understudy/values.yaml
@@ -89,7 +86,7 @@ jobs:
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker push "$IMAGE:$VERSION"
           helm push "release/understudy-$VERSION.tgz" "oci://$IMAGE/charts"
-          for tarball in ./release/understudy-packages/*.tgz ./release/understudy-client-*.tgz; do
+          for tarball in ./release/understudy-packages/*.tgz; do
             npm publish "$tarball" --ignore-scripts --provenance --access public
           done
           gh release create "$GITHUB_REF_NAME" --notes-file release/notes.txt release/*.tgz release/understudy-packages/*.tgz

@@ -7,7 +7,6 @@ import { describeMachine } from './machine.ts';
 /** All benchmarks, in the order in which the report lists them. */
 const SECTIONS = {
   results: 'One workload, through each access path',
-  client: 'The in-process client',
   failover: 'Failover on one machine',
   machines: 'Failover between machines',
   fleet: 'Large fleets, simulated',

@@ -18,8 +18,6 @@ export interface Scenario {
   readonly better: 'more' | 'less';
   /** Maximum number of clients that the scenario connects. */
   readonly clients: number;
-  /** Peers that do not take part, each with the reason. */
-  readonly excludedPeers?: Partial<Record<PeerName, string>>;
   /** Limit for scenarios where more rounds add no information. */
   readonly maxRounds?: number;
   measure(peer: Peer, environment: BenchEnvironment): Promise<Measurement>;
@@ -61,17 +59,11 @@ export async function runScenario(
   log: (line: string) => void,
 ): Promise<ScenarioResult> {
   const peerStates = new Map<PeerName, { rounds: (Measurement | null)[]; error: string | null; failures: number }>();
-  for (const { name } of peers)
-    peerStates.set(name, { rounds: [], error: scenario.excludedPeers?.[name] ?? null, failures: 0 });
+  for (const { name } of peers) peerStates.set(name, { rounds: [], error: null, failures: 0 });
   for (let round = 0; round < Math.min(rounds, scenario.maxRounds ?? rounds); round++) {
     for (const peer of rotate(peers, round)) {
       const peerState = peerStates.get(peer.name);
-      if (
-        peerState === undefined ||
-        scenario.excludedPeers?.[peer.name] !== undefined ||
-        peerState.failures >= MAX_FAILURES
-      )
-        continue;
+      if (peerState === undefined || peerState.failures >= MAX_FAILURES) continue;
       try {
         const measured = await scenario.measure(peer, environment);
         peerState.rounds.push(measured);

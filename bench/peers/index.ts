@@ -1,6 +1,5 @@
 // Maps each peer's name to the function that starts it.
 
-import { startClient } from './client.ts';
 import { startDirect } from './direct.ts';
 import { startHaproxy } from './haproxy.ts';
 import { startOdyssey } from './odyssey.ts';
@@ -15,7 +14,6 @@ export const PEER_STARTERS: Readonly<Record<PeerName, StartPeer>> = {
   direct: startDirect,
   understudy: startUnderstudy,
   other: startOther,
-  client: startClient,
   pgbouncer: startPgbouncer,
   pgpool: startPgpool,
   haproxy: startHaproxy,

@@ -2,7 +2,6 @@
 // connection or a pooler.
 
 import type { QueryMode } from '../lib/pgbench.ts';
-import type { Measurement } from '../lib/scenario.ts';
 
 export interface Endpoint {
   readonly host: string;
@@ -21,26 +20,12 @@ export interface Peer {
   readonly version: string;
   /** Returns the address for this workload, or the reason why the peer cannot run it. */
   endpoint(work: WorkloadKind, mode: QueryMode): Endpoint | { readonly cannot: string };
-  /**
-   * Set for a peer that has no address. It runs point reads in its own process, and takes part in no other scenario.
-   */
-  readonly pointReads?: (clients: number, seconds: number) => Promise<Measurement>;
   /** The processes whose CPU time and memory count as the router's. */
   pids(): readonly number[];
   stop(): Promise<void>;
 }
 
-export const PEERS = [
-  'direct',
-  'understudy',
-  'other',
-  'client',
-  'pgbouncer',
-  'pgpool',
-  'haproxy',
-  'odyssey',
-  'pgcat',
-] as const;
+export const PEERS = ['direct', 'understudy', 'other', 'pgbouncer', 'pgpool', 'haproxy', 'odyssey', 'pgcat'] as const;
 export type PeerName = (typeof PEERS)[number];
 
 /** A peer that is not installed, with instructions for getting it. */

@@ -7,10 +7,7 @@ import { measurePgbench } from './pgbench-scenario.ts';
 const MODES: readonly QueryMode[] = ['extended', 'simple', 'prepared'];
 const CLIENTS = [1, 8, 32, 128, 512];
 
-/**
- * Single-row reads by key (`pgbench -S`). The in-process client runs the same statement from the same number of
- * callers.
- */
+/** Single-row reads by key (`pgbench -S`). */
 export const POINT_READ_SCENARIOS: readonly Scenario[] = MODES.flatMap(mode =>
   CLIENTS.map(clients => pointReads(mode, clients)),
 );
@@ -22,9 +19,6 @@ function pointReads(mode: QueryMode, clients: number): Scenario {
     unit: 'tps',
     better: 'more',
     clients,
-    ...(mode === 'extended' ? {} : { excludedPeers: { client: 'it sends its statements in the extended protocol' } }),
-    measure: (peer, environment) =>
-      peer.pointReads?.(clients, environment.seconds) ??
-      measurePgbench({ mode, clients, work: 'read', args: ['-S'] }, peer, environment),
+    measure: (peer, environment) => measurePgbench({ mode, clients, work: 'read', args: ['-S'] }, peer, environment),
   };
 }

@@ -3,9 +3,8 @@
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
-import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { CLIENTS_DIRECTORY, IN_PROCESS_DRIVERS, installDrivers, ROUTER_DRIVERS } from '../clients/drivers.ts';
-import { primaryOf, TestCluster } from '../support/cluster.ts';
+import { CLIENTS_DIRECTORY, DRIVERS, installDrivers } from '../clients/drivers.ts';
+import { TestCluster } from '../support/cluster.ts';
 import { waitForExit } from '../support/program.ts';
 import type { Fault } from './faults.ts';
 import { injectPrimaryFaults, LAST_FAULT_MARGIN_MS, planPrimaryFaults } from './primary-faults.ts';
@@ -22,7 +21,6 @@ export interface OrmsOptions {
 
 export interface OrmRound {
   readonly driver: string;
-  readonly frontend: 'router' | 'in process';
   readonly faults: readonly Fault[];
   /** The number of multi-statement transactions. The same number of single inserts was run. */
   readonly transactions: number;
@@ -36,21 +34,15 @@ export interface OrmsReport {
   readonly clean: boolean;
 }
 
-/**
- * Runs each ORM's transactions, through the proxy and in process, while the primary is killed, lost, hung and switched
- * over.
- */
+/** Runs each ORM's transactions while the primary is killed, lost, hung and switched over. */
 export async function runOrms({ seed, durationMs, replicas, onLine, driverFilter }: OrmsOptions): Promise<OrmsReport> {
   installDrivers();
   const cluster = await TestCluster.start({ replicas });
   try {
     const faults = planPrimaryFaults(seed);
-    const all = [
-      ...ROUTER_DRIVERS.map(driver => ({ driver, frontend: 'router' }) as const),
-      ...IN_PROCESS_DRIVERS.map(driver => ({ driver, frontend: 'in process' }) as const),
-    ].filter(({ driver }) => driver.includes(driverFilter));
+    const all = DRIVERS.filter(driver => driver.includes(driverFilter));
     const rounds: OrmRound[] = [];
-    for (const variant of all) rounds.push(await runRound(cluster, variant, durationMs / all.length, faults, onLine));
+    for (const driver of all) rounds.push(await runRound(cluster, driver, durationMs / all.length, faults, onLine));
     return { seed, rounds, clean: rounds.every(({ error }) => error === '') };
   } finally {
     await cluster.destroy();
@@ -59,25 +51,21 @@ export async function runOrms({ seed, durationMs, replicas, onLine, driverFilter
 
 async function runRound(
   cluster: TestCluster,
-  { driver, frontend }: Pick<OrmRound, 'driver' | 'frontend'>,
+  driver: string,
   durationMs: number,
   faults: Iterator<Fault>,
   onLine: (line: string) => void,
 ): Promise<OrmRound> {
   await resetSchema(cluster);
-  const status = await cluster.waitUntilHealthy();
-  const url = new URL(cluster.url);
-  // The URL names one server, as it would without Understudy. The environment lists the others.
-  if (frontend === 'in process') url.port = String(primaryOf(status).port);
-  const inProcess = { UNDERSTUDY_SERVERS: formatServerList(status), UNDERSTUDY_API: `127.0.0.1:${cluster.httpPort}` };
-  const child = spawn(process.execPath, [join(CLIENTS_DIRECTORY, 'drivers', driver), url.href], {
-    env: { ...process.env, CONTINUITY: '1', ...(frontend === 'router' ? {} : inProcess) },
+  await cluster.waitUntilHealthy();
+  const child = spawn(process.execPath, [join(CLIENTS_DIRECTORY, 'drivers', driver), cluster.url], {
+    env: { ...process.env, CONTINUITY: '1' },
   });
   const ended = waitForExit(child, null, durationMs + 240_000);
   // Wait for the migrations to finish, since they are not ordinary transactions.
   await Promise.race([once(child.stdout, 'data'), ended]);
   const endAtMs = performance.now() + Math.max(durationMs, LAST_FAULT_MARGIN_MS);
-  const name = `${driver.replace('.mjs', '')}, ${frontend}`;
+  const name = driver.replace('.mjs', '');
   const injected = await injectPrimaryFaults(
     cluster,
     faults,
@@ -89,7 +77,7 @@ async function runRound(
   const count = stdout.replace('begun', '').trim();
   const error = code === 0 ? '' : stripStackTrace(stderr) || `it ended with ${code}`;
   onLine(`${name}: ${error === '' ? `clean, ${count} transactions, ${injected.length} faults` : error}`);
-  return { driver, frontend, faults: injected, transactions: Number(count), error };
+  return { driver, faults: injected, transactions: Number(count), error };
 }
 
 /** Returns the error output without stack frames and long source lines. */
@@ -106,8 +94,4 @@ async function resetSchema(cluster: TestCluster): Promise<void> {
   await client.connect();
   await client.query('DROP SCHEMA public CASCADE; CREATE SCHEMA public');
   await client.end();
-}
-
-function formatServerList({ members }: StatusDocument): string {
-  return members.map(({ host, port }) => `${host}:${port}`).join(',');
 }

@@ -9,7 +9,7 @@ import { run, waitForExit } from '../support/program.ts';
 import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
 import { DEBIAN_BIN, findPython, has, JDBC_JAR } from '../support/requirements.ts';
 import { until } from '../support/wait.ts';
-import { CLIENTS_DIRECTORY, IN_PROCESS_DRIVERS, installDrivers, ROUTER_DRIVERS } from './drivers.ts';
+import { CLIENTS_DIRECTORY, DRIVERS, installDrivers } from './drivers.ts';
 
 useRelaxedTimeouts();
 
@@ -53,58 +53,32 @@ describe.runIf(has('psql'))('real clients through the router', () => {
   const psql = (...args: string[]): Promise<string> =>
     program('psql', '-XAt', '-v', 'ON_ERROR_STOP=1', ...args.flatMap(sql => ['-c', sql]));
 
-  it.each(ROUTER_DRIVERS)(
-    '%s: migrations, pools, transactions, reads after writes, errors, large results',
-    async driver => {
-      const outcome = await run(process.execPath, [join(CLIENTS_DIRECTORY, 'drivers', driver), cluster.url]);
-      expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'ok\n', expect.any(String)]);
-      expect(await psql(`SELECT count(*) FROM "books_${basename(driver, '.mjs')}"`)).toBe('50\n');
-    },
-  );
+  it.each(DRIVERS)('%s: migrations, pools, transactions, reads after writes, errors, large results', async driver => {
+    const outcome = await run(process.execPath, [join(CLIENTS_DIRECTORY, 'drivers', driver), cluster.url]);
+    expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'ok\n', expect.any(String)]);
+    expect(await psql(`SELECT count(*) FROM "books_${basename(driver, '.mjs')}"`)).toBe('50\n');
+  });
 
-  describe('with the in-process client, connected directly to the servers', () => {
-    /**
-     * Starts a driver program with the URL of the primary, as for any plain server. The in-process client gets the list
-     * of servers from the environment.
-     */
-    const start = async (driver: string, env: NodeJS.ProcessEnv): Promise<ReturnType<typeof spawn>> => {
-      const status = await cluster.waitUntilHealthy();
-      const servers = status.members.map(({ host, port }) => `${host}:${port}`).join(',');
-      const { host, port } = primaryOf(status);
-      const url = new URL(cluster.url);
-      url.host = `${host}:${port}`;
-      const program = [join(CLIENTS_DIRECTORY, 'drivers', driver), url.toString()];
-      return spawn(process.execPath, program, { env: { ...process.env, UNDERSTUDY_SERVERS: servers, ...env } });
-    };
-
-    it.each(IN_PROCESS_DRIVERS)('%s: passes the same scenario, and plain reads go to replicas', async driver => {
-      await psql(
-        `DROP TABLE IF EXISTS "books_${basename(driver, '.mjs')}"`,
-        'DROP TABLE IF EXISTS knex_migrations, knex_migrations_lock, migrations, kysely_migration, kysely_migration_lock',
-      );
-      const outcome = await waitForExit(await start(driver, {}), undefined, 120_000);
-      expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'ok\n', expect.any(String)]);
+  it.each(['kysely.mjs'])('%s: the primary dies halfway, and at most one write has to be checked', async driver => {
+    await psql(
+      `DROP TABLE IF EXISTS "books_${basename(driver, '.mjs')}"`,
+      'DROP TABLE IF EXISTS kysely_migration, kysely_migration_lock',
+    );
+    const before = await cluster.waitUntilHealthy();
+    const child = spawn(process.execPath, [join(CLIENTS_DIRECTORY, 'drivers', driver), cluster.url], {
+      env: { ...process.env, FAILOVER: '1' },
     });
-
-    it.each(['kysely.mjs'])('%s: the primary dies halfway, and at most one write has to be checked', async driver => {
-      await psql(
-        `DROP TABLE IF EXISTS "books_${basename(driver, '.mjs')}"`,
-        'DROP TABLE IF EXISTS kysely_migration, kysely_migration_lock',
-      );
-      const before = await cluster.waitUntilHealthy();
-      const child = await start(driver, { FAILOVER: '1' });
-      const ended = waitForExit(child, null, 120_000);
-      await once(child.stdout as NodeJS.ReadableStream, 'data');
-      const { postmasterPid } = primaryOf(before);
-      process.kill(postmasterPid as number, 'SIGKILL');
-      child.stdin?.end('dead\n');
-      const outcome = await ended;
-      expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'half way\nok\n', '']);
-      await cluster.waitForStatus(
-        'the old primary back',
-        ({ verdict, term }) => verdict === 'healthy' && term > before.term,
-      );
-    });
+    const ended = waitForExit(child, null, 120_000);
+    await once(child.stdout as NodeJS.ReadableStream, 'data');
+    const { postmasterPid } = primaryOf(before);
+    process.kill(postmasterPid as number, 'SIGKILL');
+    child.stdin?.end('dead\n');
+    const outcome = await ended;
+    expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'half way\nok\n', '']);
+    await cluster.waitForStatus(
+      'the old primary back',
+      ({ verdict, term }) => verdict === 'healthy' && term > before.term,
+    );
   });
 
   it.runIf(psycopg2Python !== null)(

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
-import { subscribe } from 'node:diagnostics_channel';
 import { once } from 'node:events';
+import pg from 'pg';
 
 /**
  * The scenario that every driver runs, each with its own API. `open(url)` must return an object with these methods:
@@ -13,15 +13,11 @@ import { once } from 'node:events';
  * - `stream()` reads all titles in batches, with a cursor or whatever the driver offers for large results.
  * - `close()` disconnects.
  *
- * If UNDERSTUDY_SERVERS is set, plain reads must go to replicas. If FAILOVER is set, the scenario reports when it is
- * halfway and waits for input, which signals that the primary is dead. If CONTINUITY is set, it runs only ordinary
- * transactions until its standard input ends, and must see no error whatever happens to the primary.
+ * Plain reads must go to replicas. If FAILOVER is set, the scenario reports when it is halfway and waits for input,
+ * which signals that the primary is dead. If CONTINUITY is set, it runs only ordinary transactions until its standard
+ * input ends, and must see no error whatever happens to the primary.
  */
 export async function scenario(open) {
-  let readsOnReplicas = 0;
-  subscribe('understudy:route', ({ role }) => {
-    if (role === 'replica') readsOnReplicas += 1;
-  });
   const db = await open(process.argv[2]);
   try {
     await db.migrate();
@@ -63,14 +59,22 @@ export async function scenario(open) {
     // Reads go to replicas once the router has loaded the catalog for the new tables. On a slow machine that takes
     // longer than everything above.
     const endMs = performance.now() + 60_000;
-    while (process.env.UNDERSTUDY_SERVERS && !process.env.FAILOVER && readsOnReplicas < 10) {
-      assert.ok(performance.now() < endMs, `${readsOnReplicas} reads went to replicas`);
+    const wanted = (await countReadsOnReplicas()) + 10n;
+    while (!process.env.FAILOVER && (await countReadsOnReplicas()) < wanted) {
+      assert.ok(performance.now() < endMs, 'reads go to replicas');
       assert.deepEqual(await db.titles(), before, 'a read on a replica sees the same');
     }
     process.stdout.write('ok\n');
   } finally {
     await db.close();
   }
+}
+
+async function countReadsOnReplicas() {
+  const client = new pg.Client(process.argv[2]);
+  await client.connect();
+  const { rows } = await client.query('SHOW understudy.servers').finally(() => client.end());
+  return rows.filter(({ role }) => role === 'replica').reduce((sum, { reads }) => sum + BigInt(reads), 0n);
 }
 
 /**

@@ -73,14 +73,9 @@ describe('a cluster with a delayed replica', () => {
 
   it('G4: upholds each consistency level through the proxy during a switchover and two failovers', async () => {
     // Without a duration, the schedule has only the changes of the primary.
-    const { disturbances, frontends } = await runConsistency({
-      seed: 1,
-      durationMs: 0,
-      replicas: 2,
-      frontends: ['proxy'],
-    });
-    expect(disturbances).toMatchObject({ 'kill-primary': 2, switchover: 1 });
-    expect(frontends.proxy).toMatchObject({ unexpectedErrors: [], broken: [], missing: [] });
-    expect(frontends.proxy!.levels.eventual.stale).toBeGreaterThan(0);
+    const report = await runConsistency({ seed: 1, durationMs: 0, replicas: 2 });
+    expect(report.disturbances).toMatchObject({ 'kill-primary': 2, switchover: 1 });
+    expect(report).toMatchObject({ unexpectedErrors: [], broken: [], missing: [] });
+    expect(report.levels.eventual.stale).toBeGreaterThan(0);
   });
 });

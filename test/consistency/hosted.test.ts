@@ -4,7 +4,6 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { connect } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { Client } from '@understudy/client';
 import pg from 'pg';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import type { ExternalProxyStatus } from '../../packages/server/src/api/external-proxy-status.ts';
@@ -129,7 +128,7 @@ describe('a hosted service', () => {
     await expectConsistent(workload);
   });
 
-  test('G1, G4: a detached replica gets no write from the proxy or the client, even after a failover', {
+  test('G1, G4: a detached replica gets no write, even after a failover', {
     tags: 'slow',
   }, async () => {
     const service = await startService(3);
@@ -137,24 +136,20 @@ describe('a hosted service', () => {
     const proxy = await startProxy([service.url(service.writer), service.url(service.reader)], {
       UNDERSTUDY_PROXY_WORKERS: '2',
     });
-    const connectionString = service.url({ address: `${service.writer.address},${service.reader.address}` });
-    const workloads = [
-      await startWorkload(service, 'proxy', proxy.newClient),
-      await startWorkload(service, 'client', () => new Client({ connectionString, connectionTimeoutMillis: 60_000 })),
-    ];
+    const workload = await startWorkload(service, 'proxy', proxy.newClient);
     const [copy, kept] = service.replicas as [TestMember, TestMember];
-    for (const workload of workloads) await waitForProgress(workload, copy);
+    await waitForProgress(workload, copy);
     // An automatic ANALYZE would take transaction IDs too.
     await configure(copy, { autovacuum: 'off' });
     await service.detach(copy);
     const readNextXid = () => sql(copy, 'select pg_snapshot_xmax(pg_current_snapshot())::text');
     const nextXid = await readNextXid();
     expect(await proxy.waitForAlarm('several-primaries')).toContain(`Writes stay on ${service.writer.address}`);
-    for (const workload of workloads) await waitForProgress(workload, kept);
+    await waitForProgress(workload, kept);
     await service.failOver();
     service.moveNames();
-    for (const workload of workloads) await waitForProgress(workload, service.replicas[0]!);
-    for (const workload of workloads) await expectConsistent(workload);
+    await waitForProgress(workload, service.replicas[0]!);
+    await expectConsistent(workload);
     expect(await readNextXid()).toEqual(nextXid);
   });
 

@@ -1,6 +1,6 @@
 // Checks the consistency levels on a real cluster under lag, recovery conflicts and failovers.
 //
-//     npm run check -- consistency [--minutes 10] [--seed 1] [--replicas 3] [--frontend proxy|client|processes]...
+//     npm run check -- consistency [--minutes 10] [--seed 1] [--replicas 3]
 //
 // `--delay-ms 1-5` delays each direction between routers and servers by a random time in that range.
 // `--proxies 2` runs that many proxies of two workers each behind HAProxy.
@@ -8,7 +8,6 @@
 import { parseArgs } from 'node:util';
 import { delayRouters } from '../network/delay.ts';
 import { CHECKED_LEVELS } from './checker.ts';
-import { FRONTENDS } from './frontends.ts';
 import { runConsistency } from './run.ts';
 
 const { values } = parseArgs({
@@ -17,14 +16,9 @@ const { values } = parseArgs({
     seed: { type: 'string', default: '1' },
     replicas: { type: 'string', default: '3' },
     proxies: { type: 'string', default: '1' },
-    frontend: { type: 'string', multiple: true },
     'delay-ms': { type: 'string' },
   },
 });
-const frontends = FRONTENDS.filter(frontend => values.frontend?.includes(frontend) ?? true);
-const unknownFrontend = values.frontend?.find(frontend => !FRONTENDS.some(known => known === frontend));
-if (unknownFrontend !== undefined)
-  throw new Error(`--frontend ${unknownFrontend} must be one of ${FRONTENDS.join(', ')}`);
 
 if (values['delay-ms'] !== undefined) delayRouters(values['delay-ms']);
 const report = await runConsistency({
@@ -32,28 +26,23 @@ const report = await runConsistency({
   durationMs: Number(values.minutes) * 60_000,
   replicas: Number(values.replicas),
   proxies: Number(values.proxies),
-  frontends,
   onLine: line => process.stderr.write(`${line}\n`),
 });
 process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
-process.stderr.write(
-  '\nfrontend   level         reads     stale  stale (own)  non-monotonic  over the bound  lost  foreign\n',
-);
-for (const [frontend, { levels }] of Object.entries(report.frontends)) {
-  for (const level of CHECKED_LEVELS) {
-    const { reads, stale, staleOwn, nonMonotonic, overBound, lost, foreign } = levels[level];
-    if (reads === 0) continue;
-    const cells = [
-      String(reads).padStart(7),
-      String(stale).padStart(9),
-      String(staleOwn).padStart(12),
-      String(nonMonotonic).padStart(14),
-    ];
-    const bound = String(overBound).padStart(15);
-    process.stderr.write(
-      `${frontend.padEnd(11)}${level.padEnd(12)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)} ${String(foreign).padStart(8)}\n`,
-    );
-  }
+process.stderr.write('\nlevel         reads     stale  stale (own)  non-monotonic  over the bound  lost  foreign\n');
+for (const level of CHECKED_LEVELS) {
+  const { reads, stale, staleOwn, nonMonotonic, overBound, lost, foreign } = report.levels[level];
+  if (reads === 0) continue;
+  const cells = [
+    String(reads).padStart(7),
+    String(stale).padStart(9),
+    String(staleOwn).padStart(12),
+    String(nonMonotonic).padStart(14),
+  ];
+  const bound = String(overBound).padStart(15);
+  process.stderr.write(
+    `${level.padEnd(12)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)} ${String(foreign).padStart(8)}\n`,
+  );
 }
 process.stderr.write(report.clean ? '\nevery promise was kept\n' : '\nPROMISES WERE BROKEN\n');
 process.exitCode = report.clean ? 0 : 1;

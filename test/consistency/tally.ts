@@ -2,7 +2,7 @@
 
 import { AnomalyCounts, type CheckedLevel } from './checker.ts';
 
-/** The results and errors that the clients of one frontend have observed. */
+/** The results and errors that the clients of one workload have observed. */
 export class WorkloadStats {
   readonly anomalies: AnomalyCounts = new AnomalyCounts();
   /** Read counts by level and then by the port of the server that answered. */

@@ -4,7 +4,6 @@ import type pg from 'pg';
 import { AcknowledgedCounter } from './acknowledged.ts';
 import { CHECKED_LEVELS, type CheckedLevel, checkCounterRead, checkListRead, type ReadExpectation } from './checker.ts';
 import { Crowd } from './crowd.ts';
-import type { Traffic } from './frontends.ts';
 import { pause, WorkloadStats } from './tally.ts';
 
 /** The lag bound of `bounded` sessions. It exceeds the delayed replica's delay, so that replica may serve them. */
@@ -35,7 +34,7 @@ interface Handover {
  * at every level read all counters and lists on other connections. Each read is checked against the writes acknowledged
  * before it was sent.
  */
-export class Workload extends WorkloadStats implements Traffic {
+export class Workload extends WorkloadStats {
   readonly #newClient: () => pg.Client;
   readonly #counterTable: string;
   readonly #listTable: string;

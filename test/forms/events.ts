@@ -25,7 +25,6 @@ export interface OrdinaryEvent {
 }
 
 const CUT_MS = 12_000;
-const HOSTED: readonly FormName[] = ['proxy', 'client'];
 const OLD_PASSWORD =
   'Sessions that logged in with the old password must reconnect, because the proxy cannot open further server connections for them.';
 const UNIX_SOCKETS =
@@ -35,7 +34,7 @@ const PROVIDER =
 
 const cutOff = (role: Role): OrdinaryEvent => ({
   title: `The link to ${role === 'primary' ? 'the primary' : 'a replica'} drops all packets for ${CUT_MS / 1000} s`,
-  mayFailWrites: role === 'primary' ? ['machines', ...HOSTED] : [],
+  mayFailWrites: role === 'primary' ? ['machines', 'proxy'] : [],
   limits: { up: UNIX_SOCKETS },
   async run({ form }) {
     const heal = await form.cut(role);
@@ -47,18 +46,18 @@ export const EVENTS: Readonly<Record<string, OrdinaryEvent>> = {
   'replica-restart': { title: 'A replica restarts', run: ({ form }) => form.restart('replica') },
   'primary-restart': {
     title: 'The primary restarts',
-    mayFailWrites: HOSTED,
+    mayFailWrites: ['proxy'],
     run: ({ form }) => form.restart('primary'),
   },
   switchover: {
     title: 'A switchover',
-    mayFailWrites: HOSTED,
+    mayFailWrites: ['proxy'],
     run: ({ form }) => form.switchOver(),
   },
   failover: {
     title: 'A failover',
-    mayFailWrites: ['up', 'machines', ...HOSTED],
-    limits: { proxy: PROVIDER, client: PROVIDER },
+    mayFailWrites: ['up', 'machines', 'proxy'],
+    limits: { proxy: PROVIDER },
     run: ({ form }) => form.failOver(),
   },
   replica: {
@@ -84,7 +83,6 @@ export const EVENTS: Readonly<Record<string, OrdinaryEvent>> = {
   certificate: { title: 'A certificate is renewed', run: ({ form }) => form.renewCertificate() },
   setting: {
     title: 'A setting of PostgreSQL and one of the router change',
-    limits: { client: "The router's settings are options of the pool, so a change of those needs a new pool." },
     async run({ form, recover }) {
       const read = (client: pg.Client) => client.query("select 'a'::bytea::text as text from lists limit 1");
       await withClient(form.client(), async client => {
@@ -93,7 +91,6 @@ export const EVENTS: Readonly<Record<string, OrdinaryEvent>> = {
         await recover();
         for (let i = 0; i < 20; i++) assert.equal((await read(client)).rows[0].text, isHex ? 'a' : '\\x61');
       });
-      if (!form.setMaxLag) return;
       const ms = randomInt(1001, 1_000_000);
       await form.setMaxLag(ms);
       await until(

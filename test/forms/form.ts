@@ -3,7 +3,7 @@
 import type { TLSSocket } from 'node:tls';
 import pg from 'pg';
 
-export const FORM_NAMES = ['up', 'machines', 'proxy', 'client'] as const;
+export const FORM_NAMES = ['up', 'machines', 'proxy'] as const;
 export type FormName = (typeof FORM_NAMES)[number];
 
 export const POOL_SIZE = 10;
@@ -38,8 +38,8 @@ export interface Form {
   renewCertificate(): Promise<void>;
   /** Changes a setting of PostgreSQL on all servers. */
   setParameter(name: string, value: string): Promise<void>;
-  /** Changes the router's `routing.maxLagMs`. Absent if the form cannot. */
-  setMaxLag?(ms: number): Promise<void>;
+  /** Changes the router's `routing.maxLagMs`. */
+  setMaxLag(ms: number): Promise<void>;
   /** Silently drops the packets on the way to this server, until the returned function is called. */
   cut(role: Role): Promise<() => void>;
   close(): Promise<void>;

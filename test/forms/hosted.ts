@@ -1,10 +1,9 @@
-// The forms in which someone else manages the servers: the proxy alone, and the client.
+// The form in which someone else manages the servers: the proxy alone.
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { renameSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { Client, Pool } from '@understudy/client';
 import pg from 'pg';
 import type { ExternalProxyStatus } from '../../packages/server/src/api/external-proxy-status.ts';
 import { UNDERSTUDY_BIN } from '../support/cluster.ts';
@@ -12,7 +11,7 @@ import { freePort } from '../support/free-port.ts';
 import { CUSTOMER, configure, HostedService } from '../support/hosted-service.ts';
 import { CREDENTIALS, sql, type TestMember } from '../support/postgres-fixture.ts';
 import { until } from '../support/wait.ts';
-import { type Form, POOL_ENVIRONMENT, POOL_SIZE, type Role, readCertificateSerial, SERVER_IDLE_MS } from './form.ts';
+import { type Form, POOL_ENVIRONMENT, POOL_SIZE, type Role, readCertificateSerial } from './form.ts';
 import { cutPort } from './loopback.ts';
 
 const toSuperuser = ({ spec }: TestMember): pg.ClientConfig => ({
@@ -109,42 +108,6 @@ export async function startProxyForm(): Promise<Form> {
     setMaxLag: async ms => write('understudy.yaml', `routing: { maxLagMs: ${ms} }\n`),
     async close() {
       if (proxy.kill()) await once(proxy, 'exit');
-      await service.close();
-    },
-  };
-}
-
-export async function startClientForm(): Promise<Form> {
-  const service = await HostedService.start(2);
-  let current: string = CUSTOMER.password;
-  const config = {
-    ...CUSTOMER,
-    password: () => current,
-    host: '127.0.0.1',
-    port: Number(service.writer.address.split(':')[1]),
-    servers: [service.reader.address],
-    ssl: { ca: readFileSync(service.caFile, 'utf8') },
-    idleTimeoutMillis: SERVER_IDLE_MS,
-  };
-  const warnings: string[] = [];
-  const onWarning = ({ name, message }: Error): void => void (name === 'UnderstudyWarning' && warnings.push(message));
-  process.on('warning', onWarning);
-  // Clients with the same options share a router. This one keeps it from ending and starting afresh.
-  const first = new Client(config);
-  await first.on('error', () => undefined).connect();
-  return {
-    ...createHostedForm(service),
-    client: password => new Client(password === undefined ? config : { ...config, password }),
-    pool: () => new Pool({ ...config, max: POOL_SIZE }),
-    alarms: async () => warnings.splice(0),
-    usePassword(password) {
-      const previous = current;
-      current = password;
-      return previous;
-    },
-    async close() {
-      process.off('warning', onWarning);
-      await first.end();
       await service.close();
     },
   };

@@ -1,7 +1,7 @@
 // Takes each form through the ordinary events, all at the same time, each in namespaces of its own. Needs root, etcd,
 // iproute2 and nftables. With `--minutes 0`, each event happens once.
 //
-//     npm run check -- soak [--minutes 45] [--forms up,machines,proxy,client] [--events failover,…]
+//     npm run check -- soak [--minutes 45] [--forms up,machines,proxy] [--events failover,…]
 
 import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';

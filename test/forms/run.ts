@@ -9,10 +9,10 @@ import { Workload } from '../chaos/workload.ts';
 import { until } from '../support/wait.ts';
 import { EVENTS, type EventContext } from './events.ts';
 import { type Form, type FormName, queryOnce, withClient } from './form.ts';
-import { startClientForm, startProxyForm } from './hosted.ts';
+import { startProxyForm } from './hosted.ts';
 import { startMachinesForm, startUpForm } from './managed.ts';
 
-const START = { up: startUpForm, machines: startMachinesForm, proxy: startProxyForm, client: startClientForm };
+const START = { up: startUpForm, machines: startMachinesForm, proxy: startProxyForm };
 const WORKLOAD = { writers: 2, readers: 2, direct: 0 };
 const EVENT_TIMEOUT_MS = 200_000;
 const COUNT_CONNECTIONS = "select count(*)::int - 1 from pg_stat_activity where backend_type = 'client backend'";
@@ -94,8 +94,6 @@ export class FormRun implements EventContext {
   };
 
   readonly reconnectAfter = async (change: () => Promise<void>): Promise<void> => {
-    // The client asks the application for the password of each new connection.
-    if (this.#name === 'client') return await change();
     await this.#workload.stop();
     await change();
     this.#workload.start(WORKLOAD);

@@ -14,8 +14,8 @@ export function renderFormsTable(): readonly string[] {
     return `| ${title} | ${cells.join(' | ')} |`;
   });
   return [
-    '| event | one machine | several machines | the proxy alone | the client |',
-    '| --- | --- | --- | --- | --- |',
+    '| event | one machine | several machines | the proxy alone |',
+    '| --- | --- | --- | --- |',
     ...rows,
     '',
     ...notes.map((note, i) => `${i + 1}. ${note}`),

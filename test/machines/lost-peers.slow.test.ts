@@ -1,5 +1,4 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Client as RoutedClient } from '@understudy/client';
 import pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
 import { primaryOf } from '../support/cluster.ts';
@@ -59,26 +58,17 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip'))('links that drop packets in sil
   });
 
   test('G6, G18: a router that is cut off from the primary closes the holder of a lock before that is free', async () => {
-    const { address, stream } = machines.network.addApplication(200);
-    const ssl = { rejectUnauthorized: false };
-    const login = { host: primary, port: 5433, user: 'postgres', password: machines.password, ssl, stream };
-    const inProcess = await open(new RoutedClient(login));
-    await inProcess.query('select pg_advisory_lock(3)');
-    const holders = [
-      await connect('select pg_advisory_lock(1)'),
-      await connect('select pg_advisory_lock(2)'),
-      inProcess,
-    ];
+    const holders = [await connect('select pg_advisory_lock(1)'), await connect('select pg_advisory_lock(2)')];
     const listener = await connect('listen jobs');
     const running = await startStatement(await connect('begin; update stock set n = 1 where id = 1'), 10);
 
-    machines.network.cut(primary, [proxy, address]);
+    machines.network.cut(primary, [proxy]);
     for (const holder of holders.slice(1)) holder.query('select pg_advisory_lock(4)').catch(() => undefined);
     const wasClosed = holders.map(async (holder, i) => {
       await connect(`select pg_advisory_lock(${i + 1})`, { connectionString: machines.url(1) });
       return closed.has(holder);
     });
-    expect(await Promise.all(wasClosed)).toEqual([true, true, true]);
+    expect(await Promise.all(wasClosed)).toEqual([true, true]);
     expect(closed.has(listener)).toBe(true);
     expect(await running.outcome).toMatch(/^57P0[13]$/);
   });

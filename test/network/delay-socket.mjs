@@ -40,14 +40,11 @@ export function delaySocket(socket, getDelayMs) {
   return socket;
 }
 
-/** The proxy's function and the in-process client's file that connect to servers. */
-const ROUTER_CALLERS = /dialServer|pg-connector/;
-
 const { connect } = net.Socket.prototype;
 net.Socket.prototype.connect = function (...args) {
   const socket = connect.apply(this, args);
   const range = process.env.ROUTER_DELAY_MS;
-  if (range === undefined || !ROUTER_CALLERS.test(new Error().stack)) return socket;
+  if (range === undefined || !new Error().stack.includes('dialServer')) return socket;
   const [minMs, maxMs] = range.split('-').map(Number);
   return delaySocket(socket, () => minMs + Math.floor(Math.random() * (maxMs - minMs + 1)));
 };

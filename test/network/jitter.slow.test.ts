@@ -3,10 +3,8 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { Client } from '@understudy/client';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
-import { FRONTENDS } from '../consistency/frontends.ts';
 import { runConsistency } from '../consistency/run.ts';
 import { TestCluster } from '../support/cluster.ts';
 import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
@@ -21,20 +19,17 @@ const DELAY_MS = '1-5';
 
 useRelaxedTimeouts();
 
-it('the delay reaches the proxy and the in-process client', async () => {
+it('the delay reaches the proxy', async () => {
   onTestFinished(delayRouters('50-50'));
   const cluster = await TestCluster.start({ replicas: 0 });
   onTestFinished(() => cluster.destroy());
-  const { username, password } = new URL(cluster.url);
-  const connectionString = `understudy://${username}:${password}@127.0.0.1:${cluster.httpPort}/postgres`;
-  for (const client of [new pg.Client(cluster.url), new Client({ connectionString })]) {
-    await client.connect();
-    onTestFinished(() => client.end());
-    await client.query('BEGIN; SELECT');
-    // A busy machine can only make the interval longer.
-    const { rows } = await client.query("SELECT statement_timestamp() - now() > '90 ms' AS late");
-    expect(rows).toEqual([{ late: true }]);
-  }
+  const client = new pg.Client(cluster.url);
+  await client.connect();
+  onTestFinished(() => client.end());
+  await client.query('BEGIN; SELECT');
+  // A busy machine can only make the interval longer.
+  const { rows } = await client.query("SELECT statement_timestamp() - now() > '90 ms' AS late");
+  expect(rows).toEqual([{ late: true }]);
 });
 
 describe('G10: with jitter, a cluster and a plain server', () => {
@@ -65,8 +60,8 @@ describe('G10: with jitter, a cluster and a plain server', () => {
   });
 });
 
-it('G4: with jitter, each consistency level holds through every frontend', async () => {
+it('G4: with jitter, each consistency level holds', async () => {
   onTestFinished(delayRouters(DELAY_MS));
-  const report = await runConsistency({ seed: 1, durationMs: 9_000, replicas: 2, frontends: FRONTENDS });
-  expect(report.clean, JSON.stringify(report.frontends)).toBe(true);
+  const report = await runConsistency({ seed: 1, durationMs: 9_000, replicas: 2 });
+  expect(report.clean, JSON.stringify(report)).toBe(true);
 }, 400_000);

@@ -513,7 +513,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: '`DROP DATABASE` and `ALTER DATABASE … RENAME` while idle clients are connected to the database',
-    how: 'They succeed, where a server refuses with 55006. The idle clients are not ended, even `WITH (FORCE)`: their next statement gets 3D000. If another database has the name by then, the proxy does the same, but the in-process client goes on in that one.',
+    how: 'They succeed, where a server refuses with 55006. The idle clients are not ended, even `WITH (FORCE)`: their next statement gets 3D000, even if another database has the name by then.',
     why: 'An idle client has no server connection.',
     allows: null,
   },

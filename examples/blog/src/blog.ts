@@ -1,7 +1,6 @@
-// The blog's queries. They do not mention servers: the pool sends reads to a replica and writes to the primary.
+// The blog's queries. They do not mention servers: the router sends reads to a replica and writes to the primary.
 
-import { sql } from 'kysely';
-import type { Database } from './database.ts';
+import type { Pool, PoolClient } from 'pg';
 
 export interface PostSummary {
   readonly id: number;
@@ -23,64 +22,49 @@ export interface Comment {
 }
 
 const PAGE_SIZE = 13;
+const SUMMARY = 'id, author, title, published_at, left(body, 180) as excerpt';
 
 /** Reads and writes posts and comments. */
 export class Blog {
-  readonly #db: Database;
+  readonly #db: Pool | PoolClient;
 
-  constructor(db: Database) {
+  constructor(db: Pool | PoolClient) {
     this.#db = db;
   }
 
   newest(): Promise<PostSummary[]> {
-    return this.#selectSummaries().orderBy('id', 'desc').limit(PAGE_SIZE).execute();
+    return this.#listPosts('');
   }
 
   byAuthor(author: string): Promise<PostSummary[]> {
-    return this.#selectSummaries().where('author', '=', author).orderBy('id', 'desc').limit(PAGE_SIZE).execute();
+    return this.#listPosts('where author = $1', author);
   }
 
   search(words: string): Promise<PostSummary[]> {
-    const matches = sql<boolean>`words @@ websearch_to_tsquery('english', ${words})`;
-    return this.#selectSummaries().where(matches).orderBy('id', 'desc').limit(PAGE_SIZE).execute();
+    return this.#listPosts("where words @@ websearch_to_tsquery('english', $1)", words);
   }
 
   async post(id: number): Promise<Post | null> {
-    const found = await this.#selectSummaries().select('body').where('id', '=', id).executeTakeFirst();
-    return found ?? null;
+    return (await this.#db.query(`select ${SUMMARY}, body from posts where id = $1`, [id])).rows[0] ?? null;
   }
 
-  comments(postId: number): Promise<Comment[]> {
-    return this.#db
-      .selectFrom('comments')
-      .select(['id', 'author', 'body'])
-      .where('post_id', '=', postId)
-      .orderBy('id')
-      .limit(50)
-      .execute();
+  async comments(postId: number): Promise<Comment[]> {
+    const sql = 'select id, author, body from comments where post_id = $1 order by id limit 50';
+    return (await this.#db.query(sql, [postId])).rows;
   }
 
   async publish(author: string, title: string, body: string): Promise<number> {
-    const { id } = await this.#db
-      .insertInto('posts')
-      .values({ author, title, body })
-      .returning('id')
-      .executeTakeFirstOrThrow();
-    return id;
+    const sql = 'insert into posts (author, title, body) values ($1, $2, $3) returning id';
+    return (await this.#db.query(sql, [author, title, body])).rows[0].id;
   }
 
   async comment(postId: number, author: string, body: string): Promise<number> {
-    const { id } = await this.#db
-      .insertInto('comments')
-      .values({ post_id: postId, author, body })
-      .returning('id')
-      .executeTakeFirstOrThrow();
-    return id;
+    const sql = 'insert into comments (post_id, author, body) values ($1, $2, $3) returning id';
+    return (await this.#db.query(sql, [postId, author, body])).rows[0].id;
   }
 
-  #selectSummaries() {
-    return this.#db
-      .selectFrom('posts')
-      .select(['id', 'author', 'title', 'published_at', sql<string>`left(body, 180)`.as('excerpt')]);
+  async #listPosts(where: string, ...values: string[]): Promise<PostSummary[]> {
+    const sql = `select ${SUMMARY} from posts ${where} order by id desc limit ${PAGE_SIZE}`;
+    return (await this.#db.query(sql, values)).rows;
   }
 }

@@ -16,12 +16,6 @@ interface FailoverTiming {
   readonly phases: readonly { readonly name: string; readonly ms: number }[];
 }
 
-/** Returns the connection string for the in-process client, which discovers the servers through the HTTP API. */
-export function clientUrl(cluster: TestCluster): string {
-  const { username, password, pathname } = new URL(cluster.url);
-  return `understudy://${username}:${password}@${new URL(cluster.dashboardUrl).host}${pathname}`;
-}
-
 export async function fetchMembers(cluster: TestCluster): Promise<readonly Member[]> {
   return (await fetchJson<{ members: readonly Member[] }>(cluster, '/status')).members;
 }

@@ -3,20 +3,17 @@
 
 import { readFileSync } from 'node:fs';
 import type { Hono } from 'hono';
+import type { Pool } from 'pg';
 import type { TestCluster } from 'pg-understudy/testing';
-import { clientUrl, describeLastFailover, fetchMembers, type Member } from './cluster.ts';
+import { describeLastFailover, fetchMembers, type Member } from './cluster.ts';
+import { openPool } from './database.ts';
 import { BlogSite } from './site.ts';
-import { quantile } from './stats.ts';
+import { fetchReadCounts, quantile, type ReadCounts } from './stats.ts';
 import { TrafficGenerator } from './traffic.ts';
 
 /** Number of visitors before a post goes viral. */
 const VISITORS = 40;
 const MAX_MULTIPLIER = 16;
-/**
- * The servers, the blog, the visitors and the browser share one machine, so the default of 20 ms would often expire
- * while waiting for a CPU.
- */
-const FRESH_WAIT_MS = 500;
 const TICK_MS = 1000;
 const SAMPLES_KEPT = 60;
 const NOTES_KEPT = 6;
@@ -41,11 +38,14 @@ interface Note {
 export class Lab {
   readonly #cluster: TestCluster;
   readonly #sites: Readonly<Record<'strong' | 'eventual', BlogSite>>;
+  /** A separate pool, so that the statistics do not wait behind the visitors. */
+  readonly #statsPool: Pool;
   readonly #traffic: TrafficGenerator;
   readonly #log: (line: string) => void;
   #level: 'strong' | 'eventual' = 'strong';
   #multiplier = 1;
-  #sharedReadCount = 0;
+  #counts: ReadCounts = { reads: {}, sharedReads: 0 };
+  #countedAtMs = 0;
   #members: readonly Member[] = [];
   #samples: readonly Sample[] = [];
   #notes: readonly Note[] = [];
@@ -56,10 +56,8 @@ export class Lab {
   constructor(cluster: TestCluster, log: (line: string) => void) {
     this.#cluster = cluster;
     this.#log = log;
-    const [strong, eventual] = (['strong', 'eventual'] as const).map(
-      level => new BlogSite(clientUrl(cluster), level, FRESH_WAIT_MS),
-    );
-    this.#sites = { strong: strong!, eventual: eventual! };
+    this.#sites = { strong: new BlogSite(cluster, 'strong'), eventual: new BlogSite(cluster, 'eventual') };
+    this.#statsPool = openPool(cluster.url);
     const plan = { visitors: VISITORS, thinkMs: 100, readsPerWrite: 100, cookies: false };
     this.#traffic = new TrafficGenerator(request => this.#sites[this.#level].handle(request), plan);
   }
@@ -72,15 +70,12 @@ export class Lab {
   async start(): Promise<void> {
     await this.#sites.strong.prepare();
     this.#traffic.start();
-    let [before, at] = [this.#readCounts(), performance.now()];
+    this.#countedAtMs = performance.now();
     this.#timer = setInterval(() => {
-      const [now, seconds] = [this.#readCounts(), (performance.now() - at) / 1000];
-      at = performance.now();
-      const reads = Object.fromEntries(
-        Object.entries(now).map(([id, count]) => [id, (count - (before[id] ?? 0)) / seconds]),
+      void fetchReadCounts(this.#statsPool).then(
+        counts => this.#recordSample(counts),
+        (error: Error) => this.#addNote(error.message),
       );
-      before = now;
-      this.#recordSample(reads, seconds);
       void fetchMembers(this.#cluster).then(
         members => (this.#members = members),
         () => undefined,
@@ -92,6 +87,7 @@ export class Lab {
     if (this.#timer) clearInterval(this.#timer);
     await this.#traffic.stop();
     await Promise.all(Object.values(this.#sites).map(site => site.close()));
+    await this.#statsPool.end();
   }
 
   /** Sets the number of visitors to this multiple of the usual number. The additional reads are all of one post. */
@@ -162,19 +158,14 @@ export class Lab {
     };
   }
 
-  #readCounts(): Record<string, number> {
-    const sum: Record<string, number> = {};
-    for (const { pool } of Object.values(this.#sites)) {
-      for (const [id, count] of Object.entries(pool.routes.reads)) sum[id] = (sum[id] ?? 0) + count;
-    }
-    return sum;
-  }
-
-  #recordSample(reads: Readonly<Record<string, number>>, seconds: number): void {
+  #recordSample(counts: ReadCounts): void {
     const { writes, stale, failedReads, failedWrites, latenciesMs } = this.#traffic.takeStats();
-    const sharedReadCount = Object.values(this.#sites).reduce((sum, { pool }) => sum + pool.routes.sharedReads, 0);
-    const sharedReads = (sharedReadCount - this.#sharedReadCount) / seconds;
-    this.#sharedReadCount = sharedReadCount;
+    const [before, seconds] = [this.#counts, (performance.now() - this.#countedAtMs) / 1000];
+    [this.#counts, this.#countedAtMs] = [counts, performance.now()];
+    const reads = Object.fromEntries(
+      Object.entries(counts.reads).map(([id, count]) => [id, (count - (before.reads[id] ?? 0)) / seconds]),
+    );
+    const sharedReads = (counts.sharedReads - before.sharedReads) / seconds;
     const sample = {
       atMs: Date.now(),
       reads,

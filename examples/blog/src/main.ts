@@ -22,7 +22,9 @@ const log = (line: string): void => void process.stdout.write(`${line}\n`);
 
 async function main(): Promise<void> {
   log('Starting the cluster…');
-  const cluster = await startCluster();
+  // The servers, the blog, the visitors and the browser share one machine, so the default wait of 20 ms would often
+  // expire for lack of a CPU.
+  const cluster = await startCluster({ settings: { routing: { freshWaitMs: 500 } } });
   const lab = new Lab(cluster, log);
   lab.registerRoutes(lab.app);
   await lab.start();

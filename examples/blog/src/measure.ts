@@ -8,7 +8,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { startCluster, type TestCluster } from 'pg-understudy/testing';
-import { clientUrl, describeLastFailover, fetchMembers } from './cluster.ts';
+import { describeLastFailover, fetchMembers } from './cluster.ts';
 import { BlogSite } from './site.ts';
 import { formatReadsPerServer, quantile } from './stats.ts';
 import type { TrafficPlan } from './traffic.ts';
@@ -87,12 +87,12 @@ async function measureFailover(cluster: TestCluster, site: BlogSite): Promise<vo
 async function measureFreshness(cluster: TestCluster): Promise<void> {
   log('\nThe author who publishes and looks (replicas replay each commit 250 ms late; every other request is a write)');
   const configurations = [
-    ['eventual', true],
+    ['eventual', false],
     ['session', true],
     ['strong', false],
   ] as const;
   for (const [consistency, cookies] of configurations) {
-    const site = new BlogSite(clientUrl(cluster), consistency);
+    const site = new BlogSite(cluster, consistency);
     const plan = { visitors: 8, thinkMs: 20, readsPerWrite: 1, cookies };
     const { stats, before, after, seconds } = await site.run(plan, async () => {
       await cluster.setLag(250);
@@ -110,7 +110,7 @@ async function measureFreshness(cluster: TestCluster): Promise<void> {
 
 async function main(): Promise<void> {
   const cluster = await startCluster({ replicas: 1 });
-  const site = new BlogSite(clientUrl(cluster), 'strong');
+  const site = new BlogSite(cluster, 'strong');
   await site.prepare();
   await measureDoubledTraffic(cluster, site);
   await measureFreshness(cluster);

@@ -1,40 +1,39 @@
 // Wires the blog to a cluster at one consistency level, and runs simulated traffic against it.
 
+import { randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Pool, type RouteCounts } from '@understudy/client';
 import type { Hono } from 'hono';
+import type { Pool } from 'pg';
+import type { Consistency, TestCluster } from 'pg-understudy/testing';
 import { createApp } from './app.ts';
-import { Blog } from './blog.ts';
-import { openDatabase, prepareDatabase } from './database.ts';
+import { openPool, prepareDatabase } from './database.ts';
+import { fetchReadCounts, type ReadCounts } from './stats.ts';
 import { TrafficGenerator, type TrafficPlan, type TrafficStats } from './traffic.ts';
 
 /** Time before measuring, so that connections are open and all floors are known. */
 const WARM_UP_MS = 1_000;
+const COOKIE_SECRET = randomUUID();
 
 export interface TrafficRun {
   readonly stats: TrafficStats;
-  /** The pool's route counts before and after the run. */
-  readonly before: RouteCounts;
-  readonly after: RouteCounts;
+  /** The router's counts before and after the run. */
+  readonly before: ReadCounts;
+  readonly after: ReadCounts;
   readonly seconds: number;
 }
 
 /** One instance of the blog with its own pool. */
 export class BlogSite {
   readonly pool: Pool;
-  readonly #db: ReturnType<typeof openDatabase>;
   readonly app: Hono;
 
-  /** `freshWaitMs` is how long a read waits for a fresh replica before it goes to the primary. */
-  constructor(url: string, consistency: 'strong' | 'session' | 'eventual', freshWaitMs: number = 20) {
-    this.pool = new Pool({ connectionString: url, consistency, freshWaitMs, max: 20 });
-    this.pool.on('error', () => undefined);
-    this.#db = openDatabase(this.pool);
-    this.app = createApp(new Blog(this.#db), this.pool);
+  constructor(cluster: TestCluster, consistency: Consistency) {
+    this.pool = openPool(cluster.urlWith(consistency));
+    this.app = createApp(this.pool, consistency === 'session' ? COOKIE_SECRET : undefined);
   }
 
   prepare(): Promise<void> {
-    return prepareDatabase(this.#db);
+    return prepareDatabase(this.pool);
   }
 
   createTraffic(plan: TrafficPlan): TrafficGenerator {
@@ -52,15 +51,15 @@ export class BlogSite {
     traffic.start();
     await sleep(WARM_UP_MS);
     traffic.takeStats();
-    const [before, start] = [this.pool.routes, performance.now()];
+    const [before, start] = [await fetchReadCounts(this.pool), performance.now()];
     await scenario();
-    const [after, seconds] = [this.pool.routes, (performance.now() - start) / 1000];
+    const [after, seconds] = [await fetchReadCounts(this.pool), (performance.now() - start) / 1000];
     const stats = traffic.takeStats();
     await traffic.stop();
     return { stats, before, after, seconds };
   }
 
   close(): Promise<void> {
-    return this.#db.destroy();
+    return this.pool.end();
   }
 }

@@ -243,13 +243,6 @@ export class FakeCluster implements ClusterFacade {
 
   readonly statusSamples: ClusterFacade['statusSamples'] = () => [];
 
-  readonly topology: ClusterFacade['topology'] = () => ({
-    term: this.term,
-    primary: { kind: 'absent', reason: 'the cluster is simulated' },
-    replicas: [],
-    history: [],
-  });
-
   readonly resourceUsage: ClusterFacade['resourceUsage'] = async () => ({
     members: new Map(),
     disk: null,

@@ -3,7 +3,7 @@
 
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
-import type { AccessRule, ClientFilter } from '@understudy/core/cluster';
+import type { ClientFilter } from '@understudy/core/cluster';
 import { histogramCount, mergePoolUsage, type RoutableServer, type RouterLoad } from '@understudy/core/routing';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import type { RouterEvent, SessionContext, TopologySource } from '@understudy/router';
@@ -14,7 +14,6 @@ import {
   parseStartupSettings,
   Router,
   RouterCounters,
-  SharedCommitCounter,
   StatementSampler,
   shutdownDuringRequestError,
   shutdownError,
@@ -39,9 +38,6 @@ import { listenOnUnixSocket } from './unix-listener.ts';
 import { WorkerPeerHandler } from './workers/peer-handler.ts';
 import { createSingleWorkerContext, type WorkerContext } from './workers/worker-context.ts';
 
-/** Only a cluster that Understudy manages has access rules. */
-type TopologyWithAccessRules = TopologySource & { accessRules?(): readonly AccessRule[] | null };
-
 /** Accepts clients on one port and serves them from the primary and the replicas. */
 export class ProxyServer {
   /**
@@ -49,7 +45,7 @@ export class ProxyServer {
    * the object in place.
    */
   readonly #options: ProxyOptions;
-  readonly #topologySource: TopologyWithAccessRules;
+  readonly #topologySource: TopologySource;
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #stats: RouterCounters = new RouterCounters();
   /** Samples the routed statements while a user is watching them. */
@@ -73,7 +69,7 @@ export class ProxyServer {
 
   constructor(
     options: ProxyOptions,
-    topologySource: TopologyWithAccessRules,
+    topologySource: TopologySource,
     onEvent: (event: RouterEvent) => void = () => undefined,
     workerContext: WorkerContext = createSingleWorkerContext(),
     log: (line: string) => void = () => undefined,
@@ -106,10 +102,7 @@ export class ProxyServer {
       onTopology: () => verifiers.onTermChange(router.context.topologyTracker.topology.term),
       stats: this.#stats,
       statements: this.statements,
-      commitCounter: new SharedCommitCounter(this.#worker.commitCounterMemory),
-      sharedProbes: this.#worker.sharedProbes,
-      sharedReplays: this.#worker.sharedReplays,
-      peers: this.#worker,
+      worker: this.#worker,
       signalClient: async (processId, signal) =>
         (await this.#clients.signal(processId, signal)) ?? this.#peers.ask({ kind: 'signal', processId, signal }),
       tables: {

@@ -1,15 +1,12 @@
-// The router's public interface. The proxy and the in-process client import the router only through this file.
+// The router's public interface. Other packages import only this file and options.ts.
 
 export { sendCancelRequest } from './backend/cancel.ts';
 export { tryBothTransports } from './backend/connect.ts';
-export { type BackendConnector } from './backend/connect-options.ts';
 export { BackendConnection } from './backend/connection.ts';
 export { StatementRefused } from './backend/errors.ts';
-export { ATTEMPTS_PER_SERVER, WrongServerError } from './backend/identity.ts';
 export { loadLibpqTls, readPasswordFile } from './backend/libpq-files.ts';
 export type { BackendCredential } from './backend/login.ts';
-export { BackendLogin, isLoginRevoked, LoginRefused, noChannelBindingError } from './backend/login.ts';
-export { SettingValueMap } from './backend/settings-set.ts';
+export { BackendLogin, isLoginRevoked, LoginRefused } from './backend/login.ts';
 export { dialServer, readNextSocketChunk, type ServerAddress } from './backend/socket.ts';
 export {
   type BackendTls,
@@ -19,7 +16,6 @@ export {
   type LibpqTls,
   startBackendTls,
   TlsRefused,
-  toNodeTlsOptions,
 } from './backend/tls.ts';
 export { IS_USER_SECRET_TRUSTED_SQL } from './backend/user-secret.ts';
 export { loadSqlParser } from './catalog/sql-parser.ts';
@@ -43,13 +39,11 @@ export {
 } from './errors.ts';
 export { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
 export { SharedProbes } from './freshness/shared-probes.ts';
-export { type ClientSocket } from './frontend/client-stream.ts';
 export { type ClientActivity } from './frontend/client-timeouts.ts';
-export { type RouteListener } from './frontend/session-components.ts';
 export type { ClientSignal } from './frontend/session-context.ts';
 export { type ExplainRequest, type RouterPeerMessage, type SessionContext } from './frontend/session-context.ts';
 export { toStartupFailure } from './frontend/session-startup.ts';
-export { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from './options.ts';
+export { type RouterOptions } from './options.ts';
 export { connectAsClientRole, connectAsRouterRole, tryEachPassword } from './pool/internal-connection.ts';
 export {
   LOGIN_PROFILE_COLUMNS,
@@ -58,16 +52,14 @@ export {
   UNKNOWN_LOGIN_PROFILE,
 } from './pool/login-profile.ts';
 export { type PoolStatsRow } from './pool/pool-manager.ts';
-export { type ClientIdentity, type PoolUser, PoolUserRegistry } from './pool/pool-users.ts';
+export { type ClientIdentity } from './pool/pool-users.ts';
 export { TransactionPoolerError } from './pool/transaction-pooler.ts';
-export { addSqlTextToRequest, type ClientRequest, createRequest } from './requests/client-request.ts';
 export { type LocalStatementResult } from './requests/local-response.ts';
-export { Router } from './router.ts';
+export { Router, type RouterWorker } from './router.ts';
 export { MIN_CLIENT_PROCESS_ID } from './session/client-signals.ts';
 export { explainRoute } from './session/explain.ts';
 export { Session } from './session/session.ts';
 export {
-  type LastRoute,
   type LoginSettingsResult,
   resolveLoginSettings,
 } from './state/router-settings.ts';

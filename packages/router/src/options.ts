@@ -1,7 +1,6 @@
-// The router's configuration and its defaults, shared by the proxy and the in-process client.
+// The router's configuration and its defaults.
 
 import { DEFAULT_SETTINGS, type Settings } from '@understudy/core/cluster';
-import type { BackendConnector } from './backend/connect-options.ts';
 import type { BackendTls } from './backend/tls.ts';
 
 /** The settings that a router takes as they are. The table of settings describes each. */
@@ -27,12 +26,6 @@ export interface RouterOptions extends RouterSettings {
   };
   /** TLS for backend connections. Null means unencrypted. */
   readonly serverTls: BackendTls | null;
-  /**
-   * A custom way to open and authenticate backend connections. If null, the router logs in with SCRAM-SHA-256: as its
-   * internal role with the configured password, or as a client's role with the SCRAM key obtained from that client's
-   * login.
-   */
-  readonly connect: BackendConnector | null;
   /** Maximum number of clients per pool that may wait for a backend connection. */
   readonly maxWaiting: number;
   /** Maximum number of prepared statements kept on one backend connection. */
@@ -50,7 +43,6 @@ export interface RouterOptions extends RouterSettings {
 export const DEFAULT_ROUTER_OPTIONS: Omit<RouterOptions, 'router'> = {
   ...toRouterSettings(DEFAULT_SETTINGS),
   serverTls: null,
-  connect: null,
   maxWaiting: 100_000,
   maxServerStatements: 500,
   connectTimeoutMs: 5_000,

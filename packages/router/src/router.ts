@@ -1,7 +1,6 @@
-// The router's top-level object, used by both the proxy and the in-process client. It creates the components that
-// sessions share, and forwards topology changes to them. The shared components are the connection pools, the lanes
-// (connections on which reads of many clients are multiplexed), the tracker of replica freshness, and the catalog
-// caches.
+// The router's top-level object. It creates the components that sessions share, and forwards topology changes to them.
+// The shared components are the connection pools, the lanes (connections on which reads of many clients are
+// multiplexed), the tracker of replica freshness, and the catalog caches.
 
 import { createSessionConsistencyState } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
@@ -13,12 +12,12 @@ import { FreshnessTracker } from './freshness/freshness-tracker.ts';
 import { PositionTracker } from './freshness/position-tracker.ts';
 import { ReadCosts } from './freshness/read-costs.ts';
 import { SessionFloors } from './freshness/session-floors.ts';
-import type { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
+import { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
 import { SharedProbes } from './freshness/shared-probes.ts';
 import { SpeculativeReads } from './freshness/speculative-reads.ts';
 import { ClientTimeoutEnforcer } from './frontend/client-timeouts.ts';
 import { ParameterStatusCache } from './frontend/parameter-status.ts';
-import type { SessionContext } from './frontend/session-context.ts';
+import type { RouterPeerMessage, SessionContext } from './frontend/session-context.ts';
 import { MultiplexedLaneManager } from './lanes/lane-manager.ts';
 import { SharedReads } from './lanes/shared-reads.ts';
 import type { RouterOptions } from './options.ts';
@@ -40,7 +39,17 @@ import { TopologyTracker } from './topology/topology-tracker.ts';
 /** Maximum time that startup waits for the servers to report their WAL positions. */
 const INITIAL_POSITIONS_TIMEOUT_MS = 500;
 
-/** The configuration and services that the proxy or the in-process client provides to its router. */
+/** What a router shares with the routers in the proxy's other worker threads. */
+export interface RouterWorker {
+  /** The shared memory behind every worker's `SharedCommitCounter`. */
+  readonly commitCounterMemory: SharedArrayBuffer;
+  /** Null, like `sharedReplays`, if there is only one worker. */
+  readonly sharedProbes: SharedProbes | null;
+  readonly sharedReplays: SharedReplays | null;
+  broadcast(message: RouterPeerMessage): void;
+}
+
+/** The configuration and services that the proxy provides to its router. */
 export interface RouterDependencies {
   /**
    * Components read these options on every use. The owner may change them in place, and must then call {@link
@@ -55,16 +64,10 @@ export interface RouterDependencies {
   readonly stats: RouterCounters;
   /** The statement sampler that all sessions share. */
   readonly statements: Readonly<StatementSampler>;
-  readonly commitCounter: SharedCommitCounter;
-  /** Absent if the router has no other workers beside it. */
-  readonly sharedProbes?: SharedProbes | null;
-  readonly sharedReplays?: SharedReplays | null;
-  /** Sends messages to the other worker threads of the proxy. */
-  readonly peers: SessionContext['peers'];
+  readonly worker: RouterWorker;
   /** Produces the results of `SHOW understudy.<table>`. */
   readonly tables: SessionContext['adminTables'];
-  /** Absent if the clients have no process IDs of their own. */
-  readonly signalClient?: SessionContext['signalClient'];
+  readonly signalClient: SessionContext['signalClient'];
 }
 
 /** Serves the sessions of authenticated clients, and routes each statement to the appropriate server. */
@@ -80,7 +83,7 @@ export class Router {
   readonly #onTopology: () => void;
 
   constructor({
-    signalClient = () => Promise.resolve(null),
+    signalClient,
     options,
     topologySource,
     parser,
@@ -88,15 +91,12 @@ export class Router {
     onTopology,
     stats,
     statements,
-    commitCounter,
-    sharedProbes = null,
-    sharedReplays = null,
-    peers,
+    worker,
     tables,
   }: RouterDependencies) {
     const timer = new BackgroundTimer();
-    const positions = new PositionTracker(options, topologySource.current(), sharedProbes);
-    const freshness = new FreshnessTracker(options, positions, commitCounter);
+    const positions = new PositionTracker(options, topologySource.current(), worker.sharedProbes);
+    const freshness = new FreshnessTracker(options, positions, new SharedCommitCounter(worker.commitCounterMemory));
     topologySource.onUpstreamPosition?.((lsn, atMs) => positions.lag.recordPrimaryLsn(lsn, atMs));
     this.#interruptedWorkReporter = new InterruptedWorkReporter(stats.retries, (term, counts) =>
       onEvent({ kind: 'interrupted', term, counts }),
@@ -111,7 +111,7 @@ export class Router {
       },
     );
     const connections = new ConnectionRegistry(topologyTracker.topology);
-    const replayGate = new ReplayGate(topologyTracker, options, onEvent, sharedReplays, connections);
+    const replayGate = new ReplayGate(topologyTracker, options, onEvent, worker.sharedReplays, connections);
     // A flush may take a transaction ID, which the check after a replay would take for a client's write.
     positions.mayFlushWal = () => replayGate.opened === null;
     const pools = new PoolManager(
@@ -142,7 +142,7 @@ export class Router {
       commitVisibility: new CommitVisibility(positions),
       stats,
       statementSampler: statements,
-      peers,
+      peers: worker,
       onEvent,
       databases: new DatabaseRegistry(
         options,
@@ -150,7 +150,7 @@ export class Router {
         () => this.serverAddresses,
         address => pools.getCatalogConnections(address),
         message => onEvent({ kind: 'warning', message }),
-        (database, digest) => peers.broadcast({ kind: 'catalog-polled', database, digest }),
+        (database, digest) => worker.broadcast({ kind: 'catalog-polled', database, digest }),
       ),
       pools,
       lanes: new MultiplexedLaneManager(pools, options, member => positions.getRoundTripMs(member)),

@@ -1,6 +1,6 @@
 import { Kysely, Migrator, PostgresDialect, sql } from 'kysely';
+import pg from 'pg';
 import Cursor from 'pg-cursor';
-import pg from '../pg-module.mjs';
 import { scenario } from '../scenario.mjs';
 
 const migrations = {

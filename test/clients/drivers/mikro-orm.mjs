@@ -1,6 +1,4 @@
-import { PostgreSqlKnexDialect } from '@mikro-orm/knex';
 import { EntitySchema, LockMode, MikroORM } from '@mikro-orm/postgresql';
-import pg from '../pg-module.mjs';
 import { scenario } from '../scenario.mjs';
 
 const Book = new EntitySchema({
@@ -13,19 +11,10 @@ const Book = new EntitySchema({
   },
 });
 
-/** MikroORM's Knex dialect, using the pg module under test. */
-class Dialect extends PostgreSqlKnexDialect {
-  _driver() {
-    return pg;
-  }
-}
-
 await scenario(async clientUrl => {
-  const driverOptions = { client: Dialect };
   const orm = await MikroORM.init({
     entities: [Book],
     clientUrl,
-    driverOptions,
     pool: { min: 0, max: 8 },
     allowGlobalContext: false,
   });

@@ -1,5 +1,5 @@
+import pg from 'pg';
 import QueryStream from 'pg-query-stream';
-import pg from '../pg-module.mjs';
 import { scenario } from '../scenario.mjs';
 
 await scenario(async url => {

@@ -1,5 +1,5 @@
 import { PrismaPg } from '@prisma/adapter-pg';
-import pg from '../pg-module.mjs';
+import pg from 'pg';
 import { PrismaClient } from '../prisma/client.mjs';
 import { scenario } from '../scenario.mjs';
 

@@ -1,9 +1,8 @@
 import { DataTypes, QueryTypes, Sequelize, Transaction } from 'sequelize';
-import pg from '../pg-module.mjs';
 import { scenario } from '../scenario.mjs';
 
 await scenario(async url => {
-  const db = new Sequelize(url, { dialectModule: pg, logging: false, pool: { max: 8 } });
+  const db = new Sequelize(url, { logging: false, pool: { max: 8 } });
   const Book = db.define(
     'book',
     {

@@ -1,5 +1,4 @@
 import { createPool, sql } from 'slonik';
-import '../pg-module.mjs';
 import { scenario } from '../scenario.mjs';
 
 await scenario(async url => {

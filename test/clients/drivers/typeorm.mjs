@@ -1,5 +1,4 @@
 import { DataSource, EntitySchema } from 'typeorm';
-import pg from '../pg-module.mjs';
 import { scenario } from '../scenario.mjs';
 
 const Book = new EntitySchema({
@@ -27,7 +26,6 @@ await scenario(async url => {
   const source = new DataSource({
     type: 'postgres',
     url,
-    driver: pg,
     entities: [Book],
     migrations: [Books1700000000000],
     installExtensions: false,

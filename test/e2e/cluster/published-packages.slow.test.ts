@@ -1,4 +1,4 @@
-// Installs each published package from its one tarball into an empty project, and uses it there.
+// Installs the published package from its one tarball into an empty project, and uses it there.
 
 import { chmodSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -28,15 +28,14 @@ async function install(manager: keyof typeof INSTALL, name: string): Promise<str
   return cwd;
 }
 
-async function evaluate(cwd: string, source: string, ...args: string[]): Promise<string> {
-  const result = await run(process.execPath, ['--input-type=module', '-e', source, ...args], { cwd });
+async function evaluate(cwd: string, source: string): Promise<string> {
+  const result = await run(process.execPath, ['--input-type=module', '-e', source], { cwd });
   expectSuccess(result);
   return result.stdout.trim();
 }
 
-it.each(['npm', 'pnpm'] as const)('both packages work when %s has installed them', async manager => {
+it.each(['npm', 'pnpm'] as const)('the package works when %s has installed it', async manager => {
   const server = await install(manager, 'pg-understudy');
-  const client = await install(manager, '@understudy/client');
   const env = {
     NO_COLOR: '1',
     UNDERSTUDY_PORT: String(await freePort()),
@@ -55,12 +54,7 @@ it.each(['npm', 'pnpm'] as const)('both packages work when %s has installed them
     expectSuccess(await npx('init', '--machines', '127.0.0.1'));
     const testing = "import { startCluster } from 'pg-understudy/testing'; console.log(typeof startCluster)";
     expect(await evaluate(server, testing)).toBe('function');
-
-    const read = `import { Pool } from '@understudy/client';
-      const pool = new Pool({ connectionString: process.argv[1] });
-      console.log((await pool.query('select i::text from t')).rows[0].i);
-      await pool.end();`;
-    expect(await evaluate(client, read, (await npx('url', '--role', 'primary')).stdout.trim())).toBe('42');
+    expect((await npx('psql', '--', '-c', 'select i from t')).stdout).toContain('42');
   } finally {
     expectSuccess(await npx('destroy', '--yes'));
     expect(readdirSync(server)).not.toContain('understudy-data');

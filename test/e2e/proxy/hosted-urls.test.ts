@@ -1,7 +1,6 @@
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { readFile, writeFile } from 'node:fs/promises';
-import { Pool } from '@understudy/client';
 import { listAddresses, parseConnectionUrl } from '@understudy/core/routing';
 import { loadLibpqTls } from '@understudy/router';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
@@ -26,29 +25,19 @@ beforeAll(async () => {
 });
 afterAll(() => service.close());
 
-/** Each returns `connected` or the error's message. */
-const FORMS = {
-  proxy: async (url: string): Promise<string> => {
-    const parameters = parseConnectionUrl(url);
-    const { tls } = await loadLibpqTls(parameters, { cwd: '.' });
-    const result = await checkExternalServer(listAddresses(parameters)[0]!, {
-      router: { ...CUSTOMER, user: parameters.user! },
-      serverTls: { byAddress: {}, otherwise: tls },
-      connectTimeoutMs: 60_000,
-    });
-    return result.kind === 'connected' ? result.kind : result.reason;
-  },
-  client: async (connectionString: string): Promise<string> => {
-    const pool = new Pool({ connectionString });
-    onTestFinished(() => pool.end());
-    return await pool.query('select from pg_am').then(
-      () => 'connected',
-      (error: Error) => error.message,
-    );
-  },
-};
+/** Returns `connected` or the error's message. */
+async function connect(url: string): Promise<string> {
+  const parameters = parseConnectionUrl(url);
+  const { tls } = await loadLibpqTls(parameters, { cwd: '.' });
+  const result = await checkExternalServer(listAddresses(parameters)[0]!, {
+    router: { ...CUSTOMER, user: parameters.user! },
+    serverTls: { byAddress: {}, otherwise: tls },
+    connectTimeoutMs: 60_000,
+  });
+  return result.kind === 'connected' ? result.kind : result.reason;
+}
 
-describe.each(Object.entries(FORMS))('the %s', (_, connect) => {
+describe('the proxy', () => {
   test.each([
     ['sslmode=require&channel_binding=require', 'connected'],
     ['sslmode=no-verify&schema=public&channel_binding=require', 'connected'],
@@ -86,11 +75,7 @@ describe.runIf(has('pgbouncer'))('behind PgBouncer', () => {
       'min_pool_size=2',
       `server_round_robin=${roundRobin}`,
     );
-    for (const connect of Object.values(FORMS)) expect(await connect(url)).toContain('a pooler in transaction mode');
+    expect(await connect(url)).toContain('a pooler in transaction mode');
     for (let i = 0; i < 4; i++) expect(await query('show search_path')).toContain('public');
-  });
-
-  test('the client works in session mode', async () => {
-    expect(await FORMS.client((await startPooler('pool_mode=session')).url)).toBe('connected');
   });
 });

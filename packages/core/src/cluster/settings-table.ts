@@ -34,7 +34,7 @@ export const SETTINGS_TABLE = {
     default: 'auto',
     scope: 'start',
     description:
-      'Whether the dashboard, the status and the events need the token. auto: unless `httpHost` is a loopback address; token: always, and so do the metrics. Health checks and `/topology` never need it.',
+      'Whether the dashboard, the status and the events need the token. auto: unless `httpHost` is a loopback address; token: always, and so do the metrics. Health checks never need it.',
   },
   memberPort: {
     type: { min: 0, max: 65_535 },
@@ -194,13 +194,6 @@ export const SETTINGS_TABLE = {
     scope: 'routers',
     description:
       'When the primary is lost, open transactions continue on the new primary. With `commits`, the router only finds out whether the last commits succeeded. A session keeps the value of its login.',
-  },
-  'routing.strongScope': {
-    type: ['everybody', 'this-router'],
-    default: 'everybody',
-    scope: 'routers',
-    description:
-      'Which commits a strong read sees: all commits, or only those made through the same router. The second saves a question to the primary. Use it only if all writes go through this router.',
   },
   'routing.maxLagMs': {
     type: { min: 0, max: 3_600_000 },

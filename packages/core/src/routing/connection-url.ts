@@ -127,18 +127,6 @@ export function requiresChannelBinding({ channel_binding: value = 'prefer' }: Co
   return value === 'require';
 }
 
-/**
- * Returns only the TLS parameters, from a URL's query or else from the environment. Throws TypeError if either asks for
- * security that Understudy lacks.
- */
-export function readTlsParameters(query: { get(name: string): string | null }, env: Environment): ConnectionParameters {
-  for (const [name, [variable]] of Object.entries(UNSUPPORTED))
-    if (name !== 'hostaddr' && name !== 'service')
-      assertHarmless(name, query.get(name) ? name : variable, query.get(name) || env[variable]);
-  const entries = Object.entries(VARIABLES).map(([name, variable]) => [name, query.get(name) || env[variable]]);
-  return Object.fromEntries(entries.filter(([name, value]) => /^(?:ssl|channel_)/.test(name!) && value));
-}
-
 /** Returns the servers that the parameters name. One port applies to all hosts. Throws TypeError. */
 export function listAddresses({ host = '', port = '' }: ConnectionParameters): readonly Address[] {
   const [hosts, ports] = [host.split(','), port.split(',')];

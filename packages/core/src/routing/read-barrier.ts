@@ -87,11 +87,6 @@ export class ReadWait {
     this.#awaitedProbeId = probeId;
   }
 
-  /** Returns the milliseconds since the read first looked for a fresh replica, or 0 if it has not. */
-  getTotalMs(nowMs: number): number {
-    return nowMs - (this.#startedAtMs ?? nowMs);
-  }
-
   /**
    * Returns the milliseconds that count against the read's `freshWaitMs`. The count starts with the first call. It
    * starts again once the awaited probe is answered, because only then is the read's floor known.

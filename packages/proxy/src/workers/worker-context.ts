@@ -3,7 +3,7 @@
 import type { ClientFilter } from '@understudy/core/cluster';
 import type { RouterTableName } from '@understudy/core/sql';
 import type { ClientSignal, RouterPeerMessage } from '@understudy/router';
-import { SharedCommitCounter, type SharedProbes, type SharedReplays } from '@understudy/router';
+import { type RouterWorker, SharedCommitCounter } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
 import type { AdminRowByTable, BackendClient } from '../admin/tables.ts';
 import type { PeerRequest } from '../peers/peer-protocol.ts';
@@ -46,19 +46,14 @@ export interface PeerMessageHandler {
  * A worker's link to the other workers of its proxy. All workers share the port, the client count and the commit
  * counter.
  */
-export interface WorkerContext {
+export interface WorkerContext extends RouterWorker {
   /** This worker's index, from 0 to `workerCount` - 1. */
   readonly workerIndex: number;
   readonly workerCount: number;
   /** A bound socket to listen on, or null if the worker binds its own. */
   readonly listenFd: number | null;
-  /** The shared memory behind every worker's `SharedCommitCounter`. */
-  readonly commitCounterMemory: SharedArrayBuffer;
   /** The number of clients of each worker. */
   readonly clientCounts: PerWorkerCounter;
-  /** Null for a single worker. */
-  readonly sharedProbes: SharedProbes | null;
-  readonly sharedReplays: SharedReplays | null;
   setPeerHandler(handler: PeerMessageHandler): void;
   /**
    * Sends a request to all other workers, or only to the one at `workerIndex`, and resolves with their responses.

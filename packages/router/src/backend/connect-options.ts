@@ -1,4 +1,4 @@
-// Options for opening a backend connection, including a hook that lets the client library log in with the `pg` driver.
+// Options for opening a backend connection.
 
 import type { Socket } from 'node:net';
 import type { BackendCancelKey } from '@understudy/wire';
@@ -13,16 +13,8 @@ export interface AuthenticatedSocket {
   readonly parameters: ReadonlyMap<string, string>;
   readonly key: BackendCancelKey | null;
   /** The salt of the role's stored SCRAM verifier, if the server has sent it. */
-  readonly salt?: ScramSaltAndIterations | null;
+  readonly salt: ScramSaltAndIterations | null;
 }
-
-/**
- * A custom way to connect and log in. Rejects with LoginRefused or a network error. The connector must not read any
- * data that follows the server's first ReadyForQuery, because the caller reads that data from the returned socket.
- */
-export type BackendConnector = (
-  request: Pick<BackendConnectOptions, 'address' | 'parameters' | 'timeoutMs' | 'signal'>,
-) => Promise<AuthenticatedSocket>;
 
 export interface BackendConnectOptions {
   readonly address: ServerAddress;
@@ -36,8 +28,6 @@ export interface BackendConnectOptions {
   readonly credential: BackendCredential;
   /** Null for an unencrypted connection. */
   readonly tls: BackendTls | null;
-  /** If set, replaces the built-in login, and `credential` and `tls` are ignored. */
-  readonly connect?: BackendConnector | null;
   readonly timeoutMs: number;
   /** Aborts the connection attempt, so that a hung server cannot block work that could run on another server. */
   readonly signal?: AbortSignal;

@@ -251,7 +251,7 @@ class Connection implements FrameHandler {
     this.#loginSettingNames = new Set(options.parameters.keys());
     this.socket = socket;
     this.#writeBuffer = new WriteBuffer(socket);
-    this.closeReason = new CloseReason(options.address.socket === undefined || options.connect ? null : 'same-machine');
+    this.closeReason = new CloseReason(options.address.socket === undefined ? null : 'same-machine');
     this.#scanner = new FrameScanner(this, {
       streamedTypes: { has: type => STREAMED_MESSAGE_TYPES.has(type) && !this.#pendingResponses.head?.rows },
       minStreamedBytes: MIN_STREAMED_ROW_BYTES,
@@ -299,7 +299,7 @@ class Connection implements FrameHandler {
   static async #connect(options: BackendConnectOptions): Promise<BackendConnection> {
     const { host, port, socket } = options.address;
     try {
-      return new Connection(options, await (options.connect ?? logIn)(options));
+      return new Connection(options, await logIn(options));
     } catch (error) {
       // The server was started without a Unix socket, so fall back to TCP.
       if (socket === undefined || (error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;

@@ -1,7 +1,7 @@
 // Socket helpers: connecting to a server, and reading chunks.
 
 import { Buffer } from 'node:buffer';
-import { connect, Socket } from 'node:net';
+import { connect, type Socket } from 'node:net';
 import { Readable } from 'node:stream';
 import type { IdentifiedAddress } from '@understudy/core/routing';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
@@ -65,12 +65,9 @@ function copyReceivedBytes(count: number): Buffer {
  * option avoids that, but exists only for new, outgoing sockets. This function sets the same fields as that option
  * (lib/net.js). If it does not find them, the chunks pass through the stream.
  */
-export function consumeSocket(
-  socket: { on(event: 'data', listener: (chunk: Buffer) => void): unknown },
-  listener: (chunk: Buffer) => void,
-): void {
+export function consumeSocket(socket: Socket, listener: (chunk: Buffer) => void): void {
   socket.on('data', listener);
-  if (!IS_NODE || !(socket instanceof Socket) || socket.push !== Readable.prototype.push) return;
+  if (!IS_NODE || socket.push !== Readable.prototype.push) return;
   const fields = Object.getOwnPropertySymbols(socket);
   const [buffer, callback] = ['kBuffer', 'kBufferCb'].map(name => fields.find(field => field.description === name));
   const handle = (socket as { _handle?: { useUserBuffer?(buffer: Buffer): void } })._handle;

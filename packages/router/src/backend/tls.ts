@@ -126,7 +126,7 @@ export async function startBackendTls(
 }
 
 /** Returns the options of `tls.connect` that have the effect of these settings for a connection to `host`. */
-export function toNodeTlsOptions({ mode, ...files }: LibpqTls, host: string): ConnectionOptions {
+function toNodeTlsOptions({ mode, ...files }: LibpqTls, host: string): ConnectionOptions {
   return {
     minVersion: 'TLSv1.2',
     ...files,

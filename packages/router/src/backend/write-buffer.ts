@@ -5,17 +5,6 @@ import { Socket } from 'node:net';
 import { writeSync } from '@understudy/os/fs';
 import { atEndOfTurn } from './end-of-turn.ts';
 
-/** The writable side of a socket, or of an in-memory stream that stands in for a socket. */
-export interface WritableSocket {
-  readonly writable: boolean;
-  readonly writableNeedDrain: boolean;
-  readonly writableCorked?: number;
-  /** Returns false to signal backpressure. */
-  write(bytes: Buffer): boolean;
-  cork(): void;
-  uncork(): void;
-}
-
 /** Up to this size, copying into one buffer is cheaper than a vectored write. */
 const MAX_COPY_BYTES = 16 * 1024;
 /** The same holds for any size if the mean range is smaller than this, as in a deep pipeline. */
@@ -36,7 +25,7 @@ const scratch = Buffer.allocUnsafeSlow(MAX_COPY_BYTES);
  * large results are not copied.
  */
 export class WriteBuffer {
-  readonly #socket: WritableSocket;
+  readonly #socket: Socket;
   /** The first `#count` chunks, and for each its start and its end. */
   #chunks: (Buffer | string | null)[] = [];
   #bounds: number[] = [];
@@ -50,7 +39,7 @@ export class WriteBuffer {
   #fd = NO_DESCRIPTOR;
 
   /** From the first write on, nothing else may write to the socket, except to end it. */
-  constructor(socket: WritableSocket) {
+  constructor(socket: Socket) {
     this.#socket = socket;
     this.#isKernelSocket = socket instanceof Socket;
   }
@@ -158,7 +147,7 @@ export class WriteBuffer {
 }
 
 /** Returns a negative number with TLS, behind queued output, or if Node.js does not show the descriptor. */
-function findDescriptor(socket: WritableSocket): number {
-  if (!IS_NODE || socket.constructor !== Socket || (socket as Socket).writableLength > 0) return NO_DESCRIPTOR;
+function findDescriptor(socket: Socket): number {
+  if (!IS_NODE || socket.constructor !== Socket || socket.writableLength > 0) return NO_DESCRIPTOR;
   return (socket as { _handle?: { fd?: number } })._handle?.fd ?? NO_DESCRIPTOR;
 }

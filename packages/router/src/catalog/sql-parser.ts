@@ -1,8 +1,8 @@
 // Loads PostgreSQL's own SQL parser (libpg-query, compiled to WebAssembly), and replaces it when it fails.
 
+import { createRequire } from 'node:module';
 import type { ParseTree, SqlParser } from '@understudy/core/sql';
 import { LRUCache } from 'lru-cache';
-import { evaluateParserLibrary } from './parser-library.ts';
 
 /** One instance of the parser library. The function behaves like {@link SqlParser.parse}. */
 type ParserInstance = SqlParser['parse'];
@@ -80,7 +80,11 @@ class ReplaceableParser implements SqlParser {
 
 /** Loads an instance with memory of its own. The library creates one each time that its module is evaluated. */
 async function loadParserInstance(): Promise<ParserInstance> {
-  const library = evaluateParserLibrary();
+  const load = createRequire(import.meta.url);
+  const path = load.resolve('libpg-query');
+  delete load.cache[path];
+  const library = load('libpg-query') as typeof import('libpg-query');
+  delete load.cache[path];
   await library.loadModule();
   return sql => {
     const { exitCode } = process;

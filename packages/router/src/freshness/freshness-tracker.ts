@@ -142,15 +142,14 @@ export class FreshnessTracker {
 
   /**
    * Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is
-   * guaranteed to return a position past those commits. If `scope` is `this-router`, only this router's commits count,
-   * so the barrier may use an earlier probe.
+   * guaranteed to return a position past those commits. No commit can change the answer to a ping, so its barrier may
+   * use an earlier probe.
    */
-  createBarrier(scope: RouterOptions['strongScope'] = this.#options.strongScope): ReadBarrier {
+  createBarrier(isPing = false): ReadBarrier {
     this.#positions.recordRead();
-    if (this.#commitCounter.checkForOtherWorkerCommits()) recordCommitByOtherWorker(this.#positions.consistencyState);
-    const probeId =
-      scope === 'everybody' ? nextProbeId(this.#positions.probes) : this.#positions.consistencyState.probeId;
-    return { probeId, floor: null };
+    const { consistencyState, probes } = this.#positions;
+    if (this.#commitCounter.checkForOtherWorkerCommits()) recordCommitByOtherWorker(consistencyState);
+    return { probeId: isPing ? consistencyState.probeId : nextProbeId(probes), floor: null };
   }
 
   /** True if the barrier's probe has not completed, so its floor is still unknown. */

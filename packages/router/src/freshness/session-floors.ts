@@ -11,9 +11,6 @@ import {
 } from '@understudy/core/routing';
 import type { PositionTracker } from './position-tracker.ts';
 
-/** A wait for a replica's position is checked again after this time at the latest. */
-const REPLAY_RECHECK_MS = 250;
-
 /** Resolves the floors of sessions from the servers' positions. */
 export class SessionFloors {
   readonly #positions: Readonly<PositionTracker>;
@@ -41,25 +38,5 @@ export class SessionFloors {
     const done = this.#positions.waiters.waitForProbe(this.#positions.probes.lastSentId + 1, timeoutMs);
     this.#positions.probePrimary('floor');
     return done;
-  }
-
-  /**
-   * Resolves when the servers have reported all positions that the session's floor depends on, or after `timeoutMs`.
-   */
-  async waitUntilKnown(session: SessionConsistencyState, timeoutMs: number): Promise<void> {
-    const deadlineAtMs = performance.now() + timeoutMs;
-    for (;;) {
-      computeFreshnessRequirement({ kind: 'session' }, session, this.#positions.view, performance.now());
-      const leftMs = deadlineAtMs - performance.now();
-      if ((session.primaryProbeId === 0 && session.replicaId === null) || leftMs <= 0 || this.#positions.isStopped)
-        return;
-      if (session.primaryProbeId > 0) await this.waitForNextProbe(leftMs);
-      else {
-        // Check again after a response from any replica.
-        const nextReport = this.#positions.waiters.waitForReplay(0n, Math.min(leftMs, REPLAY_RECHECK_MS));
-        this.#positions.pollReplicas();
-        await nextReport;
-      }
-    }
   }
 }

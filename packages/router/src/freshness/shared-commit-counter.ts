@@ -10,8 +10,7 @@ export class SharedCommitCounter {
   readonly #count: Int32Array;
   #lastSeen: number;
 
-  /** Omit `memory` if the proxy has a single worker. */
-  constructor(memory: SharedArrayBuffer = SharedCommitCounter.allocateMemory()) {
+  constructor(memory: SharedArrayBuffer) {
     this.#count = new Int32Array(memory);
     this.#lastSeen = Atomics.load(this.#count, 0);
   }

@@ -2,6 +2,7 @@
 // and the process ID that the client has received. The client thus sees what looks like a single backend, although many
 // backends serve it.
 
+import type { Socket } from 'node:net';
 import { canScanSqlBytes, MAX_SEARCHED_BYTES } from '@understudy/core/sql';
 import {
   BackendMessageType,
@@ -17,7 +18,7 @@ import {
   updateReportedParameters,
 } from '../backend/reported-parameters.ts';
 import { mayMatch } from '../backend/search-text.ts';
-import { type WritableSocket, WriteBuffer } from '../backend/write-buffer.ts';
+import { WriteBuffer } from '../backend/write-buffer.ts';
 
 /** Matches a change of a custom setting whose name the router can decode only from UTF-8. */
 const SETS_NON_ASCII_NAME = /(?:\bset\s+(?:session\s+)?|set_config\s*\(\s*')(?=[^\s=']*\.)[^\s=']*[\x80-\xff]/i;
@@ -28,17 +29,6 @@ const { READY_FOR_QUERY } = backend;
  * limit.
  */
 const MAX_DEFERRED_BYTES = 1024 * 1024;
-
-/** The client connection as a session uses it: a socket, or an in-memory stream that stands in for a socket. */
-export interface ClientSocket extends WritableSocket {
-  on(event: 'data', listener: (chunk: Buffer) => void): unknown;
-  on(event: 'close' | 'drain' | 'error', listener: () => void): unknown;
-  pause(): unknown;
-  resume(): unknown;
-  end(): unknown;
-  destroy(): unknown;
-  setTimeout(ms: number, onTimeout: () => void): unknown;
-}
 
 /** Buffers the output to one client, and remembers the parameter values that the client has received. */
 export class ClientStream {
@@ -60,7 +50,7 @@ export class ClientStream {
   #discarding: { remaining: number; readonly onError: () => void } | null = null;
   #recording: { readonly parts: Buffer[]; remainingBytes: number; readonly onOverflow: () => void } | null = null;
 
-  constructor(socket: WritableSocket) {
+  constructor(socket: Socket) {
     this.#out = new WriteBuffer(socket);
   }
 

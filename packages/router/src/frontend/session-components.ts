@@ -10,7 +10,6 @@ import type { RouterFailure } from '../errors.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { RequestQueue } from '../requests/request-queue.ts';
 import type { SendContext } from '../requests/send-request.ts';
-import type { LastRoute } from '../state/router-settings.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
 import { type ClientActivity } from './client-timeouts.ts';
@@ -21,9 +20,6 @@ import type { SessionReadCounter } from './read-counter.ts';
 import type { SessionBackends } from './session-backends.ts';
 import type { SessionContext } from './session-context.ts';
 import type { SnapshotProtection } from './snapshot-protection.ts';
-
-/** Called each time a request is sent to a server, including retries. */
-export type RouteListener = (request: ClientRequest, route: LastRoute) => void;
 
 /** The objects that make up one client's session. */
 export interface AllComponents {

@@ -16,8 +16,7 @@ interface LoginTarget {
   readonly credential: BackendCredential;
 }
 
-type InternalConnectOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutMs'> &
-  Partial<Pick<RouterOptions, 'connect'>>;
+type InternalConnectOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutMs'>;
 
 interface ConnectAttempt {
   /** The server ID to record on the connection. */
@@ -83,7 +82,7 @@ export function connectAsClientRole(
 async function openInternalConnection(
   address: ServerAddress,
   { user, database, credential }: LoginTarget,
-  { serverTls, connect = null, connectTimeoutMs }: InternalConnectOptions,
+  { serverTls, connectTimeoutMs }: InternalConnectOptions,
   { member = '', signal, mayBePooler, readsDefaults = mayBePooler }: ConnectAttempt,
 ): Promise<BackendConnection> {
   const open = (): Promise<BackendConnection> =>
@@ -101,7 +100,6 @@ async function openInternalConnection(
       ]),
       credential,
       tls: serverTls,
-      connect,
       timeoutMs: connectTimeoutMs,
       ...(signal ? { signal } : {}),
     });

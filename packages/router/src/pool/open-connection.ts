@@ -55,7 +55,7 @@ export async function openPooledConnection(
   waitForReplay: WaitForReplicaReplay,
   signal: AbortSignal,
 ): Promise<BackendConnection> {
-  if (role === 'replica' && user.loginBarrier !== null && !(await waitForReplay(server.id, user.loginBarrier)))
+  if (role === 'replica' && !(await waitForReplay(server.id, user.loginBarrier)))
     throw new ReplicaLacksRoleChangesError(server.id);
   const { credential } = user.identity;
   // Without TLS, a server admits a router that has no password only on its private Unix socket.
@@ -69,7 +69,6 @@ export async function openPooledConnection(
     parameters: buildStartupParameters(user),
     credential,
     tls: options.serverTls,
-    connect: options.connect,
     timeoutMs: options.connectTimeoutMs,
     signal,
   });

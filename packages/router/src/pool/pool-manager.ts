@@ -163,7 +163,6 @@ export class PoolManager {
       this.#claimExchanges.delete(key);
       this.#servers.get(key)?.catalogs.cancelWaits();
     }
-    if (!Number.isFinite(this.#options.maxServerConnections)) return;
     for (const server of servers.filter(each => !this.#claimExchanges.has(getServerKey(each)))) {
       const abort = new AbortController();
       this.#claimExchanges.set(getServerKey(server), abort);

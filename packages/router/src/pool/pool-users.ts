@@ -33,9 +33,9 @@ export interface PoolUser {
   readonly connectionSharing: 'shared' | 'dedicated';
   /**
    * Marks the primary's WAL position at the time when the router first saw this login. A replica that has not replayed
-   * that far may still apply outdated role settings at login. Null disables the check.
+   * that far may still apply outdated role settings at login.
    */
-  readonly loginBarrier: ReadBarrier | null;
+  readonly loginBarrier: ReadBarrier;
   /**
    * The server-side properties of the role and database, such as their default settings, as of the most recent login.
    */
@@ -76,14 +76,14 @@ export class PoolUserRegistry {
   readonly #bySignature = createStringCache<PoolUser>(MAX_BYTES);
   /** The most recent user for each combination of role, database and startup parameters. */
   readonly #latestByLogin = createStringCache<PoolUser>(MAX_BYTES);
-  readonly #createLoginBarrier: () => ReadBarrier | null;
+  readonly #createLoginBarrier: () => ReadBarrier;
   #lastId = 0;
 
   /**
    * @param createLoginBarrier Returns the WAL position that a replica must reach before it serves a new `PoolUser`. The
    *   position is needed because the role may just have been changed on the primary.
    */
-  constructor(createLoginBarrier: () => ReadBarrier | null) {
+  constructor(createLoginBarrier: () => ReadBarrier) {
     this.#createLoginBarrier = createLoginBarrier;
   }
 

@@ -53,8 +53,7 @@ export interface InvalidStatement {
 /** Returns the SQL commands that the router itself runs right after one of the request's statements. */
 export type InternalCommands = (statement: Statement) => readonly string[];
 
-type BarrierScope = 'everybody' | 'this-router';
-type BarrierSource = { createBarrier(scope?: BarrierScope): ReadBarrier };
+type BarrierSource = { createBarrier(isPing?: boolean): ReadBarrier };
 
 const READY: RequestState = { kind: 'ready' };
 
@@ -268,10 +267,10 @@ class Progress {
    * Returns the wait for a replica that has every commit from before the request's first `bytes` arrived. Messages that
    * arrive later get a new barrier.
    */
-  beginRead(bytes: number, freshness: BarrierSource, scope?: BarrierScope): ReadWait {
+  beginRead(bytes: number, freshness: BarrierSource, isPing?: boolean): ReadWait {
     if (bytes !== this.#readWaitBytes) this.restartRead();
     this.#readWaitBytes = bytes;
-    return (this.readWait ??= new ReadWait(freshness.createBarrier(scope)));
+    return (this.readWait ??= new ReadWait(freshness.createBarrier(isPing)));
   }
 
   /** Makes the read see the commits until now as well. */

@@ -121,8 +121,7 @@ export class ReadDispatcher {
     // No commit can change the answer to a pool's ping, so a ping causes no probe. In a transaction it may take the
     // snapshot for later reads.
     const isPing = state.status === 'I' && last === undefined && plan.description.onlySelectsLiterals;
-    const scope = snapshots.isHolding ? 'everybody' : isPing ? 'this-router' : undefined;
-    const wait = request.progress.beginRead(request.bytes, freshness, scope);
+    const wait = request.progress.beginRead(request.bytes, freshness, isPing && !snapshots.isHolding);
     const { barrier } = wait;
     const { speculation } = this.#sender;
     if (last !== undefined) {

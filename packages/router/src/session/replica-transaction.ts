@@ -179,12 +179,7 @@ export class ReplicaTransactionDispatcher {
   #isReplicaFreshEnough(request: ClientRequest, connection: BackendConnection): boolean {
     const { context, state } = this.#components;
     if (getStandbyClusterSource(context.topologyTracker.topology) !== null) return true;
-    const { isHolding } = this.#components.snapshots;
-    const { barrier } = request.progress.beginRead(
-      request.bytes,
-      context.freshness,
-      isHolding ? 'everybody' : undefined,
-    );
+    const { barrier } = request.progress.beginRead(request.bytes, context.freshness);
     return context.freshness.canPipelineOn(connection.member, this.#getLevel(request), barrier, state.consistencyState);
   }
 

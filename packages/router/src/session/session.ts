@@ -1,15 +1,16 @@
 // One client's session and its main loop. The session parses the client's messages into requests, queues them, and has
 // the dispatcher send them in order. The session also handles cancellation and backpressure.
 
+import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
-import { describeRouteReason, recordDuration, type SessionConsistencyState } from '@understudy/core/routing';
+import { describeRouteReason, recordDuration } from '@understudy/core/routing';
 import type { ParsedQuery, StatementCacheEntry } from '@understudy/core/sql';
 import { backend, FrameScanner, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { consumeSocket } from '../backend/socket.ts';
 import { internalError, protocolViolationError, RouterFailure } from '../errors.ts';
-import { type ClientSocket, ClientStream } from '../frontend/client-stream.ts';
+import { ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
 import { EarlyBegin } from '../frontend/early-begin.ts';
 import { InFlightQueue } from '../frontend/in-flight-queue.ts';
@@ -18,7 +19,7 @@ import { SessionReadCounter } from '../frontend/read-counter.ts';
 import { RequestWaiter } from '../frontend/request-waiter.ts';
 import { setConsistencyToken } from '../frontend/router-commands.ts';
 import { SessionBackends } from '../frontend/session-backends.ts';
-import type { AllComponents, RouteListener, SessionLoop } from '../frontend/session-components.ts';
+import type { AllComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
 import { getInitialParameterStatus } from '../frontend/session-startup.ts';
 import { SnapshotProtection } from '../frontend/snapshot-protection.ts';
@@ -46,15 +47,13 @@ const LINGER_MS = 5_000;
 
 export interface SessionOptions {
   readonly context: SessionContext;
-  readonly socket: ClientSocket;
+  readonly socket: Socket;
   readonly user: PoolUser;
   /** The client's startup settings. */
   readonly settings: SettingValueMap;
   readonly routerSettings: RouterSettings;
   /** The read-your-writes token that the client connected with. */
   readonly token: string | null;
-  /** Called each time a request is sent to a server. */
-  readonly onRoute?: RouteListener;
   readonly onEnd: () => void;
 }
 
@@ -64,7 +63,7 @@ export interface SessionOptions {
  * processQueue}, which decides from the current state.
  */
 export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts {
-  readonly #socket: ClientSocket;
+  readonly #socket: Socket;
   readonly #components: AllComponents;
   readonly #scanner: FrameScanner;
   readonly #reader: Readonly<RequestReader>;
@@ -82,7 +81,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   #ended = false;
   #requestCount = 0;
 
-  constructor({ context, socket, user, settings, routerSettings, token, onRoute, onEnd }: SessionOptions) {
+  constructor({ context, socket, user, settings, routerSettings, token, onEnd }: SessionOptions) {
     const { options, databases } = context;
     const { database } = user;
     const caches = databases.get(database, user.identity);
@@ -137,7 +136,6 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
               ),
             );
         }
-        onRoute?.(request, route);
         this.#dispatcher.onSent(request, route);
       },
     };
@@ -392,35 +390,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return channels.size > 0 ? [...reasons, 'LISTEN'] : reasons;
   }
 
-  /**
-   * True if a later user of this client connection would inherit an open transaction, state on the backend, or changed
-   * router settings. PostgreSQL settings are not considered.
-   */
-  get hasSessionState(): boolean {
-    const { status, pins, routerSettingScopes } = this.#components.state;
-    return status !== 'I' || pins.isPinned || !routerSettingScopes.hasInitialSettings;
-  }
-
   get activity(): ClientActivity {
     const { state, queue } = this.#components;
     if (this.#isStarting || queue.size > 0 || this.#dispatcher.hasRequestInFlight) return 'active';
     return state.status === 'I' ? 'idle' : 'in-transaction';
-  }
-
-  /**
-   * Replaces the record of the WAL positions that the session has written and read. The session's next reads must see
-   * at least those positions. Used when one connection serves several logical sessions.
-   */
-  setConsistencyState(consistencyState: SessionConsistencyState): void {
-    this.#components.state.adoptConsistencyState(consistencyState);
-  }
-
-  /**
-   * The connection that is running a request for this client. Null if there is none, or if the request is on a lane (a
-   * connection multiplexed between clients).
-   */
-  get activeConnection(): BackendConnection | null {
-    return this.#components.inFlight.head?.connection ?? null;
   }
 
   /** Visits the connections that this client has to itself. */

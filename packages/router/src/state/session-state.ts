@@ -99,7 +99,7 @@ class State {
   loss: SessionLoss | null = null;
   /** The state that the session is known to have lost, while it stays open for the outcome of a commit. */
   lostState: readonly LostSessionState[] = [];
-  consistencyState: SessionConsistencyState = createSessionConsistencyState();
+  readonly consistencyState: SessionConsistencyState = createSessionConsistencyState();
   readonly routerSettingScopes: RouterSettingScopes;
   /** The values that are in effect now. */
   routerSettings: RouterSettings;
@@ -225,11 +225,6 @@ class State {
   recordRoute(member: string, reason: RouteReason): LastRoute {
     if (this.lastRoute?.member !== member || this.lastRoute.reason !== reason) this.lastRoute = { member, reason };
     return this.lastRoute;
-  }
-
-  /** Makes the session's next reads see at least what another logical session has written and read. */
-  adoptConsistencyState(consistencyState: SessionConsistencyState): void {
-    this.consistencyState = consistencyState;
   }
 
   /** Records the status that the client has received with an error of the router's. */

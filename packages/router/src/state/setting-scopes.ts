@@ -37,11 +37,6 @@ export class RouterSettingScopes {
     this.#sessionValues = defaults;
   }
 
-  /** True if the session still has its initial router settings. */
-  get hasInitialSettings(): boolean {
-    return this.current === this.#defaults;
-  }
-
   get current(): RouterSettings {
     return this.#transactionScope?.current ?? this.#sessionValues;
   }

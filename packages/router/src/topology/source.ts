@@ -1,5 +1,6 @@
 // The interfaces through which the router receives its topology and reports events.
 
+import type { AccessRule } from '@understudy/core/cluster';
 import type { ExternalClusterStatus, Topology } from '@understudy/core/routing';
 
 /**
@@ -16,6 +17,8 @@ export interface TopologySource {
    * process's clock).
    */
   onUpstreamPosition?(listener: (lsn: bigint, atMs: number) => void): void;
+  /** Only a cluster that Understudy manages has access rules. */
+  accessRules?(): readonly AccessRule[] | null;
 }
 
 /** A topology source that the proxy process starts, stops and keeps up to date. */

@@ -7,7 +7,7 @@ import { beforeAll, expect, test } from 'vitest';
 import { extractExportedSql, extractSql, findPathLookups, findPathLookupsInFragment } from './path-lookups.ts';
 
 const PACKAGES = new URL('../../../', import.meta.url);
-const SOURCES = ['client', 'core', 'proxy', 'router', 'server'].flatMap(name =>
+const SOURCES = ['core', 'proxy', 'router', 'server'].flatMap(name =>
   readdirSync(new URL(`${name}/src`, PACKAGES), { recursive: true, encoding: 'utf8' })
     .filter(file => file.endsWith('.ts'))
     .map(file => `${name}/src/${file}`)

@@ -9,7 +9,7 @@ export interface RouteCase {
 }
 
 /**
- * One table for all these tests, so that the proxy and the in-process client cannot diverge. The cases assume a table
+ * The cases assume a table
  * `routed (i int)`.
  */
 export const ROUTES: readonly RouteCase[] = [

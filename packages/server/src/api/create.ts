@@ -1,5 +1,5 @@
 // Assembles the HTTP API as a Hono application: middleware, error handling, health checks and the read-only routes.
-// Operations, the topology, the tour and the dashboard are registered by their own modules.
+// Operations, the tour and the dashboard are registered by their own modules.
 
 import {
   computeFailoverTiming,
@@ -33,7 +33,6 @@ import {
 import { addSettingsRoutes } from './settings.ts';
 import { createStatementSampleStream } from './statements.ts';
 import { addTestingRoutes } from './testing.ts';
-import { addTopologyRoute } from './topology.ts';
 import { addTourRoutes } from './tour.ts';
 import type { OperationPlanResponse, StatusDocument } from './types.ts';
 import { buildResourceUsageResponse } from './warnings.ts';
@@ -71,7 +70,6 @@ export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   app.notFound(c => c.json(toErrorResponse(new UnderstudyError('no-such-path', { path: c.req.path })), 404));
 
   addHealthRoutes(app, facade, options.member);
-  addTopologyRoute(app, facade);
   const guardedPaths = listGuardedReadPaths(options);
   for (const path of guardedPaths)
     app.get(path, path === '/status' || path === '/load' ? requireStatusToken(facade) : requireToken(facade));
@@ -88,8 +86,8 @@ export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
 }
 
 /**
- * Load balancers and in-process clients have no token, so the health checks and the topology stay open. By default the
- * metrics do too, because the token would let a monitoring system change the cluster.
+ * Load balancers have no token, so the health checks stay open. By default the metrics do too, because the token would
+ * let a monitoring system change the cluster.
  */
 export function listGuardedReadPaths({ reads = 'auto', host }: Pick<ApiOptions, 'reads' | 'host'>): readonly string[] {
   if (reads === 'open' || (reads === 'auto' && isLoopback(host))) return [];

@@ -3,7 +3,7 @@
 
 import type { ClientFilter, ClusterEvent, ClusterState, MemberId, SettingChanges } from '@understudy/core/cluster';
 import type { OperationPlan, OperationRequest } from '@understudy/core/failover';
-import type { StatementSample, Topology } from '@understudy/core/routing';
+import type { StatementSample } from '@understudy/core/routing';
 import type { ServerStatistics } from '@understudy/postgres/instance';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type {
@@ -52,8 +52,6 @@ export interface ClusterFacade {
   /** Returns the status samples of the last few minutes, oldest first. */
   statusSamples(): readonly StatusSample[];
   state(): ClusterState;
-  /** Returns the topology, which lists the servers that routers may send queries to. */
-  topology(): Topology;
   /** Returns up to `limit` events with an ID above `afterId`, oldest first. Older events may have been dropped. */
   eventsAfter(afterId: number, limit: number): readonly ClusterEvent[];
   subscribe(listener: (event: ClusterEvent) => void): () => void;

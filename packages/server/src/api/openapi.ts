@@ -121,10 +121,6 @@ function readOnlyPaths(): Json {
       queryParameter('after', 'Only events with a greater number; Last-Event-ID does the same.', integer),
       queryParameter('limit', 'At most so many, the newest.', integer),
     ]),
-    '/topology': get(
-      'Who may be sent what, for routers in applications. With `after` (a version) and `wait` (milliseconds) it answers at the next change.',
-      jsonResponse('Topology', 'The topology and its version.'),
-    ),
     '/samples': get(
       'Lag and traffic over the last five minutes, one sample a second.',
       jsonResponse('Samples', 'Oldest first.'),

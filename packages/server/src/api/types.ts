@@ -13,7 +13,7 @@ import type {
 } from '@understudy/core/cluster';
 import type { LogicalSlotRisk } from '@understudy/core/failover';
 
-import type { CapacityLimit, ReadSummary, RouterTraffic, Topology } from '@understudy/core/routing';
+import type { CapacityLimit, ReadSummary, RouterTraffic } from '@understudy/core/routing';
 
 export type { ArchiveStatus } from '@understudy/core/archive';
 export type { PrimaryReadReason, RoutedStatement, StatementSample } from '@understudy/core/routing';
@@ -28,7 +28,6 @@ export interface ApiResponses {
   readonly History: TermHistoryResponse;
   readonly Load: ResourceUsageResponse;
   readonly Samples: StatusSamplesResponse;
-  readonly Topology: Omit<TopologyResponse, 'topology'> & { readonly topology: Topology };
   readonly Plan: OperationPlanResponse;
   readonly Health: HealthResponse;
   readonly Url: ConnectionUrlResponse;
@@ -305,15 +304,6 @@ export interface StatusSample {
 /** GET /samples: one sample per second for the last few minutes, oldest first. */
 export interface StatusSamplesResponse {
   readonly samples: readonly StatusSample[];
-}
-
-/**
- * GET /topology: the servers that routers may use. `version` changes whenever the topology does. LSNs are in
- * PostgreSQL's text format.
- */
-export interface TopologyResponse {
-  readonly version: string;
-  readonly topology: unknown;
 }
 
 /** GET /url, which requires the token. */

@@ -182,7 +182,6 @@ export class Supervisor {
       configuredSettings: () => this.#configured.settings,
       software: () => this.#listSoftware(),
       reports: () => this.#view.recentReports(),
-      topology: () => this.#view.topology(),
       stop: () => void this.stop(),
       setDataAside: (id, check) => this.#setDataAside(id, check),
       wakeAgents: () => {

@@ -17,7 +17,7 @@ import {
   type OperationPlan,
   requireWalToDemote,
 } from '@understudy/core/failover';
-import type { StatementSample, Topology } from '@understudy/core/routing';
+import type { StatementSample } from '@understudy/core/routing';
 import type { TlsFilePaths } from '@understudy/postgres/client';
 import { validateSettings } from '@understudy/postgres/config';
 import { listSwitchoverWarnings } from '@understudy/postgres/instance';
@@ -91,7 +91,6 @@ export interface OperationRunnerDeps extends OperationContextDeps, OwnSettingsDe
   /** The one member on this machine, or null if all run here. */
   readonly localMember: MemberId | null;
   readonly setDataAside: SetDataAside;
-  readonly topology: () => Topology;
   readonly stop: () => void;
   readonly wakeAgents: () => void;
   readonly askRouters: AskRouters;
@@ -201,10 +200,6 @@ export class OperationRunner implements ClusterFacade {
 
   state(): ClusterState {
     return this.#context.state;
-  }
-
-  topology(): Topology {
-    return this.#deps.topology();
   }
 
   eventsAfter(afterId: number, limit: number): readonly ClusterEvent[] {

@@ -5,7 +5,7 @@ import * as z from 'zod';
 import { createApi, type StatusDocument, serveApi } from '../../src/api/index.ts';
 import { METRICS } from '../../src/api/metrics/catalogue.ts';
 import responseSchemas from '../../src/api/response-schemas.json' with { type: 'json' };
-import type { OperationPlanResponse, TopologyResponse } from '../../src/api/types.ts';
+import type { OperationPlanResponse } from '../../src/api/types.ts';
 import { threeMembers } from '../store/fixture.ts';
 import { member, status } from '../support/status.ts';
 import { FakeClusterFacade } from './facade.ts';
@@ -94,30 +94,6 @@ describe('read-only routes', () => {
       status: 400,
       code: 'bad-request',
     });
-  });
-
-  it('returns the topology, and long-polls for the next change', async () => {
-    const { app, cluster } = setup();
-    const first = (await (await app.request('/topology')).json()) as TopologyResponse;
-    expect(first.topology).toMatchObject({
-      term: 1,
-      primary: { kind: 'absent' },
-      history: [{ timeline: 1, endLsn: '0/3000060' }],
-    });
-    const waiting = app.request(`/topology?wait=60000&after=${encodeURIComponent(first.version)}`);
-    const server = { id: 'n2', host: '127.0.0.1', port: 5433, timeline: 2, weight: 100, zone: null };
-    cluster.currentTopology = { ...cluster.currentTopology, term: 2, primary: { kind: 'open', server } };
-    const next = (await (await waiting).json()) as TopologyResponse;
-    expect(next.topology).toMatchObject({ term: 2, primary: { kind: 'open', server } });
-    expect(next.version).not.toBe(first.version);
-    // A client with an outdated version gets a response immediately.
-    expect(await (await app.request('/topology?wait=60000&after=old')).json()).toEqual(next);
-  });
-
-  it('returns a topology that matches its schema while the primary restarts', async () => {
-    const { app, cluster } = setup();
-    cluster.currentTopology = { ...cluster.currentTopology, restartsOn: 1 };
-    expect(schemaOf('Topology').safeParse(await (await app.request('/topology')).json()).error).toBeUndefined();
   });
 
   it('serves a plain page that escapes what it shows', async () => {

@@ -8,7 +8,7 @@ import {
   UnderstudyError,
 } from '@understudy/core/cluster';
 import { checkOperation } from '@understudy/core/failover';
-import type { StatementSample, Topology } from '@understudy/core/routing';
+import type { StatementSample } from '@understudy/core/routing';
 import { buildState, healthyReports } from '../../../core/test/failover/view-builder.ts';
 import type { ClusterResourceUsage, OperationPlanWithWarnings } from '../../src/api/facade.ts';
 import type {
@@ -55,17 +55,6 @@ export class FakeClusterFacade implements ClusterFacade {
 
   status(): StatusDocument {
     return this.document;
-  }
-
-  currentTopology: Topology = {
-    term: 1,
-    primary: { kind: 'absent', reason: 'nobody yet' },
-    replicas: [],
-    history: [{ timeline: 1, endLsn: 0x3000060n }],
-  };
-
-  topology(): Topology {
-    return this.currentTopology;
   }
 
   statusSamples(): readonly StatusSample[] {

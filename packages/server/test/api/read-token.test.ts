@@ -14,7 +14,7 @@ it.each([
   const cluster = new FakeClusterFacade();
   const app = createApi(cluster, { host, reads, dashboardDirectory: null, version: '0' });
   const refused = async (headers: Record<string, string>): Promise<string[]> => {
-    const paths = [...READS, '/metrics', '/primary', '/liveness', '/topology'];
+    const paths = [...READS, '/metrics', '/primary', '/liveness'];
     const responses = await Promise.all(paths.map(path => app.request(path, { headers })));
     return paths.filter((_, i) => responses[i]?.status === 401);
   };

@@ -81,7 +81,6 @@ async function serve({ state, reports, where = 'here' }: Cluster) {
         dataDirectory: directory,
       }),
     reports: () => refreshed().recentReports(),
-    topology: () => view.topology(),
     processSettings: () => ({}),
     configuredSettings: () => DEFAULT_SETTINGS,
     software: () => [],
