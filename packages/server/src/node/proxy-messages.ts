@@ -2,33 +2,68 @@
 // because a newer release may have added them.
 
 import type { Software, UnsavedEvent } from '@understudy/core/cluster';
-import { mapRouterCounters, type RouterLoad } from '@understudy/core/routing';
+import {
+  type Histogram,
+  mapRouterCounters,
+  type PoolUsage,
+  type ReadExample,
+  type ReadRouteStats,
+  type RouterLoad,
+  type RouterTraffic,
+  type TenantUsage,
+} from '@understudy/core/routing';
 import * as z from 'zod';
 import type { ProcessSettings, RouterStatus } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 
+/** A schema for each field of `T`. The schema of an optional field must be optional too. */
+type FieldSchemas<T> = {
+  [Key in keyof T]-?: undefined extends T[Key] ? z.ZodOptional<z.ZodType<T[Key]>> : z.ZodType<T[Key]>;
+};
+
+/**
+ * Does not compile unless the fields are exactly those of `T`. The types cannot be inferred from the schemas instead,
+ * because `isolatedDeclarations` forbids that for exports, and the OpenAPI description is generated from them.
+ */
+const objectOf = <T>(fields: FieldSchemas<T>) => z.looseObject(fields) as z.ZodType as z.ZodType<T>;
+
 const [count, text] = [z.number(), z.string()];
 const counts = z.record(text, count);
-const histogram = z.object({ counts: z.array(count), sumMs: count });
+const histogram = objectOf<Histogram>({ counts: z.array(count), sumMs: count });
 
-const loadSchema: z.ZodType<RouterLoad> = z.looseObject({
+const loadSchema = objectOf<RouterLoad>({
   workers: count,
   saturatedWorkers: count,
   maxUtilization: count,
   maxDelayMs: count,
   running: counts,
   waiting: counts,
-  onPrimary: z.object({ reads: count, writes: count }),
+  onPrimary: objectOf<RouterLoad['onPrimary']>({ reads: count, writes: count }),
 });
 
-const trafficSchema = z.looseObject({
-  ...mapRouterCounters(() => count.optional()),
+const trafficSchema = objectOf<RouterTraffic>({
+  // A router of an older release may lack a counter.
+  ...mapRouterCounters(() => count.default(0)),
   lanes: count,
   retries: counts,
-  sessions: z.object({ pinnedBy: counts.optional() }).catchall(count),
-  pools: z.array(z.looseObject({ member: text, role: text, connections: count, idle: count, waiting: count })),
-  tenants: z.array(z.looseObject({ member: text, user: text, database: text, busy: count, waiting: count })),
-  prepared: counts,
+  sessions: objectOf<RouterTraffic['sessions']>({
+    active: count,
+    idle: count,
+    inTransaction: count,
+    pinned: count,
+    pinnedBy: counts.optional(),
+  }),
+  pools: z.array(
+    objectOf<PoolUsage>({
+      member: text,
+      role: z.enum(['primary', 'replica']),
+      connections: count,
+      idle: count,
+      waiting: count,
+    }),
+  ),
+  tenants: z.array(objectOf<TenantUsage>({ member: text, user: text, database: text, busy: count, waiting: count })),
+  prepared: objectOf<RouterTraffic['prepared']>({ sent: count, reused: count }),
   answers: z.record(text, histogram),
   waits: z.record(text, histogram),
   holds: histogram,
@@ -37,15 +72,23 @@ const trafficSchema = z.looseObject({
   stallingReplicas: z.array(text).optional(),
   unreachableServers: z.record(text, text).optional(),
   load: loadSchema.optional(),
-  readRoutes: z.object({ total: counts, recent: counts, examples: z.record(text, z.looseObject({})).optional() }),
+  readRoutes: objectOf<ReadRouteStats>({
+    total: counts,
+    recent: counts,
+    recentStatements: counts.optional(),
+    examples: z
+      .record(text, objectOf<ReadExample>({ statement: text, detail: text, database: text, user: text }))
+      .optional(),
+  }),
 });
 
-const statusSchema = z.looseObject({
+const statusSchema = objectOf<Omit<RouterStatus, 'pid'>>({
   clients: count,
   reads: counts,
   writes: count,
   held: count,
   outages: z.array(text).optional(),
+  expiringCertificate: text.optional(),
   traffic: trafficSchema.optional(),
 });
 

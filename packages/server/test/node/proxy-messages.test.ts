@@ -20,8 +20,8 @@ test("a router's list of clients must have the right types", () => {
   expect(responses.map(isClientsResponse)).toEqual([true, false, false]);
 });
 
-test('the report of a proxy with pinned clients is valid', () => {
-  const sessions = { active: 1, idle: 0, inTransaction: 0, pinned: 1, pinnedBy: { 'advisory lock': 1 } };
+test('the report of a proxy with pinned clients and a field of a newer release is valid', () => {
+  const sessions = { active: 1, idle: 0, inTransaction: 0, pinned: 1, pinnedBy: { 'advisory lock': 1 }, newer: {} };
   const traffic: RouterTraffic = {
     ...mapRouterCounters(() => 0),
     lanes: 0,
