@@ -4,10 +4,8 @@ import { spawn } from 'node:child_process';
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import type { Endpoint } from '../peers/peer.ts';
+import type { Endpoint, QueryMode } from '../peers/peer.ts';
 import { quantile } from './stats.ts';
-
-export type QueryMode = 'simple' | 'extended' | 'prepared';
 
 export interface PgbenchRun {
   readonly to: Endpoint;

@@ -1,7 +1,7 @@
 // The interface of a peer: one of the ways to reach the cluster that the benchmark compares, such as a direct
 // connection or a pooler.
 
-import type { QueryMode } from '../lib/pgbench.ts';
+export type QueryMode = 'simple' | 'extended' | 'prepared';
 
 export interface Endpoint {
   readonly host: string;

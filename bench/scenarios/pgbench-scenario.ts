@@ -1,9 +1,9 @@
 // Helpers for scenarios whose load generator is pgbench.
 
 import { CpuMeter } from '../lib/meter.ts';
-import { type QueryMode, runPgbench, threadsFor } from '../lib/pgbench.ts';
+import { runPgbench, threadsFor } from '../lib/pgbench.ts';
 import type { BenchEnvironment, Measurement, Scenario } from '../lib/scenario.ts';
-import type { Endpoint, Peer, WorkloadKind } from '../peers/peer.ts';
+import type { Endpoint, Peer, QueryMode, WorkloadKind } from '../peers/peer.ts';
 
 export interface PgbenchWorkload {
   readonly mode: QueryMode;

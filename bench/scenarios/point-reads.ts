@@ -1,7 +1,7 @@
 // Point read scenarios for each protocol mode and number of clients.
 
-import type { QueryMode } from '../lib/pgbench.ts';
 import type { Scenario } from '../lib/scenario.ts';
+import type { QueryMode } from '../peers/peer.ts';
 import { measurePgbench } from './pgbench-scenario.ts';
 
 const MODES: readonly QueryMode[] = ['extended', 'simple', 'prepared'];

@@ -2,8 +2,9 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { BenchCluster } from '../lib/cluster.ts';
-import { type QueryMode, runPgbench } from '../lib/pgbench.ts';
+import { runPgbench } from '../lib/pgbench.ts';
 import type { Scenario } from '../lib/scenario.ts';
+import type { QueryMode } from '../peers/peer.ts';
 import { POOL_SIZE } from '../peers/pgbouncer.ts';
 import { measurePgbench, requireEndpoint } from '../scenarios/pgbench-scenario.ts';
 import { countStatements, type Mix, writeScripts } from './blog.ts';
