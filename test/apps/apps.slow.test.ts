@@ -49,9 +49,12 @@ describe.runIf(canInstall(POSTGRESQL))('applications', () => {
 
       const see = `see ${details}`;
       expect.soft(counterError(measured), `error of the counters; ${see}`).toBeLessThanOrEqual(TARGETS.counterError);
-      if (stack.holdsCursors) return;
-      expect.soft(replicaShare(measured), `share on replicas; ${see}`).toBeGreaterThanOrEqual(TARGETS.replicaShare);
-      expect.soft(measured.kills.failures.slice(0, 5), 'the first failed requests').toEqual([]);
+      const limits = stack.limits ?? { replicaShare: TARGETS.replicaShare, failuresPerKill: 0 };
+      const { failures } = measured.kills;
+      expect.soft(replicaShare(measured), `share on replicas; ${see}`).toBeGreaterThanOrEqual(limits.replicaShare);
+      expect
+        .soft(failures.length, `failed requests: ${failures.slice(0, 5).join('; ')}`)
+        .toBeLessThanOrEqual(limits.failuresPerKill * kills);
     });
   }
 
@@ -65,6 +68,8 @@ describe.runIf(canInstall(POSTGRESQL))('applications', () => {
         `Airflow ${condaVersion('airflow', 'apache-airflow-core')}: replicas ran ${percent(readShare)} of the reads and ${percent(statementShare)} of all statements. ` +
           `The primary's CPU for a run, routed / direct: ${(cpu.routed / cpu.direct).toFixed(2)} (${Math.round(cpu.routed)} / ${Math.round(cpu.direct)} µs).\n`,
       );
+      expect.soft(readShare, 'share of reads on replicas').toBeGreaterThanOrEqual(0.75);
+      expect.soft(statementShare, 'share of statements on replicas').toBeGreaterThanOrEqual(0.15);
     },
   );
 });

@@ -7,8 +7,8 @@ export interface Stack {
   /** Selects the stack on the command line. */
   readonly name: string;
   readonly software: Software;
-  /** Cursors WITH HOLD need the primary, so the targets for replica reads and for failed requests do not apply. */
-  readonly holdsCursors?: boolean;
+  /** For a stack that misses the targets: the least share of reads on replicas, and the most failed requests. */
+  readonly limits?: { readonly replicaShare: number; readonly failuresPerKill: number } | undefined;
   /** Returns the stack's name in the table, with the installed versions. */
   describe(): string;
   /** Writes the configuration and runs the migrations. */

@@ -10,7 +10,8 @@ const ARTICLES = '/admin/blog/article';
 export const django: Stack = {
   name: 'django',
   software: { conda: 'python' },
-  holdsCursors: true,
+  // Cursors WITH HOLD run on the primary, and fail in a failover.
+  limits: { replicaShare: 0.85, failuresPerKill: 2 },
   describe: () =>
     `Django ${condaVersion('python', 'django')} admin, \`ATOMIC_REQUESTS\`, psycopg ${condaVersion('python', 'psycopg')}`,
 
@@ -48,7 +49,7 @@ export const django: Stack = {
 export const djangoWithoutCursors: Stack = {
   ...django,
   name: 'django-without-cursors',
-  holdsCursors: false,
+  limits: undefined,
   describe: () => `${django.describe()}, \`DISABLE_SERVER_SIDE_CURSORS\``,
   server: site => ({ ...django.server(site), env: { ...env, DISABLE_SERVER_SIDE_CURSORS: '1' } }),
 };
