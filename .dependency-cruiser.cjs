@@ -1,5 +1,7 @@
 // The allowed directions of imports, between packages and between the folders of a package. `npm run lint` checks them.
 
+const { statSync } = require('node:fs');
+
 /** For each package, the other packages that it may import. */
 const PACKAGES = {
   core: [],
@@ -24,6 +26,10 @@ const LAYERS = {
   'server/src/cli': 'program commands up doctor sql client options output context',
   'postgres/src': 'import adoption rewind datadir instance script config formats client install',
 };
+
+// A rule for a folder that has moved would match no file, and pass.
+const folders = Object.entries(LAYERS).flatMap(([parent, list]) => list.split(' ').map(name => `${parent}/${name}`));
+for (const folder of [...Object.keys(PACKAGES), ...folders]) statSync(`${__dirname}/packages/${folder}`);
 
 const forbid = (name, from, to) => ({ name, severity: 'error', from: { path: from }, to });
 

@@ -3,7 +3,8 @@
 
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { findAnchors, findLinks, listProjectFiles } from './markdown.ts';
+import { findAnchors, findLinks } from './markdown.ts';
+import { listProjectFiles } from './project-files.ts';
 
 const INDEX = 'docs/index.md';
 const read = (file: string): string => readFileSync(file, 'utf8');
@@ -21,14 +22,14 @@ function exists(target: string): boolean {
   return existsSync(file) && (anchor === undefined || findAnchors(read(file)).includes(anchor));
 }
 
-const files = listProjectFiles().filter(file => /\.(md|tsx?|mjs|yaml|txt)$/.test(file));
+const files = listProjectFiles('.', /\.(md|tsx?|mjs|yaml|txt)$/);
 const listed = new Set([INDEX, ...findTargets(INDEX)]);
 const problems = [
   ...files.flatMap(file =>
     findTargets(file).flatMap(target => (exists(target) ? [] : `${file}: there is no ${target}`)),
   ),
-  ...files
-    .filter(file => /^docs\/.*\.md$/.test(file) && !listed.has(file))
+  ...listProjectFiles('docs', /\.md$/)
+    .filter(file => !listed.has(file))
     .map(file => `${INDEX} does not list ${file}`),
 ];
 for (const problem of problems) process.stderr.write(`${problem}\n`);

@@ -21,7 +21,7 @@ const CHECKS = {
   lint: [
     'oxlint --deny-warnings',
     'biome check .',
-    'node scripts/check-style.mjs',
+    'tsx scripts/check-style.ts',
     'tsx scripts/wrap-markdown.ts --check',
     'tsx scripts/check-links.ts',
     'node scripts/check-guarantees.mjs',

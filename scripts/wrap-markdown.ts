@@ -3,7 +3,7 @@
 
 import { readFileSync, writeFileSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
-import { listProjectFiles } from './markdown.ts';
+import { listProjectFiles } from './project-files.ts';
 
 const WIDTH = 120;
 const LIST_MARKER = /^ *(?:[-*] |\d+\. )?/;
@@ -33,7 +33,7 @@ function wrapParagraph(paragraph: string): string {
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
-  for (const file of listProjectFiles().filter(name => name.endsWith('.md'))) {
+  for (const file of listProjectFiles('.', /\.md$/)) {
     const text = readFileSync(file, 'utf8');
     const wrapped = wrapMarkdown(text);
     if (wrapped === text) continue;

@@ -35,6 +35,7 @@ async function measureUsage(): Promise<ReadonlyMap<string, Usage>> {
     usages.set(name, { heapMb: Math.max(heapMb, other.heapMb), files: Math.max(files, other.files) });
     rmSync(join(directory, file));
   }
+  if (usages.size === 0) throw new Error('no process has reported its usage');
   return usages;
 }
 

@@ -47,8 +47,7 @@ export function readScripts(file: string): readonly Script[] {
 }
 
 function filesIn(directory: string): string[] {
-  return readdirSync(directory)
-    .filter(name => name.endsWith('.txt'))
-    .sort()
-    .map(name => join(directory, name));
+  const names = readdirSync(directory).filter(name => name.endsWith('.txt'));
+  if (names.length === 0) throw new Error(`${directory} has no script`);
+  return names.sort().map(name => join(directory, name));
 }

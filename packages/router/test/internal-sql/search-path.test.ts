@@ -1,22 +1,21 @@
 // Understudy's SQL either runs on a connection whose search path Understudy has set, or resolves nothing through the
 // path. Otherwise a database's owner could have a function or operator run with another role's rights.
 
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { loadModule } from 'libpg-query';
 import { beforeAll, expect, test } from 'vitest';
+import { listProjectFiles } from '../../../../scripts/project-files.ts';
 import { extractExportedSql, extractSql, findPathLookups, findPathLookupsInFragment } from './path-lookups.ts';
 
 const PACKAGES = new URL('../../../', import.meta.url);
-const SOURCES = ['core', 'proxy', 'router', 'server'].flatMap(name =>
-  readdirSync(new URL(`${name}/src`, PACKAGES), { recursive: true, encoding: 'utf8' })
-    .filter(file => file.endsWith('.ts'))
-    .map(file => `${name}/src/${file}`)
-    .map(path => ({ path, text: readFileSync(new URL(path, PACKAGES), 'utf8') })),
-);
+const SOURCES = listProjectFiles('packages', /^packages\/[^/]+\/src\/.*\.ts$/)
+  .map(path => path.slice('packages/'.length))
+  .map(path => ({ path, text: readFileSync(new URL(path, PACKAGES), 'utf8') }));
 
 /** The SQL of these files runs only on connections with a fixed path, unless a file opens one without. */
 const WITH_FIXED_PATH = [
-  // postgres/client/connection.ts sets it.
+  // postgres/src/client/connection.ts sets it.
+  'postgres/',
   'server/',
   // pool/internal-connection.ts sets it.
   'core/src/sql/catalog/',
@@ -61,6 +60,10 @@ test.each([
   'a ORDER BY a USING <',
 ])('the check finds the lookup in SELECT %s', text => {
   expect(findPathLookups(`SELECT ${text}`)).toHaveLength(1);
+});
+
+test.each([...WITH_FIXED_PATH, ...WITHOUT_QUERIES])('the check reads %s', prefix => {
+  expect(SOURCES.some(({ path }) => path.startsWith(prefix))).toBe(true);
 });
 
 test('G16: no internal query resolves a name or operator through a search path that a user controls', () => {

@@ -1,7 +1,8 @@
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import { type Command, CommanderError } from 'commander';
 import { describe, expect, it } from 'vitest';
+import { listProjectFiles } from '../../../../scripts/project-files.ts';
 import type { CommandContext } from '../../src/cli/context/command-context.ts';
 import { createProgram } from '../../src/cli/program/program.ts';
 
@@ -63,11 +64,9 @@ function findParseError({ args, inProse }: Mention): string | null {
 const FOLDERS = ['docs', 'examples', 'packaging'];
 const files = [
   'packages/server/README.md',
-  ...readdirSync(ROOT).filter(name => name.endsWith('.md')),
-  ...FOLDERS.flatMap(folder =>
-    readdirSync(`${ROOT}${folder}`, { recursive: true, encoding: 'utf8' }).map(name => `${folder}/${name}`),
-  ),
-].filter(name => /\.(md|yaml)$/.test(name) && !name.includes('node_modules'));
+  ...listProjectFiles('.', /^[^/]+\.md$/),
+  ...FOLDERS.flatMap(folder => listProjectFiles(folder, /\.(md|yaml)$/)),
+];
 
 describe('every command in the documentation parses', () => {
   it.each(files)('%s', file => {

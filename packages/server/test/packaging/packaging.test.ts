@@ -1,8 +1,9 @@
-import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { basename, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { describe, expect, test } from 'vitest';
 import { parse, parseAllDocuments } from 'yaml';
+import { listProjectFiles } from '../../../../scripts/project-files.ts';
 import type { CommandContext } from '../../src/cli/context/command-context.ts';
 import { createProgram } from '../../src/cli/program/program.ts';
 import { generateConfigFiles } from '../../src/machine/config-files.ts';
@@ -17,7 +18,7 @@ describe('packaging files', () => {
   const program = createProgram({ env: {}, cwd: '/' } as CommandContext, () => undefined, '0');
   const commands = program.commands.map(command => command.name());
 
-  const services = readdirSync(join(PACKAGING, 'systemd')).filter(unit => unit.endsWith('.service'));
+  const services = listProjectFiles('packaging/systemd', /\.service$/).map(path => basename(path));
   test.each(services)('the unit %s runs a program with a file that init writes', unit => {
     const start = /^ExecStart=(.+)$/m.exec(read(`systemd/${unit}`))![1]!;
     expect(start).toMatch(/ \/etc\/understudy\/(etcd|member|proxy)\.yaml$/);
