@@ -214,6 +214,11 @@ export class ProxyServer {
     return busy;
   }
 
+  /** True if the primary is draining, and neither this router nor another has work there. */
+  get hasDrainedPrimary(): boolean {
+    return this.#components?.router.context.primaryDrain.isDrained === true && this.busyOnPrimaryCount === 0;
+  }
+
   /** Counts the clients whose statement runs on the primary at this moment. */
   countWorkOnPrimary(): RouterLoad['onPrimary'] {
     const counts = { reads: 0, writes: 0 };
@@ -247,6 +252,7 @@ export class ProxyServer {
       holdFailures: this.#stats.holdFailures,
       unreadableCatalogs: context?.databases.unreadableCount || undefined,
       stallingReplicas: context?.freshness.stallingReplicas,
+      exhaustedServers: context?.pools.listExhaustedServers(),
       unreachableServers: context?.positions.unreachableServers,
       readRoutes: this.#stats.readRoutes.report(performance.now()),
       listening: components?.server.listening ? this.#address(components.server) : null,

@@ -120,8 +120,10 @@ export const noServerAvailableError = (reason: string): RouterFailure =>
   error('57P03', `no server can take this statement: ${reason}`);
 export const poolQueueFullError = (): RouterFailure =>
   error('53300', 'too many clients are already waiting for a server connection');
-/** `limit` is the router's limit that has been reached, if any. */
-/** `limit.pinned` counts the connections among `limit.used` that sessions keep between their transactions. */
+/**
+ * `limit` is the router's limit that has been reached, if any. `limit.pinned` counts the connections among `limit.used`
+ * that sessions keep between their transactions.
+ */
 export function poolQueueTimeoutError(
   waitedMs: number,
   limit?: { readonly setting: string; readonly used: number; readonly pinned: number },
@@ -138,6 +140,16 @@ export function poolQueueTimeoutError(
       : `Shorten the transactions, or raise ${setting}. SHOW understudy.pools lists who holds the connections.`,
   );
 }
+/** The error is `FATAL` if the session has the state already. */
+export const tooManyPinsError = (severity: 'ERROR' | 'FATAL', role: string): RouterFailure =>
+  new RouterFailure({
+    severity,
+    code: '53300',
+    message: `too many sessions of role "${role}" keep a server connection`,
+    detail:
+      'Session state such as LISTEN, an advisory lock or a temporary table needs a connection of its own, and the remaining ones are reserved for the clients of other roles.',
+    hint: 'Use fewer such sessions, or raise proxy.maxServerConnections or proxy.databaseConnections. SHOW understudy.clients lists them with their reasons.',
+  });
 export const connectionReclaimedError = (): RouterFailure =>
   fatal(
     '53300',

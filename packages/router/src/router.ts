@@ -30,6 +30,7 @@ import { BackgroundTimer } from './stats/background-timer.ts';
 import type { RouterCounters } from './stats/counters.ts';
 import { InterruptedWorkReporter } from './stats/interrupted-work.ts';
 import type { StatementSampler } from './stats/statement-sampler.ts';
+import { PrimaryDrain } from './topology/primary-drain.ts';
 import { PrimaryStopDetector } from './topology/primary-stops.ts';
 import { ReplayGate } from './topology/replay-gate.ts';
 import type { SharedReplays } from './topology/shared-replays.ts';
@@ -114,11 +115,12 @@ export class Router {
     const replayGate = new ReplayGate(topologyTracker, options, onEvent, worker.sharedReplays, connections);
     // A flush may take a transaction ID, which the check after a replay would take for a client's write.
     positions.mayFlushWal = () => replayGate.opened === null;
+    const queryServer = (member: string, sql: string): Promise<(string | null)[][]> =>
+      positions.getMonitor(member)?.query(sql) ?? Promise.reject(new Error(`${member} is not monitored`));
     const pools = new PoolManager(
       options,
       (member, barrier) => freshness.waitUntilReplayed(member, barrier),
-      (member, sql) =>
-        positions.getMonitor(member)?.query(sql) ?? Promise.reject(new Error(`${member} is not monitored`)),
+      queryServer,
       this.#sessions,
       timer,
       connections,
@@ -134,6 +136,7 @@ export class Router {
       topologyTracker,
       connections,
       replayGate,
+      primaryDrain: new PrimaryDrain(topologyTracker, this.#sessions, queryServer),
       timer,
       positions,
       freshness,
@@ -173,6 +176,7 @@ export class Router {
     const timeout = new Promise<void>(resolve => setTimeout(resolve, INITIAL_POSITIONS_TIMEOUT_MS).unref());
     await Promise.race([this.context.positions.start(this.context.timer), timeout]);
     this.context.pools.onTopology(this.context.topologyTracker.topology);
+    this.context.primaryDrain.onTopology();
   }
 
   /** Addresses of all servers, the primary first. */
@@ -213,6 +217,7 @@ export class Router {
     this.#primaryStops.stop();
     topologyTracker.stop();
     this.context.replayGate.stop();
+    this.context.primaryDrain.stop();
     positions.stop();
     databases.stop();
     lanes.stop();
@@ -227,6 +232,7 @@ export class Router {
     pools.onTopology(topologyTracker.topology);
     connections.onTopology(topologyTracker.topology);
     this.#primaryStops.onTopology(topologyTracker.topology);
+    this.context.primaryDrain.onTopology();
     this.#onTopology();
   }
 }

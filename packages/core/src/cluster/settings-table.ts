@@ -410,7 +410,8 @@ export const SETTINGS_TABLE = {
     type: { min: 1, max: 10_000 },
     default: 50,
     scope: 'routers',
-    description: 'Maximum number of connections to one server for one user and database.',
+    description:
+      'Number of connections to one server for one user and database. A pool exceeds it for pinned clients, and while it makes no progress.',
   },
   'proxy.maxServerConnections': {
     type: { min: 1, max: 10_000 },

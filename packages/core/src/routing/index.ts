@@ -3,7 +3,9 @@
 
 export * from './address.ts';
 export * from './budget/allocate.ts';
+export * from './budget/sequence-hold.ts';
 export * from './budget/shares.ts';
+export * from './budget/waits.ts';
 export { buildTopology, type DrainDeadline, findOperationRequiringDrain } from './build-topology.ts';
 export * from './checkout/decide-checkout.ts';
 export * from './checkout/leftovers.ts';

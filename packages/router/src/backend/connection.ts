@@ -134,6 +134,10 @@ export interface BackendConnectionPool {
   adjustLaneCount(change: 1 | -1): void;
   /** True if clients are waiting for a connection of this pool, or for the room that one takes. */
   readonly isExhausted: boolean;
+  /** True if clients wait under a limit that the pool's connections count against even when they are set aside. */
+  readonly isRoomWanted: boolean;
+  /** Counts the connection as pinned until its release. Returns false if clients of other roles need the room. */
+  admitPin(connection: BackendConnection): boolean;
   /**
    * Records that an idle session keeps its connection. With a `session`, the connection is set aside until its release:
    * it counts against the server's limit but not against `poolSize`, and may be reclaimed.

@@ -139,7 +139,7 @@ export class CommitVisibility {
     for (;;) {
       const { topology } = this.#positions.view;
       const primary = this.#positions.primaryProber?.monitor;
-      if (topology.primary.kind !== 'open' || primary === undefined) return NO_PRIMARY;
+      if (!['open', 'draining'].includes(topology.primary.kind) || primary === undefined) return NO_PRIMARY;
       try {
         const hiddenIds = await this.#joinNextComparison(replica, primary, topology);
         if (typeof hiddenIds === 'string') return await waitUntilVisible(primary, hiddenIds, deadlineAtMs);

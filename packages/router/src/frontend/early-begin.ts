@@ -133,7 +133,7 @@ export class EarlyBegin {
   async #begin(reads: LeadingReads): Promise<void> {
     const { state, backends, catalog } = this.#components;
     const pool = backends.getPrimaryPool();
-    if (reads.hasTried || !pool?.canSpareForEarlyBegin || backends.primary !== null) return;
+    if (reads.hasTried || !pool?.canSpareForOptionalWork || backends.primary !== null) return;
     reads.hasTried = true;
     const session = { ...describeSessionForCheckout(state, backends), hasBackendTransaction: false };
     const decide = (each: BackendConnection) => decideCheckout(each, session, ANY_WRITE, catalog.lookup.snapshot);

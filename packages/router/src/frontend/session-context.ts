@@ -20,6 +20,7 @@ import type { LocalStatementResult } from '../requests/local-response.ts';
 import { BackgroundTimer } from '../stats/background-timer.ts';
 import type { RouterCounters } from '../stats/counters.ts';
 import type { StatementSampler } from '../stats/statement-sampler.ts';
+import type { PrimaryDrain } from '../topology/primary-drain.ts';
 import type { ReplayGate } from '../topology/replay-gate.ts';
 import type { RouterEvent } from '../topology/source.ts';
 import type { TopologyTracker } from '../topology/topology-tracker.ts';
@@ -66,6 +67,7 @@ export interface SessionContext {
   readonly topologyTracker: Readonly<TopologyTracker>;
   readonly connections: ConnectionRegistry;
   readonly replayGate: ReplayGate;
+  readonly primaryDrain: PrimaryDrain;
   readonly timer: BackgroundTimer;
   readonly positions: Readonly<PositionTracker>;
   readonly freshness: FreshnessTracker;

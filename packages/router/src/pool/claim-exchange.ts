@@ -30,7 +30,10 @@ export function exchangeClaims(
     const claims = await publishAndRead(query, limit, own);
     if (claims === null) return;
     others = claims;
-    budget.setShare(others.length === 0 ? Number.POSITIVE_INFINITY : decideRouterShare(limit, own, others));
+    const getShare = (claim: RouterClaim, rest: readonly RouterClaim[]): number =>
+      rest.length === 0 ? Number.POSITIVE_INFINITY : decideRouterShare(limit, claim, rest);
+    const yielding = others.map(other => ({ ...other, claimed: 0 }));
+    budget.setShare(getShare(own, others), getShare({ ...own, wanted: limit }, yielding));
     if (budget.claim.claimed !== own.claimed) await publishAndRead(query, limit, budget.claim);
   };
   const exchangeIfDue = (): Promise<void> | void => {

@@ -5,6 +5,7 @@ import {
   getRouteKey,
   getServerKey,
   isSameRoute,
+  leavesRoomForOthers,
   listTopTenants,
   type PoolUsage,
   type RoutableServer,
@@ -50,6 +51,8 @@ type QueryServer = (member: string, sql: string) => Promise<(string | null)[][]>
  */
 const PREWARM_CONNECTIONS_PER_POOL = 2;
 const MAX_PREWARMED_POOLS = 16;
+/** A failed wait for a connection is reported for this long, and beyond that until no client of its pool waits. */
+const FAILED_WAIT_REPORT_MS = 10_000;
 
 /**
  * Owns the pools of all servers. A pool is identified by its server, by whether that server is the primary or a
@@ -74,6 +77,10 @@ export class PoolManager {
   readonly #usersToPrewarm = new Map<string, PoolUser>();
   readonly #connections: ConnectionRegistry;
   readonly #revokedLogins: RevokedLogins;
+  readonly #clients: ReadonlySet<PoolClient>;
+  /** When a wait last failed in each pool. */
+  readonly #failedWaits = new Map<BackendPool, number>();
+  #isDraining = false;
   #idleSweepTimer: NodeJS.Timeout;
 
   constructor(
@@ -86,6 +93,7 @@ export class PoolManager {
   ) {
     this.#connections = connections;
     this.#timer = timer;
+    this.#clients = clients;
     this.#revokedLogins = new RevokedLogins(this.#pools, this.getPool.bind(this), clients, timer);
     this.#queryServer = queryServer;
     this.#options = options;
@@ -123,15 +131,49 @@ export class PoolManager {
   }
 
   #createPool(key: PoolKey): BackendPool {
-    return new BackendPool(key, this.#options, this.#getServer(key.server).budget, this.#waitForReplay, {
-      onServerFailure: () => {
-        for (const other of this.#pools.values())
-          if (other.key.server.id === key.server.id) other.invalidateConnections();
+    const pool: BackendPool = new BackendPool(
+      key,
+      this.#options,
+      this.#getServer(key.server).budget,
+      this.#waitForReplay,
+      {
+        onServerFailure: () => {
+          for (const other of this.#pools.values())
+            if (other.key.server.id === key.server.id) other.invalidateConnections();
+        },
+        onOpened: connection => this.#connections.add(connection, key.role),
+        onTerminated: () => this.#revokedLogins.onTerminated(key),
+        onLoginRevoked: error => this.#revokedLogins.onRefused(key, error),
+        onWaitFailed: () => this.#failedWaits.set(pool, performance.now()),
+        isDraining: () => this.#isDraining && key.role === 'primary',
+        leavesRoomForOthers: count => this.#leavesRoomForOthers(pool, count),
       },
-      onOpened: connection => this.#connections.add(connection, key.role),
-      onTerminated: () => this.#revokedLogins.onTerminated(key),
-      onLoginRevoked: error => this.#revokedLogins.onRefused(key, error),
+    );
+    return pool;
+  }
+
+  /** Applies {@link leavesRoomForOthers} to the two limits that roles share. */
+  #leavesRoomForOthers({ key, limits }: BackendPool, count: 'pinnedCount' | 'inUseCount'): boolean {
+    const [, role, database, server] = limits;
+    return [database, server].every(limit => {
+      const max = limit === server ? this.#getServer(key.server).budget.attainableMax : limit.max;
+      // This spares most pins the counting.
+      if (limit.used + 1 <= max / 2) return true;
+      const held = { heldByRole: 0, heldByOthers: 0 };
+      for (const pool of this.#pools.values())
+        if (pool.limits.includes(limit)) held[pool.limits[1] === role ? 'heldByRole' : 'heldByOthers'] += pool[count];
+      const isOther = ({ user }: PoolClient): boolean =>
+        user.identity.user !== key.user.identity.user && (limit === server || user.database === key.user.database);
+      return leavesRoomForOthers({ max, ...held, countOtherClients: () => [...this.#clients].filter(isOther).length });
     });
+  }
+
+  /** See `RouterTraffic.exhaustedServers`. */
+  listExhaustedServers(): readonly string[] | undefined {
+    for (const [pool, atMs] of this.#failedWaits)
+      if (pool.waitingCount === 0 && performance.now() - atMs > FAILED_WAIT_REPORT_MS) this.#failedWaits.delete(pool);
+    const ids = new Set([...this.#failedWaits.keys()].map(({ key }) => key.server.id));
+    return ids.size === 0 ? undefined : [...ids];
   }
 
   #remove(key: string, pool: BackendPool): void {
@@ -177,6 +219,7 @@ export class PoolManager {
    */
   onTopology(topology: Topology): void {
     this.#revokedLogins.onTopology(topology);
+    this.#isDraining = topology.primary.kind === 'draining';
     for (const [key, pool] of this.#pools) {
       const { server, role, term, user } = pool.key;
       const isCurrent =

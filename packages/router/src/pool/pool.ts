@@ -4,7 +4,7 @@
 
 import { once } from 'node:events';
 import { performance } from 'node:perf_hooks';
-import { hasRoomForRead, type SessionIdentity } from '@understudy/core/routing';
+import { decideOnWait, hasRoomForRead, type SessionIdentity } from '@understudy/core/routing';
 import { classifyFatalError } from '../backend/close-reason.ts';
 import type { BackendConnection, BackendConnectionPool, ReclaimableSession } from '../backend/connection.ts';
 import { isLoginRevoked, LoginRefused } from '../backend/login.ts';
@@ -19,7 +19,6 @@ import {
   type PoolKey,
   type WaitForReplicaReplay,
 } from './open-connection.ts';
-import { ReservedConnectionSlots } from './reserved-slots.ts';
 import {
   type Claimant,
   type CountedLimit,
@@ -58,6 +57,12 @@ export interface PoolObserver {
   onTerminated(): void;
   /** The server no longer admits the pool's login. */
   onLoginRevoked(error: LoginRefused): void;
+  /** A waiter has timed out, or has found the queue full. */
+  onWaitFailed(): void;
+  /** Returns true while the pool's server is a primary that is being drained. */
+  isDraining(): boolean;
+  /** Returns true if the pool's role may have one more of the connections that `count` counts in each pool. */
+  leavesRoomForOthers(count: 'pinnedCount' | 'inUseCount'): boolean;
 }
 
 /** A pending checkout of a connection. */
@@ -99,6 +104,8 @@ const BACKEND_EXIT_WAIT_MS = 20;
  * primary. The pool also waits this long before it tries that login again.
  */
 const REVOKED_LOGIN_WAIT_MS = 1_000;
+/** After its queue has stalled, a privileged role uses its reserved slots without a further wait for this long. */
+const RESERVED_SLOTS_MS = 10_000;
 const TOO_MANY_CONNECTIONS = '53300';
 
 /** The field of an error that names the C function which raised it. Unlike the message, it is never translated. */
@@ -120,7 +127,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   readonly #queues = [new WaitQueue<PoolWaiter>(), new WaitQueue<PoolWaiter>()] as const;
   readonly #fallbackReads = new Set<BackendConnection>();
   readonly #onlyForLanes = new Set<BackendConnection>();
+  readonly #connections = new Set<BackendConnection>();
   readonly #setAside = new Set<BackendConnection>();
+  readonly #pinned = new Set<BackendConnection>();
+  /** The connections that were in use when the pool grew. They do not count against `poolSize`. */
+  readonly #stalled = new Set<BackendConnection>();
   readonly #pendingOpens = new Set<AbortController>();
   /**
    * The connections opened since the last {@link invalidateConnections}. Any other connection is closed when it is
@@ -137,7 +148,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   #laneCount = 0;
   /** True once a client of this pool has run a request that may call currval() or lastval(). */
   #hasSequenceAffinity = false;
-  readonly #reservedSlots = new ReservedConnectionSlots(() => this.#budget.allocate());
+  #reservedSlotsUntilMs = 0;
 
   constructor(
     key: PoolKey,
@@ -153,7 +164,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     this.#waitForReplay = waitForReplay;
     this.#observer = observer;
     this.limits = [
-      createLimit('poolSize', () => options.poolSize + this.#setAside.size, true),
+      createLimit('poolSize', () => options.poolSize + this.#setAside.size + this.#stalled.size, true),
       budget.getTenantLimit('roleConnections', key.user.identity.user),
       budget.getTenantLimit('databaseConnections', key.user.database),
       budget.limit,
@@ -176,6 +187,14 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   /** Number of checked-out connections, without those that are set aside. */
   get busyCount(): number {
     return this.size - this.#idle.all.length - this.#pendingOpens.size - this.#setAside.size;
+  }
+
+  get inUseCount(): number {
+    return this.size - this.#idle.all.length;
+  }
+
+  get pinnedCount(): number {
+    return this.#pinned.size;
   }
 
   get waitingCount(): number {
@@ -211,6 +230,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     return this.waitingCount > 0 || this.#budget.isWantedByOthers(this, 0);
   }
 
+  get isRoomWanted(): boolean {
+    if (this.#openBackoff !== null && this.waitingCount > 0) return true;
+    return this.limits.some((limit, index) => index > 0 && this.#budget.isRoomWantedUnder(limit));
+  }
+
   get isUnused(): boolean {
     return this.size === 0 && this.waitingCount === 0;
   }
@@ -228,8 +252,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     return this.#idle.all.length > 0 || (this.size < this.#getMaxSize() / 2 && !this.isExhausted);
   }
 
-  /** An early BEGIN holds a connection that may never be needed, so it leaves half of the pool to others. */
-  get canSpareForEarlyBegin(): boolean {
+  /** Work that no client has asked for, such as an early BEGIN or a trial read, leaves half of the pool to others. */
+  get canSpareForOptionalWork(): boolean {
     const hasRoom = this.#idle.all.length > 0 || this.limits.every(({ used, max }) => used < max);
     const isShared = this.key.user.connectionSharing !== 'dedicated';
     return isShared && hasRoom && !this.isExhausted && (this.busyCount + 1) * 2 <= this.#getMaxSize();
@@ -262,8 +286,14 @@ export class BackendPool implements BackendConnectionPool, Claimant {
 
   /** Half of the server's connections are left to other pools, unless this one is known to read sequence values. */
   #canGrow(): boolean {
-    if (this.#openBackoff !== null || this.#revocation !== null) return false;
+    if (this.#openBackoff !== null || this.#revocation !== null || this.#mustLeaveRoom) return false;
     return this.limits.every(({ used, max }) => used < max) && (this.#hasSequenceAffinity || !this.#budget.isCrowded);
+  }
+
+  /** True if the pool has grown, and clients of other roles need the remaining connections. */
+  get #mustLeaveRoom(): boolean {
+    if (this.#stalled.size === 0 || this.inUseCount - this.#setAside.size < this.#options.poolSize) return false;
+    return !this.#observer.leavesRoomForOthers('inUseCount');
   }
 
   recordCurrvalUse(): void {
@@ -303,8 +333,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
    */
   acquire(criteria: CheckoutCriteria = {}): PendingCheckout {
     if (this.#closed) return { connection: Promise.reject(new CheckoutSuperseded()), cancel: () => undefined };
-    if (this.waitingCount >= this.#options.maxWaiting)
+    if (this.waitingCount >= this.#options.maxWaiting) {
+      this.#observer.onWaitFailed();
       return { connection: Promise.reject(poolQueueFullError()), cancel: () => undefined };
+    }
     const queue = this.#queues[criteria.isFallbackRead ? 1 : 0];
     const fail = (error: Error): void => {
       waiter.settle(error);
@@ -312,14 +344,53 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       this.#budget.allocate();
     };
     const timeoutMs = this.#queueTimeoutMs;
-    const isReached = (limit: CountedLimit): boolean =>
-      limit.used >= limit.max || (criteria.isFallbackRead === true && !hasRoomForRead(limit));
-    const waiter: PoolWaiter = new Waiter(criteria, timeoutMs, () =>
-      fail(poolQueueTimeoutError(timeoutMs, this.#describeLimit(this.limits.findLast(isReached)))),
-    );
+    const waiter: PoolWaiter = new Waiter(criteria, timeoutMs, () => {
+      this.#observer.onWaitFailed();
+      fail(poolQueueTimeoutError(timeoutMs, this.#describeLimit(this.#findFullLimit(criteria))));
+    });
     queue.add(waiter, 'last');
     this.#budget.allocate(this);
     return { connection: waiter.result, cancel: () => fail(new CheckoutSuperseded()) };
+  }
+
+  /** Returns the widest limit that keeps a checkout waiting. */
+  #findFullLimit({ isFallbackRead = false }: CheckoutCriteria): CountedLimit | undefined {
+    const [, , database, server] = this.limits;
+    if (this.#mustLeaveRoom) return database.max - database.used < server.max - server.used ? database : server;
+    return this.limits.findLast(limit => this.#budget.isFull(limit) || (isFallbackRead && !hasRoomForRead(limit)));
+  }
+
+  reviewWaits(nowMs: number): void {
+    for (const { first, releasedAtMs } of this.#queues) {
+      if (first === undefined) continue;
+      const limit = this.#findFullLimit(first.criteria);
+      if (limit === undefined) continue;
+      const decision = decideOnWait({
+        waitedMs: nowMs - first.queuedAtMs,
+        timeoutMs: this.#queueTimeoutMs,
+        sinceReleaseMs: nowMs - releasedAtMs,
+        fullLimit: limit === this.limits[0] ? 'pool' : 'shared',
+        isDraining: this.#observer.isDraining(),
+      });
+      if (decision === 'wait') continue;
+      // Even under a full server's limit, growth makes this router ask the other routers for more.
+      this.#grow(decision === 'replace-blocked' ? nowMs - this.#queueTimeoutMs / 2 : nowMs);
+      if (decision !== 'make-room') continue;
+      this.#reservedSlotsUntilMs = nowMs + RESERVED_SLOTS_MS;
+      this.#budget.reclaimUnder(limit);
+    }
+  }
+
+  /** Stops counting the connections in use that have not come back since `sinceMs`. */
+  #grow(sinceMs: number): void {
+    const idle = new Set(this.#idle.all);
+    for (const connection of this.#connections) {
+      if (idle.has(connection) || this.#setAside.has(connection) || this.#stalled.has(connection)) continue;
+      if (Math.max(connection.openedAtMs, connection.idleSinceMs) > sinceMs) continue;
+      this.#stalled.add(connection);
+      if (this.#fallbackReads.has(connection)) this.limits[0].countFallbackRead(-1);
+    }
+    this.limits[0].updateMax();
   }
 
   #describeLimit(limit: CountedLimit | undefined): Parameters<typeof poolQueueTimeoutError>[1] {
@@ -350,8 +421,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
         pool: this,
         unservedMs,
         isFallbackRead: criteria.isFallbackRead === true,
-        mayOpen: this.#openBackoff === null && this.#pendingOpens.size < MAX_CONCURRENT_OPENS,
-        reservedSlots: this.#reservedSlots.availableSlots(unservedMs, this.key.user.profile.reservedSlots),
+        mayOpen: this.#openBackoff === null && this.#pendingOpens.size < MAX_CONCURRENT_OPENS && !this.#mustLeaveRoom,
+        reservedSlots: nowMs < this.#reservedSlotsUntilMs ? this.key.user.profile.reservedSlots : 0,
         accepts: connection => connection === choice,
         reuse: connection => {
           queue.advance();
@@ -366,18 +437,26 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     });
   }
 
+  admitPin(connection: BackendConnection): boolean {
+    const hasRoom = this.#pinned.has(connection) || this.#pinned.size < this.key.user.profile.reservedSlots;
+    if (!hasRoom && !this.#observer.leavesRoomForOthers('pinnedCount')) return false;
+    this.#pinned.add(connection);
+    return true;
+  }
+
   keep(connection: BackendConnection, session: ReclaimableSession | null): void {
     if (this.#endFallbackRead(connection)) this.#budget.allocate();
     if (session === null) return;
+    this.#stalled.delete(connection);
     this.#setAside.add(connection);
     this.limits[0].updateMax();
     this.#budget.addSetAside(this, connection, session);
   }
 
   /** Checks out `count` connections and releases each at once, so that they are open before clients need them. */
-  openInAdvance(count: number): void {
+  openInAdvance(count: number, criteria: CheckoutCriteria = {}): void {
     for (let i = 0; i < count; i++) {
-      this.acquire().connection.then(
+      this.acquire(criteria).connection.then(
         connection => this.release(connection),
         () => undefined,
       );
@@ -394,7 +473,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   release(connection: BackendConnection): void {
     connection.checkIn();
     if (connection.isLost) return;
-    this.#endSetAside(connection);
+    this.#queues[this.#fallbackReads.has(connection) ? 1 : 0].recordRelease();
+    this.#endCheckout(connection);
     if (connection.hasEarlyBegin && connection.isIdle && connection.takeEarlyBegin())
       connection.endTransactionInBackground('ROLLBACK');
     if (connection.pendingCancels.size > 0) {
@@ -416,7 +496,6 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     if ((isExpired && !this.#needsSuccessor(connection)) || !this.#mayKeepIdle(this.#idle.all.length + 1))
       return connection.end();
     if (connection.socket.isPaused()) connection.socket.resume();
-    this.#endFallbackRead(connection);
     this.#idle.add(connection);
     this.#budget.addIdle(this, connection);
     if (isExpired) this.#renew(connection);
@@ -517,6 +596,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       const connection = await openPooledConnection(this.key, transport, this.#options, this.#waitForReplay, signal);
       this.#pendingOpens.delete(abort);
       this.#revocation = null;
+      this.#connections.add(connection);
       connection.joinPool(this);
       this.#observer.onOpened(connection);
       this.#reusableConnections.add(connection);
@@ -588,8 +668,8 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     const wasIdle = this.#idle.remove(connection);
     this.#budget.remove(connection);
     this.#onlyForLanes.delete(connection);
-    this.#endSetAside(connection);
-    this.#endFallbackRead(connection);
+    this.#connections.delete(connection);
+    this.#endCheckout(connection);
     this.#countConnection(-1);
     const { fatalError } = connection.closeReason;
     if (fatalError !== null && classifyFatalError(fatalError) === 'session-or-server') this.#observer.onTerminated();
@@ -597,17 +677,19 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     this.#budget.allocate();
   }
 
-  #endSetAside(connection: BackendConnection): void {
-    if (!this.#setAside.delete(connection)) return;
+  #endCheckout(connection: BackendConnection): void {
+    this.#endFallbackRead(connection);
+    this.#pinned.delete(connection);
+    if (!this.#setAside.delete(connection) && !this.#stalled.delete(connection)) return;
     this.#budget.remove(connection);
     this.limits[0].updateMax();
   }
 
   /** Returns false if the connection was not checked out for a fallback read. */
   #endFallbackRead(connection: BackendConnection): boolean {
-    const wasRead = this.#fallbackReads.delete(connection);
-    if (wasRead) this.#countFallbackRead(-1);
-    return wasRead;
+    if (!this.#fallbackReads.delete(connection)) return false;
+    for (const limit of this.limits.slice(this.#stalled.has(connection) ? 1 : 0)) limit.countFallbackRead(-1);
+    return true;
   }
 
   #countConnection(change: 1 | -1): void {

@@ -9,6 +9,7 @@ import {
   type IdleConnection,
   OVERDUE_AFTER_MS,
   type RouterClaim,
+  WAIT_REVIEW_INTERVAL_MS,
 } from '@understudy/core/routing';
 import type { BackendConnection, ReclaimableSession } from '../backend/connection.ts';
 import type { RouterOptions } from '../options.ts';
@@ -18,8 +19,6 @@ import type { RouterOptions } from '../options.ts';
  * change of primary, and for the first database's catalog.
  */
 const INTERNAL_CONNECTIONS = 4;
-/** How long a queue goes unserved before an idle session loses a connection that it has set aside. */
-const RECLAIM_AFTER_MS = 1_000;
 
 class Limit implements ConnectionLimit {
   /** The name of the setting, for error messages. */
@@ -74,6 +73,8 @@ export interface Demand extends ConnectionDemand<BackendConnection> {
 export interface Claimant extends AllocationPool {
   readonly waitingCount: number;
   getDemands(nowMs: number): readonly Demand[];
+  /** Called regularly while the claimant has waiters. */
+  reviewWaits?(nowMs: number): void;
 }
 
 /** Returns a tenant's entry in an option that is keyed by role or database. `*` stands for every other name. */
@@ -93,9 +94,10 @@ export class ServerBudget {
   readonly #idle = new Map<BackendConnection, IdleConnection<BackendConnection>>();
   readonly #setAside = new Map<BackendConnection, { pool: AllocationPool; session: ReclaimableSession }>();
   #share = Number.POSITIVE_INFINITY;
+  #attainableShare = Number.POSITIVE_INFINITY;
   /** Guards against reentrancy: closing a connection calls {@link allocate} again. */
   #isAllocating = false;
-  #reclaimTimer: NodeJS.Timeout | null = null;
+  #reviewTimer: NodeJS.Timeout | null = null;
 
   constructor(options: RouterOptions) {
     this.#options = options;
@@ -121,9 +123,16 @@ export class ServerBudget {
     return { claimed: Math.max(held, this.#allowance), held, wanted };
   }
 
+  /** The most connections that the pools could have, once other routers have given up what they do not need. */
+  get attainableMax(): number {
+    const allowance = Math.min(this.#attainableShare, this.#options.maxServerConnections);
+    return allowance - INTERNAL_CONNECTIONS - this.catalogLimit.used;
+  }
+
   /** Restricts this router to `share` connections, because other routers use the server too. */
-  setShare(share: number): void {
+  setShare(share: number, attainableShare: number): void {
     this.#share = share;
+    this.#attainableShare = attainableShare;
     this.onLimitsChanged();
   }
 
@@ -187,6 +196,27 @@ export class ServerBudget {
     return false;
   }
 
+  /** Returns true if the limit has been reached, and no idle connection can make room under it. */
+  isFull(limit: ConnectionLimit): boolean {
+    let surplus = limit.used - limit.max;
+    if (surplus < 0) return false;
+    for (const { pool } of this.#idle.values()) if (pool.limits.includes(limit) && --surplus < 0) return false;
+    return true;
+  }
+
+  /** Returns true if a client waits for room under the limit, or the limit was lowered, as for another router. */
+  isRoomWantedUnder(limit: ConnectionLimit): boolean {
+    if (!this.isFull(limit)) return false;
+    return limit.used > limit.max || [...this.#waiting].some(({ limits }) => limits.includes(limit));
+  }
+
+  /** Ends one idle session that is pinned as a precaution, if set-aside connections fill over half of the limit. */
+  reclaimUnder(limit: ConnectionLimit): void {
+    if (this.countSetAsideUnder(limit) * 2 <= limit.max) return;
+    for (const { pool, session } of this.#setAside.values())
+      if (pool.limits.includes(limit) && session.reclaim()) return;
+  }
+
   /** Serves every waiter that can be served. `claimant` is passed if it has got a new waiter. */
   allocate(claimant?: Claimant): void {
     if (claimant !== undefined) this.#waiting.add(claimant);
@@ -197,8 +227,8 @@ export class ServerBudget {
     } finally {
       this.#isAllocating = false;
     }
-    if (this.#waiting.size > 0 && this.#setAside.size > 0 && this.#reclaimTimer === null)
-      this.#reclaimTimer = setTimeout(() => this.#reclaim(), OVERDUE_AFTER_MS).unref();
+    if (this.#waiting.size > 0 && this.#reviewTimer === null)
+      this.#reviewTimer = setTimeout(() => this.#review(), WAIT_REVIEW_INTERVAL_MS).unref();
   }
 
   #serveNext(): boolean {
@@ -212,13 +242,9 @@ export class ServerBudget {
     return true;
   }
 
-  /** Ends an idle session if clients are stuck, and set-aside connections fill more than half of the budget. */
-  #reclaim(): void {
-    this.#reclaimTimer = null;
-    for (const { session } of this.#setAside.values()) {
-      const isNeeded = this.isWantedByOthers({ limits: [this.limit] }, RECLAIM_AFTER_MS);
-      if (!isNeeded || this.#setAside.size * 2 <= this.limit.max || session.reclaim()) break;
-    }
+  #review(): void {
+    this.#reviewTimer = null;
+    for (const claimant of this.#waiting) claimant.reviewWaits?.(performance.now());
     this.allocate();
   }
 }

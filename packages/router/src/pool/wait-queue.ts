@@ -38,6 +38,8 @@ export class WaitQueue<Entry extends { readonly queuedAtMs: number }> {
   readonly #order = new Deque<Entry>();
   readonly #entries = new Set<Entry>();
   #servedAtMs = 0;
+  /** When a connection that this queue's clients had was last given up. It is kept only while clients wait. */
+  releasedAtMs = 0;
   size = 0;
   first: Entry | undefined;
 
@@ -57,6 +59,10 @@ export class WaitQueue<Entry extends { readonly queuedAtMs: number }> {
   advance(): void {
     this.#servedAtMs = performance.now();
     this.remove(this.first!);
+  }
+
+  recordRelease(): void {
+    if (this.size > 0) this.releasedAtMs = performance.now();
   }
 
   remove(entry: Entry): void {

@@ -2,9 +2,12 @@
 
 import { performance } from 'node:perf_hooks';
 import { type BackendConnection, type ReclaimableSession } from '../backend/connection.ts';
-import { connectionReclaimedError } from '../errors.ts';
+import { connectionReclaimedError, tooManyPinsError } from '../errors.ts';
 import { RequestWaiter } from '../frontend/request-waiter.ts';
 import { type SessionComponents, type SessionLoop } from '../frontend/session-components.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { readsSequenceState } from '../requests/description/statements.ts';
 import { SessionAuditor } from './auditor.ts';
 
 type Components = SessionComponents<'context' | 'state' | 'inFlight' | 'backends' | 'snapshots'>;
@@ -20,6 +23,11 @@ const REPLICA_IDLE_TIMEOUT_MS = 100;
  * against `poolSize`. Shorter pins wait for each other like transactions, because a further backend would cost more.
  */
 const SHORT_PIN_MS = 100;
+
+function mayRenewSequenceHold(request: ClientRequest): boolean {
+  const { mayWrite, hasCommit, statusAfter } = describeRequest(request);
+  return (mayWrite || hasCommit || statusAfter.I !== 'I') && !request.effects.some(readsSequenceState);
+}
 
 /** Releases the connections that one session no longer needs. */
 export class ConnectionReleaser implements ReclaimableSession {
@@ -44,12 +52,18 @@ export class ConnectionReleaser implements ReclaimableSession {
    * waiting client. If nothing is in flight, returns false, but first releases the idle connections if it is another
    * client's turn to use one.
    */
-  mustYield(): boolean {
-    const { inFlight, backends } = this.#components;
+  mustYield(next: ClientRequest): boolean {
+    const { inFlight, backends, state } = this.#components;
     const last = inFlight.last;
     if (last !== undefined) return last.statusAfter === 'I' && backends.mustYieldConnection(last.connection);
     const { primary, replica } = backends;
-    if ((primary && backends.mustYieldConnection(primary)) || (replica && backends.mustYieldConnection(replica)))
+    const endsHold = state.sequenceHold.mustYield && state.status === 'I' && mayRenewSequenceHold(next);
+    if (endsHold) state.sequenceHold.end();
+    if (
+      endsHold ||
+      (primary && backends.mustYieldConnection(primary)) ||
+      (replica && backends.mustYieldConnection(replica))
+    )
       this.release();
     return false;
   }
@@ -86,7 +100,8 @@ export class ConnectionReleaser implements ReclaimableSession {
     const nowMs = performance.now();
     if (this.#kept?.connection !== primary) this.#kept = { connection: primary, sinceMs: nowMs, auditedAtMs: nowMs };
     const kept = this.#kept;
-    sequenceHold.expire(nowMs);
+    const wasHolding = sequenceHold.isExpectingRead;
+    if (wasHolding) sequenceHold.expire(nowMs, primary.pool?.isRoomWanted === true);
     const isWanted = primary.pool?.isExhausted || context.topologyTracker.topology.primary.kind === 'draining';
     if (pins.areUnconfirmed && (isWanted || nowMs - kept.auditedAtMs >= SHORT_PIN_MS)) {
       kept.auditedAtMs = nowMs;
@@ -94,8 +109,12 @@ export class ConnectionReleaser implements ReclaimableSession {
     }
     const mayBeSetAside = context.options.poolMode === 'auto' && (pins.isPinned || sequenceHold.isExpectingRead);
     const isShort = nowMs - kept.sinceMs < SHORT_PIN_MS && !pins.preventsBackendReuse;
+    // A pin that the SQL did not show, as in a function, could not be refused beforehand.
+    const isCertain = pins.isPinned && !pins.areUnconfirmed && !pins.arePrecautionary;
+    if (mayBeSetAside && !isShort && isCertain && primary.pool?.admitPin(primary) === false)
+      return this.#loop.fail(tooManyPinsError('FATAL', backends.user.identity.user));
     primary.pool?.keep(primary, mayBeSetAside && !isShort ? this : null);
-    const needsReview = pins.areUnconfirmed || sequenceHold.isExpectingRead || (mayBeSetAside && isShort);
+    const needsReview = pins.areUnconfirmed || wasHolding || (mayBeSetAside && isShort);
     if (!needsReview || this.#isReviewScheduled) return;
     this.#isReviewScheduled = true;
     setTimeout(this.#onReviewDue, SHORT_PIN_MS / 2).unref();

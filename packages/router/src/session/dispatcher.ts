@@ -21,6 +21,7 @@ import { encodeResult } from '../requests/local-response.ts';
 import { describeSessionForCheckout } from '../state/checkout-facts.ts';
 import { type LastRoute } from '../state/router-settings.ts';
 import { SearchPathTracker } from '../state/search-path.ts';
+import type { PrimaryTransaction } from '../topology/primary-drain.ts';
 import type { SessionAuditor } from './auditor.ts';
 import { SessionCheckout } from './checkout.ts';
 import { BackendKeepalive } from './keepalive.ts';
@@ -107,6 +108,10 @@ export class RequestDispatcher {
     return this.#components.inFlight.head ?? this.#multiplexedReader.read;
   }
 
+  get lastPrimaryTransaction(): PrimaryTransaction | null {
+    return this.#primary.lastTransaction;
+  }
+
   onRequestArrived(): void {
     this.#multiplexedReader.recordRequestArrival(this.hasRequestInFlight);
   }
@@ -118,6 +123,7 @@ export class RequestDispatcher {
 
   /** Lets other sessions have the response to a read that has ended. Returns true if a request can be dispatched. */
   settle(): boolean {
+    this.#primary.feedback.settle();
     if (this.#multiplexedReader.read !== null) return false;
     this.#sharedReader.finishIfEnded();
     return !this.#sharedReader.isWaiting;

@@ -232,7 +232,15 @@ export class RequestOutcomeHandler implements InFlightObserver {
     }
     const mayDraw = readsValue ? request.statements.some(isKnownToWrite) : describeRequest(request).mayWrite;
     if (mayDraw && !failed && request.executedTexts.length > 0)
-      sequenceHold.onWrite(request.executedTexts.at(-1)!.runStats, performance.now());
+      sequenceHold.onWrite(
+        request.executedTexts.at(-1)!.runStats,
+        !readsValue &&
+          request.statements.every(
+            ({ kind, reason }) => kind === 'transaction' || reason.code === 'update' || reason.code === 'delete',
+          ),
+        performance.now(),
+      );
+    if (sequenceHold.isExpectingRead && describeRequest(request).hasCommit) sequenceHold.onCommit(performance.now());
   }
 
   onReadyForQueryForwarded({ connection, request }: InFlightRequest, status: TransactionStatus): void {

@@ -1,12 +1,13 @@
 // Sends a request to the primary on a dedicated connection. If there is no primary, or a switchover is draining it, the
 // request is held.
 
+import { performance } from 'node:perf_hooks';
 import { getStandbyClusterSource, type RoutableServer, type RouteReason } from '@understudy/core/routing';
 import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { isLoginRevoked } from '../backend/login.ts';
-import { RouterFailure, standbyClusterWriteError, transactionReplayFailedError } from '../errors.ts';
+import { RouterFailure, standbyClusterWriteError, tooManyPinsError, transactionReplayFailedError } from '../errors.ts';
 import { canAwaitCommits } from '../freshness/shown-commits.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
@@ -17,7 +18,9 @@ import { CheckoutSuperseded } from '../pool/open-connection.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { mayCommit } from '../requests/description/outcomes.ts';
+import { pinCreatedBy } from '../requests/description/statements.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
+import type { PrimaryTransaction } from '../topology/primary-drain.ts';
 import type { SessionCheckout } from './checkout.ts';
 import { prepareClientSignal } from './client-signals.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
@@ -36,7 +39,8 @@ export class PrimaryDispatcher {
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
   readonly #preamble: SessionPreamble;
-  readonly #feedback = new StandbyFeedbackWait();
+  readonly feedback: StandbyFeedbackWait;
+  #lastTransaction: PrimaryTransaction | null = null;
 
   constructor(
     components: Components,
@@ -52,6 +56,26 @@ export class PrimaryDispatcher {
     this.#loop = loop;
     this.#checkout = checkout;
     this.#sender = sender;
+    this.feedback = new StandbyFeedbackWait(components);
+  }
+
+  get lastTransaction(): PrimaryTransaction | null {
+    return this.#lastTransaction;
+  }
+
+  /** Returns the primary if the request may begin new work there. A drain admits nothing that must outlast it. */
+  findServerForNewWork(request: ClientRequest): RoutableServer | null {
+    const { topologyTracker, primaryDrain } = this.#components.context;
+    const { primary } = topologyTracker.topology;
+    if (primary.kind !== 'draining') return primary.kind === 'open' ? primary.server : null;
+    if (createsPin(request) || request.statements.some(({ reason }) => reason.code === 'maintenance')) return null;
+    return primaryDrain.admits(this.#getKind(request), request.arrivedAtMs) ? primary.server : null;
+  }
+
+  /** Returns null outside a transaction. Drivers may send BEGIN with the first statement, so the last text counts. */
+  #getKind(request: ClientRequest): PrimaryTransaction['kind'] | null {
+    const staysOpen = !request.complete || describeRequest(request).statusAfter[this.#components.state.status] !== 'I';
+    return staysOpen ? (request.texts.at(-1)?.runStats ?? null) : null;
   }
 
   /** `reason` says why the request goes to the primary. It is shown in `understudy.last_route`. */
@@ -64,8 +88,9 @@ export class PrimaryDispatcher {
     const { topology } = context.topologyTracker;
     const { term, primary } = topology;
     const { transaction } = state;
+    const server = this.findServerForNewWork(request);
     transaction?.recordRouteToPrimary(reason);
-    if (transaction !== null && transaction.replicaReads.length > 0 && primary.kind === 'open') {
+    if (transaction !== null && transaction.replicaReads.length > 0 && server !== null) {
       if (plan.route.kind === 'primary') context.commitVisibility.expectMoves(transaction.replicaReads);
       const hidden = context.commitVisibility.findHiddenIds(transaction.replicaReads);
       if (hidden === 'unknown')
@@ -80,22 +105,34 @@ export class PrimaryDispatcher {
           )
         : 'blocked';
     if (description.signalsBackend && last !== undefined) return 'blocked';
-    const monitor = last === undefined && transaction === null ? context.positions.primaryProber?.monitor : undefined;
-    const feedback = this.#feedback.beforeRequest(plan, monitor);
-    if (feedback !== null) return this.#waiter.blockOnCancellable(request, feedback);
+    const feedback = server === null ? null : this.feedback.beforeRequest(request);
+    if (feedback !== null)
+      return feedback === 'blocked' ? feedback : this.#waiter.blockOnCancellable(request, feedback);
     if (transaction !== null) this.#components.earlyBegin.beforePrimary(request);
     let connection = backends.primary;
-    if (connection === null && last === undefined && primary.kind === 'open')
-      connection = backends.tryAcquire(primary.server, 'primary', term, this.#checkout.getCriteria(plan, 'primary'));
+    if (connection === null && last === undefined && server !== null)
+      connection = backends.tryAcquire(server, 'primary', term, this.#checkout.getCriteria(plan, 'primary'));
     const hasOpenTransaction = last === undefined ? state.hasBackendTransaction : last.statusAfter !== 'I';
-    const acceptsRequest = primary.kind === 'open' || (primary.kind === 'draining' && hasOpenTransaction);
-    if (acceptsRequest && connection !== null && !connection.isLost && connection.term === term)
+    const acceptsRequest = server !== null || (primary.kind === 'draining' && hasOpenTransaction);
+    if (acceptsRequest && connection !== null && !connection.isLost && connection.term === term) {
+      if (
+        context.options.poolMode === 'auto' &&
+        createsPin(request) &&
+        connection.pool?.admitPin(connection) === false
+      ) {
+        const failure = tooManyPinsError('ERROR', backends.user.identity.user);
+        return last === undefined ? this.#waiter.blockOn(this.#waiter.abortStatement(request, failure)) : 'blocked';
+      }
+      if (!hasOpenTransaction) {
+        const kind = this.#getKind(request);
+        this.#lastTransaction = kind && { kind, startedAtMs: performance.now() };
+      }
       return last === undefined
         ? this.#prepareAndSend(plan, connection, reason)
         : this.#sender.send(plan, connection, reason);
+    }
     if (last !== undefined) return 'blocked';
-    if (primary.kind === 'open' && connection === null)
-      return this.#waiter.blockOn(this.#acquire(plan, primary.server, term));
+    if (server !== null && connection === null) return this.#waiter.blockOn(this.#acquire(plan, server, term));
     if (connection !== null && connection.isIdle && !state.pins.isPinned) backends.release(connection);
     const sourceCluster = getStandbyClusterSource(topology);
     if (sourceCluster === null) return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
@@ -126,15 +163,14 @@ export class PrimaryDispatcher {
 
   #prepareAndSend(plan: RequestPlan, connection: BackendConnection, reason: RouteReason): DispatchResult {
     const { request } = plan;
-    const { context, state, client, backends } = this.#components;
+    const { state, client, backends } = this.#components;
     // Otherwise the preamble waits for the remaining commits.
     if (
       state.transaction?.replicaReads.length &&
       !(canAwaitCommits(connection) && this.#preamble.isAllowed(request, connection))
     ) {
       if (connection.isIdle && !this.#preamble.keepsPrimary && !connection.hasEarlyBegin) backends.release(connection);
-      const isOpen = context.topologyTracker.topology.primary.kind === 'open';
-      return isOpen
+      return this.findServerForNewWork(request) !== null
         ? this.#waiter.blockOnCancellable(request, this.#confirmReplicaReads(request, state.transaction))
         : this.#waiter.blockOn(this.#waiter.waitForTopology(request));
     }
@@ -182,6 +218,9 @@ export class PrimaryDispatcher {
     }
   }
 }
+
+const createsPin = ({ effects }: ClientRequest): boolean =>
+  effects.some(effect => effect.kind === 'listen' || pinCreatedBy(effect) !== null);
 
 const mayCommitWithUnknownXid = (request: ClientRequest): boolean =>
   describeRequest(request).mayCommitInternally ||

@@ -105,7 +105,7 @@ export class ReadDispatcher {
     const costReason = mayMove
       ? context.readCosts.takePrimaryTurn(request.texts[0]!, backends.user.identity.user)
       : null;
-    if (costReason !== null) {
+    if (costReason !== null && this.#takeSpareConnectionToPrimary(plan)) {
       request.progress.recordAttempt({ kind: 'needs-primary', reason: costReason });
       return this.#primary.dispatch(plan, costReason);
     }
@@ -205,14 +205,33 @@ export class ReadDispatcher {
     }
   }
 
+  /**
+   * Returns false unless the session gets a connection at once. A read that a replica could answer must neither wait
+   * for the primary nor fail with its login, so a connection is opened only for later reads.
+   */
+  #takeSpareConnectionToPrimary(plan: RequestPlan): boolean {
+    const { backends } = this.#components;
+    if (backends.primary !== null) return true;
+    const pool = backends.getPrimaryPool();
+    if (!pool?.canSpareForOptionalWork) return false;
+    const criteria = this.#checkout.getCriteria(plan, 'primary');
+    if (backends.tryAcquire(pool.key.server, 'primary', pool.key.term, criteria) !== null) return true;
+    pool.openInAdvance(1, criteria);
+    return false;
+  }
+
   /** The options that keep reads off the primary apply neither to SET nor to a transaction that may write. */
   #dispatchWithoutReplica(plan: RequestPlan, { kind, reason }: RouteDecision): DispatchResult {
     const { request } = plan;
     const { context, state, responder } = this.#components;
-    const mayUsePrimary = state.isTransactionWritable || describeRequest(request).setupServer !== null;
+    const mayUsePrimary =
+      reason === 'primary-draining' || state.isTransactionWritable || describeRequest(request).setupServer !== null;
     const { topology } = context.topologyTracker;
     // A read that is held anyway may still find a replica afterwards.
-    const hasPrimary = kind === 'hold' ? topology.primary.kind === 'open' : getStandbyClusterSource(topology) === null;
+    const hasPrimary =
+      kind === 'hold'
+        ? this.#primary.findServerForNewWork(request) !== null
+        : getStandbyClusterSource(topology) === null;
     if (mayUsePrimary && hasPrimary) return this.#primary.dispatch(plan, routeReason(reason));
     if (kind === 'hold') return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
     responder.fail(request, this.#createRouteError(reason));

@@ -37,6 +37,7 @@ import { RequestReader, type RequestReceiver } from '../requests/request-reader.
 import type { RouterSettings } from '../state/router-settings.ts';
 import { SessionSettings } from '../state/session-settings.ts';
 import { createSessionState } from '../state/session-state.ts';
+import type { PrimaryTransaction } from '../topology/primary-drain.ts';
 import { ConnectionReleaser } from './connection-releaser.ts';
 import { RequestDispatcher } from './dispatcher.ts';
 import { RequestOutcomeHandler } from './outcome-handler.ts';
@@ -329,7 +330,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#dispatcher.postpone(request);
       return false;
     }
-    if (request.messages.length === 0 || (request.progress.sentMessageCount === 0 && this.#releaser.mustYield()))
+    if (request.messages.length === 0 || (request.progress.sentMessageCount === 0 && this.#releaser.mustYield(request)))
       return false;
     const { lostConnectionCount } = this.#outcomeHandler;
     if (this.#dispatcher.dispatch(request) === 'blocked')
@@ -365,6 +366,17 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       state.pins.areUnconfirmed ||
       inFlight.head?.connection.role === 'primary'
     );
+  }
+
+  /** True in an idle transaction, and while the client is to send or to fetch more rows. */
+  get waitsForClient(): boolean {
+    const pending = this.#components.inFlight.head?.connection.pendingResponses;
+    if (pending === undefined) return this.activity === 'in-transaction';
+    return pending.size === 0 || pending.isCopyingIn || this.#socket.writableNeedDrain;
+  }
+
+  get lastPrimaryTransaction(): PrimaryTransaction | null {
+    return this.#components.backends.primary === null ? null : this.#dispatcher.lastPrimaryTransaction;
   }
 
   /** The kind of statement that the primary is running for this client, or null if it runs none. */

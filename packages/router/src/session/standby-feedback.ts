@@ -4,41 +4,80 @@
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { WalPositionMonitor } from '../freshness/position-monitor.ts';
-import type { RequestPlan } from './plan/plan-request.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+
+type Components = SessionComponents<'context' | 'state' | 'inFlight'>;
 
 /** Two of the members' intervals. A replica that is later has an old snapshot, or lags. */
 const MAX_WAIT_MS = 2_000;
 const POLL_INTERVAL_MS = 50;
-/** A session that has not written waits at most this often, so that vacuumdb does not wait for each table. */
-const REPEAT_INTERVAL_MS = 10_000;
+/** These programs send one statement for each table, but their user has given one command. */
+const BATCH_PROGRAMS: ReadonlySet<unknown> = new Set(['vacuumdb', 'clusterdb']);
+/** Each of these takes a transaction ID for its changes of the catalog. */
+const STEPS_THAT_WRITE = /\b(?:FULL|ANALY[SZ]E|CLUSTER|REPACK)\b/gi;
 
 const HORIZON_SQL = 'SELECT pg_catalog.xid(pg_catalog.pg_snapshot_xmin(pg_catalog.pg_current_snapshot()))';
 /** Without a slot, a replica's feedback is in its WAL sender. That is a backend without a database. */
-const buildOlderFeedbackQuery = (xid: string): string => `SELECT FROM (
+const buildOlderFeedbackQuery = (xid: number): string => `SELECT FROM (
     SELECT xmin FROM pg_catalog.pg_get_replication_slots() WHERE active
     UNION ALL SELECT backend_xmin FROM pg_catalog.pg_stat_get_activity(NULL) WHERE datid IS NULL) f
   WHERE pg_catalog.age(xmin) OPERATOR(pg_catalog.>) pg_catalog.age('${xid}'::pg_catalog.xid)`;
 
 /** Decides for one session when a command waits. */
 export class StandbyFeedbackWait {
-  #waitedAtMs = Number.NEGATIVE_INFINITY;
+  readonly #components: Components;
+  /** The command that has waited and has not ended yet. */
+  #command: ClientRequest | null = null;
+  /** The primary's oldest running transaction ID, as of which the session has nothing to wait for. */
+  #settledHorizon: Promise<number | null> | null = null;
 
-  /** Call this before a request goes to the primary. Returns null if it need not wait. The promise never rejects. */
-  beforeRequest({ request, description }: RequestPlan, monitor: WalPositionMonitor | undefined): Promise<void> | null {
+  constructor(components: Components) {
+    this.#components = components;
+  }
+
+  /**
+   * Call this before a request goes to the primary. Returns null if it need not wait. Otherwise the caller dispatches
+   * it again after the responses in flight, or after the promise, which never rejects.
+   */
+  beforeRequest(request: ClientRequest): Promise<void> | 'blocked' | null {
     const reason = request.statements[0]?.reason;
-    if (reason?.code !== 'maintenance') {
-      if (description.mayWrite) this.#waitedAtMs = Number.NEGATIVE_INFINITY;
-      return null;
-    }
-    if (reason.detail !== 'removes dead rows' || monitor === undefined) return null;
-    if (performance.now() - this.#waitedAtMs < REPEAT_INTERVAL_MS) return null;
-    this.#waitedAtMs = performance.now();
-    return waitForFeedback(monitor).catch(() => undefined);
+    if (reason?.code !== 'maintenance' || reason.detail !== 'removes dead rows') return null;
+    const { context, state, inFlight } = this.#components;
+    const monitor = context.positions.primaryProber?.monitor;
+    if (request === this.#command || state.transaction !== null || monitor === undefined) return null;
+    if (inFlight.size > 0) return 'blocked';
+    const settled = this.#settledHorizon;
+    if (settled !== null && BATCH_PROGRAMS.has(state.settings.current.values.get('application_name'))) return null;
+    this.#command = request;
+    this.#settledHorizon = waitForFeedback(monitor, settled).catch(() => null);
+    return this.#settledHorizon.then(() => undefined);
+  }
+
+  /** Call this when a request may have ended. The next command does not wait for what the last one wrote itself. */
+  settle(): void {
+    const command = this.#command;
+    if (command === null || command.progress.attempts === 0 || this.#components.inFlight.size > 0) return;
+    this.#command = null;
+    const monitor = this.#components.context.positions.primaryProber?.monitor;
+    const ownXids = new TextDecoder().decode(command.texts[0]?.fingerprint).match(STEPS_THAT_WRITE)?.length ?? 0;
+    if (monitor === undefined || ownXids === 0) return;
+    this.#settledHorizon = Promise.all([this.#settledHorizon, readHorizon(monitor)]).then(
+      ([before, after]) => (before !== null && Math.abs(after - before) <= ownXids ? after : null),
+      () => null,
+    );
   }
 }
 
-async function waitForFeedback(monitor: WalPositionMonitor): Promise<void> {
+const readHorizon = async (monitor: WalPositionMonitor): Promise<number> =>
+  Number((await monitor.query(HORIZON_SQL))[0]![0]);
+
+/** Returns the horizon for which it has waited. */
+async function waitForFeedback(monitor: WalPositionMonitor, settled: Promise<number | null> | null): Promise<number> {
   const deadlineAtMs = performance.now() + MAX_WAIT_MS;
-  const sql = buildOlderFeedbackQuery((await monitor.query(HORIZON_SQL))[0]![0]!);
+  const horizon = await readHorizon(monitor);
+  if (horizon === (await settled)) return horizon;
+  const sql = buildOlderFeedbackQuery(horizon);
   while ((await monitor.query(sql)).length > 0 && performance.now() < deadlineAtMs) await sleep(POLL_INTERVAL_MS);
+  return horizon;
 }

@@ -11,6 +11,7 @@ import {
   type ConsistencyLevel,
   createSessionConsistencyState,
   type RouteReason,
+  SequenceHold,
   type SessionConsistencyState,
 } from '@understudy/core/routing';
 import {
@@ -50,7 +51,6 @@ import type { InFlightRequest } from './in-flight-request.ts';
 import { createTransaction, type OpenTransaction, type RecordedRequest } from './open-transaction.ts';
 import { AUDITABLE_PINS, BackendPins } from './pins.ts';
 import { type LastRoute, type RouterSettings, toConsistencyLevel } from './router-settings.ts';
-import { SequenceHold } from './sequence-hold.ts';
 import { MAX_UNAUDITED_REQUESTS, SessionLoss } from './session-loss.ts';
 import type { SessionSettings } from './session-settings.ts';
 import { RouterSettingScopes } from './setting-scopes.ts';

@@ -89,6 +89,11 @@ export class TopologyTracker {
 
   stop(): void {
     this.#unsubscribe();
+    this.wakeHeldRequests();
+  }
+
+  /** Has every held request dispatched again. */
+  wakeHeldRequests(): void {
     for (const done of this.#heldRequests) done();
   }
 
@@ -101,7 +106,7 @@ export class TopologyTracker {
       this.#heldSinceMs = null;
     }
     this.#onChange(topology);
-    for (const done of this.#heldRequests) done();
+    this.wakeHeldRequests();
   }
 
   /**

@@ -344,7 +344,7 @@ describe('G13: a READ COMMITTED transaction', () => {
   });
 
   test('keeps its savepoints if a write is cancelled while it waits for a connection', async () => {
-    const small = await startExtraProxy(fixture, { poolSize: 1 });
+    const small = await startExtraProxy(fixture, { roleConnections: { '*': 1 } });
     await waitForReplicaReads(small);
     const c = await WireClient.login(small.port, 'postgres', CREDENTIALS.superuser);
     const other = await run(await connectClient(small), 'BEGIN', 'INSERT INTO child VALUES (1)');

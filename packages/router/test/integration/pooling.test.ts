@@ -349,7 +349,7 @@ describe('backends shared by sessions', () => {
       await a.query('BEGIN');
       await a.query(onPrimary('SELECT 1'));
       // Shorten the timeout only for this wait, because it also covers the time to open a connection.
-      await other.proxy.reload(testProxyOptions({ ...SINGLE_CONNECTION, queueTimeoutMs: 200 }));
+      await other.proxy.reload(testProxyOptions({ roleConnections: { '*': 1 }, queueTimeoutMs: 200 }));
       await expect(b.query(onPrimary('SELECT 1'))).rejects.toMatchObject({ code: '53300' });
       await other.proxy.reload(testProxyOptions(SINGLE_CONNECTION));
       await a.query('COMMIT');

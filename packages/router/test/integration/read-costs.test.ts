@@ -1,5 +1,10 @@
 import { expect, onTestFinished, test } from 'vitest';
-import { connectClient, lastRoute, startProxyFixture } from '../../../../test/support/proxy-fixture.ts';
+import {
+  connectClient,
+  lastRoute,
+  startProxyFixture,
+  testProxyOptions,
+} from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
 
 const POLL = 'SELECT id FROM outbox WHERE NOT sent ORDER BY id LIMIT 10';
@@ -25,6 +30,14 @@ test('G11: the poll of an outbox runs on the primary while replicas must visit i
   await client.query(POLL);
   expect(await lastRoute(client)).toMatch(/^n2: /);
   await client.query('RESET understudy.route');
+
+  // The read does not wait for the primary while a transaction has the only connection.
+  await fixture.proxy.reload(testProxyOptions({ roleConnections: { '*': 1 }, queueTimeoutMs: 5_000 }));
+  const writer = await connectClient(fixture);
+  await writer.query('BEGIN; DELETE FROM outbox WHERE false');
+  await pollUntil(/^n2: /);
+  await writer.query('COMMIT');
+  await fixture.proxy.reload(testProxyOptions({}));
 
   await client.query('VACUUM (INDEX_CLEANUP ON) outbox');
   await until('the return to the replica', async () => {

@@ -222,7 +222,7 @@ test('after a change of a default that cannot be restored, idle clients are clos
 });
 
 test('nothing follows the FATAL error of a session whose request waits for a connection', async () => {
-  const [holder, waiter] = await connectClients(2, { poolSize: 1 });
+  const [holder, waiter] = await connectClients(2, { roleConnections: { '*': 1 } });
   await runAll(holder!, ['BEGIN', 'DELETE FROM t']);
   const severities: string[] = [];
   const { connection, processID } = waiter as unknown as { connection: NodeJS.EventEmitter; processID: number };

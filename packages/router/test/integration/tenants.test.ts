@@ -141,7 +141,7 @@ describe('one tenant cannot starve the others', () => {
   });
 
   test('reads that fall back to the primary leave room for writes', async () => {
-    const proxy = await startExtraProxy(fixture, { poolSize: 3, freshWaitMs: 20, lanes: 'off' });
+    const proxy = await startExtraProxy(fixture, { roleConnections: { web: 3 }, freshWaitMs: 20, lanes: 'off' });
     const [writer, ...readers] = await times(5, () => login(proxy, 'web'));
     const locker = await login(proxy, 'jobs');
     await until('the replica serves reads', async () => {

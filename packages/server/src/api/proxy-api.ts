@@ -2,6 +2,7 @@
 // offer the status and the operations; a proxy for external servers offers its own.
 
 import { type ClientFilter, UnderstudyError } from '@understudy/core/cluster';
+import { formatAlarm } from '@understudy/core/failover';
 import { type ExternalClusterStatus, findCapacityLimit, summarizeReads } from '@understudy/core/routing';
 import { Hono } from 'hono';
 import { describeClientFilter, stopActivitySchema } from './activity.ts';
@@ -41,6 +42,9 @@ function buildStatus(facade: ProxyFacade, showsStatements: boolean): ExternalPro
   const { servers, ...cluster } = facade.servers() ?? STARTING;
   const router = facade.status();
   const { traffic, outages } = router;
+  const code = 'connections-exhausted';
+  for (const member of traffic?.exhaustedServers ?? [])
+    cluster.alarms = [...cluster.alarms, { code, member, message: formatAlarm(code, { member }) }];
   const verdict =
     cluster.primary === null ? 'no-primary' : cluster.alarms.length > 0 || outages ? 'degraded' : 'healthy';
   const listening = outages ? null : facade.address();

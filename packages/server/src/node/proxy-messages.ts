@@ -70,6 +70,7 @@ const trafficSchema = objectOf<RouterTraffic>({
   holdFailures: counts,
   unreadableCatalogs: count.optional(),
   stallingReplicas: z.array(text).optional(),
+  exhaustedServers: z.array(text).optional(),
   unreachableServers: z.record(text, text).optional(),
   load: loadSchema.optional(),
   readRoutes: objectOf<ReadRouteStats>({

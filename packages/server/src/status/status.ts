@@ -216,10 +216,12 @@ function partAlarms(inputs: StatusInputs, members: readonly MemberStatus[]): rea
 
 function routerAlarms({ router, state }: StatusInputs): readonly Alarm[] {
   const [member, code] = [state.rule?.primary, 'catalog-unreadable' satisfies AlarmCode];
-  const stalls = (router.traffic?.stallingReplicas ?? []).map(id => ({
-    member: id,
-    code: 'reads-stall' satisfies AlarmCode,
-  }));
+  const raise = (alarm: AlarmCode, ids: readonly string[] = []): Alarm[] =>
+    ids.map(id => ({ member: id, code: alarm }));
+  const stalls = [
+    ...raise('reads-stall', router.traffic?.stallingReplicas),
+    ...raise('connections-exhausted', router.traffic?.exhaustedServers),
+  ];
   if (!member) return stalls;
   const why = router.expiringCertificate;
   return [

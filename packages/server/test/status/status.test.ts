@@ -155,6 +155,17 @@ describe('a healthy cluster', () => {
     });
   });
 
+  test('is degraded while clients time out in the queue for a connection', () => {
+    const { router } = statusOf({});
+    const traffic = { exhaustedServers: ['n1'], readRoutes: { total: {}, recent: {} } } as unknown as NonNullable<
+      typeof router.traffic
+    >;
+    expect(statusOf({ router: { ...router, traffic } })).toMatchObject({
+      verdict: 'degraded',
+      alarms: [{ code: 'connections-exhausted', member: 'n1' }],
+    });
+  });
+
   test('is degraded while reads hang on a replica', () => {
     const { router } = statusOf({});
     const traffic = { stallingReplicas: ['n2'], readRoutes: { total: {}, recent: {} } } as unknown as NonNullable<

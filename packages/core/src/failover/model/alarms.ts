@@ -56,6 +56,7 @@ export type AlarmCode =
   | 'archive-unrestorable'
   | 'backups-failing'
   | 'catalog-unreadable'
+  | 'connections-exhausted'
   | 'reads-stall'
   | ServerProblemAlarmCode;
 
@@ -455,6 +456,13 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     remedy:
       'To keep the data that this cluster has now, start it with a new archive location in --backups-to or `backups.to` (`none` for no archive). To get the data that is in the archive, restore it with `understudy up --data NEW --from ARCHIVE`.',
     cleared: 'WAL archiving works again.',
+  },
+  'connections-exhausted': {
+    problem: 'Clients wait in vain for a connection from the router to {member}.',
+    effect: 'Their statements fail with SQLSTATE 53300. Clients that have a server connection are not affected.',
+    remedy:
+      "The clients' error names the limit, and `SHOW understudy.pools` lists who holds the connections. End long transactions and pinned sessions, or raise that limit.",
+    cleared: 'Clients get connections to {member} again.',
   },
   'catalog-unreadable': {
     problem: 'The router, which sends reads to replicas, cannot read the system catalogs of a database.',

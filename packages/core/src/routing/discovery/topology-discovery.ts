@@ -32,6 +32,7 @@ export interface ExternalClusterStatus {
 }
 
 export type ExternalAlarmCode =
+  | 'connections-exhausted'
   | 'no-primary'
   | 'several-primaries'
   | 'address-unreachable'

@@ -108,6 +108,8 @@ export interface RouterTraffic extends Readonly<Record<RouterCounterName, number
   readonly unreadableCatalogs?: number | undefined;
   /** The replicas that are ejected, or were recently, because their reads stall. Absent if there are none. */
   readonly stallingReplicas?: readonly string[] | undefined;
+  /** The servers for which clients have recently waited in vain for a connection. Absent if there are none. */
+  readonly exhaustedServers?: readonly string[] | undefined;
   /**
    * The servers that the router has failed to query for some seconds, each with the last error. Absent if there are
    * none.
@@ -142,9 +144,8 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
     holds: addHistograms(a.holds, b.holds),
     holdFailures: sumCountsByName(a.holdFailures, b.holdFailures),
     unreadableCatalogs: (a.unreadableCatalogs ?? 0) + (b.unreadableCatalogs ?? 0) || undefined,
-    stallingReplicas: (a.stallingReplicas ?? b.stallingReplicas) && [
-      ...new Set([...(a.stallingReplicas ?? []), ...(b.stallingReplicas ?? [])]),
-    ],
+    stallingReplicas: mergeNames(a.stallingReplicas, b.stallingReplicas),
+    exhaustedServers: mergeNames(a.exhaustedServers, b.exhaustedServers),
     unreachableServers: (a.unreachableServers ?? b.unreachableServers) && {
       ...a.unreachableServers,
       ...b.unreachableServers,
@@ -153,6 +154,9 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
     load: a.load && b.load ? sumLoads(a.load, b.load) : (a.load ?? b.load),
   };
 }
+
+const mergeNames = (a: readonly string[] | undefined, b: readonly string[] | undefined): string[] | undefined =>
+  (a ?? b) && [...new Set([...(a ?? []), ...(b ?? [])])];
 
 function sumLoads(a: RouterLoad, b: RouterLoad): RouterLoad {
   return {
@@ -227,6 +231,7 @@ export function withTrafficGaugesCleared(traffic: RouterTraffic): RouterTraffic 
     ...traffic,
     unreadableCatalogs: undefined,
     stallingReplicas: undefined,
+    exhaustedServers: undefined,
     unreachableServers: undefined,
     load: undefined,
     readRoutes: readRoutes && { total: readRoutes.total, recent: {} },

@@ -72,7 +72,9 @@ test('a commit that has run for longer than the hold timeout gets its outcome fr
 });
 
 test('a statement that has waited for a backend for longer than the hold timeout waits for the next primary', async () => {
-  await fixture.proxy.reload(testProxyOptions({ ...FAILOVER_OPTIONS, poolSize: 1, queueTimeoutMs: 600_000 }));
+  await fixture.proxy.reload(
+    testProxyOptions({ ...FAILOVER_OPTIONS, roleConnections: { '*': 1 }, queueTimeoutMs: 600_000 }),
+  );
   const c = await connectClient(fixture);
   const rival = await openTransaction('insert into t values (1)');
   const inserting = c.query('insert into t values (2)').catch((error: Error) => error);
@@ -127,15 +129,15 @@ test('a read that is taken off a stalled replica after the hold timeout waits fo
   const findBackends = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep' OR usename = 'understudy_router'";
   const pids = (await sql(n2, findBackends)).map(({ pid }) => Number(pid));
   for (const pid of pids) process.kill(pid, 'SIGSTOP');
-  onTestFinished(() => {
+  try {
+    // With weight 0, the replica keeps its connections but cannot get the second attempt.
+    const replicas = open.replicas.map(replica => ({ ...replica, weight: 0 }));
+    fixture.topology.set({ ...open, primary: drainingPrimary(), replicas });
+    advanceClock(FAILOVER_OPTIONS.holdTimeoutMs);
+    await until('the read is held', async () => hasEnded || fixture.proxy.stats().held === 1);
+    fixture.topology.set({ ...open, replicas });
+    expect(await reading).toMatchObject({ rowCount: 1 });
+  } finally {
     for (const pid of pids) process.kill(pid, 'SIGCONT');
-  });
-
-  // With weight 0, the replica keeps its connections but cannot get the second attempt.
-  const replicas = open.replicas.map(replica => ({ ...replica, weight: 0 }));
-  fixture.topology.set({ ...open, primary: drainingPrimary(), replicas });
-  advanceClock(FAILOVER_OPTIONS.holdTimeoutMs);
-  await until('the read is held', async () => hasEnded || fixture.proxy.stats().held === 1);
-  fixture.topology.set({ ...open, replicas });
-  expect(await reading).toMatchObject({ rowCount: 1 });
+  }
 });

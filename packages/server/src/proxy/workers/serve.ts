@@ -241,7 +241,7 @@ function startDrainReports(
       timer = null;
       return;
     }
-    if (server.busyOnPrimaryCount > 0) {
+    if (!server.hasDrainedPrimary) {
       timer ??= setInterval(check, DRAIN_POLL_MS);
       return;
     }

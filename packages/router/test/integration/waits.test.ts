@@ -1,0 +1,152 @@
+// Clients that fit one server do not wait for each other inside the router.
+
+import type pg from 'pg';
+import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
+import { sql } from '../../../../test/support/postgres-fixture.ts';
+import {
+  connectClient,
+  type ProxyFixture,
+  startExtraProxy,
+  startProxyFixture,
+  testProxyOptions,
+  toRoutableServer,
+} from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
+import { WalPositionMonitor } from '../../src/freshness/position-monitor.ts';
+
+/** The part of `maxServerConnections` that is set aside for the router's own queries. */
+const INTERNAL = 4;
+const INSERT = 'INSERT INTO t DEFAULT VALUES RETURNING id';
+let fixture: ProxyFixture;
+
+beforeAll(async () => {
+  fixture = await startProxyFixture(1);
+  await fixture.proxy.stop();
+  await sql(
+    fixture.primary,
+    `SET scram_iterations = 1; CREATE TABLE t (id serial); CREATE TABLE audit (i int);
+     CREATE ROLE web LOGIN PASSWORD 'pw' IN ROLE pg_read_all_data, pg_write_all_data;
+     CREATE ROLE jobs LOGIN PASSWORD 'pw' IN ROLE web`,
+  );
+});
+afterEach(() => Promise.all(fixture.extraProxies.splice(0).map(proxy => proxy.stop())));
+afterAll(() => fixture?.close());
+
+const login = (proxy: ProxyFixture, user = 'web'): Promise<pg.Client> => connectClient(proxy, { user, password: 'pw' });
+const loginMany = (proxy: ProxyFixture, length: number): Promise<pg.Client[]> =>
+  Promise.all(Array.from({ length }, () => login(proxy)));
+const poolOf = ({ proxy }: ProxyFixture) => proxy.stats().pools.find(({ role }) => role === 'primary')!;
+
+test('G11: a pool full of lock waiters grows for the second connection of the holder, and shrinks again', async () => {
+  const proxy = await startExtraProxy(fixture, { poolSize: 2, queueTimeoutMs: 10_000 });
+  const [holder, second, ...workers] = await loginMany(proxy, 8);
+  await holder!.query('BEGIN; SELECT pg_advisory_xact_lock(1)');
+  const turns = Promise.all(workers.map(each => each.query('SELECT pg_advisory_xact_lock(1)')));
+  await Promise.all([second!.query(INSERT).then(() => holder!.query('COMMIT')), turns]);
+  await until('the pool has its size again', () => poolOf(proxy).connections <= 2);
+});
+
+test('G11, G14: a grown pool leaves room for another role, and its timeouts are reported', async () => {
+  const proxy = await startExtraProxy(fixture, { poolSize: 2, maxServerConnections: INTERNAL + 5 });
+  const [other, [surplus, ...clients]] = [await login(proxy, 'jobs'), await loginMany(proxy, 5)];
+  await Promise.all(clients.map(each => each.query(`BEGIN; ${INSERT}`)));
+  expect(proxy.proxy.stats().exhaustedServers).toBeUndefined();
+  await proxy.proxy.reload(
+    testProxyOptions({ poolSize: 2, maxServerConnections: INTERNAL + 5, roleQueueTimeoutMs: { web: 400 } }),
+  );
+  await expect(surplus!.query(INSERT)).rejects.toMatchObject({ detail: expect.stringContaining('maxServerConn') });
+  expect(proxy.proxy.stats().exhaustedServers).toEqual(['n1']);
+  await other.query(INSERT);
+});
+
+test.each(['UPDATE t SET id = 0 WHERE false', INSERT])('G11: users of lastval() give way after %s', async write => {
+  // The timeout is shorter than a hold that nobody contests.
+  const proxy = await startExtraProxy(fixture, { roleConnections: { web: 2 }, queueTimeoutMs: 4_000 });
+  const clients = await loginMany(proxy, 4);
+  const save = async (client: pg.Client): Promise<void> => {
+    const { rows } = await client.query(INSERT);
+    expect((await client.query('SELECT lastval()::int AS id')).rows).toEqual(rows);
+  };
+  for (const client of clients) await save(client);
+  await Promise.all(clients.map(each => each.query(write)));
+  await Promise.all(clients.map(save));
+
+  let isServed = false;
+  await Promise.all(clients.slice(0, 2).map(each => each.query(write)));
+  const writers = clients
+    .slice(0, 2)
+    .map(each => until('the turn of another', () => each.query(write).then(() => isServed)));
+  await save(clients[2]!).finally(() => (isServed = true));
+  await Promise.all(writers);
+});
+
+test.each([{ maxServerConnections: INTERNAL + 4 }, { databaseConnections: { postgres: 4 } }])(
+  "G11: a role's pins leave the last connection to a client of another role, under %o",
+  async limit => {
+    const proxy = await startExtraProxy(fixture, { ...limit, queueTimeoutMs: 5_000 });
+    const [other, [last, hidden, ...clients]] = [await login(proxy, 'jobs'), await loginMany(proxy, 7)];
+    const outcomes = await Promise.allSettled(clients.map(each => each.query('LISTEN news')));
+    const refusal = { code: '53300', message: expect.stringContaining('role "web"') };
+    expect(outcomes.filter(({ status }) => status === 'rejected')).toMatchObject([
+      { reason: refusal },
+      { reason: refusal },
+    ]);
+    await last!.query(`BEGIN; ${INSERT}`);
+    await expect(last!.query('SELECT pg_advisory_lock(2)')).rejects.toMatchObject(refusal);
+    expect((await last!.query('COMMIT')).command).toBe('ROLLBACK');
+
+    const closed = new Promise(resolve => hidden!.once('error', resolve));
+    await hidden!.query("DO $$ BEGIN EXECUTE 'CREATE TEMP TABLE mine ()'; END $$");
+    expect(await closed).toMatchObject({ ...refusal, severity: 'FATAL' });
+    await other.query(INSERT);
+    await other.end();
+    await until('the other role has left', () => proxy.proxy.stats().clients === 6);
+    await last!.query('LISTEN news');
+  },
+);
+
+test.each([
+  ['a write', ['INSERT INTO audit VALUES (1)']],
+  ['a transaction', ['BEGIN', 'TABLE audit', 'INSERT INTO audit VALUES (1)', 'COMMIT']],
+  ['a read on the primary', ["SET understudy.route = 'primary'", 'TABLE audit']],
+])('G9: a drain admits %s that an open transaction awaits, even through another proxy', async (_, texts) => {
+  const options = { holdTimeoutMs: 10_000 };
+  const proxies = [await startExtraProxy(fixture, options), await startExtraProxy(fixture, options)];
+  const [first, second] = [await login(proxies[0]!), await login(proxies[1]!)];
+  await second.query('TABLE audit');
+  await first.query(`BEGIN; ${INSERT}`);
+  const open = fixture.topology.current();
+  onTestFinished(() => fixture.topology.set(open));
+  const server = toRoutableServer(fixture.primary);
+  fixture.topology.set({ ...open, primary: { kind: 'draining', server, drainUntilMs: performance.now() + 100_000 } });
+  for (const text of texts) await second.query(text);
+
+  // The first proxy must not report while the second has work that it admitted.
+  await second.query('BEGIN; DELETE FROM audit');
+  await first.query('COMMIT');
+  await first.query('UPDATE t SET id = 0 WHERE false');
+  expect(proxies[0]!.proxy.hasDrainedPrimary).toBe(false);
+  await second.query('COMMIT');
+  await until('both have drained', () => proxies.every(({ proxy }) => proxy.hasDrainedPrimary));
+  const held = second.query(INSERT);
+  await until('new work is held', () => proxies[1]!.proxy.stats().held === 1);
+  fixture.topology.set(open);
+  await held;
+});
+
+test("G11: VACUUM waits for the feedback on another session's write, but not on its own last run", async () => {
+  const proxy = await startExtraProxy(fixture, {});
+  const cleaner = await connectClient(proxy);
+  await sql(fixture.primary, 'ALTER SYSTEM SET autovacuum = off');
+  await sql(fixture.primary, 'SELECT pg_reload_conf(); CREATE TABLE log (i int)');
+  for (let i = 0; i < 2; i++) {
+    await sql(fixture.primary, 'INSERT INTO log VALUES (1)');
+    await sql(fixture.primary, 'DELETE FROM log');
+    await cleaner.query('VACUUM FULL log');
+    expect(await sql(fixture.primary, "SELECT pg_relation_size('log')::int AS n")).toEqual([{ n: 0 }]);
+  }
+  const queries = vi.spyOn(WalPositionMonitor.prototype, 'query');
+  onTestFinished(() => queries.mockRestore());
+  for (const text of ['VACUUM FULL log', 'VACUUM ANALYZE t', 'VACUUM log']) await cleaner.query(text);
+  expect(queries.mock.calls.filter(([text]) => text.includes('backend_xmin'))).toEqual([]);
+});
