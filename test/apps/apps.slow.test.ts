@@ -46,15 +46,19 @@ describe.runIf(canInstall(POSTGRESQL))('applications', () => {
       measurements.set(stack.describe(), measured);
       const details = join(REPORT_DIRECTORY, `${stack.name}.statements.txt`);
       writeFileSync(details, `${describeStatements(measured)}\n`);
+      const outcomes = JSON.stringify({ kills: measured.kills, switchovers: measured.switchovers }, null, 2);
+      writeFileSync(join(REPORT_DIRECTORY, `${stack.name}.failures.json`), outcomes);
 
       const see = `see ${details}`;
       expect.soft(counterError(measured), `error of the counters; ${see}`).toBeLessThanOrEqual(TARGETS.counterError);
-      const limits = stack.limits ?? { replicaShare: TARGETS.replicaShare, failuresPerKill: 0 };
-      const { failures } = measured.kills;
+      const limits = stack.limits ?? { replicaShare: TARGETS.replicaShare, failuresPerFault: 0 };
       expect.soft(replicaShare(measured), `share on replicas; ${see}`).toBeGreaterThanOrEqual(limits.replicaShare);
-      expect
-        .soft(failures.length, `failed requests: ${failures.slice(0, 5).join('; ')}`)
-        .toBeLessThanOrEqual(limits.failuresPerKill * kills);
+      // Only a write that meets a crash may fail.
+      const { reads, writes } = measured.switchovers;
+      for (const failures of [measured.kills.reads.failures, [...reads.failures, ...writes.failures]])
+        expect
+          .soft(failures.length, `failed requests: ${failures.slice(0, 5).join('; ')}`)
+          .toBeLessThanOrEqual(limits.failuresPerFault * kills);
     });
   }
 

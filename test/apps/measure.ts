@@ -16,7 +16,7 @@ import { LOG_LINE_PREFIX, type LoggedStatements, readServerLog } from './server-
 import { createSite, type SiteOptions, withServer } from './site.ts';
 import { condaBin } from './software.ts';
 import type { Stack } from './stack.ts';
-import { Workload } from './workload.ts';
+import { type Tallies, Workload } from './workload.ts';
 
 /** The name and password of the application's role, and the name of its database. */
 const APP = 'app';
@@ -24,6 +24,7 @@ const APP = 'app';
 const MAX_COUNTED_ROUNDS = 5;
 
 export interface MeasureOptions {
+  /** The number of kills of the primary, and also of switchovers. */
   readonly kills: number;
   /** The minimum duration of each CPU measurement. */
   readonly durationMs: number;
@@ -44,10 +45,11 @@ export interface Measurement {
   readonly reasons: ReadonlyMap<string, number>;
   /** The CPU time for a request: of a server without Understudy, and of the cluster's primary. */
   readonly cpuMicroseconds: { readonly plain: number; readonly routed: number };
-  readonly kills: { readonly count: number; readonly requests: number; readonly failures: readonly string[] };
+  readonly kills: Tallies;
+  readonly switchovers: Tallies;
 }
 
-/** Rejects if a migration fails, or if a request fails while the primary is not being killed. */
+/** Rejects if a migration fails, or if a request fails while the primary is not being replaced. */
 export async function measure(stack: Stack, options: MeasureOptions): Promise<Measurement> {
   const cluster = await TestCluster.start({ binDir: condaBin('postgresql') });
   const recorder = await Recorder.start(cluster.port);
@@ -69,7 +71,8 @@ export async function measure(stack: Stack, options: MeasureOptions): Promise<Me
       return {
         cpuMicroseconds,
         ...(await countReads(cluster, recorder, runRounds)),
-        kills: await killPrimaries(cluster, workload, options.kills),
+        kills: await replacePrimaries('kill-postmaster', cluster, workload, options.kills),
+        switchovers: await replacePrimaries('switchover', cluster, workload, options.kills),
       };
     });
   } finally {
@@ -183,16 +186,20 @@ async function watchCounters(cluster: TestCluster, table: string, key: string, c
   return async () => new Map([...(await read())].map(([name, count]) => [name, count - (before.get(name) ?? 0)]));
 }
 
-/** Kills the primary's postmaster `count` times while the users read, each time after the cluster has recovered. */
-async function killPrimaries(cluster: TestCluster, workload: Workload, count: number): Promise<Measurement['kills']> {
-  const answeredBefore = workload.answered;
+/** Replaces the primary `count` times while the users read and write, each time after the cluster has recovered. */
+async function replacePrimaries(
+  fault: 'kill-postmaster' | 'switchover',
+  cluster: TestCluster,
+  workload: Workload,
+  count: number,
+): Promise<Tallies> {
   const stop = new AbortController();
-  const reading = workload.readUntil(stop.signal);
+  const running = workload.runUntil(stop.signal);
   try {
     let status = await cluster.waitForStatus('a settled cluster', isSettled);
-    for (let kill = 0; kill < count; kill++) {
+    for (let i = 0; i < count; i++) {
       const { term } = status;
-      await injectFaults(['kill-postmaster'], cluster, status);
+      await injectFaults([fault], cluster, status);
       status = await cluster.waitForStatus('a settled new term', next => next.term > term && isSettled(next));
       const { answered } = workload;
       await until('an answer after the failover', () => workload.answered > answered);
@@ -200,8 +207,7 @@ async function killPrimaries(cluster: TestCluster, workload: Workload, count: nu
   } finally {
     stop.abort();
   }
-  const failures = await reading;
-  return { count, requests: workload.answered - answeredBefore + failures.length, failures };
+  return await running;
 }
 
 export function withAddress(url: string, address: Partial<Pick<URL, 'port' | 'pathname'>>): string {

@@ -58,8 +58,10 @@ export function formatTable(measurements: ReadonlyMap<string, Measurement>, comm
   const count = (value: number): string => value.toLocaleString('en-US');
   const percent = (share: number): string => `${(share * 100).toFixed(1)} %`;
   const ms = (microseconds: number): string => (microseconds / 1000).toFixed(2);
+  const failed = (...tallies: Measurement['kills']['reads'][]): string =>
+    `${tallies.flatMap(({ failures }) => failures).length} of ${count(tallies.reduce((sum, { requests }) => sum + requests, 0))}`;
   const rows = [...measurements].map(([stack, measurement]) => {
-    const { primary, replicas, cpuMicroseconds: cpu, kills } = measurement;
+    const { primary, replicas, cpuMicroseconds: cpu, kills, switchovers } = measurement;
     return [
       stack,
       `${percent(replicaShare(measurement))} of ${count(primary.reads.length + replicas.reads.length)}`,
@@ -68,7 +70,9 @@ export function formatTable(measurements: ReadonlyMap<string, Measurement>, comm
       count(primary.routerQueries.length),
       percent(counterError(measurement)),
       `${(cpu.routed / cpu.plain).toFixed(2)} (${ms(cpu.routed)} / ${ms(cpu.plain)} ms)`,
-      `${kills.failures.length} of ${count(kills.requests)} in ${kills.count} kills`,
+      failed(kills.reads, switchovers.reads),
+      failed(kills.writes),
+      failed(switchovers.writes),
     ];
   });
   const table = markdownTable([
@@ -80,7 +84,9 @@ export function formatTable(measurements: ReadonlyMap<string, Measurement>, comm
       "router's queries on the primary",
       'error of the counters',
       "primary's CPU, with / without Understudy",
-      'failed requests',
+      'failed reads',
+      'failed writes in kills',
+      'failed writes in switchovers',
     ],
     [
       '*target*',
@@ -89,6 +95,8 @@ export function formatTable(measurements: ReadonlyMap<string, Measurement>, comm
       '',
       '',
       `*at most ${TARGETS.counterError * 100} %*`,
+      '',
+      '*0*',
       '',
       '*0*',
     ],

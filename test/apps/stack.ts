@@ -8,7 +8,7 @@ export interface Stack {
   readonly name: string;
   readonly software: Software;
   /** For a stack that misses the targets: the least share of reads on replicas, and the most failed requests. */
-  readonly limits?: { readonly replicaShare: number; readonly failuresPerKill: number } | undefined;
+  readonly limits?: { readonly replicaShare: number; readonly failuresPerFault: number } | undefined;
   /** Returns the stack's name in the table, with the installed versions. */
   describe(): string;
   /** Writes the configuration and runs the migrations. */

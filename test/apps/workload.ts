@@ -9,6 +9,17 @@ const USERS = 4;
 const ARTICLES_PER_USER = 3;
 const READS_PER_WRITE = 19;
 
+/** During faults, users write far more often, so that most faults meet a write. */
+const READS_PER_WRITE_IN_FAULTS = 2;
+
+/** The number of requests of one kind, and the errors of those that failed. */
+interface Tally {
+  requests: number;
+  readonly failures: string[];
+}
+
+export type Tallies = Readonly<Record<'reads' | 'writes', Tally>>;
+
 export class Workload {
   /** The number of requests that have been answered correctly. */
   answered = 0;
@@ -49,25 +60,43 @@ export class Workload {
     await Promise.all(
       this.#articlesByUser.map(async articles => {
         const edited = round % articles.length;
-        const article = { ...articles[edited]!, text: textOf(articles[edited]!.title, round) };
-        await this.#application.update(article);
-        articles[edited] = article;
-        this.answered += 1;
+        await this.#edit(articles, edited, round);
         for (let i = 0; i < READS_PER_WRITE; i++) await this.#read(articles[(edited + i) % articles.length]!, i);
       }),
     );
   }
 
-  /** All users only read, until the signal is aborted. Returns the errors of the requests that failed. */
-  async readUntil(signal: AbortSignal): Promise<string[]> {
-    const failures: string[] = [];
+  /**
+   * All users edit and read until the signal is aborted. A user repeats a failed edit, as the article's text is unknown
+   * until one has succeeded.
+   */
+  async runUntil(signal: AbortSignal): Promise<Tallies> {
+    const tallies: Tallies = { reads: { requests: 0, failures: [] }, writes: { requests: 0, failures: [] } };
+    const succeeds = (tally: Tally, request: Promise<unknown>): Promise<boolean> => {
+      tally.requests += 1;
+      return request.then(
+        () => true,
+        error => (tally.failures.push(String(error)), false),
+      );
+    };
     await Promise.all(
       this.#articlesByUser.map(async articles => {
-        for (let i = 0; !signal.aborted; i++)
-          await this.#read(articles[i % articles.length]!, i).catch(error => failures.push(String(error)));
+        for (let edited = 0; !signal.aborted; ) {
+          if (!(await succeeds(tallies.writes, this.#edit(articles, edited, ++this.#rounds)))) continue;
+          for (let i = 0; i < READS_PER_WRITE_IN_FAULTS; i++)
+            await succeeds(tallies.reads, this.#read(articles[edited]!, i));
+          edited = (edited + 1) % articles.length;
+        }
       }),
     );
-    return failures;
+    return tallies;
+  }
+
+  async #edit(articles: Article[], index: number, version: number): Promise<void> {
+    const article = { ...articles[index]!, text: textOf(articles[index]!.title, version) };
+    await this.#application.update(article);
+    articles[index] = article;
+    this.answered += 1;
   }
 
   async #read(article: Article, turn: number): Promise<void> {

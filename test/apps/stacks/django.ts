@@ -11,7 +11,7 @@ export const django: Stack = {
   name: 'django',
   software: { conda: 'python' },
   // Cursors WITH HOLD run on the primary, and fail in a failover.
-  limits: { replicaShare: 0.85, failuresPerKill: 2 },
+  limits: { replicaShare: 0.85, failuresPerFault: 2 },
   describe: () =>
     `Django ${condaVersion('python', 'django')} admin, \`ATOMIC_REQUESTS\`, psycopg ${condaVersion('python', 'psycopg')}`,
 

@@ -1,4 +1,5 @@
 # The blog of ../blog.ts as a WSGI application. libpq's variables name the server.
+from datetime import datetime
 from urllib.parse import parse_qsl
 
 from sqlalchemy import ForeignKey, create_engine, func, select
@@ -24,6 +25,8 @@ class Revision(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
     article_id: Mapped[int] = mapped_column(ForeignKey("articles.id"), index=True)
     text: Mapped[str]
+    # SQLAlchemy fetches it with RETURNING, so a replay after a crash gives another result.
+    created_at: Mapped[datetime] = mapped_column(server_default=func.now())
 
 
 def respond(session, path, fields):
