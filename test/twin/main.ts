@@ -1,7 +1,7 @@
 // The differential test. It runs the same random sessions on a plain PostgreSQL server and through the router of a real
 // cluster, and compares every response.
 //
-//     npm run check -- twin [--statements 10000] [--seed 1] [--only FEATURE,… | --without FEATURE,…]
+//     npm run check -- twin [--statements 10000 | --seeds N] [--seed 1] [--only FEATURE,… | --without FEATURE,…]
 //       [--shrink 1] [--findings DIR]
 //     npm run check -- twin --script FILE
 //     npm run check -- twin --scripts [--named WORD]
@@ -33,6 +33,7 @@ const { values } = parseArgs({
   options: {
     statements: { type: 'string', default: '10000' },
     seed: { type: 'string', default: '1' },
+    seeds: { type: 'string' },
     only: { type: 'string' },
     without: { type: 'string', default: '' },
     batch: { type: 'string', default: '20' },
@@ -79,9 +80,15 @@ async function recordDifference(twin: Twin, scenario: Scenario, difference: Diff
 }
 
 async function runSeeds(twin: Twin): Promise<void> {
-  const features = selectFeatures(values.only, values.without);
+  // The router whose limits can be set is a single one, without delays.
+  const hasOwnRouters = values.proxies !== '1' || values['delay-ms'] !== undefined;
+  const features = selectFeatures(values.only, `${values.without},${hasOwnRouters ? 'limits' : ''}`);
+  const isDone = (seed: number): boolean =>
+    values.seeds === undefined
+      ? statements >= Number(values.statements)
+      : seed >= Number(values.seed) + Number(values.seeds);
   let [statements, ms] = [0, 0];
-  for (let seed = Number(values.seed); statements < Number(values.statements); seed += batch) {
+  for (let seed = Number(values.seed); !isDone(seed); seed += batch) {
     const scenarios = Array.from({ length: batch }, (_, i) => generateScenario(seed + i, features));
     const before = { statements: twin.statements, ms: performance.now() };
     const differences = await twin.runAll(scenarios);

@@ -11,6 +11,7 @@ import {
   type Message,
   type Placeholders,
   printStep,
+  type RouterLimits,
   type Scenario,
   type Step,
 } from './scenario.ts';
@@ -40,6 +41,19 @@ const CLOSE_TIMEOUT_MS = 1000;
 const MAX_HOLD_MS = 1000;
 const SNAPSHOT = /[0-9A-F]{8}-[0-9A-F]{8}-\d+/;
 
+const SETTINGS_SQL = `select current_user, session_user, string_agg(nullif(current_setting(name, true), ''), ' ')
+  from unnest('{app¤.who,app¤.tenant,app¤.late,search_path,timezone,datestyle,intervalstyle,work_mem,application_name}'::text[]) name`;
+/** Each keeps its backend, so the next client gets another one. */
+const REPLICA_STATE_SQL = [
+  'begin isolation level repeatable read read only',
+  `select current_user, current_setting('search_path'), current_setting('timezone'), nullif(current_setting('app¤.who', true), ''), nullif(current_setting('app¤.tenant', true), '')`,
+];
+const PRIMARY_STATE_SQL = [
+  `begin; ${SETTINGS_SQL}; select pg_listening_channels(); select name from pg_cursors;
+  select name from pg_prepared_statements where from_sql; select relname from pg_class where relnamespace = pg_my_temp_schema();
+  select objid from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()`,
+];
+
 /** Runs a scenario on a plain server and through a router, step by step, until a response differs. */
 export class TwinRun {
   /** For each allowed difference that occurred, the entry that allowed it. */
@@ -55,6 +69,7 @@ export class TwinRun {
   #statements = 0;
   #setup = '';
   #isExact = false;
+  #limits: RouterLimits | null = null;
   readonly #altered: string[] = [];
 
   /** @param other The endpoint to compare with the plain server. */
@@ -79,10 +94,15 @@ export class TwinRun {
       const at = scenario.steps.length;
       return {
         statements: this.#statements,
-        difference: (await this.#compareNotifications(at)) ?? (await this.#compareConnectionStates(at)),
+        difference:
+          (await this.#compareNotifications(at)) ??
+          (await this.#compareConnectionStates(at)) ??
+          (await this.#compareNewClients(at)),
       };
     } finally {
       this.#servers.resumeReplay();
+      await this.#servers.unlockCatalog();
+      if (this.#limits !== null) await this.#servers.setLimits({});
       for (const session of this.#sessions.keys()) this.#disconnect(session);
       this.#job?.plain.disconnect();
       this.#job?.router.disconnect();
@@ -93,6 +113,16 @@ export class TwinRun {
 
   async #runStep(step: Step): Promise<Responses | null> {
     switch (step.kind) {
+      case 'limits':
+        this.#limits = step.limits;
+        await this.#servers.setLimits(step.limits);
+        return null;
+      case 'stale':
+        await this.#servers.lockCatalog();
+        return null;
+      case 'fresh':
+        await this.#servers.unlockCatalog();
+        return null;
       case 'hold':
         this.#servers.pauseReplay();
         return null;
@@ -170,11 +200,49 @@ export class TwinRun {
     const releaseTimer = pair.inTransaction ? setTimeout(() => this.#servers.resumeReplay(), MAX_HOLD_MS) : undefined;
     const responses = await Promise.all(sides.map(side => pair[side].send(this.#encode(messages, side), ready)));
     clearTimeout(releaseTimer);
+    const wasInTransaction = pair.inTransaction ?? false;
     pair.inTransaction = responses[0]!.at(-1)?.equals(backend.READY_FOR_QUERY.I) === false;
+    if (pair.inTransaction !== wasInTransaction) await this.#resizePool();
     if (includesSql('pg_export_snapshot'))
       for (const [i, side] of sides.entries())
         this.#snapshots[side] = SNAPSHOT.exec(Buffer.concat(responses[i]!).toString('latin1'))?.[0] ?? '';
     return [responses[0]!, responses[1]!];
+  }
+
+  /** Sessions take turns, so none may wait for another's transaction. `poolSize` counts the backends beside those. */
+  async #resizePool(): Promise<void> {
+    const poolSize = this.#limits?.['poolSize'];
+    const open = [...this.#sessions.values()].filter(({ inTransaction }) => inTransaction).length;
+    if (poolSize !== undefined) await this.#servers.setLimits({ ...this.#limits, poolSize: poolSize + open });
+  }
+
+  /** Ends the sessions, and has a new client on each remaining backend compare its state with a new session's. */
+  async #compareNewClients(at: number): Promise<Difference | null> {
+    if (this.#limits === null) return null;
+    this.#servers.resumeReplay();
+    await this.#servers.unlockCatalog();
+    await this.#servers.setLimits({});
+    for (const session of this.#sessions.keys()) this.#disconnect(session);
+    const clients: WireClient[] = [];
+    const expected = new Map<string, string[]>();
+    try {
+      for (const { user, isPrimary } of await this.#servers.listBackends()) {
+        const messages = (isPrimary ? PRIMARY_STATE_SQL : REPLICA_STATE_SQL).map(sql => ({ type: 'Q', sql }) as const);
+        const readState = async (endpoint: TwinEndpoint): Promise<string[]> => {
+          const { peer } = await WireClient.login(endpoint, user, {});
+          clients.push(peer);
+          return formatMessages(await peer.send(this.#encode(messages, 'plain'), messages.length));
+        };
+        const step = `a new client of ${user} on ${isPrimary ? 'the primary' : 'a replica'}`;
+        const plain = expected.get(step) ?? (await readState(this.#servers.plain));
+        expected.set(step, plain);
+        const router = await readState(this.#other);
+        if (plain.join() !== router.join()) return { at, step, plain, router, route: '' };
+      }
+      return null;
+    } finally {
+      for (const client of clients) client.disconnect();
+    }
   }
 
   #encode(messages: readonly Message[], side: Side): Buffer[] {

@@ -10,6 +10,9 @@
 //     - hold                                     pauses replay on the replicas
 //     - release                                  resumes replay
 //     - cut                                      terminates the router's idle backend connections
+//     - limits poolSize=1 maxBatchBytes=200      sets the router's limits; new clients check the backends at the end
+//     - stale                                    keeps the router from reading changes to the catalog
+//     - fresh                                    lets it read them again
 //     - default cluster work_mem 8MB             sets a default of the `cluster` or the `database` for this scenario
 //
 // `§` stands for a number unique to the run, so that a script can be repeated. `¤` stands for a small number, for names
@@ -34,10 +37,14 @@ export type Message =
   | { readonly type: 'E'; readonly portal: string; readonly maxRows: number }
   | { readonly type: 'd' | 'f'; readonly text: string }
   | { readonly type: 'H' | 'S' | 'c' }
-  /** Not a real message: the client waits here for CopyInResponse or an error. */
+  /** Not a real message: the client waits here for CopyInResponse, for a result after a Flush, or for an error. */
   | { readonly type: 'wait' };
 
+/** Values for the router's numeric options, by name. */
+export type RouterLimits = Readonly<Record<string, number>>;
+
 export type Step =
+  | { readonly kind: 'limits'; readonly limits: RouterLimits }
   | {
       readonly kind: 'connect';
       readonly session: string;
@@ -47,7 +54,7 @@ export type Step =
   | { readonly kind: 'leave'; readonly session: string }
   | { readonly kind: 'say'; readonly session: string; readonly messages: readonly Message[] }
   /** `cut` terminates the router's idle backend connections, as an administrator might. */
-  | { readonly kind: 'hold' | 'release' | 'cut' }
+  | { readonly kind: 'hold' | 'release' | 'cut' | 'stale' | 'fresh' }
   | { readonly kind: 'default'; readonly level: string; readonly name: string; readonly value: string }
   /** A write sent directly to the primary. */
   | { readonly kind: 'past'; readonly sql: string };
@@ -166,6 +173,8 @@ export function printStep(step: Step): string {
       return `${step.session} ${step.messages.map(printMessage).join(' | ')}`;
     case 'default':
       return `- default ${step.level} ${step.name} ${step.value}`;
+    case 'limits':
+      return ['- limits', ...Object.entries(step.limits).map(each => each.join('='))].join(' ');
     case 'past':
       return `- past ${step.sql}`;
     default:
@@ -175,9 +184,16 @@ export function printStep(step: Step): string {
 
 function parseStep(line: string): Step {
   const [session = '', verb = '', ...rest] = line.split(' ');
+  if (verb === 'limits')
+    return {
+      kind: verb,
+      limits: Object.fromEntries(rest.map(each => each.split('=')).map(([name, value]) => [name, Number(value)])),
+    };
   if (verb === 'default') return { kind: verb, level: rest[0]!, name: rest[1]!, value: rest.slice(2).join(' ') };
   if (session === '-')
-    return verb === 'past' ? { kind: 'past', sql: rest.join(' ') } : { kind: verb as 'hold' | 'release' | 'cut' };
+    return verb === 'past'
+      ? { kind: 'past', sql: rest.join(' ') }
+      : { kind: verb as 'hold' | 'release' | 'cut' | 'stale' | 'fresh' };
   if (verb === 'leave') return { kind: 'leave', session };
   if (verb === 'connect') {
     const [user = '', ...settings] = rest;

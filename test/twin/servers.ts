@@ -18,6 +18,8 @@ import { signalAll } from '../support/freeze.ts';
 import { buildTenantSql, TABLES_PER_TENANT } from '../support/large-catalog.ts';
 import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
+import { LimitedRouter } from './limited-router.ts';
+import { type RouterLimits } from './scenario.ts';
 import type { TwinEndpoint } from './wire-client.ts';
 
 const PASSWORD = 'twin';
@@ -72,7 +74,8 @@ export class TwinServers {
   /** A direct connection to each server of the cluster, the primary's first. */
   #adminClients: pg.Client[] = [];
   #plainAdmin: pg.Client | null = null;
-  #routerAdmin: pg.Client | null = null;
+  #limitedRouter: LimitedRouter | null = null;
+  #catalogLocker: pg.Client | null = null;
 
   private constructor(directory: string, ports: Ports) {
     this.#directory = directory;
@@ -108,6 +111,44 @@ export class TwinServers {
   /** The primary itself, bypassing the router. */
   get primary(): TwinEndpoint {
     return this.#clusterEndpoint(this.#primaryPort);
+  }
+
+  /** Returns a second router for the same cluster, whose limits {@link setLimits} changes. */
+  async getLimitedRouter(): Promise<TwinEndpoint> {
+    if (this.#limitedRouter === null) {
+      const { router } = JSON.parse(readFileSync(join(this.#directory, 'data', 'secrets.json'), 'utf8'));
+      const replicaPorts = this.#memberPorts.filter(port => port !== this.#primaryPort);
+      this.#limitedRouter = new LimitedRouter(this.#primaryPort, replicaPorts, router);
+      await this.#limitedRouter.start();
+    }
+    return this.#clusterEndpoint(this.#limitedRouter.port);
+  }
+
+  async setLimits(limits: RouterLimits): Promise<void> {
+    await this.#limitedRouter?.setLimits(limits);
+  }
+
+  /** Keeps the routers from reading the catalog, with a lock on a part of it that no scenario uses meanwhile. */
+  async lockCatalog(): Promise<void> {
+    if (this.#catalogLocker !== null) return;
+    this.#catalogLocker = await connect(this.#primaryPort, this.#password, this.#database);
+    await this.#catalogLocker.query('set lock_timeout = 0; begin read write; lock pg_enum');
+  }
+
+  async unlockCatalog(): Promise<void> {
+    await this.#catalogLocker?.query('commit');
+    await this.#catalogLocker?.end();
+    this.#catalogLocker = null;
+  }
+
+  /** Lists the backends that the cluster has for the test's roles. */
+  async listBackends(): Promise<{ readonly user: string; readonly isPrimary: boolean }[]> {
+    const sql =
+      'select usename as user, not pg_is_in_recovery() as "isPrimary" from pg_stat_activity where datname = $1 and usename = any ($2)';
+    const results = await Promise.all(
+      this.#adminClients.map(each => each.query(sql, [this.#database, [...ROLES, 'postgres']])),
+    );
+    return results.flatMap(({ rows }) => rows);
   }
 
   /** Pauses replay. The replicas still receive and acknowledge WAL. */
@@ -183,7 +224,8 @@ export class TwinServers {
   /** Disconnects and leaves the servers running, so that `start` can reuse them. */
   async detach(): Promise<void> {
     this.resumeReplay();
-    await Promise.all([...this.#adminClients, this.#plainAdmin, this.#routerAdmin].map(operator => operator?.end()));
+    await Promise.all([...this.#adminClients, this.#plainAdmin].map(operator => operator?.end()));
+    await this.#limitedRouter?.stop();
   }
 
   async stop(): Promise<void> {

@@ -225,9 +225,12 @@ b Q select * from t§`;
     expect((await fuzzer.runSeeds(1, byTier({ quick: 200, full: 500 }), 1)).map(formatFailure)).toEqual([]);
   });
 
-  it('respond identically to random sessions', async () => {
+  it.each([
+    ['the default limits', selectFeatures(undefined, 'limits')],
+    ['drawn limits', ALL],
+  ])('respond identically to random sessions, with %s', async (_, features) => {
     const length = byTier({ quick: 8, full: 40 });
-    const scenarios = Array.from({ length }, (_, i) => generateScenario(i + 1, ALL));
+    const scenarios = Array.from({ length }, (_, i) => generateScenario(i + 1, features));
     const before = twin.statements;
     expect((await twin.runAll(scenarios)).filter(difference => difference !== null)).toEqual([]);
     expect(twin.statements - before).toBeGreaterThan(17.5 * length);

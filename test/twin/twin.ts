@@ -34,7 +34,9 @@ export class Twin {
     // do.
     if (this.#isUsed) await this.#servers.recreateDatabase();
     this.#isUsed = true;
-    const other = this.#servers[this.#against];
+    const hasLimits =
+      this.#against === 'router' && scenarios.some(({ steps }) => steps.some(({ kind }) => kind === 'limits'));
+    const other = hasLimits ? await this.#servers.getLimitedRouter() : this.#servers[this.#against];
     const runs = scenarios.map(scenario => ({
       scenario,
       names: { run: this.#nextRunId++, slot: this.#nextRunId % PLACEHOLDER_SLOTS },

@@ -104,7 +104,7 @@ export class WireClient implements FrameHandler {
   }
 
   /**
-   * Sends the groups in order, each after the server has requested COPY data or rejected the previous one. Resolves
+   * Sends the groups in order, each after the server has requested COPY data or answered the previous one. Resolves
    * with the responses once `ready` ReadyForQuery messages have arrived.
    */
   async send(groups: readonly Buffer[], ready: number): Promise<Buffer[]> {
@@ -113,7 +113,8 @@ export class WireClient implements FrameHandler {
     for (const [i, group] of groups.entries()) {
       this.#copyInStarted = false;
       this.#socket.write(group);
-      all.push(...(await this.#until(i < groups.length - 1 ? 'data' : ready)));
+      const isFlushed = group.subarray(-frontend.FLUSH.length).equals(frontend.FLUSH);
+      all.push(...(await this.#until(i === groups.length - 1 ? ready : isFlushed ? hasResult : 'data')));
     }
     return all;
   }
@@ -184,3 +185,6 @@ export class WireClient implements FrameHandler {
 /** Synthetic messages whose types do not exist in the protocol. */
 const CLOSED = Buffer.from('!\0\0\0\u0004');
 const TIMED_OUT = Buffer.from('?\0\0\0\u0004');
+
+const hasResult = (frames: readonly Buffer[]): boolean =>
+  frames.some(([type]) => type === BackendMessageType.commandComplete || type === BackendMessageType.errorResponse);

@@ -36,8 +36,12 @@ export interface RouterOptions extends RouterSettings {
   readonly maxMessageBytes: number;
   /** The router stops reading from a client that has more than this many bytes of requests queued. */
   readonly maxQueuedBytes: number;
-  /** A request larger than this is not kept in memory, and so cannot be retried on another server. */
-  readonly maxRetryBytes: number;
+  /** A batch of this size is sent to a server before its Sync arrives. */
+  readonly maxBatchBytes: number;
+  /** A larger batch or COPY is not kept in memory once it has been sent, and so cannot be replayed. */
+  readonly maxRetainedBytes: number;
+  /** The longest SQL text that is analyzed. A request with a longer one is unknown. */
+  readonly maxAnalyzedBytes: number;
 }
 
 export const DEFAULT_ROUTER_OPTIONS: Omit<RouterOptions, 'router'> = {
@@ -48,5 +52,7 @@ export const DEFAULT_ROUTER_OPTIONS: Omit<RouterOptions, 'router'> = {
   connectTimeoutMs: 5_000,
   maxMessageBytes: 256 * 1024 * 1024,
   maxQueuedBytes: 1024 * 1024,
-  maxRetryBytes: 256 * 1024,
+  maxBatchBytes: 256 * 1024,
+  maxRetainedBytes: 1024 * 1024,
+  maxAnalyzedBytes: 16 * 1024 * 1024,
 };

@@ -45,7 +45,11 @@ export const FEATURES = {
   messages: 'client_min_messages and log settings by which the server says more',
   snapshots: 'snapshots that one session exports and others take on',
   'role-defaults': 'ALTER ROLE … SET, roles that are dropped and made again',
+  helpers: 'settings named in parameters and set by helper functions, in batches and long scripts',
+  tenants: 'prepared statements with dates, used under several schemas, roles and time zones',
   // Events in the cluster and its set of clients.
+  limits: "the router's limits, from tiny to normal",
+  stale: 'functions that change while the router cannot read the catalog',
   hold: 'replay on the replicas is held back',
   overtaken: 'read-only transactions whose replica misses a write between two of their statements',
   leading: 'READ COMMITTED transactions that read before they write, while the replicas may lag',

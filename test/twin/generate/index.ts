@@ -3,6 +3,7 @@
 import { SeededRandom } from '../../../packages/core/test/sim/random.ts';
 import type { Message, Scenario, Step } from '../scenario.ts';
 import type { Feature } from './features.ts';
+import { generateFunctionChange, generateLimits, generateSettingChanges, generateTenantRuns } from './limits.ts';
 import { generateSchema } from './schema.ts';
 import {
   DDL,
@@ -34,6 +35,9 @@ export function generateScenario(seed: number, features: ReadonlySet<Feature>): 
   // A small subset of features interacts more often than the full set would, and a frequent bug masks fewer others.
   const share = r.pick([0.15, 0.3, 0.3, 0.5, 1]);
   const some = new Set([...features].filter(() => r.chance(share)));
+  const limits = features.has('limits') ? generateLimits(r) : null;
+  // A client of a full pool may lose its currval(), which docs/compatibility.md says.
+  if (limits?.['poolSize']) for (const feature of ['sequences', 'code-uses-sequences'] as const) some.delete(feature);
   const on = (feature: Feature): boolean => some.has(feature);
   const world = generateSchema(r, on);
   const context: GeneratorContext = { r, world, on };
@@ -44,6 +48,7 @@ export function generateScenario(seed: number, features: ReadonlySet<Feature>): 
     prepared: new Map(),
   }));
   const steps: Step[] = clients.map(client => connect(client, r));
+  if (limits !== null) steps.unshift({ kind: 'limits', limits });
   const turns = r.pick([20, 60, 180]);
   for (let turn = 0; turn < turns; turn++) steps.push(...takeTurn(r.pick(clients), clients, context));
   return { seed, setup: world.setup, steps };
@@ -70,6 +75,13 @@ function takeTurn(client: ClientModel, all: readonly ClientModel[], context: Gen
   }
   if (on('overtaken') && !client.inTransaction && r.chance(0.05)) return generateLaggingTransaction(client, context);
   if (on('leading') && !client.inTransaction && r.chance(0.12)) return generateLeadingReads(client, all, context);
+  if (on('helpers') && r.chance(0.06)) return generateSettingChanges(client.name, r);
+  if (on('tenants') && !client.inTransaction && r.chance(0.03)) return generateTenantRuns(client.name, r);
+  if (on('stale') && all.every(each => !each.inTransaction) && r.chance(0.03))
+    return generateFunctionChange(
+      all.map(({ name }) => name),
+      r,
+    );
   if (on('names') && !client.inTransaction && r.chance(0.08))
     return [{ kind: 'say', session: client.name, messages: generateNameReuse(client, r) }];
   const one = (): readonly Message[] =>

@@ -4,6 +4,7 @@
 import type { SeededRandom } from '../../../packages/core/test/sim/random.ts';
 import { FUNCTION_BODIES, type GeneratedFunction, generateFunction } from './code.ts';
 import type { Feature } from './features.ts';
+import { HELPER_SETUP, STALE_SETUP, TENANT_SETUP } from './limits.ts';
 
 /** The statements that create a scenario's objects, and the ways in which sessions can use them. */
 export interface GeneratedSchema {
@@ -188,6 +189,9 @@ const RUN_ROLE_SETUP = ['set local scram_iterations = 1', `create role r§ login
 
 export function generateSchema(r: SeededRandom, on: (feature: Feature) => boolean): GeneratedSchema {
   const setup = on('role-defaults') ? [...RUN_ROLE_SETUP, ...BASE_SETUP] : [...BASE_SETUP];
+  if (on('helpers')) setup.push(...HELPER_SETUP);
+  if (on('stale')) setup.push(...STALE_SETUP);
+  if (on('tenants')) setup.push(...TENANT_SETUP);
   const values: string[] = [];
   const relations = ['w§a.item', 'w§b.item', 'item'];
   const writes: string[] = [];

@@ -80,7 +80,7 @@ export class SessionSpeculation {
   #canDiscard(request: ClientRequest): boolean {
     const { context, state } = this.#components;
     const { sideEffects, onlyReads, isSetup } = describeRequest(request);
-    if (!request.complete || request.bytes > context.options.maxRetryBytes || sideEffects !== 'nothing') return false;
+    if (!request.complete || request.bytes > context.options.maxBatchBytes || sideEffects !== 'nothing') return false;
     if (state.status !== 'T') return onlyReads && state.status === 'I';
     if (state.isTransactionMovable) return onlyReads || isSetup;
     // Once it is open, any other transaction may keep the stale snapshot, or be unable to start again.

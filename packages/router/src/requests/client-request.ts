@@ -200,8 +200,8 @@ function wasRecentlyExecuted({ executedTexts }: RequestContent, text: StatementC
  * Frees the sent messages, except the first, of a batch that is too large to keep for replay. Call this only after the
  * client has seen part of the response, when a retry is impossible anyway. Returns the freed messages.
  */
-export function freeSentMessagesOfOversizedBatch(request: RequestContent): readonly ClientMessage[] {
-  if (request.bytes <= MAX_RETAINED_BYTES) return [];
+export function freeSentMessagesOfOversizedBatch(request: RequestContent, maxBytes: number): readonly ClientMessage[] {
+  if (request.bytes <= maxBytes) return [];
   const freed = request.messages.slice(1, request.progress.sentMessageCount);
   request.messages = request.messages.toSpliced(1, freed.length);
   request.isTruncated = true;
@@ -319,14 +319,12 @@ export const isConfinedToFailedTransaction = (request: ClientRequest, statusBefo
   statusBefore === 'E' && !continuesAfterFailedTransaction(referencedStatements(request));
 
 /** Retains a message of a running COPY for replay, or marks the request as truncated if it is too large for that. */
-export function retainCopyDataForReplay(request: RequestContent, message: ClientMessage): void {
+export function retainCopyDataForReplay(request: RequestContent, message: ClientMessage, maxBytes: number): void {
   request.bytes += message.end - message.start;
-  request.isTruncated ||= request.bytes > MAX_RETAINED_BYTES;
+  request.isTruncated ||= request.bytes > maxBytes;
   if (!request.isTruncated) request.messages = append(request.messages, message);
   request.progress.markSent(request.messages.length);
 }
-
-const MAX_RETAINED_BYTES = 1024 * 1024;
 
 /**
  * Returns `commit` or `rollback` if the request consists of just that command, and null otherwise. Only such a request

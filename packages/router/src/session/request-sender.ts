@@ -214,7 +214,11 @@ export class RequestSender {
     if (entry === undefined || entry.request !== request) return 'blocked';
     if (request.progress.sentMessageCount === request.messages.length) return 'dispatched';
     if (entry.responseStarted && entry.connection.role === 'primary')
-      this.#components.readCounter.count(entry, entry.reason, freeSentMessagesOfOversizedBatch(request));
+      this.#components.readCounter.count(
+        entry,
+        entry.reason,
+        freeSentMessagesOfOversizedBatch(request, this.#components.context.options.maxRetainedBytes),
+      );
     this.#components.inFlight.extendLast();
     if (this.#mayReadOtherSequenceValues(request, entry.connection)) {
       // In a failed transaction the DISCARD fails too, and the backend then skips to a Sync, which a Query lacks.

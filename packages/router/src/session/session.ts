@@ -150,7 +150,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this,
       this.#components.classifier,
       this.#components.sendContext.textCache,
-      options.maxRetryBytes,
+      options.maxBatchBytes,
     );
     this.#scanner = new FrameScanner(this.#reader, {
       streamedTypes: STREAMED_MESSAGE_TYPES,
@@ -232,7 +232,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { connection, request } = this.#components.inFlight.last!;
     connection.forward(message);
     if (message.type !== FrontendMessageType.copyData) connection.exchange(frontend.FLUSH);
-    retainCopyDataForReplay(request, message);
+    retainCopyDataForReplay(request, message, this.#components.context.options.maxRetainedBytes);
   }
 
   onTerminate(): void {
@@ -283,7 +283,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   canScanSql(chunk: Buffer, start: number, end: number): boolean {
-    return this.#components.client.canScanSql(chunk, start, end);
+    return (
+      end - start <= this.#components.context.options.maxAnalyzedBytes &&
+      this.#components.client.canScanSql(chunk, start, end)
+    );
   }
 
   nowMs(): number {

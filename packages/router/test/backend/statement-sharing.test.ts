@@ -73,7 +73,7 @@ function transportOf(request: ClientRequest, state = createSession()): Transport
     hasSharedLogin: true,
     session: describeSessionForCheckout(state, { hasEnded: false }),
     sendContext: { textCache: texts, maxServerStatements: 10, catalogLookup },
-    maxRetryBytes: 1 << 20,
+    maxBatchBytes: 1 << 20,
   });
   return plan.kind === 'server' ? { mayShare: plan.mayShare, lane: plan.lane } : { mayShare: false, lane: null };
 }
