@@ -76,7 +76,7 @@ async function benchClassifier(): Promise<void> {
   ] as const) {
     const bytes = new TextEncoder().encode(sql);
     measure(`classify, cached: ${name}`, 50_000, count => {
-      for (let i = 0; i < count; i++) classifier.classifyBytes(bytes);
+      for (let i = 0; i < count; i++) classifier.analyze(bytes);
     });
     measure(`classify, not cached (parser included): ${name}`, 300, count => {
       const fresh = new SqlClassifier({ parser });

@@ -284,8 +284,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Constants in prepared statements',
-    how: "A constant such as `'2020-01-01'::timestamptz` in a named statement keeps the value that it got at the Parse, also after the session has changed `TimeZone` or a similar setting. A server converts it again whenever it discards the plan, for example after ANALYZE, DDL or a change of the search path. Through the router, that may or may not happen. Use a parameter, or a time with an offset.",
-    why: 'The router may parse the statement again on another connection, under the settings of the first Parse.',
+    how: "A constant such as `'2020-01-01'::timestamptz` in a named statement keeps the value that it got at the Parse, also after the session has changed `TimeZone` or a similar setting. As on a server, it is converted again after a change of the search path, or of the role under row security. A server also does so whenever it discards the plan, as after ANALYZE or DDL. Through the router, that may or may not happen. Use a parameter, or a time with an offset.",
+    why: 'The router may parse the statement again on another connection, under the settings of its last conversion.',
     allows: null,
   },
   {

@@ -390,7 +390,7 @@ export const SETTINGS_TABLE = {
     default: 20,
     scope: 'routers',
     description:
-      'Megabytes in which each worker keeps the analyses and texts of statements. A statement takes about 4 kB for each role and database that uses it. One that does not fit is parsed again.',
+      'Megabytes in which each worker keeps the analyses and texts of statements. A statement takes about 4 kB, and its analysis 400 bytes for each further role or database that uses it. One that does not fit is parsed again.',
   },
   'proxy.holdTimeoutMs': {
     type: { min: 0, max: 3_600_000 },

@@ -33,7 +33,9 @@ function findReasonNotToReplay(facts: ConnectionLossFacts): string | null {
     first?.control === 'begin' &&
     requests.every(({ control }) => control === 'none' || control === 'begin');
   if (transaction === 'elsewhere' || (transaction === 'none' && !isNewTransaction))
-    return 'it ran outside a recorded transaction';
+    return server === 'primary' && first?.mayCommit && first.responseStarted
+      ? 'part of its response had been sent'
+      : 'it ran outside a recorded transaction';
   if (!requests.every(canResend)) return 'part of it had been sent or answered';
   if (requests.some(({ isOutOfAttempts }) => isOutOfAttempts)) return OUT_OF_ATTEMPTS;
   // A transaction that changed nothing can commit without a replay.
@@ -53,7 +55,8 @@ function explainUnknownCommit({ transactionId, responseStarted }: LostRequestFac
   return responseStarted ? 'part of its response had been sent' : 'the server had not reported its transaction ID';
 }
 
-const canResend = ({ isComplete, responseStarted }: LostRequestFacts): boolean => isComplete && !responseStarted;
+const canResend = ({ isComplete, awaitsSync, responseStarted }: LostRequestFacts): boolean =>
+  (isComplete || awaitsSync) && !responseStarted;
 
 /**
  * Returns the doubt to resolve for each request. Every request must be an autocommit transaction, except that the first
@@ -85,12 +88,15 @@ const isHarmless = ({ mayCommit, mayHaveExternalEffects }: LostRequestFacts): bo
   !mayCommit && !mayHaveExternalEffects;
 
 /**
- * Returns true if the backend committed nothing of the request and did not start any later request. Either the backend
- * reported that it aborted the statement, or it exited without sending the transaction ID, which precedes the commit.
+ * Returns true if the backend committed nothing of the request and did not start any later request: it had not
+ * received the Sync, it reported that it aborted the statement, or it exited without sending a message that precedes the
+ * commit. That is the transaction ID, or the ReadyForQuery of a request that leaves its transaction open.
  */
 function isKnownNotCommitted(request: LostRequestFacts, { receivedAllOutput }: ConnectionLossFacts): boolean {
-  const { responseStarted, error, transactionId } = request;
-  return !responseStarted && (error === 'fatal' || (transactionId === 'requested' && receivedAllOutput));
+  const { awaitsSync, responseStarted, error, transactionId, statusAfter, control, mayCommit } = request;
+  if (awaitsSync || (error === 'fatal' && !responseStarted)) return true;
+  const staysOpen = statusAfter !== 'I' && !mayCommit && (control === 'none' || control === 'begin');
+  return receivedAllOutput && (transactionId === 'requested' || staysOpen);
 }
 
 /**
@@ -121,7 +127,10 @@ function retryOrFail(facts: ConnectionLossFacts, reason: string): readonly (Retr
   );
   // A read-only transaction that has returned nothing yet starts again on another server.
   const canRestart = onReplica && requests.every(({ isComplete, responseStarted }) => isComplete && !responseStarted);
-  const isOutcomeUnknown = !onReplica && requests[0]?.error !== 'fatal' && requests.some(({ mayCommit }) => mayCommit);
+  const firstUncommitted = requests.findIndex(request => isKnownNotCommitted(request, facts));
+  const mayHaveEnded = firstUncommitted < 0 ? requests : requests.slice(0, firstUncommitted);
+  const isOutcomeUnknown =
+    !onReplica && requests[0]?.error !== 'fatal' && mayHaveEnded.some(({ mayCommit }) => mayCommit);
   // An aborted request is retried only if all later requests are. Otherwise their errors would overtake its response.
   const lastNotAborted = requests.map(request => wasAbortedByServer(request, facts)).lastIndexOf(false);
   return requests.map((request, i) => {

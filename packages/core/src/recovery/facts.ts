@@ -25,6 +25,8 @@ export interface LostRequestFacts {
   readonly control: 'none' | 'begin' | 'commit' | 'end';
   /** False if the client has not sent the request's Sync yet. */
   readonly isComplete: boolean;
+  /** True if only a Sync could commit the request's work on the primary, and the router has not sent one. */
+  readonly awaitsSync: boolean;
   /** True if the request has been sent as often as allowed. */
   readonly isOutOfAttempts: boolean;
   /** True for a read that a replica may run. */

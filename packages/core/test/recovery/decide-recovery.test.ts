@@ -44,6 +44,7 @@ describe('when a connection is lost', () => {
     statusBefore: 'I',
     statusAfter: 'I',
     control: 'none',
+    awaitsSync: false,
     isComplete: true,
     isOutOfAttempts: false,
     isReplicaRead: false,
@@ -222,7 +223,7 @@ describe('when a connection is lost', () => {
     [
       'a half-answered write, after an exit',
       { ...EXITED, ...alone(write({ ...ID_PENDING, ...STARTED })) },
-      abandon('part of its response had been sent', UNKNOWN),
+      abandon('part of its response had been sent', ROLLED_BACK),
     ],
     ['an untracked write', alone(write()), abandon(UNTRACKED, UNKNOWN)],
     ['a write without its ID', alone(write(ID_PENDING)), abandon(NO_ID, UNKNOWN)],

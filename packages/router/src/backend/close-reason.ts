@@ -87,7 +87,7 @@ export class CloseReason {
    */
   get receivedAllOutput(): boolean {
     if (this.#error === null || this.#closedByRouter) return false;
-    // On the same machine no data is in transit, so everything that was sent has arrived.
+    // On the same machine no data is in transit, so everything that fitted the TCP window has arrived.
     if (this.isOnSameMachine) return this.#endOfInput !== null;
     return this.#networkPath === 'direct' && this.#endOfInput === 'ended';
   }

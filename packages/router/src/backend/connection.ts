@@ -16,6 +16,7 @@ import {
   NO_LEFTOVERS,
   type ServerRunId,
 } from '@understudy/core/routing';
+import { isParserSetting } from '@understudy/core/sql';
 import {
   type BackendCancelKey,
   BackendMessageType,
@@ -323,7 +324,17 @@ class Connection implements FrameHandler {
 
   /** True if the open transaction may have changed how texts are parsed, which `appliedSettings` does not show. */
   get hasUnknownParserSettings(): boolean {
-    return this.statementCache.hasRunWithUnknownSettings || this.parameters !== this.#parametersWhenIdle;
+    const [now, before] = [this.parameters, this.#parametersWhenIdle];
+    if (this.statementCache.hasRunWithUnknownSettings) return true;
+    return (
+      now !== before &&
+      [...now].some(([name, value]) => value !== before.get(name) && isParserSetting(name.toLowerCase()))
+    );
+  }
+
+  /** The same for the search path and the role. */
+  get hasUnknownPath(): boolean {
+    return this.statementCache.hasRunWithUnknownPath || this.parameters !== this.#parametersWhenIdle;
   }
 
   get unfinishedWork(): UnfinishedWork | null {

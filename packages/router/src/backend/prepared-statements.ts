@@ -4,7 +4,7 @@
 // A "sync group" is a sequence of extended-protocol messages up to a Sync. After an error, the server skips the rest of
 // the group.
 
-import { MAX_ANALYZED_BYTES, type StatementCacheEntry } from '@understudy/core/sql';
+import { type StatementCacheEntry } from '@understudy/core/sql';
 import {
   type ErrorFields,
   encodeErrorResponse,
@@ -48,12 +48,26 @@ export interface ClientPreparedStatement {
   readonly parsedFromCache: boolean;
   /** The client_encoding of the text. */
   readonly encoding?: string | undefined;
-  /** The settings at the Parse of a named statement with constants; see requests/parse-settings.ts. */
-  readonly parseSettings?: SettingValueMap | undefined;
+  /** Set for a named statement with constants that depend on settings; see requests/parse-settings.ts. */
+  readonly conversion?: ConstantConversion | undefined;
+  /** Set once such a statement is no longer shared: the conversion that its copy on each backend has. */
+  readonly copies?: WeakMap<object, ConstantConversion> | undefined;
   /** The answer to the client's own Parse. That of `backendStatement` may name the tables of another client. */
   readonly description?: StatementDescription | undefined;
   /** The number of Binds that were sent for the statement, to any backend. */
   readonly runCount?: number;
+}
+
+/** The state in which one server would have a prepared statement. */
+export interface ConstantConversion {
+  /** The settings under which the constants got their values. */
+  readonly settings: SettingValueMap;
+  /** The settings at the statement's last use, of which the search path and the role matter. */
+  readonly lastUse: SettingValueMap;
+  /** The schemas and the role at that use, if a backend has reported them. */
+  readonly resolved?: { readonly schemas: string; readonly role: string };
+  /** Undefined until a backend has said whether a table of the statement has row security. */
+  readonly hasRowSecurity?: boolean | undefined;
 }
 
 type WritableStatement = { -readonly [Field in keyof ClientPreparedStatement]: ClientPreparedStatement[Field] };
@@ -65,6 +79,7 @@ export function beginParse(
   source: 'backend' | 'cache',
 ): void {
   statement.encoding ??= encoding;
+  statement.copies = undefined;
   statement.parsedFromCache = source === 'cache';
   statement.state = source === 'cache' ? 'accepted' : 'pending';
 }
@@ -75,8 +90,18 @@ export function acceptParse(statement: WritableStatement, description?: Statemen
   if (description !== undefined) statement.description = description;
 }
 
-export function recordParseSettings(statement: WritableStatement, settings: SettingValueMap): void {
-  statement.parseSettings = settings;
+/** Records the statement's state after a use on `connection`. */
+export function recordConversion(
+  statement: WritableStatement,
+  conversion: ConstantConversion | undefined,
+  connection?: object,
+): void {
+  statement.conversion = conversion;
+  if (conversion && connection) statement.copies?.set(connection, conversion);
+}
+
+export function startTrackingCopies(statement: WritableStatement): void {
+  statement.copies = new WeakMap();
 }
 
 /** Records that the client's Parse has failed or was skipped. */
@@ -123,6 +148,7 @@ const CONFIRMED = -1;
 const CUSTOM_PLAN_RUNS = 5;
 /** The limit for the texts of a backend's statements. The backend needs many times as much for their plans. */
 const MAX_TEXT_BYTES = 8 * 1024 * 1024;
+const MAX_IDLE_TEXT_BYTES = 256 * 1024;
 const CLOSE_STATEMENT = 'S'.charCodeAt(0);
 
 /**
@@ -185,6 +211,9 @@ export class BackendStatementCache {
     return this.#hasRunWithUnknownSettings;
   }
 
+  /** True once a statement was executed that may have changed the search path or the role. */
+  hasRunWithUnknownPath = false;
+
   /** Records SQL that changes how the backend reads later statements. */
   recordChange(change: 'parser-settings' | 'name-resolution' | 'temporary-objects'): void {
     if (change === 'parser-settings') this.#hasUnknownSettings = true;
@@ -196,7 +225,7 @@ export class BackendStatementCache {
   onRelease(): void {
     this.#hasTempObjects = false;
     // An idle connection must not keep a large text in memory after its client has left.
-    if ((this.#unnamed?.statement.text.textBytes ?? 0) > MAX_ANALYZED_BYTES) this.#unnamed = null;
+    if ((this.#unnamed?.statement.text.textBytes ?? 0) > MAX_IDLE_TEXT_BYTES) this.#unnamed = null;
   }
 
   /** Records that the client's unnamed portal has ended without the backend's knowledge. */
@@ -232,7 +261,7 @@ export class BackendStatementCache {
 
   onTransactionEnd(): void {
     this.#hasUnknownSettings = this.#hasRunWithUnknownSettings = false;
-    this.#mayResolveNamesDifferently = false;
+    this.#mayResolveNamesDifferently = this.hasRunWithUnknownPath = false;
   }
 
   /**
@@ -346,9 +375,11 @@ export class BackendStatementCache {
         return;
       case FrontendMessageType.execute:
         this.#hasRunWithUnknownSettings = this.#hasUnknownSettings;
+        this.hasRunWithUnknownPath = this.#mayResolveNamesDifferently;
         return;
       case FrontendMessageType.query:
         this.#hasRunWithUnknownSettings = this.#hasUnknownSettings;
+        this.hasRunWithUnknownPath = this.#mayResolveNamesDifferently;
         this.#unnamed = null;
         this.#syncGroup += 1;
         return;

@@ -2,15 +2,16 @@
 // prepared statements that backends created from it. This lets clients share prepared statements.
 
 import {
+  type AnalyzedText,
   estimateEntryBytes,
   hashKey,
   SegmentedCache,
   type SqlClassifier,
   type StatementCacheEntry,
+  TextTrait,
 } from '@understudy/core/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import { EMPTY_LIST } from './deque.ts';
-import { mayMatch } from './search-text.ts';
 import {
   isSameStatementDescription,
   listUserDefinedTypes,
@@ -99,8 +100,8 @@ export interface CachedQueryText {
   readonly textBytes: number;
   readonly hash: number;
   readonly classification: StatementCacheEntry;
-  /** True if the text has a constant that depends on the time of parsing, such as `'today'::date`. */
-  readonly hasTimeLiteral: boolean;
+  /** A mask of `TextTrait`s. */
+  readonly traits: number;
   /**
    * True for FETCH and EXECUTE. Their result columns come from the named cursor or prepared statement, and are fixed at
    * parse time. The name may later refer to another cursor or statement, so a statement prepared from such a text
@@ -219,16 +220,9 @@ export class QueryTextCache {
     return entry;
   }
 
-  /** Like {@link getOrCreate}, for a text that only the server can decode. The entry is neither cached nor shared. */
-  createUndecodableEntry(chunk: Buffer, start: number, textEnd: number, end: number): CachedQueryText {
-    return this.#createEntry(
-      chunk,
-      start,
-      textEnd,
-      end,
-      0,
-      this.#classifier.classifyUnscannable(chunk, start, textEnd),
-    );
+  /** Like {@link getOrCreate}, for a text that the caller has analyzed. The entry is neither cached nor shared. */
+  createUncached(chunk: Buffer, start: number, textEnd: number, end: number, analyzed: AnalyzedText): CachedQueryText {
+    return this.#createEntry(chunk, start, textEnd, end, 0, analyzed);
   }
 
   #discardOutdatedStatements(text: CachedQueryText): void {
@@ -239,8 +233,8 @@ export class QueryTextCache {
   }
 
   /** True if an existing prepared statement for the text behaves the same as a newly parsed one. */
-  isReusable({ hasTimeLiteral, usesCursorOrStatementColumns }: CachedQueryText): boolean {
-    return !hasTimeLiteral && !usesCursorOrStatementColumns && !this.#isSharingDisabled();
+  isReusable({ traits, usesCursorOrStatementColumns }: CachedQueryText): boolean {
+    return !(traits & TextTrait.relativeTime) && !usesCursorOrStatementColumns && !this.#isSharingDisabled();
   }
 
   /**
@@ -322,7 +316,7 @@ export class QueryTextCache {
     textEnd: number,
     end: number,
     hash: number,
-    classification: StatementCacheEntry = this.#classifier.classifyBytes(chunk, start, textEnd),
+    { classification, traits }: AnalyzedText = this.#classifier.analyze(chunk, start, textEnd),
   ): CachedQueryText {
     const { textAndParameterTypes, textBytes, unnamedParse, userDefinedTypes } = copyText(
       chunk.subarray(start, end),
@@ -335,7 +329,7 @@ export class QueryTextCache {
       userDefinedTypes,
       hash,
       classification,
-      hasTimeLiteral: mayMatch(TIME_LITERAL_PATTERN, chunk, start, textEnd),
+      traits,
       usesCursorOrStatementColumns: classification.parsed.effects.some(
         ({ kind }) => kind === 'fetch-cursor' || kind === 'execute',
       ),
@@ -368,9 +362,3 @@ const DML_REASON_CODES: ReadonlySet<string> = new Set([
   'writing-cte',
   'row-lock',
 ]);
-
-/**
- * Matches the words now, today, tomorrow and yesterday, except in a function call such as `now()`. The pattern does not
- * look for quotes, because the words can appear inside a range, array or row literal, with any kind of quoting.
- */
-const TIME_LITERAL_PATTERN = /(?<![a-z_])(?:now|today|tomorrow|yesterday)(?![a-z_]|\s*\()/i;

@@ -33,7 +33,12 @@ export class WriteBuffer {
   #totalBytes = 0;
   #wasFull = false;
   #isScheduled = false;
-  readonly #flushLater = (): void => void this.flush();
+  /** While this is true, only {@link flush} writes. The owner must not add more than a few messages meanwhile. */
+  isHeld = false;
+  readonly #flushLater = (): void => {
+    this.#isScheduled = false;
+    if (!this.isHeld) this.flush();
+  };
   readonly #isKernelSocket: boolean;
   /** The socket's descriptor while nothing is queued in its stream, and otherwise `NO_DESCRIPTOR`. */
   #fd = NO_DESCRIPTOR;
@@ -70,6 +75,7 @@ export class WriteBuffer {
    * Call `flush` before closing the socket.
    */
   flushSoon(): boolean {
+    if (this.isHeld) return true;
     if (this.#wasFull || this.#totalBytes > MAX_COPY_BYTES || !this.#isKernelSocket) return this.flush();
     if (this.#count === 0 || this.#isScheduled) return true;
     this.#isScheduled = true;

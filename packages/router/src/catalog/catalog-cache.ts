@@ -1,8 +1,8 @@
 // A database's cached catalog as the sessions of one role use it. All roles share one `CatalogPoller`, which documents
 // the methods that are passed on to it.
 
-import { CatalogSnapshot, LatestCatalogLookup } from '@understudy/core/sql';
-import type { CatalogPoller } from './catalog-poller.ts';
+import { CatalogSnapshot, LatestCatalogLookup, type SchemaChange } from '@understudy/core/sql';
+import { type CatalogPoller, type LoadGoal } from './catalog-poller.ts';
 
 const NO_SETTINGS: ReadonlySet<string> = new Set();
 
@@ -38,6 +38,22 @@ export class CatalogCache {
     return this.#poller.mayLackStatefulCode;
   }
 
+  get hasPostponedPoll(): boolean {
+    return this.#poller.hasPostponedPoll;
+  }
+
+  get isUnavailable(): boolean {
+    return this.#poller.isUnavailable;
+  }
+
+  hasCodeAsOf(atMs: number, missingNames: readonly string[]): boolean {
+    return this.#poller.hasCodeAsOf(atMs, missingNames);
+  }
+
+  recordChangeCount(count: string | null, change: SchemaChange): boolean {
+    return this.#poller.recordChangeCount(count, change);
+  }
+
   keepPolling(): void {
     this.#poller.keepPolling();
   }
@@ -62,7 +78,7 @@ export class CatalogCache {
     return this.#poller.getReadWaitMs(freshWaitMs);
   }
 
-  waitForLoad(timeoutMs: number): Promise<void> {
-    return this.#poller.waitForLoad(timeoutMs);
+  waitForLoad(timeoutMs: number, goal?: LoadGoal): Promise<void> {
+    return this.#poller.waitForLoad(timeoutMs, goal);
   }
 }

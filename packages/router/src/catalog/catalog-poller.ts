@@ -53,6 +53,9 @@ const USE_RATE_WINDOW_MS = 5_000;
 /** The limit for each query. Loading a large catalog takes many queries. */
 const QUERY_TIMEOUT_MS = 30_000;
 
+/** A wait ends when the copy is up to date, or already with the next poll. */
+export type LoadGoal = 'up-to-date' | 'next-poll';
+
 export interface CatalogPollerOptions {
   /** Returns the servers that can be queried, the primary first. */
   readonly servers: () => readonly ServerAddress[];
@@ -97,7 +100,7 @@ export class CatalogPoller {
   /** Names that have been looked up recently. If such a name is still not in the copy, no object has that name. */
   readonly #lookedUpNames = new Set<string>();
   #lookedUpNamesClearedAtMs = 0;
-  readonly #loadWaiters = new Set<() => void>();
+  readonly #loadWaiters = new Map<() => void, LoadGoal>();
   #wasUsedSinceLastPoll = true;
   #usedAtMs = 0;
   /** Statements per second, as of `#usedAtMs`. */
@@ -125,6 +128,8 @@ export class CatalogPoller {
   /** When polls began to fail, or null if the last one succeeded. Statements do not wait for a failing poller. */
   #failingSinceMs: number | null = null;
   #isUnreadable = false;
+  #lacksConnection = false;
+  readonly #changeCounts = new Map<SchemaChange, string | null>();
   #stopped = false;
   /** The duration of the fingerprint query, which every poll of a busy database runs. */
   #scanDurationMs = 0;
@@ -154,6 +159,37 @@ export class CatalogPoller {
   /** True if clients use the database, but polls have been failing for a while. The copy is then stale. */
   get isUnreadable(): boolean {
     return this.#isUnreadable && this.#isPolling;
+  }
+
+  /** True if the catalog is unreadable, or the poller has long been waiting for a connection. */
+  get isUnavailable(): boolean {
+    return this.#stopped || this.#isUnreadable || this.#lacksConnection;
+  }
+
+  /**
+   * Returns true if the copy has all code with side effects that statements may have run until `atMs` (monotonic clock),
+   * as far as the router can know. `missingNames` are their names that the copy lacks. Otherwise asks for a poll.
+   */
+  hasCodeAsOf(atMs: number, missingNames: readonly string[]): boolean {
+    const hasUnreadChange = this.#handledInvalidations !== this.#invalidations || (this.#needsPoll && this.#isPolling);
+    if (this.#polledAtMs > atMs || (!hasUnreadChange && this.areKnownMissing(missingNames))) return true;
+    if (!this.#isPollingSuspended) this.recordUse(missingNames);
+    return false;
+  }
+
+  /**
+   * Records a result of `CATALOG_CHANGE_COUNT_QUERY`. Returns false if it is the same as after the last such
+   * `change`. Otherwise the caller must report the change, so that a report follows each recorded count.
+   */
+  recordChangeCount(count: string | null, change: SchemaChange): boolean {
+    const hasChanged = count === null || count !== this.#changeCounts.get(change);
+    this.#changeCounts.set(change, count);
+    return hasChanged;
+  }
+
+  /** True during a run of minor changes, for all of which one poll is due. */
+  get hasPostponedPoll(): boolean {
+    return this.#postponement !== null;
   }
 
   /** True if statements have run in the database recently. */
@@ -264,8 +300,8 @@ export class CatalogPoller {
     return this.#scanDurationMs <= MAX_POLL_SPEEDUP * waitMs ? waitMs : 0;
   }
 
-  /** Resolves when a poll has brought the copy up to date, when a poll fails, or after `timeoutMs`. */
-  waitForLoad(timeoutMs: number): Promise<void> {
+  /** Resolves when a poll has reached the goal, when a poll fails, or after `timeoutMs`. */
+  waitForLoad(timeoutMs: number, goal: LoadGoal = 'up-to-date'): Promise<void> {
     // A stopped poller never loads again. Wait for the timeout anyway, so that a caller that retries in a loop does not
     // starve the event loop.
     if (this.#stopped) return new Promise(resolve => void setTimeout(resolve, timeoutMs).unref());
@@ -276,7 +312,7 @@ export class CatalogPoller {
         resolve();
       };
       const timer = setTimeout(done, timeoutMs);
-      this.#loadWaiters.add(done);
+      this.#loadWaiters.set(done, goal);
       this.#startPollingIfWanted();
     });
   }
@@ -318,7 +354,7 @@ export class CatalogPoller {
     this.graph = null;
     this.#index = new CatalogIndex();
     this.#options.onUpdate();
-    for (const done of this.#loadWaiters) done();
+    for (const [done] of this.#loadWaiters) done();
   }
 
   async #pollLoop(): Promise<void> {
@@ -352,14 +388,14 @@ export class CatalogPoller {
     this.#failingSinceMs = null;
     if (this.#isUnreadable) this.#options.onReadability(null);
     this.#isUnreadable = false;
-    if (!this.#isPollUrgent) for (const done of this.#loadWaiters) done();
+    for (const [done, goal] of this.#loadWaiters) if (goal === 'next-poll' || !this.#isPollUrgent) done();
   }
 
   /** No server responds, or the role may not read the catalog. */
   #onPollFailed(error: Error): void {
     this.#connection?.destroy(error);
     this.#connection = null;
-    for (const done of this.#loadWaiters) done();
+    for (const [done] of this.#loadWaiters) done();
     const now = performance.now();
     this.#failingSinceMs ??= now;
     // The database was dropped, so stop polling. Test suites drop hundreds of databases, and each further attempt to
@@ -378,13 +414,14 @@ export class CatalogPoller {
     if (existing !== null && !existing.isLost && this.#isOnPreferredServer(existing)) return existing;
     this.#closeConnection();
     // On a full server, the wait for a connection can be long.
-    const outage = setTimeout(() => (this.#needsPoll = true), MAX_OUTAGE_MS).unref();
+    const outage = setTimeout(() => (this.#needsPoll = this.#lacksConnection = true), MAX_OUTAGE_MS).unref();
     const opened = await this.#openFirstAvailableServer().finally(() => clearTimeout(outage));
     if (this.#stopped || this.#isPollingSuspended) {
       opened.end();
       throw new Error('nobody asks for the database any more');
     }
     this.#connection = opened;
+    this.#lacksConnection = false;
     // pg_upgrade gives functions and other objects new OIDs, so the copy is read again from the start.
     const major = Number.parseInt(opened.parameters.get('server_version') ?? '0', 10);
     if (major !== (this.#major ?? major)) {

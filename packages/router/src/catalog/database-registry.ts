@@ -8,7 +8,7 @@ import {
   SegmentedCache,
   SqlClassifier,
   type SqlParser,
-  type StatementCacheEntry,
+  StatementCache,
 } from '@understudy/core/sql';
 import { LRUCache } from 'lru-cache';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -41,6 +41,9 @@ function toFunctionOverrides(
   return { allow: new Set(options.allowFunctions), deny: new Set(options.denyFunctions) };
 }
 
+const describeFunctionOptions = ({ allowFunctions, denyFunctions, extensionFunctions }: RouterOptions): string =>
+  JSON.stringify([allowFunctions, denyFunctions, extensionFunctions]);
+
 /** The router's cached state for one role in one database. */
 export interface DatabaseCaches {
   readonly classifier: SqlClassifier;
@@ -72,11 +75,10 @@ export class DatabaseRegistry {
   readonly #announcePoll: (database: string, digest: string) => void;
   /** The functions that the options allow or deny. The classifiers hold this same object, so it is updated in place. */
   readonly #overrides: FunctionRoutingOverrides;
+  #functionOptions: string;
   readonly #databases = new Map<string, Database>();
   /** All roles and databases share these two. The larger part goes to the one whose misses need the parser. */
-  readonly #classifications = new SegmentedCache<StatementCacheEntry>(
-    () => 0.6 * this.#options.statementCacheMb * 2 ** 20,
-  );
+  readonly #classifications = new StatementCache(() => 0.6 * this.#options.statementCacheMb * 2 ** 20);
   readonly #texts = new SegmentedCache<CachedQueryText>(() => 0.4 * this.#options.statementCacheMb * 2 ** 20);
   /**
    * Names (GIDs) of two-phase transactions that changed the schema before PREPARE TRANSACTION. One set covers all
@@ -105,13 +107,14 @@ export class DatabaseRegistry {
     this.#getServers = servers;
     this.#getConnections = getConnections;
     this.#overrides = toFunctionOverrides(options);
+    this.#functionOptions = describeFunctionOptions(options);
   }
 
-  /**
-   * Called when the options have changed. Updates the allowed and denied functions, and discards cached
-   * classifications.
-   */
+  /** Discards the cached classifications if the options about functions have changed. */
   onOptionsChanged(): void {
+    const functionOptions = describeFunctionOptions(this.#options);
+    if (functionOptions === this.#functionOptions) return;
+    this.#functionOptions = functionOptions;
     Object.assign(this.#overrides, toFunctionOverrides(this.#options));
     for (const { poller } of this.#databases.values()) poller.renewGraph();
   }

@@ -2,8 +2,9 @@
 // and the process ID that the client has received. The client thus sees what looks like a single backend, although many
 // backends serve it.
 
+import { isAscii } from 'node:buffer';
 import type { Socket } from 'node:net';
-import { canScanSqlBytes, MAX_SEARCHED_BYTES } from '@understudy/core/sql';
+import { canScanSqlBytes } from '@understudy/core/sql';
 import {
   BackendMessageType,
   backend,
@@ -17,11 +18,8 @@ import {
   type ReportedParameters,
   updateReportedParameters,
 } from '../backend/reported-parameters.ts';
-import { mayMatch } from '../backend/search-text.ts';
 import { WriteBuffer } from '../backend/write-buffer.ts';
 
-/** Matches a change of a custom setting whose name the router can decode only from UTF-8. */
-const SETS_NON_ASCII_NAME = /(?:\bset\s+(?:session\s+)?|set_config\s*\(\s*')(?=[^\s=']*\.)[^\s=']*[\x80-\xff]/i;
 const BACKSLASH = 92;
 const { READY_FOR_QUERY } = backend;
 /**
@@ -41,7 +39,7 @@ export class ClientStream {
   /** The parameter values for which `#canScanAnySql` was last computed; see {@link canScanSql}. */
   #scanCheckedParameters: ReportedParameters = NO_REPORTED_PARAMETERS;
   #canScanAnySql = true;
-  #isUtf8 = false;
+
   readonly #deferredNotifications: (() => void)[] = [];
   #deferredBytes = 0;
   /** The process ID that the client received in BackendKeyData. */
@@ -151,6 +149,11 @@ export class ClientStream {
     return this.#out.flushSoon() || this.#recording !== null;
   }
 
+  /** See `WriteBuffer.isHeld`. */
+  setHeld(isHeld: boolean): void {
+    this.#out.isHeld = isHeld;
+  }
+
   /** Writes the buffered output at once. */
   flush(): void {
     this.#out.flush();
@@ -222,16 +225,15 @@ export class ClientStream {
   canScanSql(text: Buffer, start: number, end: number): boolean {
     if (this.#scanCheckedParameters !== this.#reportedParameters) {
       this.#scanCheckedParameters = this.#reportedParameters;
-      this.#isUtf8 = this.#reportedParameters.get('client_encoding') === 'UTF8';
+
       this.#canScanAnySql = canScanSqlBytes(
         this.#reportedParameters.get('client_encoding') ?? '',
         this.#reportedParameters.get('standard_conforming_strings') ?? 'on',
       );
     }
-    if (this.#canScanAnySql) return this.#isUtf8 || !mayMatch(SETS_NON_ASCII_NAME, text, start, end);
-    if (end - start > MAX_SEARCHED_BYTES) return false;
-    for (let i = start; i < end; i++) if ((text[i] as number) >= 128 || text[i] === BACKSLASH) return false;
-    return true;
+    if (this.#canScanAnySql) return true;
+    const sql = text.subarray(start, end);
+    return isAscii(sql) && !sql.includes(BACKSLASH);
   }
 
   /** Records a parameter value as reported. Returns false if the client already has that value. */

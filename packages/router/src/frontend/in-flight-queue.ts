@@ -23,6 +23,7 @@ import {
   restoreClientStatementNamesInError,
   restoreClientStatementNamesInNotice,
 } from '../backend/prepared-statements.ts';
+import { sameBytes } from '../backend/statement-description.ts';
 import { commitNotReplicatedError } from '../errors.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
@@ -58,6 +59,8 @@ const MAX_WITHHELD_BYTES = 64 * 1024;
 const MAX_PAGED_READ_BYTES = 1024 * 1024;
 /** A notice may report the progress of a long statement, so it is not withheld for longer than this. */
 const MAX_NOTICE_DELAY_MS = 1_000;
+
+export const COMMIT_TAG: Buffer = backend.encodeCommandComplete('COMMIT');
 
 const isNotice = ({ type }: MessageRange): boolean => type === BackendMessageType.noticeResponse;
 
@@ -153,8 +156,10 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   }
 
   /** Call this before further messages of the last request are sent. */
-  extendLast(): void {
+  extendLast(commit: InFlightRequest['commit']): void {
     const entry: Entry = this.last!;
+    entry.commit = commit;
+    entry.bytesReadAtSend = entry.connection.socket.bytesRead;
     entry.statusAfter = describeRequest(entry.request).statusAfter[entry.statusBefore];
   }
 
@@ -181,6 +186,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     if (type === BackendMessageType.commandComplete) {
       entry.hasCompletedStatement = true;
       entry.commandCompleteCount += 1;
+      entry.hasCommitTag ||= end - start === COMMIT_TAG.length && sameBytes(COMMIT_TAG, chunk, start, end);
       this.#observer.onCommandComplete(entry);
       if (wasConvertedToExtendedProtocol(entry))
         return void (entry.withheldCommandComplete = { type, chunk, start, end });
@@ -198,7 +204,11 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     if (isPaged && (entry.wasSuspended || entry.bytes > MAX_PAGED_READ_BYTES))
       return this.markForRetry(this.#observer.onRowLimitExceeded(entry));
     if (entry.withheldMessages !== null) {
-      if (isPreResultMessage(type) || isPaged || (entry.commit !== null && entry.bytes <= MAX_WITHHELD_BYTES)) {
+      if (
+        isPreResultMessage(type) ||
+        isPaged ||
+        ((entry.commit !== null || !entry.request.complete) && entry.bytes <= MAX_WITHHELD_BYTES)
+      ) {
         entry.withheldMessages = append(entry.withheldMessages, { type, chunk, start, end });
         return;
       }
@@ -459,7 +469,8 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   onChunkEnd(): void {
     const entry = this.head;
     // The request has no Sync yet, so the client may have sent Flush and be waiting for the withheld messages.
-    if (entry !== undefined && !entry.request.complete) this.#sendWithheld(entry);
+    if (entry !== undefined && !entry.request.complete && entry.connection.closeReason.fatalError === null)
+      this.#sendWithheld(entry);
     this.#observer.flushClient();
   }
 

@@ -83,7 +83,7 @@ export class SessionReadCounter {
     this.#stats.countRead(from.member, code);
     this.#stats.readRoutes.offerExample(code, {
       fingerprint: text.fingerprint,
-      index,
+      index: text.binding?.order?.[index] ?? index,
       // The detail of any other reason may quote a server's error, and with it a value.
       detail: code === statement.reason.code ? statement.reason.detail : '',
       database: this.#user.database,

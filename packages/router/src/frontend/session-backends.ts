@@ -37,6 +37,8 @@ export class SessionBackends {
   /** Number of requests sent since the last checkout. */
   #requestsSinceCheckout = 0;
   hasEnded = false;
+  /** The connection that has run a text which the router has not analyzed. */
+  #retired: BackendConnection | null = null;
   /**
    * The server role (primary or replica) for which the next checkout must open a new connection, because state that
    * other clients left on pooled connections would affect this session. Null if any connection will do.
@@ -171,10 +173,16 @@ export class SessionBackends {
     return this.#requestsSinceCheckout >= FAIR_SHARE_REQUESTS && connection.pool?.isExhausted === true;
   }
 
+  /** Has the connection closed when the session gives it up, because no command is known to clean it. */
+  retire(connection: BackendConnection): void {
+    this.#retired = connection;
+  }
+
   /** Returns a connection with nothing in flight to its pool. */
   release(connection: BackendConnection): void {
     this.detach(connection);
-    this.#context.pools.release(connection);
+    if (connection === this.#retired) connection.discard(new Error('it has run SQL that was not analyzed'));
+    else this.#context.pools.release(connection);
   }
 
   /**
@@ -220,6 +228,8 @@ export class SessionBackends {
   #dispose(primary: BackendConnection | null, replica: BackendConnection | null, state: SessionState): void {
     if (replica !== null) this.#context.pools.release(replica);
     if (primary === null) return;
+    if (primary === this.#retired || state.awaitingCatalog !== null)
+      return primary.discard(new Error('the client is gone'));
     const isClean = primary.isIdle && !state.pins.isPinned && !state.pins.needsAudit && !state.settings.needsReadBack;
     // A connection that still needs an audit is also closed: server-side code may have defined custom settings on it,
     // and DISCARD ALL does not remove their names.

@@ -12,6 +12,7 @@ import {
 import type { BackendConnection } from '../backend/connection.ts';
 import { SessionEnded } from '../backend/errors.ts';
 import { type RouterFailure } from '../errors.ts';
+import { COMMIT_TAG } from '../frontend/in-flight-queue.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
@@ -23,6 +24,12 @@ import { joinReplayGateIfLocked } from './replay-trigger.ts';
 import { findUnnoticedWrites } from './unnoticed-writes.ts';
 
 type Components = SessionComponents<'context' | 'classifier' | 'catalog' | 'state' | 'queue' | 'responder'>;
+
+/**
+ * Output that exceeds the window waits in the backend's socket, and is discarded if the backend exits with unread input.
+ * A missing message then proves nothing. TCP starts with a window of ten segments (RFC 6928).
+ */
+const MIN_TCP_WINDOW_BYTES = 12_000;
 
 /** A lost connection, with the work that was on it. */
 export interface ConnectionLoss {
@@ -60,6 +67,7 @@ export function recoverFromConnectionLoss(components: Components, loop: SessionL
   switch (decision.kind) {
     case 'replay':
       if (transaction !== null) state.pins.revertUncommittedChannels();
+      if (from.role === 'primary' && state.pins.awaitsCatalog) state.recordBackendStateLost();
       if (lost.length > 0) context.stats.countRetry('lost');
       return requeueWithDoubts(components, loss, decision.doubts);
     case 'check-commit-status':
@@ -96,7 +104,9 @@ function describeLoss(
     server: from.role,
     cause: cause.message,
     wasTerminated: cause instanceof SessionEnded,
-    receivedAllOutput: from.closeReason.receivedAllOutput,
+    receivedAllOutput:
+      from.closeReason.receivedAllOutput &&
+      lost.every(each => from.socket.bytesRead - each.bytesReadAtSend < MIN_TCP_WINDOW_BYTES),
     isMidRow: from.isMidRow && lost[0]?.responseStarted === true,
     session: {
       ...state.recoveryFacts,
@@ -161,13 +171,20 @@ function markForRecovery(entry: InFlightRequest, doubt: RequestDoubt, wasRunning
   );
 }
 
-function toLostCommit({ connection, commit, withheldMessages, withheldCommandComplete }: InFlightRequest): LostCommit {
+function toLostCommit({
+  connection,
+  commit,
+  withheldMessages,
+  withheldCommandComplete,
+  hasCommitTag,
+}: InFlightRequest): LostCommit {
   if (commit?.xid === undefined) throw new Error('the status of a commit without a transaction ID cannot be checked');
   const response =
-    commit.idQueryTiming === 'after-statement'
+    commit.idQueryTiming !== 'before-commit'
       ? [...(withheldMessages ?? []), ...(withheldCommandComplete === null ? [] : [withheldCommandComplete])].map(
           ({ chunk, start, end }) => chunk.subarray(start, end),
         )
       : null;
+  if (commit.idQueryTiming === 'before-last-statement' && !hasCommitTag) response!.push(COMMIT_TAG);
   return { ...commit, xid: commit.xid, response, serverRun: connection.serverRunId };
 }

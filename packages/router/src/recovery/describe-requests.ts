@@ -4,6 +4,7 @@ import type { LostRequestFacts } from '@understudy/core/recovery';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { isReplayable, mayCommit, mayHaveExternalEffects, opensTransaction } from '../requests/description/outcomes.ts';
+import { commitsOnlyAtSync } from '../requests/description/statements.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 
 /** `transactionMayHaveWritten` refers to the requests of the open transaction that had completed. */
@@ -24,6 +25,11 @@ export function describeLostRequests(
       statusAfter,
       control: describeControl(request),
       isComplete: request.complete,
+      awaitsSync:
+        !request.complete &&
+        entry.connection.role === 'primary' &&
+        !request.runsUnknownSql &&
+        request.statements.every(commitsOnlyAtSync),
       isOutOfAttempts: request.progress.isOutOfAttempts,
       isReplicaRead:
         (request.kind !== 'function' && request.destination === 'replica' && request.complete) ||
@@ -32,11 +38,16 @@ export function describeLostRequests(
       mayCommit: mayCommit(request, statusBefore, statusBefore !== 'I' && mayHaveWritten),
       mayHaveExternalEffects: mayHaveExternalEffects(request),
       isUndoneByAbort: isUndoneByAbort(entry),
-      transactionId: commit === null ? 'not-requested' : commit.xid === undefined ? 'requested' : 'received',
+      transactionId: describeTransactionId(commit),
       responseStarted,
       error: entry.willRetry ? 'discarded' : entry.abortedByFatal ? 'fatal' : entry.failed ? 'error' : 'none',
     };
   });
+}
+
+function describeTransactionId(commit: InFlightRequest['commit']): LostRequestFacts['transactionId'] {
+  if (commit !== null && commit.xid === undefined) return 'requested';
+  return commit === null || commit.idQueryTiming === 'before-first-commit' ? 'not-requested' : 'received';
 }
 
 function describeControl(request: ClientRequest): LostRequestFacts['control'] {

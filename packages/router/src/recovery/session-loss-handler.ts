@@ -10,6 +10,7 @@ import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { mayCommit } from '../requests/description/outcomes.ts';
 import { type AsynchronousCommit } from '../requests/pending-commit.ts';
+import { type RequestsAwaitingCatalog } from '../state/request-analysis.ts';
 import type { SessionLoss } from '../state/session-loss.ts';
 import { findSurvivingCommit } from './asynchronous-commits.ts';
 import { CATALOG_POLL_MS, mayHaveChangedSessionState } from './external-effects.ts';
@@ -156,6 +157,8 @@ export class SessionLossHandler {
   }
 
   async #verifyStatefulCode(loss: SessionLoss): Promise<void> {
+    for (; loss.awaitingCatalog.length > 0; loss.awaitingCatalog.shift())
+      loss.ranStatefulCode ||= await this.#hasLeftUnauditedState(loss.awaitingCatalog[0]!);
     const finished = [...loss.unauditedRequests];
     const rolledBack = [...loss.unauditedRequestsInTransaction];
     const ranStatefulCode =
@@ -164,6 +167,23 @@ export class SessionLossHandler {
     loss.ranStatefulCode ||= ranStatefulCode;
     loss.unauditedRequests.splice(0, finished.length);
     loss.unauditedRequestsInTransaction.splice(0, rolledBack.length);
+  }
+
+  async #hasLeftUnauditedState(requests: RequestsAwaitingCatalog): Promise<boolean> {
+    const { context, classifier, catalog, state } = this.#components;
+    for (
+      const deadlineAtMs = performance.now() + context.options.holdTimeoutMs;
+      performance.now() <= deadlineAtMs;
+      await catalog.waitForLoad(CATALOG_POLL_MS)
+    ) {
+      const effects = requests.analyze(classifier, catalog);
+      if (effects === null) continue;
+      if (effects.sideEffects === 'unknown' || effects.sideEffects === 'permanent') return true;
+      return (
+        effects.sideEffects !== 'nothing' && !effects.settingNames.every(name => state.customSettingNames.has(name))
+      );
+    }
+    return true;
   }
 
   #mayTakeSessionLocks(requests: readonly ClientRequest[]): boolean {

@@ -22,6 +22,7 @@ import type { CachedQueryText } from '../backend/query-text-cache.ts';
 import { type RequestDescription } from './description/request-description.ts';
 import { createRequestProgress, type RequestProgress } from './request-progress.ts';
 import { type RequestState } from './request-state.ts';
+import { SettingNames } from './setting-names.ts';
 import type { StatementNameChange } from './statement-names.ts';
 
 /** One client message, as a range of the chunk in which it arrived. */
@@ -87,6 +88,10 @@ interface RequestContent {
   destination: QueryDestination;
   /** The request executes a portal whose SQL text the router does not know, or is a fast-path function call. */
   runsUnknownSql: boolean;
+  /** The `TextTrait`s of the request's simple Query. */
+  queryTraits: number;
+  /** The names in the first `messageCount` messages, and in those that were freed. Use `getSettingNames`. */
+  settingNames: { readonly names: SettingNames; messageCount: number } | null;
   /** Arrival time on the monotonic clock. */
   readonly arrivedAtMs: number;
   /** The request cannot be replayed, because COPY data or part of a long batch was discarded after it was sent. */
@@ -108,6 +113,8 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number, 
     effects: EMPTY_LIST,
     destination: 'session',
     runsUnknownSql: false,
+    queryTraits: 0,
+    settingNames: null,
     arrivedAtMs,
     isTruncated: false,
     usedStaleCatalog: false,
@@ -168,6 +175,18 @@ function addExecution(request: RequestContent, text: StatementCacheEntry): void 
 const extend = <T>(list: readonly T[], items: readonly T[], executionCount: number): readonly T[] =>
   items.reduce(append<T>, executionCount === 1 ? [...list] : list);
 
+export function addTextTraits(request: RequestContent, traits: number): void {
+  request.queryTraits |= traits;
+}
+
+/** Returns the names of settings that the request's messages so far pass to functions. Each message is read once. */
+export function getSettingNames(request: RequestContent): SettingNames {
+  const found = (request.settingNames ??= { names: new SettingNames(), messageCount: 0 });
+  while (found.messageCount < request.messages.length)
+    found.names.addMessage(request.messages[found.messageCount++]!, request.executedTexts.at(-1)?.parsed);
+  return found.names;
+}
+
 /** Records the description of the request as it is now, and returns it. */
 export const keepDescription = (request: RequestContent, description: RequestDescription): RequestDescription =>
   (request.description = description);
@@ -203,6 +222,8 @@ function wasRecentlyExecuted({ executedTexts }: RequestContent, text: StatementC
 export function freeSentMessagesOfOversizedBatch(request: RequestContent, maxBytes: number): readonly ClientMessage[] {
   if (request.bytes <= maxBytes) return [];
   const freed = request.messages.slice(1, request.progress.sentMessageCount);
+  getSettingNames(request);
+  request.settingNames!.messageCount -= freed.length;
   request.messages = request.messages.toSpliced(1, freed.length);
   request.isTruncated = true;
   request.progress.markSent(1);

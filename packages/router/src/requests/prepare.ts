@@ -25,6 +25,7 @@ import {
   linkStatement,
   type PrepareOutcome,
   refuseParse,
+  startTrackingCopies,
 } from '../backend/prepared-statements.ts';
 import {
   type BackendPreparedStatement,
@@ -33,7 +34,6 @@ import {
   type QueryTextCache,
   STATEMENT_NAME_PREFIX,
 } from '../backend/query-text-cache.ts';
-import { mayMatch } from '../backend/search-text.ts';
 import { DESCRIBE_UNNAMED, DescribeHandler, type StatementDescription } from '../backend/statement-description.ts';
 import { cannotPrepareError } from '../errors.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
@@ -191,7 +191,7 @@ const maySuspendWrite = (message: ClientMessage): boolean =>
   message.type === FrontendMessageType.execute &&
   getRowLimit(message) > 0 &&
   message.statement?.classification.parsed.statements[0]?.kind === 'write' &&
-  mayMatch(/returning/i, message.statement.text.textAndParameterTypes);
+  message.statement.classification.parsed.hasReturning;
 
 /** Returns the response to a Bind or Describe whose statement is invalid or cannot be prepared exactly, or null. */
 export function findRefusal(
@@ -222,14 +222,24 @@ export function findRefusal(
 }
 
 /**
+ * A shared statement is used only under the settings of its Parse, because any use may convert its constants again. A
+ * statement whose own Parse is still pending on this backend is exact as it is.
+ */
+const needsOwnCopy = (statement: ClientPreparedStatement, connection: BackendConnection): boolean =>
+  statement.conversion !== undefined &&
+  statement.state === 'accepted' &&
+  statement.backendStatement !== null &&
+  (statement.copies !== undefined || mayParseDifferently(statement, connection));
+
+/**
  * Returns true if the statement must be prepared again although the backend may have it: so that its constants keep
  * their values, or so that the client's next run of a shared statement gets a plan of its own.
  */
 function needsNewPlan(statement: ClientPreparedStatement, connection: BackendConnection): boolean {
   const { statementCache, appliedSettings } = connection;
   const { backendStatement } = statement;
-  if (backendStatement !== null && mayParseDifferently(statement, connection))
-    return !statementCache.hasAsParsed(backendStatement);
+  if (needsOwnCopy(statement, connection))
+    return statement.copies?.get(connection) !== statement.conversion || !statementCache.hasAsParsed(backendStatement!);
   return (
     !statement.classification.parsed.isKeyLookup &&
     statementCache.mayReusePlanEarly(statement) &&
@@ -248,10 +258,11 @@ export function ensurePrepared(
 ): string {
   const { connection } = target;
   const { backendStatement } = statement;
-  const mustReplan = message.type === FrontendMessageType.bind && needsNewPlan(statement, connection);
+  const isOwn = statement.conversion !== undefined && needsOwnCopy(statement, connection);
+  const mustReplan = (isOwn || message.type === FrontendMessageType.bind) && needsNewPlan(statement, connection);
   if (backendStatement !== null && !mustReplan && connection.statementCache.has(backendStatement))
     return backendStatement.backendStatementName;
-  if (connection.statementCache.hasUnnamed(statement)) return '';
+  if (!isOwn && connection.statementCache.hasUnnamed(statement)) return '';
   if (backendStatement !== null) return prepareWithName(message, statement, target).backendStatementName;
   // The client parsed this statement earlier in the request, as the backend's unnamed statement. A later Parse has
   // replaced the unnamed statement, so parse the text again.
@@ -292,9 +303,13 @@ function resolveBackendStatement(
   textCache: QueryTextCache,
 ): BackendPreparedStatement {
   const { backendStatement } = statement;
-  if (backendStatement !== null && connection.statementCache.has(backendStatement)) return backendStatement;
+  const leavesSharing = statement.copies === undefined && needsOwnCopy(statement, connection);
+  if (leavesSharing) startTrackingCopies(statement);
+  else if (backendStatement !== null && (statement.copies || connection.statementCache.has(backendStatement)))
+    return backendStatement;
   const parserSettingsKey = connection.appliedSettings.parserSettingsKey;
   if (
+    leavesSharing ||
     backendStatement === null ||
     connection.statementCache.hasUnknownSettings ||
     backendStatement.parserSettingsKey !== parserSettingsKey
@@ -386,7 +401,12 @@ export function findStatementsNeedingColumnCheck(
     if (!backendStatement.description?.resultColumnsKey && !followsLimitedWrite && !needsOwnGroup) continue;
     const mustReplan = type === FrontendMessageType.bind && needsNewPlan(statement, connection);
     if (!mustReplan && connection.statementCache.has(backendStatement)) continue;
-    if (!losesUnnamedStatement && connection.statementCache.hasUnnamed(statement)) continue;
+    if (
+      !losesUnnamedStatement &&
+      !needsOwnCopy(statement, connection) &&
+      connection.statementCache.hasUnnamed(statement)
+    )
+      continue;
     if (!parses(request, statement)) found = append(found, statement);
   }
   return found;

@@ -44,6 +44,8 @@ export class RequestQueue extends Deque<ClientRequest> {
 
   /** Puts requests back at the front of the queue for a retry. */
   requeue(requests: readonly ClientRequest[]): void {
+    // A request stays in the queue until its Sync has been sent.
+    if (this.size > 0 && this.head === requests.at(-1)) this.shift();
     for (const request of requests) {
       request.progress.markSent(0);
       this.bytes += request.progress.countQueuedBytes(request.bytes);

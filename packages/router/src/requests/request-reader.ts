@@ -1,8 +1,11 @@
 // Builds requests from a client's messages: classifies their SQL, resolves the names of prepared statements and
 // portals, and performs the steps that `decideProtocolStep` returns. Everything that a client sends passes here first.
 
+import { setImmediate as nextTurn } from 'node:timers/promises';
 import { routeReason } from '@understudy/core/routing';
 import {
+  type AnalyzedText,
+  Fingerprinter,
   getSoleTransactionControl,
   isEndOfTransaction,
   type ParsedQuery,
@@ -21,10 +24,11 @@ import {
 import { EMPTY_LIST } from '../backend/deque.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { QueryTextCache } from '../backend/query-text-cache.ts';
-import { mayMatch } from '../backend/search-text.ts';
 import { messageTooLargeError, tooManyPreparedStatementsError } from '../errors.ts';
+import { type RouterOptions } from '../options.ts';
 import {
   addSqlTextToRequest,
+  addTextTraits,
   appendMessage,
   type ClientMessage,
   type ClientRequest,
@@ -35,6 +39,7 @@ import {
   markRunsUnknownSql,
   onlyPreparesStatements,
 } from './client-request.ts';
+import { customSettingNamesDefinedBy } from './description/statements.ts';
 import { withDeallocateSql } from './empty-statement.ts';
 import { REFUSED_MESSAGE_TYPE } from './prepare.ts';
 import {
@@ -59,6 +64,11 @@ const MAX_PENDING_NAMES = 1_000;
 /** The most messages that one execution of a statement takes: Close, Parse, Describe, Bind, Describe, Execute. */
 const MAX_MESSAGES_PER_EXECUTION = 6;
 
+/** A longer text is scanned in steps of this size, between which the router serves other clients. */
+const SCAN_STEP_BYTES = 32 * 1024;
+
+type ReaderLimits = Pick<RouterOptions, 'maxBatchBytes' | 'maxAnalyzedBytes'>;
+
 /** The consumer of a client's requests, implemented by the session. */
 export interface RequestReceiver {
   /** Called when a request is complete, and each time that a flushed one has grown. */
@@ -82,6 +92,7 @@ export interface RequestReceiver {
    * settings.
    */
   canScanSql(chunk: Buffer, start: number, end: number): boolean;
+  usesUtf8(): boolean;
   /** Returns false if a parameter of this user-defined type runs no code that the query's classification lacks. */
   mayParameterTypeAddEffects(typeOid: number, query: ParsedQuery): boolean;
   /** Called when deferred messages may have become processable for a reason other than a completed request. */
@@ -102,8 +113,9 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   readonly #receiver: RequestReceiver;
   readonly #classifier: SqlClassifier;
   readonly #textCache: QueryTextCache;
-  /** A request of this size is dispatched before its Sync arrives, so that no client can exhaust memory. */
-  readonly #maxPartBytes: number;
+  readonly #limits: ReaderLimits;
+  /** The scan of the long text in the first deferred message. */
+  #longText: Fingerprinter | null = null;
   readonly #statementNames = new PreparedStatementNames();
   readonly #portals = new PortalNames();
   #state: ProtocolState = 'idle';
@@ -120,11 +132,15 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   /** While this is true, the caller must not read from the client; see {@link resume}. */
   hasDeferredMessages = false;
 
-  constructor(receiver: RequestReceiver, classifier: SqlClassifier, textCache: QueryTextCache, maxPartBytes: number) {
+  constructor(receiver: RequestReceiver, classifier: SqlClassifier, textCache: QueryTextCache, limits: ReaderLimits) {
     this.#receiver = receiver;
     this.#classifier = classifier;
     this.#textCache = textCache;
-    this.#maxPartBytes = maxPartBytes;
+    this.#limits = limits;
+  }
+
+  get isScanning(): boolean {
+    return this.#longText !== null;
   }
 
   /** True if the deferred messages can be processed now. */
@@ -145,6 +161,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
       : { type, chunk, start, end, statement: null, targetsPortal: false, nameChange: null };
     if (!this.hasDeferredMessages) this.#handle(message);
     if (this.hasDeferredMessages) this.#deferredMessages.push(message);
+    else this.#longText = null;
   }
 
   #handle(message: MessageDraft): void {
@@ -273,7 +290,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
 
   isFull(): boolean {
     const { bytes, messages } = this.#request!;
-    return bytes >= this.#maxPartBytes && messages.length >= MAX_MESSAGES_PER_EXECUTION;
+    return bytes >= this.#limits.maxBatchBytes && messages.length >= MAX_MESSAGES_PER_EXECUTION;
   }
 
   /** Nothing may follow the transaction's end. A Bind stays with its Execute, because a portal cannot move. */
@@ -341,12 +358,36 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
    */
   #mustWaitForParser({ parsed }: StatementCacheEntry, replacement: Promise<void>): boolean {
     if (parsed.reason.code !== 'parser-failed') return false;
+    this.#deferUntil(replacement);
+    return true;
+  }
+
+  #deferUntil(event: Promise<void>): void {
     this.#defer(() => false);
-    void replacement.then(() => {
+    void event.then(() => {
       this.#isUnblocked = () => true;
       this.#receiver.resume();
     });
-    return true;
+  }
+
+  /** Analyzes a text that is long or cannot be scanned. Returns null for others, and if the message was deferred. */
+  #analyzeIfUnusual(chunk: Buffer, start: number, end: number): AnalyzedText | null {
+    if (end - start > this.#limits.maxAnalyzedBytes) return this.#classifier.createUnknown('too-long');
+    if (!this.#receiver.canScanSql(chunk, start, end)) return this.#classifier.createUnknown('read-otherwise');
+    if (end - start <= SCAN_STEP_BYTES) return null;
+    if (this.#longText !== null) return this.#classifier.analyzeScanned(this.#longText);
+    this.#longText = new Fingerprinter();
+    this.#longText.begin(chunk, start, end);
+    this.#deferUntil(scanInSteps(this.#longText));
+    return null;
+  }
+
+  /** The classifier decodes names as UTF-8, and the router must know the name of a setting to read it back. */
+  #misreadsSettingName({ effects }: ParsedQuery): boolean {
+    return (
+      !this.#receiver.usesUtf8() &&
+      customSettingNamesDefinedBy(effects).some(name => Buffer.byteLength(name) > name.length)
+    );
   }
 
   #handleQuery(message: MessageDraft): void {
@@ -354,18 +395,21 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     if (chunk[end - 1] !== 0 || end - start <= FRAME_HEADER_BYTES)
       throw new ProtocolError('a Query message has no end');
     const { parserReplacement } = this.#classifier;
-    const isScannable = this.#receiver.canScanSql(chunk, start + FRAME_HEADER_BYTES, end - 1);
-    const sql = isScannable
-      ? this.#classifier.classifyBytes(chunk, start + FRAME_HEADER_BYTES, end - 1)
-      : this.#classifier.classifyUnscannable(chunk, start + FRAME_HEADER_BYTES, end - 1);
+    let analyzed = this.#analyzeIfUnusual(chunk, start + FRAME_HEADER_BYTES, end - 1);
+    if (this.hasDeferredMessages) return;
+    analyzed ??= this.#classifier.analyze(chunk, start + FRAME_HEADER_BYTES, end - 1);
+    const { parsed } = analyzed.classification;
+    if (parsed.effects.length > 0 && this.#misreadsSettingName(parsed))
+      analyzed = this.#classifier.createUnknown('read-otherwise');
+    const sql = analyzed.classification;
     if (parserReplacement && this.#mustWaitForParser(sql, parserReplacement)) return;
     if (this.#mustWaitForName(getNameDeallocatedByQuery(sql))) return;
-    const request = mayCopyIn(sql, chunk, start, end)
+    const request = mayCopyIn(sql)
       ? this.#advance(message, 'query-copy')
       : sql.parsed.statements.length < 2
         ? this.#advance(message, 'query')
         : this.#advanceByParts(message, sql.parsed);
-    if (request !== null) this.#applyQuery(request, message, sql);
+    if (request !== null) this.#applyQuery(request, message, analyzed);
     this.#add(request, message);
   }
 
@@ -383,12 +427,13 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     for (const [i, text] of parts.entries()) {
       const request = this.#beginRequest();
       const message = createMessage(FrontendMessageType.query, frontend.encodeQuery(text));
-      this.#applyQuery(request, message, this.#classifier.classifyText(text));
+      this.#applyQuery(request, message, this.#classifier.analyze(Buffer.from(text)));
       this.#complete(appendMessage(request, message), i < parts.length - 1 ? 'part' : 'last');
     }
   }
 
-  #applyQuery(request: ClientRequest, message: MessageDraft, sql: StatementCacheEntry): void {
+  #applyQuery(request: ClientRequest, message: MessageDraft, { classification: sql, traits }: AnalyzedText): void {
+    if (traits !== 0) addTextTraits(request, traits);
     message.statement = this.#findExistingStatement(getNameDeallocatedByQuery(sql));
     if (sql.parsed.effects.length > 0) message.nameChange = this.#applyDeallocations(sql, message.statement, request);
     this.#removeUnnamedStatement(request);
@@ -445,9 +490,21 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
       }
     }
     const { parserReplacement } = this.#classifier;
-    const text = this.#receiver.canScanSql(chunk, nameEnd + 1, textEnd)
-      ? this.#textCache.getOrCreate(chunk, nameEnd + 1, textEnd, end)
-      : this.#textCache.createUndecodableEntry(chunk, nameEnd + 1, textEnd, end);
+    const analyzed = this.#analyzeIfUnusual(chunk, nameEnd + 1, textEnd);
+    if (this.hasDeferredMessages) return;
+    let text =
+      analyzed === null
+        ? this.#textCache.getOrCreate(chunk, nameEnd + 1, textEnd, end)
+        : this.#textCache.createUncached(chunk, nameEnd + 1, textEnd, end, analyzed);
+    const { parsed } = text.classification;
+    if (parsed.effects.length > 0 && this.#misreadsSettingName(parsed))
+      text = this.#textCache.createUncached(
+        chunk,
+        nameEnd + 1,
+        textEnd,
+        end,
+        this.#classifier.createUnknown('read-otherwise'),
+      );
     if (parserReplacement && this.#mustWaitForParser(text.classification, parserReplacement)) return;
     const deallocatedStatementName = getDeallocatedName(text.classification);
     if (this.#mustWaitForName(deallocatedStatementName)) return;
@@ -464,7 +521,8 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
       state: 'pending',
       parsedFromCache: false,
       encoding: undefined,
-      parseSettings: undefined,
+      conversion: undefined,
+      copies: undefined,
       description: undefined,
       runCount: 0,
     };
@@ -523,7 +581,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     );
     const sql = this.#resolve(message, statement);
     if (!statement || sql === null) return this.#addUnknownSql(this.#advance(message, 'statement'), message);
-    const messageClass = mayCopyIn(sql, statement.text.textAndParameterTypes) ? 'execute-copy' : 'portal';
+    const messageClass = mayCopyIn(sql) ? 'execute-copy' : 'portal';
     const request = this.#advance(message, messageClass, sql);
     if (request === null) return;
     addSqlTextToRequest(request, sql, true);
@@ -549,12 +607,15 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   }
 }
 
-/** Returns false if the SQL cannot start COPY FROM STDIN. A text that the router cannot parse is searched instead. */
-function mayCopyIn({ parsed }: StatementCacheEntry, text: Buffer, start?: number, end?: number): boolean {
-  for (const { kind, reason } of parsed.statements) {
-    if (reason.code === 'copy-in') return true;
-    if (kind === 'unknown' && mayMatch(/\bstd(?:in|out)\b/i, text, start, end)) return true;
-  }
+async function scanInSteps(fingerprinter: Fingerprinter): Promise<void> {
+  while (!fingerprinter.advance(SCAN_STEP_BYTES)) await nextTurn();
+}
+
+/** Returns false if the SQL cannot start COPY FROM STDIN. */
+function mayCopyIn({ parsed, fingerprint }: StatementCacheEntry): boolean {
+  // The fingerprint has every keyword, and no grammar starts a COPY without that one.
+  if (parsed.reason.code === 'unparsable') return Buffer.from(fingerprint).includes('copy');
+  for (const { kind, reason } of parsed.statements) if (reason.code === 'copy-in' || kind === 'unknown') return true;
   return false;
 }
 

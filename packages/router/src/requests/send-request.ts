@@ -19,11 +19,12 @@ import {
   refuseParse,
 } from '../backend/prepared-statements.ts';
 import { encodeCloseOfStatement, type QueryTextCache } from '../backend/query-text-cache.ts';
+import { affectsNameResolution } from '../backend/settings-set.ts';
 import { requestTransactionId } from '../backend/transaction-id.ts';
 import { type ClientMessage, type ClientRequest, containsDeallocateAll } from './client-request.ts';
 import { describeRequest } from './description/describe-request.ts';
 import { type RequestDescription } from './description/request-description.ts';
-import { changesNameResolution, mayChangeSetting } from './description/statements.ts';
+import { bindSettingNames, changesNameResolution, isCommit, mayChangeSetting } from './description/statements.ts';
 import {
   encodeQueryWithDeallocateSql,
   prepareForDeallocate,
@@ -31,6 +32,7 @@ import {
   sendRecordedDescription,
 } from './empty-statement.ts';
 import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
+import { recordUse } from './parse-settings.ts';
 import { type PendingCommit } from './pending-commit.ts';
 import { returnsNoRows } from './portals.ts';
 import {
@@ -59,7 +61,7 @@ export interface SendContext {
  * Writes the request's unsent messages to a backend, using the backend's names for prepared statements.
  * Statements that the backend lacks are prepared first.
  *
- * With `commit`, the query for the transaction's ID precedes the Sync. In that case, a simple Query is converted to
+ * With `commit`, the query for the transaction's ID precedes the Sync or the COMMIT. A simple Query is converted to
  * the extended protocol, because the Query would otherwise commit before that query runs. Such a Query must
  * be a single statement without parameters.
  */
@@ -85,8 +87,14 @@ export function sendRequest(
     request.progress.markSent(1);
     return;
   }
+  const commitAt =
+    commit === null
+      ? -1
+      : commit.idQueryTiming === 'after-statement'
+        ? request.messages.length - 1
+        : findCommitMessage(request);
   for (let i = request.progress.sentMessageCount; i < request.messages.length; i++) {
-    if (commit !== null && i === request.messages.length - 1) requestCommitId(commit, connection);
+    if (i === commitAt) requestCommitId(commit!, connection);
     sendMessage(request.messages[i] as ClientMessage, target);
   }
   if (!request.complete) connection.exchange(frontend.FLUSH);
@@ -135,9 +143,11 @@ export function recordEffectsOnConnection(
   if (catalogLookup.snapshot !== null && description.callsStatefulCode)
     connection.record({ kind: 'search-path-changed' });
   if (description.sideEffects !== 'nothing') statementCache.forgetInternalStatements();
-  if (description.sideEffects === 'unknown' || listSettingsSetByCode(description, catalogLookup).some(isParserSetting))
+  const inCode = listSettingsSetByCode(description, catalogLookup);
+  if (description.sideEffects === 'unknown' || inCode.some(isParserSetting))
     statementCache.recordChange('parser-settings');
-  for (const effect of effects) {
+  if (inCode.some(affectsNameResolution)) statementCache.recordChange('name-resolution');
+  for (const effect of bindSettingNames(effects, request)) {
     if (mayChangeSetting(effect, isParserSetting) || (effect.kind === 'discard' && effect.target === 'all')) {
       statementCache.recordChange('parser-settings');
       connection.record({ kind: 'plans-became-stale' });
@@ -256,6 +266,13 @@ const WITHOUT_ACKNOWLEDGEMENT: ResponseHandler = {
   rewrite: frame => (frame.length > FRAME_HEADER_BYTES ? frame : null),
 };
 
+/** Returns the index of the request's first Execute of a COMMIT, or -1. */
+export const findCommitMessage = ({ messages }: ClientRequest): number =>
+  messages.findIndex(
+    ({ type, statement }) =>
+      type === FrontendMessageType.execute && statement?.classification.parsed.statements.some(isCommit),
+  );
+
 /** Has the backend send the transaction's ID before it starts to commit. */
 export function requestCommitId(commit: PendingCommit, connection: BackendConnection): void {
   requestTransactionId(connection, 'flush-immediately', xid => void (commit.xid = xid));
@@ -308,6 +325,7 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
   const refusal = findRefusal(message, statement, target, isOnBackend);
   if (refusal !== null) return sendFailingParse(refusal, connection);
   const name = ensurePrepared(message, statement, target);
+  if (statement.conversion !== undefined) recordUse(statement, connection);
   connection.statementCache.recordRun(statement, name);
   if (name === statement.clientName) connection.forward(message);
   else connection.forwardBind(message, name);
@@ -332,7 +350,10 @@ function sendDescribe(message: ClientMessage, target: RequestOnConnection): void
     (target.request.progress.inTransaction && connection.status !== 'E' && !analyzesQuery(target.request));
   if (avoidsParse && description?.response && !isPrepared(statement, connection))
     return sendRecordedDescription(description, connection);
-  connection.exchange(frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(message, statement, target) }));
+  const name = ensurePrepared(message, statement, target);
+  if (statement.conversion !== undefined && statement.state === 'accepted' && !avoidsParse)
+    recordUse(statement, connection);
+  connection.exchange(frontend.encodeDescribe({ kind: 'statement', name }));
 }
 
 /**

@@ -1,16 +1,9 @@
 // Audits a session's backend after a transaction that may have changed session state. An audit queries the session's
 // settings and its pins (state such as temporary tables that ties the session to the backend).
 
-import {
-  buildFunctionKindsQuery,
-  type FunctionCall,
-  getBuiltinCategory,
-  mayKeepState,
-  type SideEffectLevel,
-} from '@understudy/core/sql';
+import { type SideEffectLevel } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import { sessionLockOnReplicaError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
@@ -20,11 +13,12 @@ import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
 import { auditCustomSettings, auditEverything, queryPins, readBackSettings } from './read-back.ts';
+import { type SchemaChangeTracker } from './schema-changes.ts';
 
-type Components = SessionComponents<'context' | 'catalog' | 'state' | 'backends'>;
+type Components = SessionComponents<'context' | 'catalog' | 'state' | 'backends' | 'classifier' | 'inFlight' | 'queue'>;
 
-/** A transaction that calls this many functions that the cached catalog lacks pins its session. */
-const MAX_UNKNOWN_FUNCTIONS = 1_000;
+/** A session that awaits the catalog checks it after each poll, or after this time. */
+const CATALOG_REVIEW_MS = 200;
 
 /** Tracks which of a session's requests still need an audit, and runs the audits. */
 export class SessionAuditor {
@@ -50,11 +44,17 @@ export class SessionAuditor {
    * back is postponed while further requests are in flight on the backend.
    */
   #needsSettingsReadBack = false;
-  /** The functions that were missing from the cached catalog when the session called them, since the last audit. */
-  readonly #unknownFunctionNames = new Set<string>();
+  readonly #schemaChanges: Readonly<SchemaChangeTracker>;
+  #nextReview: Promise<void> | null = null;
   #runningAudit: Promise<void> | null = null;
 
-  constructor(components: Components, waiter: Readonly<RequestWaiter>, loop: SessionLoop) {
+  constructor(
+    components: Components,
+    waiter: Readonly<RequestWaiter>,
+    loop: SessionLoop,
+    schemaChanges: Readonly<SchemaChangeTracker>,
+  ) {
+    this.#schemaChanges = schemaChanges;
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
@@ -75,13 +75,6 @@ export class SessionAuditor {
     else if (this.#changedByCode !== 'anything')
       this.#changedByCode = sideEffects === 'settings' ? 'custom-settings' : 'anything';
     if (this.#unauditedRequests.length < MAX_UNAUDITED_REQUESTS) this.#unauditedRequests.push(request);
-    const { lookup } = this.#components.catalog;
-    const isUnknown = (call: FunctionCall): boolean =>
-      getBuiltinCategory(call.name) === null && lookup.getFunctionEffects(call) === null;
-    // `unknownFunctions` covers only reads. The catalog may have been loaded since they were classified.
-    for (const { parsed } of request.texts)
-      for (const { name } of [...parsed.unknownFunctions, ...parsed.functions.filter(isUnknown)])
-        if (this.#unknownFunctionNames.size < MAX_UNKNOWN_FUNCTIONS) this.#unknownFunctionNames.add(name);
   }
 
   /** Call this when a transaction has ended, but its connection is still in use and cannot be audited yet. */
@@ -130,7 +123,56 @@ export class SessionAuditor {
     const isUrgent =
       context.options.poolMode === 'transaction' || context.topologyTracker.topology.primary.kind === 'draining';
     if (state.pins.areUnconfirmed && isUrgent) state.pins.requireAudit();
-    if (state.pins.needsAudit || state.settings.needsReadBack) this.#blockOnAudit(this.#auditPrimary(primary));
+    if (
+      state.pins.needsAudit ||
+      state.settings.needsReadBack ||
+      state.awaitingCatalog ||
+      this.#schemaChanges.unconfirmed
+    )
+      this.#blockOnAudit(this.#auditPrimary(primary));
+  }
+
+  /**
+   * Ends the pin of a session that awaits the catalog, if that has arrived. Returns false if the session's next request
+   * must wait.
+   */
+  reviewUnknownRequests(): boolean {
+    const {
+      state,
+      backends: { primary },
+      inFlight,
+      queue,
+    } = this.#components;
+    if (state.status !== 'I' || inFlight.size > 0 || !primary?.isIdle) return true;
+    this.#analyzeWithCatalog(primary);
+    if (state.pins.needsAudit) this.#blockOnAudit(this.#auditPrimary(primary));
+    // During a series of migrations, a busy session would otherwise never leave its backend to others.
+    else if (state.pins.awaitsCatalog && primary.pool?.isExhausted && queue.head?.progress.claimCatalogWait())
+      this.#waiter.blockOnCancellable(queue.head, this.#nextReview!);
+    return !this.#waiter.isWaiting;
+  }
+
+  /** Applies what the catalog says about the unknown requests, or pins the session until the catalog can say it. */
+  #analyzeWithCatalog(primary: BackendConnection): void {
+    const { state, classifier, catalog } = this.#components;
+    const requests = state.awaitingCatalog;
+    if (requests === null) return;
+    const effects = requests.analyze(classifier, catalog);
+    // Without any catalog, every client would keep a backend. The audit then has to do for views and triggers.
+    if (effects === null && (!catalog.isUnavailable || requests.callsUserCode)) {
+      state.pins.setAwaitsCatalog(true);
+      this.#nextReview ??= catalog.waitForLoad(CATALOG_REVIEW_MS, 'next-poll').then(() => {
+        this.#nextReview = null;
+        this.#loop.resume();
+      });
+      return;
+    }
+    state.stopAwaitingCatalog();
+    if (effects === null || (effects.sideEffects === 'nothing' && effects.settingNames.length === 0)) return;
+    primary.record({ kind: 'untracked-code-ran' });
+    for (const name of effects.settingNames) if (!state.customSettingNames.has(name)) state.checkSettingName(name);
+    state.applySideEffects(effects.sideEffects);
+    this.#changedByCode = 'anything';
   }
 
   /**
@@ -156,12 +198,17 @@ export class SessionAuditor {
 
   async #auditPrimary(primary: BackendConnection): Promise<void> {
     const { state } = this.#components;
-    const changed = this.#changedByCode;
-    this.#changedByCode = 'nothing';
+
     this.isAuditingPrimary = true;
     try {
       await this.#runAudit(primary, async () => {
-        await this.#pinIfUnknownFunctionsKeepState(primary);
+        if (this.#schemaChanges.unconfirmed !== null) {
+          await this.#schemaChanges.confirm(primary);
+          this.#loop.flushClient();
+        }
+        this.#analyzeWithCatalog(primary);
+        const changed = this.#changedByCode;
+        this.#changedByCode = 'nothing';
         if (changed === 'nothing') await readBackSettings(primary, state);
         else if (changed === 'anything' || !(await auditCustomSettings(primary, this.#components)))
           return state.pins.applyAudit(await auditEverything(primary, this.#components));
@@ -170,23 +217,6 @@ export class SessionAuditor {
     } finally {
       this.isAuditingPrimary = false;
     }
-  }
-
-  /**
-   * A client may call a function before the router has read it, for example right after CREATE EXTENSION. No audit
-   * shows the state that such a function keeps in memory, so the backend is asked how the function is declared.
-   */
-  async #pinIfUnknownFunctionsKeepState(primary: BackendConnection): Promise<void> {
-    const names = [...this.#unknownFunctionNames];
-    this.#unknownFunctionNames.clear();
-    if (names.length === 0) return;
-    const extensions = this.#components.context.options.extensionFunctions;
-    const keepsState =
-      names.length >= MAX_UNKNOWN_FUNCTIONS ||
-      (await primary.query(buildFunctionKindsQuery(names.map(quoteAsciiLiteral)))).some(row =>
-        mayKeepState(row, extensions),
-      );
-    if (keepsState) this.#components.state.pins.add('state of an extension');
   }
 
   /**

@@ -2,7 +2,7 @@
 // knows such an ID. The router therefore checks the caller's rights as pg_signal_backend in signalfuncs.c does,
 // lets the statement run, and turns the server's `false` into the signal and `true`.
 
-import { MAX_ANALYZED_BYTES } from '@understudy/core/sql';
+import { tokenizeSql } from '@understudy/core/sql';
 import { BackendMessageType, backend, FrontendMessageType, frontend } from '@understudy/wire';
 import { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
@@ -12,7 +12,7 @@ import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import { type SessionComponents } from '../frontend/session-components.ts';
 import { type ClientSignal } from '../frontend/session-context.ts';
 import { type ClientMessage, type ClientRequest } from '../requests/client-request.ts';
-import { readParameters } from '../requests/description/statements.ts';
+import { readParameters } from '../requests/setting-names.ts';
 
 /** The largest PID on Linux (PID_MAX_LIMIT). The process IDs of clients start here, so no backend has one of them. */
 export const MIN_CLIENT_PROCESS_ID = 4_194_304;
@@ -25,9 +25,8 @@ const SIGNATURES = {
   terminate: 'pg_catalog.pg_terminate_backend(integer, bigint)',
 } as const;
 
-const COMMENTS = /\/\*.*?(?:\*\/|$)|--[^\n]*/gs;
-const LONE_CALL =
-  /^select (?:pg_catalog\.)?pg_(cancel|terminate)_backend ?\( ?(?:\$1|'?\d+'?)(?:::int(?:4|eger)?)? ?\)(?: as "?\w+"?)? ?;?$/i;
+/** IDs are looked for in this many bytes of a text or a parameter. */
+const MAX_SEARCHED_BYTES = 64 * 1024;
 
 /**
  * Call this for a request that `signalsBackend`, on its idle connection. Resolves to the handler of its execution.
@@ -42,7 +41,11 @@ export async function prepareClientSignal(
   const ids = executions.flatMap(each => each.ids).filter(id => id >= MIN_CLIENT_PROCESS_ID && id <= MAX_PROCESS_ID);
   const [processId] = ids;
   if (processId === undefined || state.status === 'E') return FOR_CLIENT;
-  const signal = LONE_CALL.exec(executions[0]!.sql)?.[1]?.toLowerCase() as ClientSignal | undefined;
+  const { isBareCall, functions } = request.executedTexts[0]!.parsed;
+  const isLoneCall = isBareCall && functions.length === 1 && executions[0]!.hasOneArgument;
+  const signal = (Object.keys(SIGNATURES) as ClientSignal[]).find(
+    each => isLoneCall && functions[0]!.name === `pg_${each}_backend`,
+  );
   const roles = await Promise.all(ids.slice(0, MAX_CHECKED_IDS).map(id => context.signalClient(id, null)));
   // The connection may belong to another client by now.
   if (backends.primary !== connection) throw new Error('the connection is gone');
@@ -73,18 +76,24 @@ export async function prepareClientSignal(
 const refuse = (code: string, message: string): StatementRefused =>
   new StatementRefused({ severity: 'ERROR', code, message });
 
-/** Returns the normalized text of a Query or a Bind, and the numbers in that text and in the parameters. */
-function describeExecution(message: ClientMessage): { sql: string; ids: number[] }[] {
+/** Returns the numbers among the constants and parameters of a Query or a Bind. */
+function describeExecution(message: ClientMessage): { hasOneArgument: boolean; ids: number[] }[] {
   const { type, chunk, start, end, statement } = message;
   const isBind = type === FrontendMessageType.bind && statement !== null;
   if (!isBind && type !== FrontendMessageType.query) return [];
   const text = isBind
     ? statement.text.textAndParameterTypes.toString('latin1', 0, statement.text.textBytes - 1)
     : frontend.readQuery(chunk, start, end);
-  const sql = text.replace(COMMENTS, ' ').replace(/\s+/g, ' ').trim();
+  const tokens = tokenizeSql(text.slice(0, MAX_SEARCHED_BYTES));
+  const constants = tokens.filter(({ kind }) => kind === 'number' || kind === 'string').map(each => each.text);
   const parameters = isBind ? readParameters(message) : [];
   const values = parameters.map(({ value, isBinary }) =>
-    isBinary && value?.length === 4 ? value.readInt32BE() : value?.subarray(0, MAX_ANALYZED_BYTES),
+    isBinary && value?.length === 4 ? value.readInt32BE() : value?.subarray(0, MAX_SEARCHED_BYTES),
   );
-  return [{ sql, ids: (`${sql} ${values}`.match(/\d+/g) ?? []).map(Number) }];
+  return [
+    {
+      hasOneArgument: tokens.every(each => each.text !== ','),
+      ids: (`${constants} ${values}`.match(/\d+/g) ?? []).map(Number),
+    },
+  ];
 }

@@ -175,7 +175,7 @@ export class ConnectionReleaser implements ReclaimableSession {
       case 'auto':
         return state.pins.isPinned || state.sequenceHold.isExpectingRead;
       case 'transaction':
-        if (!state.pins.isPinned) return false;
+        if (!state.pins.hasState) return state.pins.awaitsCatalog;
         // Transaction mode does not preserve session state. Close the connection, so that no other client sees that
         // state.
         state.pins.clear();

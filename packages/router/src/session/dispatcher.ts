@@ -71,7 +71,7 @@ export class RequestDispatcher {
     const { sendContext, backends: identity } = components;
     const session = describeSessionForCheckout(components.state, identity);
     const transport = { sendContext, allowsLanes: false, hasSharedLogin: false };
-    this.#planContext = { session, maxBatchBytes: 0, ...transport, ...IDLE_ROUTE_CONTEXT };
+    this.#planContext = { session, ...transport, ...IDLE_ROUTE_CONTEXT };
     const multiplexedReader = (this.#multiplexedReader = new MultiplexedReader(components, waiter, loop));
     const sharedReader = (this.#sharedReader = new SharedReader(components, loop));
     this.#recovery = new SessionRecovery(components, waiter);
@@ -259,7 +259,7 @@ export class RequestDispatcher {
     facts.hasReportReplica = positions.view.policy.roleReplicas.has(backends.user.identity.user);
     facts.allowsLanes = inFlight.size === 0 && options.lanes === 'on' && !this.#multiplexedReader.isClientPipelining;
     facts.session = describeSessionForCheckout(state, backends, facts.session);
-    facts.maxBatchBytes = options.maxBatchBytes;
+
     return facts;
   }
 

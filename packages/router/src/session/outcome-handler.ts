@@ -29,12 +29,12 @@ import type { AttemptOutcome } from '../requests/request-progress.ts';
 import { listSettingsSetByCode } from '../requests/send-request.ts';
 import {
   findCustomSettingValue,
-  findHelperCall,
   getAttemptedSessionEffects,
   getCommittedDiscardEffects,
   getSoleCustomSettingName,
 } from '../state/applied-effects.ts';
 import { type InFlightRequest, mayHaveCommitted } from '../state/in-flight-request.ts';
+import { analyzeCompletion, UNKNOWN_TEXT } from '../state/request-analysis.ts';
 import {
   findSettingResetsStillInEffect,
   findStartupSettingResets,
@@ -49,6 +49,7 @@ type Components = SessionComponents<
   | 'database'
   | 'classifier'
   | 'catalog'
+  | 'client'
   | 'sendContext'
   | 'state'
   | 'queue'
@@ -80,9 +81,9 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
   constructor(components: Components, waiter: Readonly<RequestWaiter>, loop: SessionLoop) {
     this.#components = components;
-    this.auditor = new SessionAuditor(components, waiter, loop);
-    this.#loop = loop;
     this.#schemaChanges = new SchemaChangeTracker(components);
+    this.auditor = new SessionAuditor(components, waiter, loop, this.#schemaChanges);
+    this.#loop = loop;
   }
 
   onCommandComplete(entry: InFlightRequest): void {
@@ -114,21 +115,36 @@ export class RequestOutcomeHandler implements InFlightObserver {
     }
     this.#mayHaveChangedCommitLevel &&= state.status !== 'I' || state.mayHaveUnauditedState;
     if (description.callsStatefulCode || description.mayChangeCommitLevel) this.#trackSettingNames(entry, description);
-    const sideEffects = entry.hasRunNothing ? 'nothing' : this.#getSideEffects(entry, description);
+    const sideEffects = this.#analyze(entry);
     if (sideEffects !== 'nothing') connection.record({ kind: 'untracked-code-ran' });
     if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, sideEffects);
     else if (!entry.isStandalone) this.#onCompletedOnPrimary(entry, status, sideEffects);
     if (isSettled && status === 'I' && !entry.failed) this.#applyCustomSetting(entry);
   }
 
-  /** The classification lacks the constants and parameters, which may name the setting that a helper function sets. */
-  #getSideEffects({ request, connection }: InFlightRequest, { sideEffects }: RequestDescription): SideEffectLevel {
-    const { catalog, state } = this.#components;
-    const call = sideEffects === 'unknown' ? findHelperCall(request, catalog.lookup.snapshot) : null;
-    if (call === null || (call.sideEffects !== 'settings' && call.sideEffects !== 'state')) return sideEffects;
-    connection.record({ kind: 'settings-defined', names: [call.name] });
-    state.checkSettingName(call.name);
-    return call.sideEffects;
+  /** Acts on the request's `RequestAnalysis`, and returns the side effects that are known so far. */
+  #analyze(entry: InFlightRequest): SideEffectLevel {
+    const { classifier, catalog, state, backends } = this.#components;
+    const { request, connection } = entry;
+    const isPrimary = connection.role === 'primary';
+    const followsOwnDefinition = isPrimary && this.#schemaChanges.followsOwnDefinition(request);
+    // The request may have waited for a migration's lock, or its batch may have outlasted a migration.
+    const hasCatalogChanged =
+      isPrimary && (catalog.mayLackStatefulCode || request.classifierGeneration !== classifier.generation);
+    const analysis =
+      isPrimary && this.#schemaChanges.hasRemovedCodeThatRan(entry)
+        ? UNKNOWN_TEXT
+        : analyzeCompletion(entry, catalog.lookup.snapshot, followsOwnDefinition || hasCatalogChanged);
+    for (const name of analysis.settingNames) {
+      connection.record({ kind: 'settings-defined', names: [name] });
+      if (name.includes('.')) state.checkSettingName(name);
+      this.#mayHaveChangedCommitLevel ||= name === 'synchronous_commit';
+    }
+    if (analysis.kind === 'unknown' && isPrimary) {
+      if (analysis.lacks === 'text') backends.retire(connection);
+      else state.awaitCatalogFor(request, followsOwnDefinition && !entry.failed);
+    }
+    return analysis.sideEffects;
   }
 
   /** Spares the read-back after a request that has set one custom setting to a known value. */
@@ -189,7 +205,9 @@ export class RequestOutcomeHandler implements InFlightObserver {
     recordLeadingPrimaryRead(state, request);
   }
 
-  #trackAsynchronousCommit({ request, connection, commit, failed, statusBefore }: InFlightRequest): void {
+  #trackAsynchronousCommit(entry: InFlightRequest): void {
+    const { request, connection, failed, statusBefore } = entry;
+    const commit = entry.commit?.idQueryTiming === 'before-first-commit' ? null : entry.commit;
     const { context, state } = this.#components;
     const level = this.#mayHaveChangedCommitLevel ? 'off' : state.settings.commitLevel;
     if (level === 'standby' && context.positions.configuredSettings.values['synchronous_standby_names']) return;
@@ -353,7 +371,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     return (
       state.status !== 'I' ||
       state.transaction?.connection === connection ||
-      state.pins.isPinned ||
+      state.pins.hasState ||
       backends.user.connectionSharing === 'dedicated'
     );
   }

@@ -27,6 +27,8 @@ export class PipelineGate {
     if (previous === undefined) return false;
     // If a standalone read fails, the rest of its transaction must be refused, and its backend would not do that.
     if (previous.isStandalone) return true;
+    // Only the response shows whether such a request has begun or ended a transaction.
+    if (describeRequest(previous.request).hasUnknownText) return true;
     // After a failed preamble, the server skips only one request.
     if (previous.hasPreamble) return true;
     // Whether a read with a row limit may stay on a replica depends on the transaction's state before and after it.

@@ -25,6 +25,7 @@ import { requestCommitId, sendRequest } from '../requests/send-request.ts';
 import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
 import { makeWayForDatabaseCommands } from './database-commands.ts';
+import { chooseBatchTracking, createPendingCommit } from './plan/commit-tracking.ts';
 import { type RequestPlan } from './plan/plan-request.ts';
 import { planSend, type SendStep } from './plan/plan-send.ts';
 import { getSetTransactionBeforeFirstQuery } from './plan/transaction-modes.ts';
@@ -164,7 +165,7 @@ export class RequestSender {
       if (describeRequest(request).checkout.mayWrite) connection.record({ kind: 'sequences-used', session: backends });
       state.unloggedData.record(request, classifier, catalog, state.transactionHasWritten);
     }
-    sendRequest(request, connection, sendContext, commit?.idQueryTiming === 'after-statement' ? commit : null);
+    sendRequest(request, connection, sendContext, commit?.idQueryTiming === 'before-commit' ? null : commit);
   }
 
   /**
@@ -219,7 +220,14 @@ export class RequestSender {
         entry.reason,
         freeSentMessagesOfOversizedBatch(request, this.#components.context.options.maxRetainedBytes),
       );
-    this.#components.inFlight.extendLast();
+    const { context, state, inFlight } = this.#components;
+    const isTracked =
+      request.complete &&
+      entry.connection.role === 'primary' &&
+      entry.connection.term === context.topologyTracker.topology.term &&
+      inFlight.size === 1;
+    const timing = isTracked ? chooseBatchTracking(request, entry.statusBefore, state) : null;
+    inFlight.extendLast(timing && createPendingCommit(timing, state, context.topologyTracker.topology));
     if (this.#mayReadOtherSequenceValues(request, entry.connection)) {
       // In a failed transaction the DISCARD fails too, and the backend then skips to a Sync, which a Query lacks.
       if (!entry.hasCompletedStatement && request.messages.at(-1)?.type === FrontendMessageType.query) {

@@ -1,15 +1,26 @@
 // Reports a session's DDL to the catalog caches of all workers when it commits. DDL that fails or is rolled back is not
 // reported, because a report sends the reads of all clients to the primary until the catalog has been checked.
+// The same holds for a statement that has changed no definition, which the backend's statistics show.
 
-import { type DdlOutcome, mayChangeCatalog, PendingDdl, type Statement } from '@understudy/core/sql';
+import {
+  CATALOG_CHANGE_COUNT_QUERY,
+  type DdlOutcome,
+  mayChangeCatalog,
+  mayDefineStatefulCode,
+  PendingDdl,
+  type SchemaChange,
+  type Statement,
+} from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
+import { type BackendConnection } from '../backend/connection.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { BATCH_THRESHOLD, type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
+import { isRollbackOrRollbackTo } from '../requests/description/statements.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { afterDatabaseCommand } from './database-commands.ts';
 
-type Components = SessionComponents<'context' | 'database' | 'catalog'>;
+type Components = SessionComponents<'context' | 'database' | 'catalog' | 'client' | 'inFlight' | 'state'>;
 
 const COMMITTED: DdlOutcome = { kind: 'committed', change: 'any' };
 
@@ -17,21 +28,75 @@ const COMMITTED: DdlOutcome = { kind: 'committed', change: 'any' };
 export class SchemaChangeTracker {
   readonly #components: Components;
   readonly #pending = new PendingDdl();
+  /** A change that the last request may have committed. The client gets its ReadyForQuery after {@link confirm}. */
+  unconfirmed: SchemaChange | null = null;
+  /** The state of a function with `definesHiddenState` that the session has defined, and that no poll has read. */
+  #unreadFunction: 'none' | 'defined' | 'may-have-run' = 'none';
 
   constructor(components: Components) {
     this.#components = components;
   }
 
+  /** Returns true if a statement of the request may have run code that its own transaction has defined. */
+  followsOwnDefinition({ statements }: ClientRequest): boolean {
+    return (
+      this.#pending.change === 'any' || (statements.length > 1 && statements.slice(0, -1).some(mayDefineStatefulCode))
+    );
+  }
+
+  /**
+   * Returns true if the session may have defined such a function, run it and removed it again, so that no catalog will
+   * show what it did. Call this for each request that has completed on the primary.
+   */
+  hasRemovedCodeThatRan({ request, failed, statusBefore }: InFlightRequest): boolean {
+    const { catalog, state } = this.#components;
+    if (this.#unreadFunction !== 'none' && statusBefore === 'I' && state.awaitingCatalog === null && !catalog.isStale)
+      this.#unreadFunction = 'none';
+    for (const statement of request.statements) {
+      const ddl = statement.kind === 'write' && statement.reason.code === 'ddl' ? statement : null;
+      if (this.#unreadFunction === 'may-have-run') {
+        if (ddl?.mayRemoveCode || (isRollbackOrRollbackTo(statement) && this.followsOwnDefinition(request)))
+          return true;
+      } else if (ddl?.definesHiddenState) this.#unreadFunction = 'defined';
+      else if (this.#unreadFunction === 'defined' && ddl === null && statement.kind !== 'transaction')
+        this.#unreadFunction = 'may-have-run';
+    }
+    return failed && this.#unreadFunction === 'may-have-run' && this.followsOwnDefinition(request);
+  }
+
   /** Call this for each request of a transaction, on any server. `status` is the transaction status afterwards. */
   onCompleted(entry: InFlightRequest, status: TransactionStatus): void {
+    this.#follow(entry, status);
+    if (this.unconfirmed === null) return;
+    const { catalog, client, inFlight } = this.#components;
+    const causesPoll = this.unconfirmed === 'any' || !catalog.hasPostponedPoll;
+    if (causesPoll && status === 'I' && inFlight.size === 0 && entry.connection.role === 'primary')
+      client.setHeld(true);
+    else this.#announce();
+  }
+
+  /** Asks the idle backend whether it has changed the catalog, and reports the change unless the answer is no. */
+  async confirm(connection: BackendConnection): Promise<void> {
+    const { client, catalog } = this.#components;
+    const rows = await connection.query(CATALOG_CHANGE_COUNT_QUERY).catch(() => null);
+    const count = rows?.[0]?.[0] ?? null;
+    if (catalog.recordChangeCount(count && `${connection.member} ${count}`, this.unconfirmed!)) this.#announce();
+    this.unconfirmed = null;
+    client.setHeld(false);
+  }
+
+  #follow(entry: InFlightRequest, status: TransactionStatus): void {
     const { request, failed, statusBefore, commandCompleteCount } = entry;
+    if ((failed || entry.hasCommitTag) && mayHaveCommittedUnseen(entry, status)) {
+      this.#report(COMMITTED);
+      for (const statement of request.statements.filter(mayChangeCatalog)) this.#pending.apply(statement, false);
+    }
     if (failed && !hasOneResultPerStatement(request)) return this.#onFailedAtUnknownStatement(entry, status);
     const completed = failed ? request.statements.slice(0, commandCompleteCount) : request.statements;
     // `statusBefore` of a pipelined request assumes that its predecessors succeed, so this errs towards a commit.
     for (let i = 0; i < completed.length; i++) this.#onStatement(completed[i]!, i === 0 && statusBefore === 'E');
     if (status !== 'I') return;
     this.#report(this.#pending.endTransaction(!failed));
-    if (failed && mayHaveCommittedInDoBlock(request)) this.#report(COMMITTED);
   }
 
   #onStatement(statement: Statement, isAborted: boolean): void {
@@ -46,7 +111,7 @@ export class SchemaChangeTracker {
   #onFailedAtUnknownStatement({ request, hasCompletedStatement }: InFlightRequest, status: TransactionStatus): void {
     const { statements } = request;
     const hasTransactionControl = hasCompletedStatement && statements.some(({ kind }) => kind === 'transaction');
-    if (hasTransactionControl || mayHaveCommittedInDoBlock(request)) {
+    if (hasTransactionControl) {
       for (const statement of statements) this.#onStatement(statement, false);
       this.#report(this.#pending.endTransaction(true));
       for (const statement of statements.filter(mayChangeCatalog)) this.#pending.apply(statement, false);
@@ -54,16 +119,21 @@ export class SchemaChangeTracker {
     if (status === 'I') this.#pending.endTransaction(false);
   }
 
+  #announce(): void {
+    const { context, database, catalog } = this.#components;
+    const change = catalog.lookup.snapshot?.hasEventTriggers === false ? this.unconfirmed! : 'any';
+    this.unconfirmed = null;
+    context.positions.recordSchemaChange();
+    context.databases.onSchemaChange(database, change);
+    context.peers.broadcast({ kind: 'definition-changed', database, change });
+  }
+
   #report(outcome: DdlOutcome): void {
     if (outcome.kind === 'none') return;
-    const { context, database, catalog } = this.#components;
-    const { databases, peers } = context;
-    if (outcome.kind === 'committed') {
-      const change = catalog.lookup.snapshot?.hasEventTriggers === false ? outcome.change : 'any';
-      context.positions.recordSchemaChange();
-      databases.onSchemaChange(database, change);
-      peers.broadcast({ kind: 'definition-changed', database, change });
-    } else if (databases.recordPreparedTransaction(outcome.name, outcome.hasDdl))
+    const { databases, peers } = this.#components.context;
+    if (outcome.kind === 'committed')
+      this.unconfirmed = (this.unconfirmed ?? outcome.change) === outcome.change ? outcome.change : 'any';
+    else if (databases.recordPreparedTransaction(outcome.name, outcome.hasDdl))
       peers.broadcast({ kind: 'prepared', name: outcome.name, hasChangedCatalog: outcome.hasDdl });
   }
 }
@@ -79,9 +149,13 @@ const hasOneResultPerStatement = (request: ClientRequest): boolean =>
     !request.isTruncated &&
     !describeRequest(request).mayFetchFromPortalLater);
 
-/** Returns true if the request has a DO block that may have committed part of its work before it failed. */
-const mayHaveCommittedInDoBlock = ({ executedTexts }: ClientRequest): boolean =>
-  executedTexts.some(
-    ({ parsed, fingerprint }) =>
-      parsed.reason.code === 'do-block' && /commit|call/i.test(Buffer.from(fingerprint).toString('latin1')),
-  );
+/** An unknown text may contain COMMIT. Outside a transaction, it or a DO block may commit before it fails. */
+function mayHaveCommittedUnseen(
+  { request, hasCommitTag, hasRunNothing }: InFlightRequest,
+  status: TransactionStatus,
+): boolean {
+  const { hasUnknownText, mayCommitInternally } = describeRequest(request);
+  return hasCommitTag
+    ? hasUnknownText
+    : status === 'I' && !hasRunNothing && mayCommitInternally && request.statements.some(mayChangeCatalog);
+}

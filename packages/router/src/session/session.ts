@@ -150,7 +150,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this,
       this.#components.classifier,
       this.#components.sendContext.textCache,
-      options.maxBatchBytes,
+      options,
     );
     this.#scanner = new FrameScanner(this.#reader, {
       streamedTypes: STREAMED_MESSAGE_TYPES,
@@ -283,10 +283,11 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   canScanSql(chunk: Buffer, start: number, end: number): boolean {
-    return (
-      end - start <= this.#components.context.options.maxAnalyzedBytes &&
-      this.#components.client.canScanSql(chunk, start, end)
-    );
+    return this.#components.client.canScanSql(chunk, start, end);
+  }
+
+  usesUtf8(): boolean {
+    return this.#components.client.parameters.get('client_encoding') === 'UTF8';
   }
 
   nowMs(): number {
@@ -326,6 +327,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { queue } = this.#components;
     const canDispatch = this.#dispatcher.settle();
     if (this.#ended || !this.#lossHandler.handleLoss() || this.#waiter.isWaiting) return false;
+    if (this.#components.state.pins.awaitsCatalog && !this.#outcomeHandler.auditor.reviewUnknownRequests())
+      return false;
     const request = queue.head ?? queueReplayTrigger(this.#components);
     if (request === undefined || !canDispatch) return false;
     // Start no new request while the client is not reading its responses. Other clients must not wait for that.
@@ -401,13 +404,15 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   /** The kinds of state that tie the session to its backend. */
   get pinReasons(): readonly string[] {
-    const { reasons, channels } = this.#components.state.pins;
+    const { reasons, channels, hasState, awaitsCatalog } = this.#components.state.pins;
+    if (awaitsCatalog && !hasState) return ['definitions that the router is reading'];
     return channels.size > 0 ? [...reasons, 'LISTEN'] : reasons;
   }
 
   get activity(): ClientActivity {
     const { state, queue } = this.#components;
-    if (this.#isStarting || queue.size > 0 || this.#dispatcher.hasRequestInFlight) return 'active';
+    if (this.#isStarting || this.#reader.isScanning || queue.size > 0 || this.#dispatcher.hasRequestInFlight)
+      return 'active';
     return state.status === 'I' ? 'idle' : 'in-transaction';
   }
 

@@ -1,16 +1,10 @@
 // Works out which of a request's session effects (such as SET, PREPARE or taking an advisory lock) actually took place
 // when one of the request's statements failed, and which of them are known exactly, without a query for the result.
 
-import {
-  type CatalogSnapshot,
-  type SessionEffect,
-  type SideEffectLevel,
-  toCustomSettingName,
-} from '@understudy/core/sql';
-import { FrontendMessageType } from '@understudy/wire';
-import { type ClientRequest, getParseBody } from '../requests/client-request.ts';
+import { type SessionEffect } from '@understudy/core/sql';
+import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
-import { bindSettingNames, readParameters } from '../requests/description/statements.ts';
+import { bindSettingNames } from '../requests/description/statements.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import type { PinCountChange } from './pins.ts';
 
@@ -123,7 +117,6 @@ export function getSoleCustomSettingName(request: ClientRequest): string | null 
 
 /** These values mean the same in every encoding, and with any value of `standard_conforming_strings`. */
 const PLAIN_TEXT = /^[ -[\]-~]+$/;
-const SET_TO_CONSTANT = /^\s*set\s[\w\s."]+?(?:=|\sto\s)\s*(?:'([^']*)'|([1-9]\d{0,8}))[\s;]*$/i;
 
 /**
  * Returns the value to which a successful request with a {@link getSoleCustomSettingName} has set that setting: null
@@ -133,33 +126,7 @@ const SET_TO_CONSTANT = /^\s*set\s[\w\s."]+?(?:=|\sto\s)\s*(?:'([^']*)'|([1-9]\d
 export function findCustomSettingValue({ request, callResult }: InFlightRequest): string | null | undefined {
   const { kind } = request.effects[0]!;
   if (kind === 'reset') return null;
-  const literal = kind === 'set' ? SET_TO_CONSTANT.exec(getText(request)) : null;
-  const value = literal?.[1] ?? literal?.[2] ?? callResult ?? '';
+  const quoted = kind === 'set' ? request.texts[0]!.binding?.data[0] : undefined;
+  const value = quoted?.slice(1, -1).replaceAll("''", "'") ?? callResult ?? '';
   return PLAIN_TEXT.test(value) ? value : undefined;
-}
-
-const FIRST_ARGUMENT = /^\s*select\s+[\w".]+\s*\(\s*(?:'([^']*)'|\$(\d+))\s*[,)]/i;
-
-/**
- * Returns the setting and the side effects of a request that only calls a setting helper, and names a custom setting
- * in a constant or a parameter. Returns null for any other request.
- */
-export function findHelperCall(
-  request: ClientRequest,
-  catalog: CatalogSnapshot | null,
-): { readonly name: string; readonly sideEffects: SideEffectLevel } | null {
-  const { texts, statements, messages, complete, runsUnknownSql, usedStaleCatalog } = request;
-  if (!complete || runsUnknownSql || usedStaleCatalog || texts.length !== 1 || statements.length !== 1) return null;
-  const { isBareCall, functions } = texts[0]!.parsed;
-  const sideEffects = isBareCall && functions.length === 1 ? catalog?.getSideEffectsOfHelperCall(functions[0]!) : null;
-  const [, constant, parameter] = (sideEffects && FIRST_ARGUMENT.exec(getText(request))) ?? [];
-  const binds = messages.filter(({ type }) => type === FrontendMessageType.bind);
-  const bound = parameter && binds.length === 1 ? readParameters(binds[0]!)[Number(parameter) - 1]?.value : null;
-  const name = toCustomSettingName(constant ?? bound?.toString('latin1') ?? '');
-  return sideEffects && name !== null ? { name, sideEffects } : null;
-}
-
-function getText(request: ClientRequest): string {
-  const text = getParseBody(request);
-  return text?.textAndParameterTypes.toString('latin1', 0, text.textBytes - 1) ?? '';
 }

@@ -19,6 +19,8 @@ export interface InFlightRequest {
   readonly request: ClientRequest;
   readonly connection: BackendConnection;
   readonly sentAtMs: number;
+  /** The socket's `bytesRead` when the request's latest messages were sent. */
+  readonly bytesReadAtSend: number;
   /** The reason for the choice of server. */
   readonly reason: RouteReason;
   /** Transaction status before the request. */
@@ -56,6 +58,8 @@ export interface InFlightRequest {
   readonly callResult: string | null | undefined;
   /** True once at least one statement of the request has completed. That statement may already have committed. */
   readonly hasCompletedStatement: boolean;
+  /** True once the backend has reported a COMMIT, which may be part of an unknown text. */
+  readonly hasCommitTag: boolean;
   /** Number of BindComplete messages received. */
   readonly bindCompleteCount: number;
   /** Number of CommandComplete messages received. */
@@ -107,6 +111,7 @@ export function createInFlightRequest(
     request,
     connection,
     sentAtMs,
+    bytesReadAtSend: connection.socket.bytesRead,
     reason,
     statusBefore,
     statusAfter,
@@ -121,6 +126,7 @@ export function createInFlightRequest(
     returnedRows: !isAutocommit && mayReturnSequenceValues(request) ? [] : null,
     callResult: undefined,
     hasCompletedStatement: false,
+    hasCommitTag: false,
     bindCompleteCount: 0,
     commandCompleteCount: 0,
     withheldCommandComplete: null,

@@ -66,7 +66,7 @@ function toLocalCommand(
   const effect = text!.parsed.effectsByStatement[index]?.[0];
   if (effect?.kind === 'advisory-unlock' && kind === 'query') {
     // An alias or a clause would change the result.
-    const sql = Buffer.from(text!.fingerprint).toString().match(/[^;]+/g)?.[index];
+    const sql = Buffer.from(text!.fingerprint).toString().split(';').filter(Boolean)[index];
     return sql?.trim().toLowerCase() === 'select pg_advisory_unlock_all()' ? 'SELECT 1' : null;
   }
   if (effect === undefined || statement.kind !== 'session') return null;

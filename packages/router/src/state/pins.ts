@@ -72,6 +72,10 @@ export class BackendPins {
   /** Rises with each change, so that an audit in the background can tell whether its result is still valid. */
   version = 0;
 
+  /** True if the session keeps its backend until the catalog shows what its requests have left there. */
+  awaitsCatalog = false;
+  /** True if the session has state on its backend. */
+  hasState = false;
   /** True if the session must stay on its backend. */
   isPinned = false;
   /** True if the session has a pin that reads can observe, so that they must run on its backend too. */
@@ -81,9 +85,10 @@ export class BackendPins {
 
   /** Each method that changes the pins or the channels ends with this. */
   summarize(): void {
-    this.isPinned = this.#pins.size > 0 || this.#channels.size > 0;
+    this.hasState = this.#pins.size > 0 || this.#channels.size > 0;
+    this.isPinned = this.hasState || this.awaitsCatalog;
     this.areUnconfirmed = this.#unverified.size > 0;
-    this.requiresReadsOnPrimary = this.reasons.some(pin => PINS_VISIBLE_TO_READS.has(pin));
+    this.requiresReadsOnPrimary = this.awaitsCatalog || this.reasons.some(pin => PINS_VISIBLE_TO_READS.has(pin));
     this.preventsBackendReuse = !this.reasons.every(isAuditable);
   }
 
@@ -110,6 +115,11 @@ export class BackendPins {
       this.#counts.delete(kind);
       this.#unverified.add(kind);
     }
+    this.summarize();
+  }
+
+  setAwaitsCatalog(awaits: boolean): void {
+    this.awaitsCatalog = awaits;
     this.summarize();
   }
 
@@ -203,7 +213,7 @@ export class BackendPins {
    */
   get requiresTransactionsOnPrimary(): boolean {
     for (const pin of this.#pins) if (pin !== 'advisory locks' && pin !== 'statements prepared with SQL') return true;
-    return false;
+    return this.awaitsCatalog;
   }
 
   /** The pins that are lost with the backend, other than LISTEN. A process ID that has ended harms nobody. */
@@ -242,7 +252,7 @@ export class BackendPins {
     this.#pins.clear();
     this.#counts.clear();
     this.#unverified.clear();
-    this.needsAudit = false;
+    this.needsAudit = this.awaitsCatalog = false;
     this.summarize();
     return lost;
   }

@@ -128,12 +128,16 @@ export function mayResetStartupSettingsIndirectly(
   if (hasRoleOrCustomSetting && mustSwitchNow) return true;
   if (isPlain) return false;
   const resetsAny =
-    namesResetByFunctions?.has('all') === true || (sideEffects === 'unknown' && request.statements.some(isDoBlock));
+    namesResetByFunctions?.has('all') === true || (sideEffects === 'unknown' && request.statements.some(mayHideReset));
   if (!resetsAny && !namesResetByFunctions?.size) return false;
   for (const name of values.keys())
     if (!PER_PROCESS_SETTINGS.has(name) && (resetsAny || namesResetByFunctions?.has(name))) return true;
   return false;
 }
+
+/** A text that the grammar rejects is left out, because the server nearly always rejects it too. */
+const mayHideReset = (statement: Statement): boolean =>
+  isDoBlock(statement) || (statement.kind === 'unknown' && statement.reason.code !== 'unparsable');
 
 /** Returns true if the request resets a setting that the session's current role may not be allowed to set again. */
 export function mayLackPrivilegeToRestoreSettings(

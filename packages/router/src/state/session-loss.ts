@@ -3,6 +3,7 @@
 import type { CatalogFinding } from '@understudy/core/recovery';
 import { type LostSessionState } from '@understudy/core/recovery';
 import type { ClientRequest } from '../requests/client-request.ts';
+import { type RequestsAwaitingCatalog } from './request-analysis.ts';
 import type { UnloggedDataTracker } from './unlogged-data.ts';
 
 /**
@@ -23,6 +24,8 @@ export class SessionLoss {
   readonly unauditedRequests: ClientRequest[] = [];
   /** Such requests of the transaction that was open. Its rollback undoes their effects, except for session locks. */
   readonly unauditedRequestsInTransaction: ClientRequest[] = [];
+  /** Requests whose audit could not ask for the settings that only a newer catalog names. */
+  readonly awaitingCatalog: RequestsAwaitingCatalog[] = [];
   /** The requests that restore the settings that were not read back, or null if no requests can restore them. */
   settingRequests: readonly ClientRequest[] | null = [];
 
@@ -33,6 +36,8 @@ export class SessionLoss {
 
   get statefulCodeFinding(): CatalogFinding {
     if (this.ranStatefulCode) return 'yes';
-    return this.unauditedRequests.length + this.unauditedRequestsInTransaction.length > 0 ? 'unverified' : 'no';
+    return this.unauditedRequests.length + this.unauditedRequestsInTransaction.length + this.awaitingCatalog.length > 0
+      ? 'unverified'
+      : 'no';
   }
 }

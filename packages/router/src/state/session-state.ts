@@ -50,6 +50,7 @@ import { findPinCountChange, getAppliedSessionEffects } from './applied-effects.
 import type { InFlightRequest } from './in-flight-request.ts';
 import { createTransaction, type OpenTransaction, type RecordedRequest } from './open-transaction.ts';
 import { AUDITABLE_PINS, BackendPins } from './pins.ts';
+import { RequestsAwaitingCatalog } from './request-analysis.ts';
 import { type LastRoute, type RouterSettings, toConsistencyLevel } from './router-settings.ts';
 import { MAX_UNAUDITED_REQUESTS, SessionLoss } from './session-loss.ts';
 import type { SessionSettings } from './session-settings.ts';
@@ -95,6 +96,8 @@ class State {
   unloggedData: UnloggedDataTracker = new UnloggedDataTracker();
   /** The session's last commit that the loss of its primary could undo. */
   asynchronousCommit: AsynchronousCommit | null = null;
+  /** Null unless requests on the primary are unknown for lack of a catalog. */
+  awaitingCatalog: RequestsAwaitingCatalog | null = null;
   /** Null unless the session may have lost state with a server. */
   loss: SessionLoss | null = null;
   /** The state that the session is known to have lost, while it stays open for the outcome of a commit. */
@@ -398,24 +401,39 @@ class State {
       request.messages.some(({ type }) => type === FrontendMessageType.query)
     )
       this.pins.add('settings that cannot be known');
-    if (sideEffects === 'unknown') {
-      const isPermanent = request.texts.some(({ parsed }) => parsed.sideEffects === 'permanent');
-      this.pins.add(isPermanent ? 'state of an extension' : 'settings that cannot be known');
-    }
-    if (sideEffects !== 'nothing') this.pins.requireAudit(sideEffects === 'settings' ? [] : AUDITABLE_PINS);
+    if (sideEffects !== 'nothing') this.applySideEffects(sideEffects);
     for (const statement of request.statements)
       if (statement.reason.code === 'ddl' && this.#mayChangeTemporaryObjects(request))
         this.pins.requireAudit(['temporary objects']);
       else if (this.pins.isPinned && runsUserCode(statement)) this.pins.doubt(this.pins.reasons);
-    if (status !== 'I' && !endsTransaction) return false;
+    if (status !== 'I' && !endsTransaction && !inFlight.hasCommitTag) return false;
     this.pins.recordTransactionEnd('unknown');
-    const committed = (this.transactionHasWritten || this.#mayHaveWrittenUndetected) && (status === 'I' || hasCommit);
+    const committed =
+      (this.transactionHasWritten || this.#mayHaveWrittenUndetected) &&
+      (status === 'I' || hasCommit || inFlight.hasCommitTag);
     // A request that failed may not have reached its COMMIT, and the client can still roll back to a savepoint.
     if (inFlight.failed && status !== 'I') return committed;
     // Statements after the COMMIT may have written in the next transaction.
     this.transactionHasWritten = status !== 'I' && mayWrite;
     this.#mayHaveWrittenUndetected = status !== 'I' && mayWriteDespiteClassification;
     return committed;
+  }
+
+  /** Records that code on the primary may have had these side effects. */
+  applySideEffects(sideEffects: SideEffectLevel): void {
+    if (sideEffects === 'permanent') this.pins.add('state of an extension');
+    if (sideEffects === 'unknown') this.pins.add('settings that cannot be known');
+    this.pins.requireAudit(sideEffects === 'settings' ? [] : AUDITABLE_PINS);
+  }
+
+  /** See `RequestsAwaitingCatalog.add`. */
+  awaitCatalogFor(request: ClientRequest, hasRunOwnCode: boolean): void {
+    (this.awaitingCatalog ??= new RequestsAwaitingCatalog()).add(request, hasRunOwnCode);
+  }
+
+  stopAwaitingCatalog(): void {
+    this.awaitingCatalog = null;
+    this.pins.setAwaitsCatalog(false);
   }
 
   #mayChangeTemporaryObjects({ searchPath, texts }: ClientRequest): boolean {
@@ -491,6 +509,8 @@ class State {
 
   /** Records the loss of the state on the session's connection to the primary. */
   recordBackendStateLost(): void {
+    if (this.pins.awaitsCatalog) this.#loss.awaitingCatalog.push(this.awaitingCatalog!);
+    this.awaitingCatalog = null;
     for (const pin of this.pins.takeLostPins()) this.#loss.pins.add(pin);
     if (this.pins.isListening) this.#loss.wasListening = true;
   }

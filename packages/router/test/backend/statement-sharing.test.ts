@@ -7,6 +7,7 @@ import { isWorthPreparing, QueryTextCache } from '../../src/backend/query-text-c
 import type { StatementDescription } from '../../src/backend/statement-description.ts';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
 import { recordStatementRunStats } from '../../src/lanes/lane-manager.ts';
+import { DEFAULT_ROUTER_OPTIONS } from '../../src/options.ts';
 import type { ClientRequest } from '../../src/requests/client-request.ts';
 import { freeSentMessagesOfOversizedBatch } from '../../src/requests/client-request.ts';
 import { analyzeRequest } from '../../src/requests/description/analyze-request.ts';
@@ -36,11 +37,12 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
     leavesReplica: () => false,
     getStanding: () => 'other',
     onTerminate: () => undefined,
+    usesUtf8: () => true,
     canScanSql: () => true,
     resume: () => undefined,
     nowMs: () => 0,
   };
-  const reader = new RequestReader(receiver, classifier, texts, 1 << 20);
+  const reader = new RequestReader(receiver, classifier, texts, { ...DEFAULT_ROUTER_OPTIONS, maxBatchBytes: 1 << 20 });
   for (const message of messages) reader.onFrame(message[0] as number, message, 0, message.length);
   if (request === null) throw new Error('no request');
   return request;
@@ -73,7 +75,6 @@ function transportOf(request: ClientRequest, state = createSession()): Transport
     hasSharedLogin: true,
     session: describeSessionForCheckout(state, { hasEnded: false }),
     sendContext: { textCache: texts, maxServerStatements: 10, catalogLookup },
-    maxBatchBytes: 1 << 20,
   });
   return plan.kind === 'server' ? { mayShare: plan.mayShare, lane: plan.lane } : { mayShare: false, lane: null };
 }
@@ -312,7 +313,7 @@ describe('descriptions', () => {
     expect(describeRequest(requestOf(parse, describeStatement, SYNC)).mayWrite).toBe(false);
     const batch = requestOf(parse, encodeBind('', '', ['x'.repeat(2 << 20)]), encodeExecute(), describeStatement, SYNC);
     batch.progress.markSent(3);
-    expect(freeSentMessagesOfOversizedBatch(batch)).toHaveLength(2);
+    expect(freeSentMessagesOfOversizedBatch(batch, 1 << 20)).toHaveLength(2);
     expect(describeRequest(batch).mayWrite).toBe(true);
   });
 });

@@ -3,6 +3,7 @@ import { frontend } from '@understudy/wire';
 import { expect, onTestFinished, test, vi } from 'vitest';
 import { QueryTextCache } from '../../src/backend/query-text-cache.ts';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
+import { DEFAULT_ROUTER_OPTIONS } from '../../src/options.ts';
 import type { ClientRequest } from '../../src/requests/client-request.ts';
 import { RequestReader } from '../../src/requests/request-reader.ts';
 
@@ -90,12 +91,13 @@ test.each([
       areEarlierRequestsDone: () => true,
       leavesReplica: () => false,
       getStanding: () => 'other',
+      usesUtf8: () => true,
       canScanSql: () => true,
       nowMs: () => 0,
     },
     classifier,
     new QueryTextCache(classifier, () => 1),
-    65_536,
+    DEFAULT_ROUTER_OPTIONS,
   );
   classifier.classifyText('select injected');
   for (const message of messages) reader.onFrame(message[0]!, message, 0, message.length);

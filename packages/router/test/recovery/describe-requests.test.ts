@@ -22,7 +22,7 @@ function describeLast(texts: readonly string[], statusBefore: TransactionStatus,
     };
     const entry = createInFlightRequest(
       request,
-      {} as BackendConnection,
+      { socket: {} } as BackendConnection,
       { code: 'write', detail: '' },
       plan,
       false,

@@ -127,3 +127,26 @@ export function planOidSpans(fingerprint: CatalogFingerprint, changed: ReadonlyS
   }
   return spans;
 }
+
+const sumOfChanges = (prefix: string): string =>
+  `pg_catalog.sum(pg_catalog.${prefix}_tuples_inserted(oid) OPERATOR(pg_catalog.+) pg_catalog.${prefix}_tuples_updated(oid)
+    OPERATOR(pg_catalog.+) pg_catalog.${prefix}_tuples_deleted(oid))`;
+
+/**
+ * Returns a text that counts the changed rows of the system catalogs, including all changes by this backend. Returns
+ * NULL if the backend has changes that it has not added to the shared statistics yet, and if those cannot tell: before
+ * PostgreSQL 15, a collector adds them later. A backend whose result equals an earlier one of any backend has therefore
+ * changed no definition since. Source: pgstat_report_stat in src/backend/utils/activity/pgstat.c.
+ *
+ * The query runs under a client's settings. Its cost does not depend on the number of objects. It leaves out
+ * pg_largeobject, pg_statistic, pg_largeobject_metadata and pg_statistic_ext_data, which hold no definitions.
+ */
+export const CATALOG_CHANGE_COUNT_QUERY: string = `SELECT CASE WHEN pg_catalog.current_setting('track_counts')::pg_catalog.bool
+    AND pg_catalog.current_setting('server_version_num')::pg_catalog.int4 OPERATOR(pg_catalog.>=) 150000
+    AND (${sumOfChanges('pg_stat_get_xact')}) OPERATOR(pg_catalog.=) 0
+  THEN pg_catalog.concat_ws(' ', ${sumOfChanges('pg_stat_get')},
+    extract(epoch FROM pg_catalog.pg_stat_get_bgwriter_stat_reset_time()),
+    (SELECT pg_catalog.concat_ws(' ', d.oid, extract(epoch FROM pg_catalog.pg_stat_get_db_stat_reset_time(d.oid)))
+      FROM pg_catalog.pg_database d WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database())) END
+  FROM pg_catalog.pg_class WHERE oid OPERATOR(pg_catalog.<) '10000' AND relkind OPERATOR(pg_catalog.=) 'r'
+    AND oid OPERATOR(pg_catalog.<>) ALL ('{2613,2619,2995,3429}')`;

@@ -181,14 +181,15 @@ export class CatalogSnapshot implements CatalogLookup {
     return reach;
   }
 
-  /**
-   * Returns the side effects of a call whose first argument names a custom setting, or null unless all functions with
-   * this name are setting helpers; see setting-helpers.ts.
-   */
-  getSideEffectsOfHelperCall({ schema, name }: FunctionCall): SideEffectLevel | null {
+  getSideEffectsOfHelperCall(call: FunctionCall): SideEffectLevel | null {
+    const ids = this.#findNamedCallIds(call);
+    return ids && this.#mergeEffectsOf(ids).sideEffects;
+  }
+
+  #findNamedCallIds({ schema, name }: FunctionCall): readonly string[] | null {
     const functions = this.#findCandidates(schema, this.#graph.index.functions.named(name));
-    if (functions.length === 0 || !functions.every(({ analysis }) => analysis?.isSettingHelper)) return null;
-    return this.#mergeEffectsOf(['*', ...functions.map(({ id }) => toNamedCallId(id))]).sideEffects;
+    const areHelpers = functions.length > 0 && functions.every(({ analysis }) => analysis?.isSettingHelper);
+    return areHelpers ? functions.map(({ id }) => toNamedCallId(id)) : null;
   }
 
   get hasUnloggedTables(): boolean {
@@ -299,6 +300,10 @@ export class CatalogSnapshot implements CatalogLookup {
     const source = analyzeFunctionSource(text, 'plpgsql');
     // The names have lost their qualifiers, so the search path does not apply.
     return [...this.#graph.findReferencedIds(source)]
+      .flatMap(id => {
+        const namesSetting = id.startsWith(NameNode.function) && source.settingArguments.has(id.slice(1));
+        return (namesSetting && this.#findNamedCallIds({ schema: null, name: id.slice(1) })) || id;
+      })
       .map(id => this.#graph.getEffects(this.#role, id, ANY_PATH))
       .reduce(mergeEffects, mergeEffects(source, NO_EFFECTS));
   }

@@ -17,6 +17,11 @@ import type { OverloadContext } from './overloads.ts';
 export interface CatalogLookup {
   /** Returns the effects of a user-defined function, or null if no function of that name is known. */
   getFunctionEffects(call: FunctionCall, statement?: OverloadContext): TransitiveEffects | null;
+  /**
+   * Returns the side effects of a call whose first argument names a custom setting, or null unless all functions with
+   * this name are setting helpers; see setting-helpers.ts.
+   */
+  getSideEffectsOfHelperCall(call: FunctionCall): SideEffectLevel | null;
   /** Returns the effects of reading and writing a relation, or null if the relation is unknown. */
   getRelationEffects(schema: string | null, name: string): RelationEffects | null;
   getOperatorEffects(name: string, statement?: OverloadContext): TransitiveEffects;
@@ -78,6 +83,7 @@ export const ORDINARY_TABLE_EFFECTS: RelationEffects = {
  */
 export const EMPTY_CATALOG_LOOKUP: CatalogLookup = {
   getFunctionEffects: () => null,
+  getSideEffectsOfHelperCall: () => null,
   getRelationEffects: () => ORDINARY_TABLE_EFFECTS,
   getOperatorEffects: () => NO_EFFECTS,
   getTypeEffects: () => NO_EFFECTS,

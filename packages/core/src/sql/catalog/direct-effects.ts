@@ -1,6 +1,6 @@
 // The effects that a function, a relation or a built-in function has itself, apart from the objects that it uses.
 
-import { type ExtensionFunctions, type FunctionBehavior, findFunctionBehavior } from '../../cluster/extensions.ts';
+import { type FunctionBehavior } from '../../cluster/extensions.ts';
 import { getLocalRelationScope, UNREPEATABLE_BUILTINS } from '../builtins/functions.ts';
 import type { SideEffectLevel } from '../statement/side-effects.ts';
 import type { CatalogFunction, CatalogRelation } from './catalog-index.ts';
@@ -13,7 +13,6 @@ import {
 import {
   CURRENT_TIME_CALL_MARKER,
   CURRVAL_CALL_MARKER,
-  type FunctionKind,
   type RelationKind,
   STATEMENT_TIMESTAMP_CALL_MARKER,
   UNREPEATABLE_CALL_MARKER,
@@ -132,16 +131,6 @@ export function getWriteEffects({ name, kind }: CatalogRelation, schemaName: str
   return kind === 'foreign'
     ? effects(PRIMARY_REASON_BY_KIND[kind], 'state', EffectFlag.foreignTable)
     : NO_DIRECT_EFFECTS;
-}
-
-/** Returns true if a row of `buildFunctionKindsQuery` is a function that may keep state in the backend's memory. */
-export function mayKeepState(
-  [kind, extension, schema, name]: readonly (string | null)[],
-  additions: ExtensionFunctions = {},
-): boolean {
-  const behavior = extension && schema && name ? findFunctionBehavior({ extension, schema, name }, additions) : null;
-  const { flags } = getDirectFunctionEffects({ kind: kind as FunctionKind, analysis: null }, behavior);
-  return (flags & EffectFlag.permanentState) !== 0;
 }
 
 export function getDirectFunctionEffects(

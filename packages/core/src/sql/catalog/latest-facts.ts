@@ -24,6 +24,10 @@ export class LatestCatalogLookup implements CatalogLookup {
     return this.snapshot?.getFunctionEffects(call, statement) ?? null;
   }
 
+  getSideEffectsOfHelperCall(call: FunctionCall): SideEffectLevel | null {
+    return this.snapshot?.getSideEffectsOfHelperCall(call) ?? null;
+  }
+
   getRelationEffects(schema: string | null, name: string): RelationEffects | null {
     return this.snapshot?.getRelationEffects(schema, name) ?? null;
   }

@@ -141,16 +141,6 @@ const FUNCTION_KIND = `CASE WHEN p.oid < 16384 THEN 'volatile'
   ELSE 'opaque' END`;
 
 /**
- * Builds a query for the kind, extension, schema and name of the functions with these names. It is for a client's
- * idle connection, when the client has called functions that the router has not read yet.
- * @param quotedNames SQL string constants.
- */
-export const buildFunctionKindsQuery = (quotedNames: readonly string[]): string =>
-  `SET LOCAL search_path = pg_catalog, pg_temp;
-    SELECT ${FUNCTION_KIND}, e.extname, (SELECT nspname FROM pg_namespace WHERE oid = p.pronamespace), p.proname FROM ${FUNCTIONS_WITH_EXTENSIONS}
-    WHERE p.proname = ANY(ARRAY[${quotedNames.join()}]::name[])`;
-
-/**
  * Lists the user-defined functions and the volatile built-in functions. The built-ins are included because a new
  * PostgreSQL version may add functions that are missing from Understudy's own list.
  */

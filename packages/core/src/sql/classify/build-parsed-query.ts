@@ -11,7 +11,7 @@ import type {
 } from '../statement/parsed-query.ts';
 import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
 import { isTransactionModeSetting } from '../statement/set-statement.ts';
-import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
+import { maxSideEffectLevel } from '../statement/side-effects.ts';
 import { unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseTree } from '../syntax/parser.ts';
 import { takesSnapshot } from '../transaction/modes.ts';
@@ -49,6 +49,8 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
   const isMultiplexable =
     destination === 'replica' && classified.length === 1 && classified[0]?.isMultiplexable === true;
   const { unloggedData, usesAmbiguousDeclarations } = findReachedObjects(walked, context.facts);
+  const functions = collect(classified, each => each.functions, toQualifiedName);
+  const sideEffects = classified.map(each => each.sideEffects).reduce(maxSideEffectLevel, 'nothing');
   return {
     template: null,
     destination,
@@ -56,13 +58,12 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
     statements,
     effects: collect(classified, each => each.effects),
     effectsByStatement: classified.map(({ effects }) => (effects.length === 0 ? NO_ITEMS : effects)),
-    functions: collect(classified, each => each.functions, toQualifiedName),
+    functions,
     unknownFunctions: collect(classified, each => each.unknownFunctions, toQualifiedName),
     unknownRelations: collect(classified, each => each.unknownRelations, String),
-    sideEffects: classified.reduce<SideEffectLevel>(
-      (sideEffects, classification) => maxSideEffectLevel(sideEffects, classification.sideEffects),
-      'nothing',
-    ),
+    sideEffects,
+    helperCalls: sideEffects === 'unknown' ? findHelperCalls(tree, functions, context) : null,
+    hasReturning: walked.some(({ references }) => references.hasReturning),
     dependsOnTime: classified.some(classification => classification.dependsOnTime === true),
     unloggedData,
     referencedNames: findReferencedNames(walked.filter((_, i) => takesSnapshot(statements[i]!))),
@@ -77,6 +78,19 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
     isMultiplexable,
     isShareable: isMultiplexable && classified[0]?.isRepeatable === true,
     isKeyLookup: isMultiplexable && isKeyLookup(walked[0]?.node, context.facts),
+  };
+}
+
+function findHelperCalls(
+  tree: ParseTree,
+  calls: readonly FunctionCall[],
+  context: ClassificationContext,
+): ParsedQuery['helperCalls'] {
+  const names = calls.filter(call => context.facts.getSideEffectsOfHelperCall(call) !== null).map(({ name }) => name);
+  if (names.length === 0 || context.knowsHelperArguments) return null;
+  return {
+    names,
+    sideEffects: buildParsedQuery(tree, NO_HINTS, { ...context, knowsHelperArguments: true }).sideEffects,
   };
 }
 
@@ -143,12 +157,8 @@ function isTransactionSetup({ statement, onlyCallsSetConfig = false }: Classifie
   return (effect.kind === 'set' || effect.kind === 'reset') && !isTransactionModeSetting(effect.name);
 }
 
-/** Returns the classification of a query that could not be parsed. Such a query goes to the primary. */
-export function buildFallbackClassification(
-  code: ClassificationReasonCode,
-  sideEffects: SideEffectLevel,
-  hints: RoutingHints = NO_HINTS,
-): ParsedQuery {
+/** Returns the classification of a query that was not parsed. It goes to the primary, and may do anything. */
+export function buildUnknownQuery(code: ClassificationReasonCode, hints: RoutingHints = NO_HINTS): ParsedQuery {
   const reason: ClassificationReason = { code, detail: '' };
   return {
     template: null,
@@ -160,7 +170,9 @@ export function buildFallbackClassification(
     functions: [],
     unknownFunctions: [],
     unknownRelations: [],
-    sideEffects,
+    sideEffects: 'unknown',
+    helperCalls: null,
+    hasReturning: true,
     dependsOnTime: false,
     unloggedData: NO_UNLOGGED_DATA,
     referencedNames: NO_NAMES,

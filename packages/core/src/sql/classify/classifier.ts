@@ -9,20 +9,18 @@ import {
 } from '../catalog/database-facts.ts';
 import { mayChangeSearchPath } from '../catalog/search-path.ts';
 import { Fingerprinter } from '../fingerprint/fingerprinter.ts';
-import { bindStatementData } from '../fingerprint/statement-data.ts';
+import { bindStatementData, type StatementData } from '../fingerprint/statement-data.ts';
+import { ALL_TEXT_TRAITS } from '../fingerprint/text-traits.ts';
 import { parseLeadingHints } from '../statement/hints.ts';
 import type { ParsedQuery } from '../statement/parsed-query.ts';
 import type { ClassificationReasonCode } from '../statement/reasons.ts';
 import { quotePrimaryKeywordInSetRoute } from '../statement/router-commands.ts';
-import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
-import { MAX_SEARCHED_BYTES } from '../syntax/limits.ts';
+import { maxSideEffectLevel } from '../statement/side-effects.ts';
 import type { SqlParser } from '../syntax/parser.ts';
 import { decodeUtf8, toUtf8 } from '../syntax/utf8.ts';
-import { buildFallbackClassification, buildParsedQuery } from './build-parsed-query.ts';
+import { buildParsedQuery, buildUnknownQuery } from './build-parsed-query.ts';
 import type { ClassificationContext } from './classify-statement.ts';
-import { hashKey, SegmentedCache } from './segmented-cache.ts';
-import { estimateEntryBytes, type StatementCacheEntry } from './statement-cache.ts';
-import { estimateUnparsedSideEffects, estimateUnscannableSideEffects } from './unparsed-text.ts';
+import { StatementCache, type StatementCacheEntry } from './statement-cache.ts';
 
 export interface SqlClassifierOptions {
   readonly parser: SqlParser;
@@ -33,7 +31,14 @@ export interface SqlClassifierOptions {
   readonly facts?: CatalogLookup;
   readonly overrides?: FunctionRoutingOverrides;
   /** The cache that this classifier shares with others. By default it has one of its own. */
-  readonly cache?: SegmentedCache<StatementCacheEntry>;
+  readonly cache?: StatementCache;
+}
+
+/** The analysis of one text. */
+export interface AnalyzedText {
+  readonly classification: StatementCacheEntry;
+  /** A mask of `TextTrait`s. */
+  readonly traits: number;
 }
 
 /** All classifiers share one set of buffers. Each has finished with them when it returns. */
@@ -47,8 +52,8 @@ const STALE_GENERATION = -1;
 export class SqlClassifier {
   readonly #parser: SqlParser;
   readonly #context: ClassificationContext;
-  readonly #cache: SegmentedCache<StatementCacheEntry>;
-  readonly #partition: number;
+  readonly #cache: StatementCache;
+  readonly #tenant: number;
   /** The results of {@link forSearchPath} in the current generation. */
   readonly #entriesByPath = new Map<CatalogLookup, WeakMap<StatementCacheEntry, StatementCacheEntry>>();
   #catalogGeneration = 0;
@@ -59,35 +64,28 @@ export class SqlClassifier {
       facts: options.facts ?? EMPTY_CATALOG_LOOKUP,
       overrides: options.overrides ?? NO_FUNCTION_OVERRIDES,
     };
-    this.#cache = options.cache ?? new SegmentedCache();
-    this.#partition = this.#cache.addPartition();
+    this.#cache = options.cache ?? new StatementCache();
+    this.#tenant = this.#cache.addTenant();
   }
 
   /**
    * Classifies the SQL text in `bytes[start..end)`, as it appears in a Query or Parse message without the terminating
    * zero byte.
    */
-  classifyBytes(bytes: Uint8Array, start: number = 0, end: number = bytes.length): StatementCacheEntry {
+  analyze(bytes: Uint8Array, start: number = 0, end: number = bytes.length): AnalyzedText {
     fingerprinter.scan(bytes, start, end);
-    if (!fingerprinter.tooLong) return this.#findOrClassify();
-    return this.#createUnparsedEntry('too-long', estimateUnparsedSideEffects(bytes.subarray(start, end)));
-  }
-
-  /**
-   * Classifies a text whose string literals cannot be delimited reliably (see {@link canScanSqlBytes}). Such a text
-   * always goes to the primary.
-   */
-  classifyUnscannable(bytes: Uint8Array, start: number, end: number): StatementCacheEntry {
-    return this.#createUnparsedEntry('read-otherwise', estimateUnscannableSideEffects(bytes.subarray(start, end)));
+    return this.analyzeScanned(fingerprinter);
   }
 
   /** Classifies SQL given as a string. */
   classifyText(sql: string): StatementCacheEntry {
-    return this.classifyBytes(toUtf8(sql.slice(0, MAX_SEARCHED_BYTES + 1)));
+    return this.analyze(toUtf8(sql)).classification;
   }
 
-  #createUnparsedEntry(code: ClassificationReasonCode, sideEffects: SideEffectLevel): StatementCacheEntry {
-    return createCacheEntry(NO_FINGERPRINT, buildFallbackClassification(code, sideEffects), this.#catalogGeneration);
+  /** Returns the result for a text that is not analyzed. Such a text runs on the primary, and may do anything. */
+  createUnknown(code: 'too-long' | 'read-otherwise' | 'parser-failed'): AnalyzedText {
+    const classification = createCacheEntry(NO_FINGERPRINT, buildUnknownQuery(code), this.#catalogGeneration);
+    return { classification, traits: ALL_TEXT_TRAITS };
   }
 
   /**
@@ -106,9 +104,9 @@ export class SqlClassifier {
   forSearchPath(statement: StatementCacheEntry, searchPath: string | null): StatementCacheEntry {
     if (statement.binding !== null) {
       this.reclassifyIfStale(statement);
-      const { template, data } = statement.binding;
+      const { template } = statement.binding;
       const entry = this.forSearchPath(template, searchPath);
-      return entry === template ? statement : bindEntry(entry, data);
+      return entry === template ? statement : bindEntry(entry, statement.binding);
     }
     const general = statement.general ?? statement;
     this.reclassifyIfStale(general);
@@ -123,7 +121,7 @@ export class SqlClassifier {
 
   #classifyWithPath(general: StatementCacheEntry, facts: CatalogLookup): StatementCacheEntry {
     const { fingerprint, parsed: before } = general;
-    const parsed = this.#classify(decodeUtf8(fingerprint, 0, fingerprint.length), { ...this.#context, facts });
+    const parsed = this.#classify(fingerprint, { ...this.#context, facts });
     if (parsed === null || mayChangeSearchPath({ parsed })) return general;
     if (parsed.destination === before.destination && parsed.sideEffects === before.sideEffects) return general;
     return { ...createCacheEntry(fingerprint, parsed, this.#catalogGeneration), general };
@@ -148,22 +146,19 @@ export class SqlClassifier {
     return this.#parser.replacement ?? null;
   }
 
-  #findOrClassify(): StatementCacheEntry {
-    const { bytes, length, data } = fingerprinter;
-    const hash = hashKey(this.#partition, bytes, 0, length);
-    let entry = this.#cache.find(this.#partition, hash, bytes, 0, length);
-    if (entry === null) {
-      const fingerprint = bytes.slice(0, length);
-      const parsed = this.#classify(fingerprinter.text());
-      if (parsed === null) {
-        // This entry is not cached. Requests in flight rely on its estimate, so it must never be reclassified in place.
-        const fallback = buildFallbackClassification('parser-failed', estimateUnparsedSideEffects(fingerprint));
-        return createCacheEntry(NO_FINGERPRINT, fallback, STALE_GENERATION);
-      }
-      entry = createCacheEntry(fingerprint, parsed, this.#catalogGeneration);
-      this.#cache.add(this.#partition, hash, fingerprint, entry, estimateEntryBytes(entry));
-    } else if (entry.catalogGeneration !== this.#catalogGeneration) this.#reclassify(entry, fingerprinter.text());
-    return data.length === 0 ? entry : bindEntry(entry, data);
+  /** Like {@link analyze}, for a text that the caller has scanned. */
+  analyzeScanned(scanned: Fingerprinter): AnalyzedText {
+    const { bytes, length, data, order, traits, tooLong } = scanned;
+    if (tooLong) return this.createUnknown('too-long');
+    const entries = this.#cache.find(bytes, length);
+    let entry = entries?.get(this.#tenant);
+    if (entry === undefined) {
+      const fingerprint = entries?.values().next().value?.fingerprint ?? bytes.slice(0, length);
+      const parsed = this.#classify(fingerprint);
+      if (parsed === null) return this.createUnknown('parser-failed');
+      this.#cache.store(this.#tenant, (entry = createCacheEntry(fingerprint, parsed, this.#catalogGeneration)));
+    } else if (entry.catalogGeneration !== this.#catalogGeneration) this.#reclassify(entry);
+    return { classification: data.length === 0 && order === null ? entry : bindEntry(entry, scanned), traits };
   }
 
   /**
@@ -173,45 +168,37 @@ export class SqlClassifier {
   reclassifyIfStale(statement: StatementCacheEntry): void {
     // A statement that was never parsed has no fingerprint.
     if (statement.catalogGeneration === this.#catalogGeneration || statement.fingerprint.length === 0) return;
-    const { fingerprint, binding } = statement;
-    if (binding === null) return this.#reclassify(statement, decodeUtf8(fingerprint, 0, fingerprint.length));
+    const { binding } = statement;
+    if (binding === null) return this.#reclassify(statement);
     this.reclassifyIfStale(binding.template);
-    statement.parsed = bindStatementData(binding.template.parsed, binding.data);
+    statement.parsed = bindStatementData(binding.template.parsed, binding);
     statement.catalogGeneration = binding.template.catalogGeneration;
   }
 
-  #reclassify(statement: StatementCacheEntry, sql: string): void {
-    const parsed = this.#classify(sql);
+  #reclassify(statement: StatementCacheEntry): void {
+    const parsed = this.#classify(statement.fingerprint);
     statement.parsed = parsed ?? distrustCatalogFacts(statement.parsed);
     statement.catalogGeneration = parsed === null ? STALE_GENERATION : this.#catalogGeneration;
     statement.runStats.failedAsReadOnly = false;
+    if (this.#cache.find(statement.fingerprint)?.get(this.#tenant) === statement)
+      this.#cache.store(this.#tenant, statement);
   }
 
   /** Parses and classifies a fingerprint. Returns null if the parser fails. */
-  #classify(sql: string, context: ClassificationContext = this.#context): ParsedQuery | null {
+  #classify(fingerprint: Uint8Array, context: ClassificationContext = this.#context): ParsedQuery | null {
+    const sql = decodeUtf8(fingerprint, 0, fingerprint.length);
     const hints = parseLeadingHints(sql);
     // The parser rejects an empty text, but the server accepts it.
     if (sql === '') return buildParsedQuery({ stmts: [] }, hints, context);
     try {
-      const tree = this.#parser.parse(quotePrimaryKeywordInSetRoute(sql));
+      const tree = this.#cache.getTree(fingerprint, () => this.#parser.parse(quotePrimaryKeywordInSetRoute(sql)));
       if (tree !== null) return buildParsedQuery(tree, hints, context);
     } catch {
       return null;
     }
-    // The primary reports the syntax error, unless its version of the grammar accepts the text. A lone SET or RESET is
-    // exempt from the estimate, so that a typing error does not pin the session.
-    const sideEffects = /^(?:re)?set\b[^;]*$/.test(sql) ? 'state' : estimateUnparsedSideEffects(toUtf8(sql));
-    return buildFallbackClassification('unparsable', sideEffects, hints);
+    // The primary reports the syntax error, unless its version of the grammar accepts the text.
+    return buildUnknownQuery('unparsable', hints);
   }
-}
-
-const DOLLAR = 0x24;
-
-/** Returns true if the SQL text, without its zero byte, has a parameter such as `$1`. */
-export function hasParameter(text: Uint8Array): boolean {
-  if (!text.includes(DOLLAR)) return false;
-  fingerprinter.scan(text);
-  return fingerprinter.hasParameter;
 }
 
 /** Returns false if {@link SqlClassifier.forSearchPath} gives this entry for every path. */
@@ -241,8 +228,9 @@ function redirectToPrimary(parsed: ParsedQuery, code: ClassificationReasonCode):
   };
 }
 
-function bindEntry(template: StatementCacheEntry, data: readonly (string | undefined)[]): StatementCacheEntry {
-  return { ...template, parsed: bindStatementData(template.parsed, data), binding: { template, data } };
+function bindEntry(template: StatementCacheEntry, { data, order }: StatementData): StatementCacheEntry {
+  const binding = { template, data, order };
+  return { ...template, parsed: bindStatementData(template.parsed, binding), binding };
 }
 
 function createCacheEntry(

@@ -35,7 +35,7 @@ import {
   isTemporaryRelation,
   type StatementReferences,
 } from './collect-references.ts';
-import { getDdlSideEffects, involvesOnlyStatelessObjects } from './ddl-side-effects.ts';
+import { definesHiddenState, getDdlSideEffects, involvesOnlyStatelessObjects } from './ddl-side-effects.ts';
 import { getSessionEffectOfCall } from './function-effects.ts';
 import { isPlainTableDdl } from './plain-table-ddl.ts';
 import { type ReferencedObjectEffects, resolveReferencedObjectEffects } from './resolve-references.ts';
@@ -78,6 +78,8 @@ export interface ClassificationContext {
   readonly overrides: FunctionRoutingOverrides;
   /** The function that the previous statement of the same query has defined. */
   readonly temporaryFunction?: TemporaryFunction;
+  /** See `ParsedQuery.helperCalls`. */
+  readonly knowsHelperArguments?: boolean;
 }
 
 const reason = (code: ClassificationReasonCode, detail: string = ''): ClassificationReason => ({ code, detail });
@@ -94,9 +96,16 @@ export function classifyStatement(
   const { type, fields } = unwrapped;
   const classified = classifyByNodeType(type, fields, references, context);
   const { statement } = classified;
-  return statement.kind === 'write' && isPlainTableDdl(type, fields)
-    ? { ...classified, statement: { ...statement, isPlainTableDdl: true } }
-    : classified;
+  if (statement.kind !== 'write' || statement.reason.code !== 'ddl') return classified;
+  return {
+    ...classified,
+    statement: {
+      ...statement,
+      ...(isPlainTableDdl(type, fields) && { isPlainTableDdl: true }),
+      ...(type === 'CreateFunctionStmt' && definesHiddenState(fields, context.facts) && { definesHiddenState: true }),
+      ...((type === 'DropStmt' || fields['replace'] === true) && { mayRemoveCode: true }),
+    },
+  };
 }
 
 function classifyByNodeType(
@@ -180,14 +189,17 @@ function classifyUtility(
     case 'do-block': {
       const source = getDoBlockSource(fields);
       // A DO block is not in the catalog, so its body is analyzed here to find the settings that the block changes.
-      const { settingNames, customSettingNames } = analyzeFunctionSource(source, 'plpgsql');
-      const effects = [...settingNames]
+      const { settingNames, customSettingNames, settingArguments } = analyzeFunctionSource(source, 'plpgsql');
+      const throughHelpers = [...settingArguments].flatMap(([name, settings]) =>
+        facts.getSideEffectsOfHelperCall({ schema: null, name }) === null ? [] : settings,
+      );
+      const effects = [...settingNames, ...throughHelpers]
         .filter(name => name.includes('.') || name === 'synchronous_commit')
         .map(
           (name): SessionEffect => ({
             kind: 'set-config',
             name,
-            scope: customSettingNames.has(name) ? 'session' : 'transaction',
+            scope: customSettingNames.has(name) || throughHelpers.includes(name) ? 'session' : 'transaction',
           }),
         );
       return { ...classified, effects, sideEffects: facts.getCodeBlockEffects(source).sideEffects };
@@ -463,9 +475,11 @@ function classifyCalls(references: StatementReferences, context: ClassificationC
 function getUserFunctionEffects(
   { schema, name }: FunctionCall,
   references: StatementReferences,
-  { facts, temporaryFunction }: ClassificationContext,
+  { facts, temporaryFunction, knowsHelperArguments }: ClassificationContext,
 ): TransitiveEffects | null {
   const effects = facts.getFunctionEffects({ schema, name }, references);
+  const ofHelper = knowsHelperArguments ? facts.getSideEffectsOfHelperCall({ schema, name }) : null;
+  if (effects !== null && ofHelper !== null) return { ...effects, sideEffects: ofHelper };
   if (effects === null || temporaryFunction === undefined) return effects;
   const calls = references.calls.filter(call => call.schema === schema && call.name === name);
   return calls.every(call => isCallOf(temporaryFunction, call))

@@ -30,7 +30,7 @@ export interface FunctionCallSite extends FunctionCall {
   readonly constantArguments: readonly (string | null)[];
   /** The names of the arguments that are passed by name. */
   readonly argumentNames?: readonly string[];
-  /** The number of the parameter that is the first argument, with or without a cast. */
+  /** The number of the parameter that is the first argument, with or without a cast to text. */
   readonly firstParameter?: number | undefined;
 }
 
@@ -45,6 +45,7 @@ export interface StatementReferences {
   nonReplicatedReason: ClassificationReason | null;
   /** True if the statement has a TABLESAMPLE clause. */
   samplesTable: boolean;
+  hasReturning: boolean;
   readonly calls: FunctionCallSite[];
   createsTemporaryTable: boolean;
   /** All names used as relations, including references to WITH queries. */
@@ -98,6 +99,7 @@ export function collectReferences(root: unknown): StatementReferences {
     writeReason: null,
     nonReplicatedReason: null,
     samplesTable: false,
+    hasReturning: false,
     calls: [],
     createsTemporaryTable: false,
     relations: [],
@@ -220,6 +222,9 @@ function visitNode(references: StatementReferences, tag: string, node: ParseNode
     case 'intoClause':
       references.createsTemporaryTable ||= isTemporaryRelation(getRecordField(node, 'rel'));
       return recordWriteReason(references, { code: 'select-into', detail: '' });
+    case 'returningClause':
+      references.hasReturning = true;
+      return;
     case 'RangeVar':
       return recordRelation(references, node);
     case 'relation':
@@ -328,7 +333,7 @@ function toCallSite(node: ParseNode): FunctionCallSite {
   return {
     schema: path.length > 1 ? (path[path.length - 2] as string) : null,
     name: path[path.length - 1] ?? '',
-    constantArguments: args.map(getConstantText),
+    constantArguments: args.map(each => getConstantText(withoutHarmlessCast(each))),
     argumentNames: args
       .map(unwrapNode)
       .flatMap(arg => (arg?.type === 'NamedArgExpr' ? getTextField(arg.fields, 'name') : [])),
@@ -336,8 +341,16 @@ function toCallSite(node: ParseNode): FunctionCallSite {
   };
 }
 
+/** Removes a cast that keeps the value of a name or a flag. One with a length, or to a domain, may not. */
+function withoutHarmlessCast(argument: unknown): unknown {
+  const node = unwrapNode(argument);
+  const type = node?.type === 'TypeCast' ? getRecordField(node.fields, 'typeName') : null;
+  const isHarmless =
+    type !== null && !type['typmods'] && ['text', 'varchar', 'bool'].includes(getLastNamePart(type, 'names'));
+  return isHarmless ? node!.fields['arg'] : argument;
+}
+
 function getParameterNumber(argument: unknown): number | undefined {
-  const outer = unwrapNode(argument);
-  const node = outer?.type === 'TypeCast' ? unwrapNode(outer.fields['arg']) : outer;
+  const node = unwrapNode(withoutHarmlessCast(argument));
   return node?.type === 'ParamRef' ? Number(node.fields['number']) : undefined;
 }

@@ -2,6 +2,7 @@
 // a default, a check or an index expression.
 
 import type { CatalogLookup } from '../catalog/database-facts.ts';
+import { analyzeFunctionSource } from '../catalog/function-source.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { getListField, getStringNodeValue, isRecord, unwrapNode } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
@@ -20,8 +21,28 @@ export function getDdlSideEffects(type: string, fields: ParseNode, facts: Catalo
     (type === 'TruncateStmt' && fields['behavior'] === 'DROP_CASCADE')
   )
     return worst;
-  return maxSideEffectLevel('state', getSideEffectsOfNamedObjects(type, collectStrings(fields), facts));
+  const strings = collectStrings(fields);
+  // The router never reads a temporary function, so its definition counts as a call.
+  const runsNamedCode = !DECLARING_COMMANDS.has(type) || strings.has('pg_temp');
+  return maxSideEffectLevel('state', getSideEffectsOfNamedObjects(type, runsNamedCode ? strings : [], facts));
 }
+
+/** Returns true if a call of the function that CREATE FUNCTION defines may leave state that no query lists. */
+export function definesHiddenState(fields: ParseNode, facts: CatalogLookup): boolean {
+  const strings = [...collectStrings(fields)];
+  const exceedsAudit = (level: SideEffectLevel): boolean => level === 'unknown' || level === 'permanent';
+  return (
+    exceedsAudit(getSideEffectsOfNamedObjects('CreateFunctionStmt', strings, facts)) ||
+    strings
+      .map(text => analyzeFunctionSource(text, 'plpgsql'))
+      .some(body => exceedsAudit(body.sideEffects) || body.customSettingNames.size > 0)
+  );
+}
+
+/** Commands that do not run the code of the objects that they name. */
+const DECLARING_COMMANDS: ReadonlySet<string> = new Set(
+  'AlterOwnerStmt CommentStmt CreateFunctionStmt DropStmt GrantStmt'.split(' '),
+);
 
 /** Commands that run, and attach to other objects, only the code of the objects that they name. */
 const SELF_CONTAINED_COMMANDS: ReadonlySet<string> = new Set(

@@ -57,8 +57,7 @@ export function findReachedObjects(
   }
   if (reached.some(effects => effects?.usesUnloggedData)) isUsed = true;
   return {
-    unloggedData:
-      isUsed || unknownNames.size > 0 ? { isUsed, unknownNames: isUsed ? [] : [...unknownNames] } : NO_UNLOGGED_DATA,
+    unloggedData: isUsed || unknownNames.size > 0 ? { isUsed, unknownNames: [...unknownNames] } : NO_UNLOGGED_DATA,
     usesAmbiguousDeclarations: reached.some(effects => effects?.usesAmbiguousDeclarations),
   };
 }

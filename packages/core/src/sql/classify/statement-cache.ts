@@ -1,7 +1,10 @@
 // The entries of the statement cache. It keeps classifications by fingerprint (the normalized text without literals),
 // so that each distinct statement is parsed only once.
 
+import { type StatementData } from '../fingerprint/statement-data.ts';
 import type { ParsedQuery } from '../statement/parsed-query.ts';
+import { type ParseTree } from '../syntax/parser.ts';
+import { hashKey, SegmentedCache } from './segmented-cache.ts';
 
 /**
  * Statistics from the past runs of a statement. The router updates the statistics, which last as long as the cache
@@ -52,14 +55,17 @@ export interface StatementCacheEntry {
   /** If the classification holds only for one search path, the entry that holds for any path. */
   readonly general: StatementCacheEntry | null;
   /** Set if the entry belongs to one text with data (fingerprint/statement-data.ts). The cache holds `template`. */
-  readonly binding: { readonly template: StatementCacheEntry; readonly data: readonly (string | undefined)[] } | null;
+  readonly binding: (StatementData & { readonly template: StatementCacheEntry }) | null;
 }
 
 /**
  * Estimates the memory that an entry keeps in use, in bytes. That includes what the router derives from the
  * classification and keeps with it.
  */
-export function estimateEntryBytes({ fingerprint, parsed }: StatementCacheEntry): number {
+export function estimateEntryBytes({
+  fingerprint,
+  parsed,
+}: Pick<StatementCacheEntry, 'fingerprint' | 'parsed'>): number {
   const { statements, effects, functions, referencedNames, namesOfWrites, unknownRelations } = parsed;
   const lists = [
     effects,
@@ -69,5 +75,72 @@ export function estimateEntryBytes({ fingerprint, parsed }: StatementCacheEntry)
     namesOfWrites.writtenRelations,
   ];
   const names = lists.reduce((sum, { length }) => sum + length, 0);
-  return 1_600 + 1.5 * fingerprint.length + 300 * statements.length + 100 * names;
+  return 1_800 + 1.5 * fingerprint.length + 300 * statements.length + 100 * names;
+}
+
+/** The memory of an entry that shares its fingerprint and classification with another, in bytes. */
+const SHARING_ENTRY_BYTES = 400;
+/** A new classification is compared with this many others of its fingerprint at most. */
+const MAX_COMPARED_CLASSIFICATIONS = 4;
+const [ENTRIES, TREES] = [1, 2];
+
+type EntriesByTenant = Map<number, StatementCacheEntry>;
+
+/**
+ * The entries of all tenants, within one limit. A tenant is a role in a database. Tenants share the parse tree of a
+ * fingerprint, and its classification if their catalogs lead to the same one.
+ */
+export class StatementCache {
+  /** A parse tree is kept as JSON. It is evicted by itself when no further tenant needs it. */
+  readonly #storage: SegmentedCache<EntriesByTenant | string>;
+  #tenantCount = 0;
+
+  constructor(getMaxBytes?: () => number) {
+    this.#storage = new SegmentedCache(getMaxBytes);
+  }
+
+  /** The estimated memory in use. */
+  get bytes(): number {
+    return this.#storage.bytes;
+  }
+
+  addTenant(): number {
+    return ++this.#tenantCount;
+  }
+
+  /** Returns the entries for the fingerprint `bytes[0..length)`, or null. */
+  find(bytes: Uint8Array, length: number = bytes.length): EntriesByTenant | null {
+    return this.#storage.find(ENTRIES, hashKey(ENTRIES, bytes, 0, length), bytes, 0, length) as EntriesByTenant | null;
+  }
+
+  /** Returns the fingerprint's parse tree from the cache, or else the result of `parse`. */
+  getTree(fingerprint: Uint8Array, parse: () => ParseTree | null): ParseTree | null {
+    // Most fingerprints occur once, and a tree is many times as large.
+    if (this.find(fingerprint) === null) return parse();
+    const hash = hashKey(TREES, fingerprint, 0, fingerprint.length);
+    const cached = this.#storage.find(TREES, hash, fingerprint, 0, fingerprint.length);
+    if (cached !== null) return JSON.parse(cached as string);
+    const tree = parse();
+    const json = JSON.stringify(tree);
+    this.#storage.add(TREES, hash, fingerprint, json, SHARING_ENTRY_BYTES + fingerprint.length + json.length);
+    return tree;
+  }
+
+  /** Records a tenant's new or reclassified entry. Replaces its `parsed` by an equal one that is already cached. */
+  store(tenant: number, entry: StatementCacheEntry): void {
+    const { fingerprint } = entry;
+    const hash = hashKey(ENTRIES, fingerprint, 0, fingerprint.length);
+    const entries = this.#storage.find(ENTRIES, hash, fingerprint, 0, fingerprint.length) as EntriesByTenant | null;
+    if (entries === null)
+      return this.#storage.add(ENTRIES, hash, fingerprint, new Map([[tenant, entry]]), estimateEntryBytes(entry));
+    entries.delete(tenant);
+    const distinct = new Set<ParsedQuery>();
+    for (const { parsed } of entries.values()) distinct.add(parsed);
+    const json = distinct.size > 0 && JSON.stringify(entry.parsed);
+    entry.parsed =
+      [...distinct].slice(-MAX_COMPARED_CLASSIFICATIONS).find(each => JSON.stringify(each) === json) ?? entry.parsed;
+    let bytes = SHARING_ENTRY_BYTES * entries.size;
+    for (const parsed of distinct.add(entry.parsed)) bytes += estimateEntryBytes({ fingerprint, parsed });
+    this.#storage.resize(hash, entries.set(tenant, entry), bytes);
+  }
 }

@@ -10,7 +10,7 @@ export class FingerprintBuffer {
   /** The fingerprint is `bytes[0..length)`. */
   bytes: Uint8Array = new Uint8Array(1024);
   length = 0;
-  /** True if the text or its fingerprint exceeds the size limit. `length` is then 0. */
+  /** True if the fingerprint exceeds the size limit. `length` is then 0. */
   tooLong = false;
 
   /** Returns the fingerprint as a string. */

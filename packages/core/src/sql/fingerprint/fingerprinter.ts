@@ -25,11 +25,11 @@ import {
   skipBlockComment,
   skipLineComment,
 } from '../syntax/lexer.ts';
-import { MAX_ANALYZED_BYTES } from '../syntax/limits.ts';
 import { decodeUtf8, toUtf8 } from '../syntax/utf8.ts';
 import { findKeyword, KEYWORDS_BEFORE_VALUES, LITERAL_STRIPPING_COMMANDS, NAMING_COMMANDS } from './keywords.ts';
 import { ListFolder, type ListKind } from './list-folding.ts';
 import { toName, toSettingValue } from './statement-data.ts';
+import { findTraitsOfValues, TextTrait } from './text-traits.ts';
 
 // How literals are treated in the current statement.
 const LITERALS_UNDECIDED = 0;
@@ -52,6 +52,10 @@ const COLON = 58;
 const EQUALS = 61;
 const OPEN_BRACKET = 91;
 const CLOSE_BRACKET = 93;
+/** From this statement on, a script loses the statements that repeat an earlier one. */
+const FIRST_FOLDED_STATEMENT = 32;
+/** The router follows each statement of a script, and other clients wait meanwhile. */
+export const MAX_SCRIPT_STATEMENTS = 50_000;
 const HINT_PREFIX = 'understudy:';
 
 const NO_DATA: readonly (string | undefined)[] = [];
@@ -80,8 +84,12 @@ const NO_DATA: readonly (string | undefined)[] = [];
 export class Fingerprinter extends ListFolder {
   /** For each statement, the name or value that a placeholder stands for (statement-data.ts). Usually empty. */
   data: readonly (string | undefined)[] = NO_DATA;
-  /** True if the text has a parameter such as `$1`. The fingerprint may not show it. */
-  hasParameter = false;
+  /** For each statement of a long script, the index of the fingerprint's statement that stands for it. Usually null. */
+  order: number[] | null = null;
+  /** A mask of `TextTrait`s. */
+  traits = 0;
+  #indexesByStatement: Map<string, number> | null = null;
+  #followsCreate = false;
   #source: Uint8Array = NO_BYTES;
   #position = 0;
   #end = 0;
@@ -97,7 +105,7 @@ export class Fingerprinter extends ListFolder {
   #statementIndex = 0;
   #statementStart = 0;
   #expectedData: 'name' | 'value' | null = null;
-  /** True after CREATE. A rule or function may contain semicolons, so the index of later statements is unknown. */
+  /** True after a rule or function that contains semicolons. The index of later statements is then unknown. */
   #hasLostCount = false;
   /** True once the statement is known to be a query, whose keywords structure its lists. */
   #isQuery = false;
@@ -117,16 +125,25 @@ export class Fingerprinter extends ListFolder {
 
   /** Scans `source[start..end)`. */
   scan(source: Uint8Array, start: number = 0, end: number = source.length): void {
-    this.#reset(source, start, end);
-    if (end - start > MAX_ANALYZED_BYTES) this.tooLong = true;
-    while (this.#position < this.#end && !this.tooLong) this.#scanToken();
+    this.begin(source, start, end);
+    this.advance(end);
+  }
+
+  /** Scans the tokens that start within the next `bytes` bytes. Returns true if the result is complete. */
+  advance(bytes: number): boolean {
+    const pauseAt = Math.min(this.#end, this.#position + bytes);
+    while (this.#position < pauseAt && !this.tooLong) this.#scanToken();
+    if (this.#position < this.#end && !this.tooLong) return false;
     this.endElement();
+    if (this.order !== null) this.#countStatement();
     while (this.length > 0 && this.bytes[this.length - 1] === 59) this.length--;
     this.finish();
     this.#source = NO_BYTES;
+    return true;
   }
 
-  #reset(source: Uint8Array, start: number, end: number): void {
+  /** Starts a scan that {@link advance} performs in steps. */
+  begin(source: Uint8Array, start: number, end: number): void {
     this.clear();
     this.#source = source;
     this.#position = start;
@@ -134,7 +151,8 @@ export class Fingerprinter extends ListFolder {
     this.data = NO_DATA;
     this.#statementIndex = 0;
     this.#hasLostCount = false;
-    this.hasParameter = false;
+    this.traits = 0;
+    this.order = this.#indexesByStatement = null;
     this.#keepAllLiterals = false;
     this.#beginStatement();
     this.#beforeFirstToken = true;
@@ -145,11 +163,41 @@ export class Fingerprinter extends ListFolder {
     this.#parenDepth = 0;
     this.resetLists();
     this.#settingCallDepth = 0;
+    this.#followsCreate = this.#command === 'create';
     this.#statementStart = this.length;
     this.#command = '';
     this.#expectedData = null;
     this.#isQuery = false;
     this.#afterToken(false);
+  }
+
+  /** Counts the statement that ends here. Returns false if it repeats an earlier one, and was removed. */
+  #countStatement(): boolean {
+    if (this.length === this.#statementStart) return true;
+    let index = this.#statementIndex;
+    if (index >= FIRST_FOLDED_STATEMENT && !this.#hasLostCount) {
+      // A statement after CREATE may call a temporary function, whose effects depend on that definition.
+      if (this.#command !== 'create' && !this.#followsCreate) {
+        const text = `${decodeUtf8(this.bytes, this.#statementStart, this.length)}\0${this.data[index] ?? ''}`;
+        this.#indexesByStatement ??= new Map();
+        this.#indexesByStatement.set(text, (index = this.#indexesByStatement.get(text) ?? index));
+      }
+      (this.order ??= Array.from({ length: this.#statementIndex }, (_, i) => i)).push(index);
+      this.tooLong ||= this.order.length > MAX_SCRIPT_STATEMENTS;
+    }
+    const isNew = index === this.#statementIndex;
+    if (isNew) this.#statementIndex++;
+    else {
+      this.length = this.#statementStart;
+      if (this.data.length > this.#statementIndex) (this.data as (string | undefined)[]).pop();
+    }
+    return isNew;
+  }
+
+  /** `transform_null_equals` changes the meaning of NULL beside that sign. */
+  #precedesEqualsSign(at: number): boolean {
+    while (at < this.#end && getByteClass(this.#source[at]) === BYTE_CLASS_WHITESPACE) at++;
+    return at < this.#end && this.#source[at] === EQUALS;
   }
 
   #scanToken(): void {
@@ -180,8 +228,8 @@ export class Fingerprinter extends ListFolder {
         return this.#scanColon();
       case BYTE_CLASS_SEMICOLON:
         this.endElement();
-        if (this.length > this.#statementStart) this.#statementIndex++;
-        this.push(byte);
+        this.#hasLostCount ||= this.#parenDepth > 0;
+        if (this.#countStatement()) this.push(byte);
         this.#position++;
         return this.#beginStatement();
       default:
@@ -257,6 +305,9 @@ export class Fingerprinter extends ListFolder {
     const lastByte = this.length === 0 ? 0 : this.bytes[this.length - 1];
     // Any word can be a name after a dot.
     const keyword = lastByte === DOT && !this.#needsSpace ? '' : word;
+    this.#hasLostCount ||= keyword === 'atomic' && this.#command === 'create';
+    if (keyword === 'null' && (lastByte === EQUALS || this.#precedesEqualsSign(end)))
+      this.traits |= TextTrait.settingDependent;
     if (!this.#isQuery) this.#recordCommand(keyword);
     else if (this.#command === 'declare') this.#expectedData = null;
     if (this.#isQuery && this.#writeValueKeyword(keyword, end, lastByte)) return;
@@ -275,17 +326,30 @@ export class Fingerprinter extends ListFolder {
   }
 
   #recordCommand(keyword: string): void {
-    if (this.#literalMode === KEEP_LITERALS) return;
+    if (this.#literalMode === KEEP_LITERALS && !this.#startsEmbeddedQuery(keyword)) return;
     if (this.#literalMode === LITERALS_UNDECIDED) {
       this.#command = keyword;
       this.#commandStart = this.length;
       this.#literalMode = keyword === 'explain' ? KEEP_LITERALS_UNTIL_QUERY : KEEP_LITERALS;
-      this.#hasLostCount ||= keyword === 'create';
+
       if (!this.#hasLostCount)
         this.#expectedData = keyword === 'set' ? 'value' : NAMING_COMMANDS.has(keyword) ? 'name' : null;
     }
     this.#isQuery = LITERAL_STRIPPING_COMMANDS.has(keyword);
     if (this.#isQuery) this.#literalMode = STRIP_LITERALS;
+  }
+
+  /** Returns true for the first keyword of the query in `COPY (query)` and `CREATE TABLE … AS query`. */
+  #startsEmbeddedQuery(keyword: string): boolean {
+    if (this.#keepAllLiterals || (keyword !== 'select' && keyword !== 'values' && keyword !== 'with')) return false;
+    if (this.#command === 'copy') return this.tailEquals('copy(', this.#commandStart);
+    if (
+      this.#command !== 'create' ||
+      !(this.tailEquals(' as', this.length - 3) || this.tailEquals(')as', this.length - 3))
+    )
+      return false;
+    const head = decodeUtf8(this.bytes, this.#commandStart, Math.min(this.length, this.#commandStart + 32));
+    return head.split(' ', 3).includes('table');
   }
 
   /** Writes NULL, TRUE, FALSE or DEFAULT as a constant. Returns false for other keywords, and as in `IS NULL`. */
@@ -389,6 +453,8 @@ export class Fingerprinter extends ListFolder {
     const from = this.length;
     const start = this.#position;
     this.#position = Math.min(end, this.#end);
+    if (placeholder !== NUMBER_PLACEHOLDER && placeholder !== PARAMETER_PLACEHOLDER)
+      this.traits |= findTraitsOfValues(this.#source, start, this.#position);
     if (end > this.#end) this.push(39);
     else if (this.#keepsLiteral()) this.copy(this.#source, start, end);
     else {
@@ -422,6 +488,9 @@ export class Fingerprinter extends ListFolder {
         this.closeList(byte);
         if (this.#parenDepth === this.#settingCallDepth) this.#settingCallDepth = 0;
         if (this.#parenDepth > 0) this.#parenDepth--;
+        // The options of COPY follow its query.
+        if (this.#parenDepth === 0 && this.#command === 'copy')
+          [this.#isQuery, this.#literalMode] = [false, KEEP_LITERALS];
         break;
       case OPEN_BRACKET: {
         const isArray = this.#previousKeyword === 'array' || (this.listKind === 'expressions' && this.isAtValueStart);
@@ -527,7 +596,7 @@ export class Fingerprinter extends ListFolder {
     if (getByteClass(this.#byteAt(1)) === BYTE_CLASS_DIGIT) {
       let end = this.#position + 1;
       while (end < this.#end && getByteClass(this.#source[end]) === BYTE_CLASS_DIGIT) end++;
-      this.hasParameter = true;
+      this.traits |= TextTrait.parameter;
       return this.#writeConstant(end, PARAMETER_PLACEHOLDER);
     }
     const tagEnd = findDollarTagEnd(this.#source, this.#position, this.#end);
@@ -577,7 +646,7 @@ function isStringPrefix(byte: number): boolean {
 }
 
 /**
- * Returns the fingerprint of one text as a string, or null if the text is too long. Each call allocates a new
+ * Returns the fingerprint of one text as a string, or null if that is too long. Each call allocates a new
  * `Fingerprinter`, so this function suits tools and tests but not the hot path.
  */
 export function fingerprintSql(sql: string | Uint8Array): string | null {

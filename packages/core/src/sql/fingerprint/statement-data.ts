@@ -26,14 +26,28 @@ export function toSettingValue(source: Uint8Array, start: number, end: number): 
   return /^(?:0|[1-9]\d{0,8})$/.test(text) ? `'${text}'` : null;
 }
 
-/** Returns the classification of a text, given that of its fingerprint and `Fingerprinter.data`. */
-export function bindStatementData(template: ParsedQuery, data: readonly (string | undefined)[]): ParsedQuery {
+/** The fields of `Fingerprinter` that distinguish the texts with one fingerprint. */
+export interface StatementData {
+  readonly data: readonly (string | undefined)[];
+  readonly order: readonly number[] | null;
+}
+
+/** Returns the classification of a text, given that of its fingerprint. */
+export function bindStatementData(template: ParsedQuery, { data, order }: StatementData): ParsedQuery {
   const statements = template.statements.map((statement, i) => bindStatement(statement, data[i]));
   const effectsByStatement = template.effectsByStatement.map((effects, i) => {
     const [before, after] = [template.statements[i], statements[i]];
     if (before?.kind !== 'session' || after?.kind !== 'session') return effects;
     return effects.map(effect => (effect === before.effect ? after.effect : effect));
   });
+  if (order !== null && template.statements[0]?.kind !== 'unknown') {
+    // The order ends at a statement that contains semicolons.
+    const orderedCount = order.reduce((most, index) => Math.max(most, index + 1), 0);
+    const unfold = <T>(items: readonly T[]): T[] =>
+      order.map(index => items[index] as T).concat(items.slice(orderedCount));
+    const unfolded = unfold(effectsByStatement);
+    return { ...template, statements: unfold(statements), effects: unfolded.flat(), effectsByStatement: unfolded };
+  }
   const effects = effectsByStatement.length === 1 ? effectsByStatement[0]! : effectsByStatement.flat();
   return { ...template, template, statements, effects, effectsByStatement };
 }

@@ -122,6 +122,10 @@ export type Statement =
       readonly isPlainTableDdl?: true;
       /** Marks DDL that neither runs nor defines code with session side effects (classify/ddl-side-effects.ts). */
       readonly isStatelessDdl?: true;
+      /** Marks the definition of a function whose effects no audit finds without knowing the function. */
+      readonly definesHiddenState?: true;
+      /** Marks DROP and CREATE OR REPLACE. */
+      readonly mayRemoveCode?: true;
     }
   | { readonly kind: 'transaction'; readonly reason: ClassificationReason; readonly control: TransactionControl }
   | { readonly kind: 'session'; readonly reason: ClassificationReason; readonly effect: SessionEffect }
@@ -178,6 +182,13 @@ export interface ParsedQuery {
    * Effects that are visible in the query's own text are listed in `effects` instead.
    */
   readonly sideEffects: SideEffectLevel;
+  /**
+   * The setting helpers that the text calls (catalog/setting-helpers.ts), and the side effects that remain if the first
+   * argument of each such call is known. Null if there are none.
+   */
+  readonly helperCalls: { readonly names: readonly string[]; readonly sideEffects: SideEffectLevel } | null;
+  /** True if a write may have a RETURNING clause. */
+  readonly hasReturning: boolean;
   /** True if the result depends on the current time, directly or through a view or function. */
   readonly dependsOnTime: boolean;
   readonly unloggedData: UnloggedDataUse;

@@ -18,3 +18,6 @@ export interface SqlParser {
   /** While the parser is being replaced after a failure, a promise that resolves when that has ended. */
   readonly replacement?: Promise<void> | null;
 }
+
+/** The major version of PostgreSQL whose grammar the parser has. */
+export const GRAMMAR_MAJOR = 18;

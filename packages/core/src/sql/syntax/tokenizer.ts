@@ -52,6 +52,10 @@ export function tokenizeSql(sql: string): readonly SqlToken[] {
   return tokens;
 }
 
+/** Returns the token that {@link forEachToken} has found at `sql[from..to)`. */
+export const readToken = (sql: Uint8Array, from: number, to: number): SqlToken =>
+  createToken(getByteClass(sql[from]), decodeUtf8(sql, from, to));
+
 /** A token with its byte offsets in the text. */
 export interface SqlTokenWithSpan extends SqlToken {
   readonly start: number;

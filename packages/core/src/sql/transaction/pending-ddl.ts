@@ -5,11 +5,17 @@ import type { Statement } from '../statement/parsed-query.ts';
 /** Beyond this number, the savepoints are forgotten. A rollback to a forgotten savepoint is assumed to undo no DDL. */
 const MAX_SAVEPOINTS = 1_000;
 
-/** Returns true for DDL, and for DO blocks, because migrations often run DDL in them. */
-export const mayChangeCatalog = ({ reason }: Statement): boolean => reason.code === 'ddl' || reason.code === 'do-block';
+/** Returns true for DDL, and for DO blocks and unknown texts, which may contain DDL. */
+export const mayChangeCatalog = ({ kind, reason }: Statement): boolean =>
+  reason.code === 'ddl' || reason.code === 'do-block' || kind === 'unknown';
 
 export const isStatelessDdl = (statement: Statement): boolean =>
   statement.kind === 'write' && statement.isStatelessDdl === true;
+
+/** Returns true if later statements may have side effects on the session that the cached catalog does not show. */
+export const mayDefineStatefulCode = (statement: Statement): boolean =>
+  mayChangeCatalog(statement) &&
+  !(statement.kind === 'write' && (statement.isPlainTableDdl || statement.isStatelessDdl));
 
 /**
  * `plain-tables` means that every statement was marked `isPlainTableDdl`, and `stateless` that the others were marked
@@ -29,6 +35,10 @@ const NONE: DdlOutcome = { kind: 'none' };
 export class PendingDdl {
   #change: SchemaChange | null = null;
   readonly #savepoints: { readonly name: string; readonly change: SchemaChange | null }[] = [];
+
+  get change(): SchemaChange | null {
+    return this.#change;
+  }
 
   /**
    * Records a statement that the server has completed. `isAborted` is true if the transaction had failed before; COMMIT

@@ -45,12 +45,17 @@ export function splitTransactionQuery(
   if (Object.values(query.hints).some(hint => hint !== null)) return null;
   if (query.statements.slice(0, -1).some(isChained)) return null;
   // A semicolon in a literal or a comment would yield more pieces than there are statements.
-  const pieces = [...text.matchAll(/[^;]+/g)].filter(([piece]) => piece.trim() !== '');
+  let offset = 0;
+  const pieces = text.split(';').flatMap(piece => {
+    const index = offset;
+    offset += piece.length + 1;
+    return piece.trim() === '' ? [] : { piece, index };
+  });
   if (pieces.length !== count) return null;
 
   const starts: number[] = [];
   let previous: StatementRole | null = null;
-  for (const { 0: piece, index } of pieces) {
+  for (const { piece, index } of pieces) {
     const role = getRole(classify(piece));
     const mustBegin = previous === null ? !isInTransaction : previous === 'end';
     if (role === null || (role === 'begin') !== mustBegin) return null;

@@ -65,6 +65,7 @@ export function statementsMayCommitWrite(
   let inTransaction = initialStatus !== 'I';
   let hasWritten = hasAlreadyWritten;
   for (const statement of group.statements) {
+    if (statement.kind === 'unknown') return true;
     if (statement.kind === 'transaction') {
       if (statement.control.kind === 'commit' || statement.control.kind === 'prepare-transaction') {
         if (hasWritten) return true;

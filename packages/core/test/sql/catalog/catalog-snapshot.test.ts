@@ -136,7 +136,7 @@ describe('the transitive effects of a statement', () => {
     ["do $$ begin execute 'set ' || 'x.y = 1'; end $$", 'unknown'],
     ["do $$ begin execute 'select 1 from ' || quote_ident(t) || ' where tenant() > 0'; end $$", 'state'],
     ['create index on item (a)', 'state'],
-    ['in no grammar', 'state'],
+    ['in no grammar', 'unknown'],
   ])('%s has the side effect %s', (sql, leaves) => {
     expect(new SqlClassifier({ parser, facts: snapshotOf(SHOP) }).classifyText(sql).parsed.sideEffects).toBe(leaves);
   });

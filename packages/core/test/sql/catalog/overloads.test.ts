@@ -148,7 +148,8 @@ it.each([
   ['truncate guesses', 'permanent'],
   ['alter table item add b int default guess()', 'permanent'],
   ['create trigger t after insert on item execute function guess_twice()', 'permanent'],
-  ["create function f() returns int language sql as 'select guess()'", 'permanent'],
+  ["create function f() returns int language sql as 'select guess()'", 'state'],
+  ["create function pg_temp.f() returns int language sql as 'select guess()'", 'permanent'],
   ["create function f() returns int language sql as 'select abs(1)'", 'nothing'],
 ])('%s has the side effect %s', (sql, sideEffects) => {
   expect(classify(sql).sideEffects).toBe(sideEffects);

@@ -4,11 +4,11 @@ import {
   EMPTY_CATALOG_LOOKUP,
   type FunctionCall,
   isTransactionIndependentRead,
+  MAX_SCRIPT_STATEMENTS,
   NO_EFFECTS,
-  SegmentedCache,
   SqlClassifier,
   type SqlParser,
-  type StatementCacheEntry,
+  StatementCache,
   statementsMayWrite,
   type TransitiveEffects,
 } from '../../../src/sql/index.ts';
@@ -32,16 +32,71 @@ describe('SqlClassifier', () => {
     });
     const first = classifier.classifyText('select * from t where a = 1');
     expect(classifier.classifyText('SELECT * FROM t WHERE a = 2 -- again')).toBe(first);
-    expect(classifier.classifyBytes(new TextEncoder().encode('select * from t where a = 3'))).toBe(first);
+    expect(classifier.analyze(new TextEncoder().encode('select * from t where a = 3')).classification).toBe(first);
     expect(parsed).toEqual(['select * from t where a = 1']);
   });
 
   it('shares no classification with another classifier that uses the same cache', () => {
-    const cache = new SegmentedCache<StatementCacheEntry>();
+    const cache = new StatementCache();
     const destinations = [EMPTY_CATALOG_LOOKUP, { ...EMPTY_CATALOG_LOOKUP, getRelationEffects: () => null }].map(
       facts => new SqlClassifier({ parser, facts, cache }).classifyText('select * from t').parsed.destination,
     );
     expect(destinations).toEqual(['replica', 'primary']);
+  });
+
+  it('keeps 20 statements of each of 50 tenants within a tenth of the default limit, and shares their parses', () => {
+    const cache = new StatementCache(() => 1.2 * 2 ** 20);
+    let parses = 0;
+    const counting = { parse: (sql: string) => (parses++, parser.parse(sql)) };
+    const tenants = Array.from({ length: 50 }, () => new SqlClassifier({ parser: counting, cache }));
+    const columns = Array.from({ length: 12 }, (_, i) => `t.column_${i}`).join();
+    const runAll = () =>
+      tenants.flatMap(tenant =>
+        Array.from({ length: 20 }, (_, i) => tenant.classifyText(`select ${columns} from table_${i} t where id = $1`)),
+      );
+    runAll();
+    expect(parses).toBeLessThanOrEqual(4 * 20);
+    parses = 0;
+    const entries = runAll();
+    expect(runAll().filter((entry, i) => entry !== entries[i]).length).toBe(0);
+    expect(parses).toBe(0);
+    expect(new Set(entries.map(({ runStats }) => runStats)).size).toBe(1_000);
+  });
+
+  it('classifies each statement of a long script, although its fingerprint lacks the repeated ones', () => {
+    const classifier = new SqlClassifier({ parser });
+    const rows = Array.from({ length: 3_000 }, (_, i) =>
+      i % 3 ? `insert into lines values (${i})` : `release s_${i % 2}`,
+    );
+    const atomic = 'create function f() returns int begin atomic select 1; select 1; select 1; end';
+    const statements = [
+      'create table lines (i int)',
+      ...rows,
+      'savepoint s_1',
+      ...rows,
+      "set app.a = 'b'",
+      atomic,
+      'commit',
+    ];
+    expect(classifier.classifyText(statements.join(';')).parsed.statements).toEqual(
+      statements.map(each => classifier.classifyText(each).parsed.statements[0]),
+    );
+  });
+
+  it('analyzes a script up to the limit for its statements', () => {
+    const classify = (count: number) =>
+      new SqlClassifier({ parser }).classifyText('select;'.repeat(count)).parsed.reason.code;
+    expect([classify(MAX_SCRIPT_STATEMENTS), classify(MAX_SCRIPT_STATEMENTS + 1)]).toEqual(['read', 'too-long']);
+  });
+
+  it.each([
+    "copy (select from t where a in (…)) to stdout with (null '', header true)",
+    'create temp table t (a) as values (…) with data',
+  ])('analyzes %s alike for any length of the list', text => {
+    const classifier = new SqlClassifier({ parser });
+    const short = classifier.classifyText(text.replace('…', '1'));
+    expect(short.parsed.sideEffects).toBe('nothing');
+    expect(classifier.classifyText(text.replace('…', Array(20_000).fill(12345).join()))).toBe(short);
   });
 
   it('does not take an alias in FOR UPDATE OF for a relation', () => {
@@ -53,7 +108,7 @@ describe('SqlClassifier', () => {
   });
 
   it('sends queries to the primary if the parser fails or they are too long', () => {
-    const cache = new SegmentedCache<StatementCacheEntry>();
+    const cache = new StatementCache();
     const broken = new SqlClassifier({
       cache,
       parser: {
@@ -97,12 +152,8 @@ describe('SqlClassifier', () => {
     expect(inFlight.parsed.sideEffects).toBe('unknown');
   });
 
-  it.each([
-    ['set app.tenant = 1; syntax of a later version', 'unknown'],
-    ['set search_path public', 'state'],
-    ['selec 1', 'state'],
-  ])('estimates the side effects of %s, which a server of another version may accept', (sql, level) => {
-    expect(new SqlClassifier({ parser }).classifyText(sql).parsed.sideEffects).toBe(level);
+  it('assumes anything of a text that only a server of another version may accept', () => {
+    expect(new SqlClassifier({ parser }).classifyText('selec 1').parsed.sideEffects).toBe('unknown');
   });
 
   it('handles the deepest trees that the parser produces', () => {

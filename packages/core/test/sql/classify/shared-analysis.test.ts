@@ -8,11 +8,11 @@ import { buildParsedQuery } from '../../../src/sql/classify/build-parsed-query.t
 import {
   type CatalogLookup,
   fingerprintSql,
-  hasParameter,
   NO_EFFECTS,
   NO_HINTS,
   type ParsedQuery,
   SqlClassifier,
+  TextTrait,
   type TransitiveEffects,
 } from '../../../src/sql/index.ts';
 import { FACTS, loadParser, OVERRIDES } from '../parser.ts';
@@ -169,9 +169,24 @@ describe('a cached analysis', () => {
     expect(effects.some(({ kind }) => kind === 'pin-backend')).toBe(mayBeTemporary);
   });
 
-  it('leaves it to the text to show a parameter, which is an error in a simple Query', () => {
-    expect(hasParameter(Buffer.from('insert into t values (1, $1)'))).toBe(true);
-    expect(hasParameter(Buffer.from("insert into t$1 values ('$2b$')"))).toBe(false);
+  it.each([
+    ['insert into t values (1, $1)', 'parameter'],
+    ["insert into t$1 values ('$b$')", ''],
+    ["select today, 'active', 'known' /* '2020' */", ''],
+    ["select '2020-01-01'", 'settingDependent'],
+    ['select null = a', 'settingDependent'],
+    ['select a = null', 'settingDependent'],
+    ["select 'Today'", 'settingDependent relativeTime'],
+    ["select 'buy now'", 'settingDependent relativeTime'],
+    ["select '[ NOW ,)'", 'settingDependent relativeTime now'],
+    ['select $$now$$', 'settingDependent relativeTime now'],
+  ])('finds the traits of %s, which its fingerprint lacks', (text, expected) => {
+    const { traits } = new SqlClassifier({ parser }).analyze(Buffer.from(text));
+    expect(
+      Object.entries(TextTrait)
+        .flatMap(([name, bit]) => (traits & bit ? name : []))
+        .join(' '),
+    ).toBe(expected);
   });
 
   it.each(['savepoint current_date', 'savepoint select', 'savepoint ""', 'savepoint s1 s2', 'fetch all', 'close "c'])(

@@ -7,7 +7,6 @@ import {
   canScanSqlBytes,
   Fingerprinter,
   fingerprintSql,
-  MAX_ANALYZED_BYTES,
   MAX_FINGERPRINT_BYTES,
   NO_HINTS,
   type ParsedQuery,
@@ -117,10 +116,8 @@ describe('fingerprintSql', () => {
   });
 
   it('returns null for texts over its limits', () => {
-    expect(fingerprintSql(`select '${'x'.repeat(MAX_ANALYZED_BYTES)}'`)).toBeNull();
-    expect(fingerprintSql(utf8.encode(`select '${'x'.repeat(MAX_ANALYZED_BYTES)}'`))).toBeNull();
     expect(fingerprintSql(`select ${'a+'.repeat(MAX_FINGERPRINT_BYTES / 2)}a`)).toBeNull();
-    expect(fingerprintSql(`select '${'x'.repeat(MAX_ANALYZED_BYTES - 100)}'`)).toBe("select ''");
+    expect(fingerprintSql(`select '${'x'.repeat(20 * MAX_FINGERPRINT_BYTES)}'`)).toBe("select ''");
   });
 
   it('requires an ASCII-safe encoding and standard_conforming_strings', () => {
@@ -205,7 +202,7 @@ describe('fingerprinting preserves classification', () => {
     const fingerprinter = new Fingerprinter();
     fingerprinter.scan(utf8.encode(sql));
     const template = classifyDirectly(fingerprinter.text());
-    return template && { ...bindStatementData(template, fingerprinter.data), template: null };
+    return template && { ...bindStatementData(template, fingerprinter), template: null };
   }
 
   it.each(TABLE)('classifies a text and its fingerprint alike: %s', sql => {

@@ -81,6 +81,7 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
   const mayWriteDespiteClassification = usedStaleCatalog || queries.some(mayWriteUnnoticed);
   return {
     queries,
+    hasUnknownText: statements.some(each => each.kind === 'unknown'),
     mayWrite,
     mayWriteDespiteClassification,
     mayCommitInternally: statements.some(mayCommitInternally),
@@ -193,6 +194,7 @@ const calls = ({ functions }: ParsedQuery, pattern: RegExp): boolean =>
 
 function getSideEffectsOfCalledCode(request: ClientRequest, queries: readonly ParsedQuery[]): SideEffectLevel {
   if (isLargeObjectCall(request.messages)) return 'nothing';
+  if (request.kind === 'function') return 'unknown';
   if (queries.some(({ sideEffects }) => sideEffects === 'unknown' || sideEffects === 'permanent')) return 'unknown';
   const runsUnseenCode = request.runsUnknownSql || request.usedStaleCatalog;
   if (runsUnseenCode || queries.some(({ sideEffects }) => sideEffects === 'state')) return 'state';

@@ -26,6 +26,9 @@ export interface RequestDescription {
    */
   readonly queries: readonly ParsedQuery[];
 
+  /** True if the request runs a text that was not analyzed. `statusAfter` is then no prediction. */
+  readonly hasUnknownText: boolean;
+
   // ---- What the request may do
 
   /** False only if all statements are known to be reads, session commands or transaction control. */

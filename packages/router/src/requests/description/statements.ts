@@ -2,9 +2,8 @@
 
 import { type BackendPinReason } from '@understudy/core/recovery';
 import { type SessionEffect, type Statement } from '@understudy/core/sql';
-import { FrontendMessageType, frontend } from '@understudy/wire';
 import { affectsNameResolution } from '../../backend/settings-set.ts';
-import { type ClientMessage, type ClientRequest } from '../client-request.ts';
+import { type ClientRequest, getSettingNames } from '../client-request.ts';
 
 /** Returns true for COMMIT, with or without AND CHAIN. */
 export const isCommit = (statement: Statement): boolean =>
@@ -18,6 +17,15 @@ const DML_REASONS: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 
 
 export const isQueryOrDml = ({ kind, reason }: Statement): boolean =>
   (kind === 'write' && DML_REASONS.has(reason.code)) || kind === 'read';
+
+/** Returns false for COMMIT, and for the commands that may commit by themselves, such as CALL, VACUUM and some DDL. */
+export const commitsOnlyAtSync = (statement: Statement): boolean =>
+  statement.kind === 'transaction'
+    ? ['begin', 'savepoint', 'release', 'rollback-to'].includes(statement.control.kind)
+    : statement.kind === 'session'
+      ? statement.effect.kind === 'set' || statement.effect.kind === 'reset'
+      : isQueryOrDml(statement) ||
+        ['row-lock', 'function-writes', 'notify', 'lock-table', 'show'].includes(statement.reason.code);
 
 /** Returns true for the effect of currval() and lastval(). */
 export const readsSequenceState = ({ kind }: SessionEffect): boolean => kind === 'read-sequence-state';
@@ -68,34 +76,14 @@ export const hasNameParameter = (effect: SessionEffect): boolean =>
   effect.kind === 'set-config' && effect.nameParameter !== undefined;
 
 /** Returns the effects with the names that the request's Binds give to `set_config($1, …)`. */
-export function bindSettingNames(
-  effects: readonly SessionEffect[],
-  { messages }: Pick<ClientRequest, 'messages'>,
-): readonly SessionEffect[] {
+export function bindSettingNames(effects: readonly SessionEffect[], request: ClientRequest): readonly SessionEffect[] {
   if (!effects.some(hasNameParameter)) return effects;
-  const binds = messages.filter(({ type }) => type === FrontendMessageType.bind);
-  const parameters = binds.map(readParameters);
-  return effects.flatMap((effect): SessionEffect | SessionEffect[] => {
+  // A batch repeats an effect for each execution, and each effect gets the names of all executions.
+  const lastIndexes = new Map(effects.map((effect, i) => [effect, i]));
+  return effects.flatMap((effect, i): SessionEffect | SessionEffect[] => {
     if (effect.kind !== 'set-config' || effect.nameParameter === undefined) return effect;
-    const names = parameters
-      .filter((_, i) =>
-        binds[i]!.statement?.classification.parsed.effects.some(
-          each => each.kind === effect.kind && each.nameParameter === effect.nameParameter,
-        ),
-      )
-      .map(values => values[effect.nameParameter! - 1]?.value?.toString('latin1') ?? '');
-    if (names.length === 0 || !names.every(name => PLAIN_SETTING_NAME.test(name))) return effect;
-    return [...new Set(names)].map(name => ({ kind: effect.kind, name: name.toLowerCase(), scope: effect.scope }));
+    if (lastIndexes.get(effect) !== i) return [];
+    const names = getSettingNames(request).get(effect.nameParameter);
+    return names === null ? effect : [...names].map(name => ({ kind: effect.kind, name, scope: effect.scope }));
   });
-}
-
-const PLAIN_SETTING_NAME = /^(?=.{1,256}$)[a-z_][\w$]*(?:\.[a-z_][\w$]*)*$/i;
-
-/** The server reports a malformed Bind. */
-export function readParameters({ chunk, start, end }: ClientMessage): ReturnType<typeof frontend.readBindParameters> {
-  try {
-    return frontend.readBindParameters(chunk, start, end);
-  } catch {
-    return [];
-  }
 }

@@ -26,7 +26,6 @@ import {
 export interface PlanContext extends RouteContext, TransportContext {
   readonly session: CheckoutSession;
   /** The size of the largest request that may be run again. */
-  readonly maxBatchBytes: number;
 }
 
 /**
@@ -71,7 +70,7 @@ export function planRequest(
     session: context.session,
     needs: describeRequestForCheckout(request, description, state),
     commitTracking: chooseCommitTracking(request, description, state, context),
-    canResend: request.complete && request.bytes <= context.maxBatchBytes,
+    canResend: request.complete && !request.isTruncated,
     lane: null as LaneProfile | null,
     mayShare: false,
   };

@@ -81,7 +81,12 @@ export function planSend(
 
   // If the previous request is a tracked commit, no transaction will be open after it, even if the backend has not
   // reported that yet.
-  const isStatusCertain = connection.status === statusBefore || (statusBefore === 'I' && Boolean(previous?.commit));
+  const followsCommit =
+    previous?.commit?.idQueryTiming === 'before-commit' || previous?.commit?.idQueryTiming === 'after-statement';
+  const isStatusCertain =
+    connection.status === statusBefore ||
+    (mustBegin && request.statements.length > 1) ||
+    (statusBefore === 'I' && followsCommit);
   const tracking = isReplica || isStandalone || !isStatusCertain ? null : plan.commitTracking;
   const commit =
     tracking === null || tracking === 'after-write' ? null : createPendingCommit(tracking, state, topology);
@@ -98,7 +103,7 @@ export function planSend(
     commit,
     isStandalone,
     leadingPortal: mayLeavePortal ? description.openPortals : null,
-    mayRetry: isRetryable && plan.canResend,
+    mayRetry: isRetryable && (plan.canResend || !isReplica),
     opening: mustBegin
       ? 'begin'
       : !previous && !isStandalone && lacksSkippedSnapshot(description, state)

@@ -11,7 +11,7 @@ import {
   routeReason,
   STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
-import { behavesAsReadCommitted, isChained, needsDiskSpace } from '@understudy/core/sql';
+import { behavesAsReadCommitted, GRAMMAR_MAJOR, isChained, needsDiskSpace } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type ClientRequest, isConfinedToFailedTransaction } from '../../requests/client-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';
@@ -350,12 +350,16 @@ function shouldStayWithSnapshot(request: ClientRequest, state: SessionState, con
   const { complete, texts, statements } = request;
   if (!state.hasSnapshotOnReplica || context.hasInFlight || !complete || statements.length > 1) return false;
   if (request.runsUnknownSql) return texts.length === 0 && describeRequest(request).onlyFetchesFromPortals;
-  return texts.every(({ parsed: { reason, mayBeRewritten, sideEffects } }) => {
+  return texts.every(({ parsed: { reason, mayBeRewritten } }) => {
     // The cached catalog omits some system objects that do exist.
     if (reason.code === 'relation-unknown' || reason.code === 'function-unknown')
       return context.namesMissingObjects && !reason.detail.startsWith('pg_');
     if (reason.code === 'lock-table') return reason.detail === 'access share';
-    if (reason.code === 'unparsable') return sideEffects === 'state';
+    // A newer server may accept the text, which may then do anything.
+    if (reason.code === 'unparsable')
+      return (
+        Number.parseInt(state.transaction?.connection?.parameters.get('server_version') ?? '', 10) <= GRAMMAR_MAJOR
+      );
     return WRITE_REASONS.has(reason.code) && !mayBeRewritten;
   });
 }

@@ -9,6 +9,7 @@ import { getLaneProfile, type LaneProfile } from '../../lanes/lane-checkout.ts';
 import { type ClientRequest, hasValidStatementNames } from '../../requests/client-request.ts';
 import { describeRequest } from '../../requests/description/describe-request.ts';
 import { type RequestDescription } from '../../requests/description/request-description.ts';
+import { isUnchangedByUse } from '../../requests/parse-settings.ts';
 import { mayCacheClientSpecificPlans, type SendContext } from '../../requests/send-request.ts';
 import { type SessionState } from '../../state/session-state.ts';
 import { type LeadingRead } from '../../state/update-transaction.ts';
@@ -82,7 +83,7 @@ export function mayShareExecution(request: ClientRequest, state: SessionState, c
     isShareableRead(request) &&
     (statement === null ||
       (context.sendContext.textCache.isReusable(statement.text) &&
-        (statement.parseSettings ?? current).parserSettingsKey === current.parserSettingsKey))
+        (statement.conversion === undefined || isUnchangedByUse(statement.conversion, current))))
   );
 }
 

@@ -1,0 +1,182 @@
+// Says what a completed request may have left on its backend. A request is either analyzed completely, or unknown.
+// After an unknown request, the session keeps its backend, and reads there, until the router knows more.
+
+import {
+  type CatalogSnapshot,
+  maxSideEffectLevel,
+  type ParsedQuery,
+  type SideEffectLevel,
+  type SqlClassifier,
+  type StatementCacheEntry,
+} from '@understudy/core/sql';
+import { FrontendMessageType } from '@understudy/wire';
+import type { CatalogCache } from '../catalog/catalog-cache.ts';
+import { type ClientRequest, getSettingNames } from '../requests/client-request.ts';
+import { describeRequest } from '../requests/description/describe-request.ts';
+import { customSettingNamesDefinedBy } from '../requests/description/statements.ts';
+import { listUserFunctions, SettingNames } from '../requests/setting-names.ts';
+import type { InFlightRequest } from './in-flight-request.ts';
+
+/** The effects on a session of code that a request's text does not show. */
+export interface CodeEffects {
+  readonly sideEffects: SideEffectLevel;
+  /** The settings that the request has named in calls of setting helpers. */
+  readonly settingNames: readonly string[];
+}
+
+export type RequestAnalysis =
+  | ({ readonly kind: 'complete' } & CodeEffects)
+  /** The effects are those that are known so far. A catalog will arrive, whereas a text is never analyzed later. */
+  | ({ readonly kind: 'unknown'; readonly lacks: 'catalog' | 'text' } & CodeEffects);
+
+const NO_EFFECTS: RequestAnalysis = { kind: 'complete', sideEffects: 'nothing', settingNames: [] };
+export const UNKNOWN_TEXT: RequestAnalysis = {
+  kind: 'unknown',
+  lacks: 'text',
+  sideEffects: 'unknown',
+  settingNames: [],
+};
+
+/** @param mayUseOtherCode True if the request may have run definitions that its classification does not rest on. */
+export function analyzeCompletion(
+  entry: InFlightRequest,
+  catalog: CatalogSnapshot | null,
+  mayUseOtherCode: boolean,
+): RequestAnalysis {
+  const { request } = entry;
+  const { sideEffects, queries, mayCommitInternally } = request.description ?? describeRequest(request);
+  if (entry.hasRunNothing || (sideEffects === 'nothing' && !mayUseOtherCode && !mayCommitInternally)) return NO_EFFECTS;
+  if (hasRunUnknownText(entry, catalog)) return UNKNOWN_TEXT;
+  const analyzed = queries.filter(each => !isUnknown(each));
+  const runsCode = analyzed.some(mayRunCode);
+  const isStale = request.usedStaleCatalog || (mayUseOtherCode && runsCode);
+  const effects = findCodeEffects(
+    analyzed,
+    () => getSettingNames(request),
+    isStale || (request.runsUnknownSql && sideEffects !== 'nothing') ? 'state' : 'nothing',
+  );
+  // A DO block may call a function that it has just defined.
+  const lacksCatalog =
+    runsCode && (isStale || mayCommitInternally || analyzed.some(each => listMissingNames(each).length > 0));
+  return lacksCatalog ? { kind: 'unknown', lacks: 'catalog', ...effects } : { kind: 'complete', ...effects };
+}
+
+const isUnknown = ({ statements }: ParsedQuery): boolean => statements[0]?.kind === 'unknown';
+
+/** A text that the server has rejected at its Parse, or in a failed transaction, has not run. */
+function hasRunUnknownText(
+  { request, connection, statusBefore, hasCompletedStatement }: InFlightRequest,
+  catalog: CatalogSnapshot | null,
+): boolean {
+  if (statusBefore === 'E' && connection.status === 'E' && !hasCompletedStatement) return false;
+  const { hasUnknownText, sideEffects } = describeRequest(request);
+  if (request.kind === 'function') return sideEffects !== 'nothing';
+  if (hasUnknownText && request.isTruncated) return true;
+  return request.messages.some(({ type, statement }) => {
+    if (type === FrontendMessageType.query) return hasUnknownText && isUnknown(request.executedTexts.at(-1)!.parsed);
+    if (type !== FrontendMessageType.bind || statement?.state !== 'accepted') return false;
+    const { parsed } = statement.classification;
+    // No text shows the checks of a parameter's domain.
+    const exceedsAudit = (type: number): boolean | undefined =>
+      catalog?.mayParameterTypeAddEffects(type, { ...parsed, destination: 'primary', sideEffects: 'state' });
+    return isUnknown(parsed) || (request.runsUnknownSql && statement.text.userDefinedTypes.some(exceedsAudit));
+  });
+}
+
+const mayRunCode = (query: ParsedQuery): boolean =>
+  !query.onlySelectsLiterals &&
+  !query.onlySetsConstants &&
+  !isUnknown(query) &&
+  (listUserFunctions(query).length > 0 ||
+    query.statements.some(
+      ({ kind, reason }) => kind !== 'transaction' && reason.code !== 'ddl' && reason.code !== 'whole-database',
+    ));
+
+const listMissingNames = ({ unloggedData }: ParsedQuery): readonly string[] => unloggedData.unknownNames;
+
+function findCodeEffects(
+  queries: readonly ParsedQuery[],
+  getNames: () => SettingNames,
+  atLeast: SideEffectLevel,
+): CodeEffects {
+  const settingNames = new Set<string>();
+  let worst = atLeast;
+  for (const { sideEffects, helperCalls } of queries) {
+    const named = helperCalls?.names.map(helper => getNames().get(helper));
+    const isNamed = named?.every(names => names !== null);
+    worst = maxSideEffectLevel(worst, isNamed ? helperCalls!.sideEffects : sideEffects);
+    for (const name of named?.flatMap(names => [...(names ?? [])]) ?? []) {
+      settingNames.add(name);
+      // Only a full audit finds a built-in setting.
+      if (!name.includes('.')) worst = maxSideEffectLevel(worst, 'state');
+    }
+  }
+  return { sideEffects: worst === 'transaction' ? 'nothing' : worst, settingNames: [...settingNames] };
+}
+
+/** If the catalog has changed, further texts are assumed to have the worst side effects of any code in it. */
+export const MAX_UNKNOWN_TEXTS = 1_000;
+
+/** A session's requests that are unknown until the router has read the catalog. */
+export class RequestsAwaitingCatalog {
+  /** The value is true if the text has succeeded in a transaction that may have defined its functions. */
+  readonly #texts = new Map<StatementCacheEntry, boolean>();
+  readonly #names = new SettingNames();
+  #hasFurtherTexts = false;
+  /** The classifier's generation for the first request. */
+  #generation: number | null = null;
+  /** When the transaction of the latest request has ended (monotonic clock), or infinity while it is open. */
+  #endedAtMs = Number.POSITIVE_INFINITY;
+
+  add(request: ClientRequest, hasRunOwnCode: boolean): void {
+    this.#generation ??= request.classifierGeneration;
+    for (const each of request.texts.filter(({ parsed }) => mayRunCode(parsed))) {
+      const template = each.binding?.template ?? each;
+      const text = template.general ?? template;
+      if (this.#texts.size < MAX_UNKNOWN_TEXTS || this.#texts.has(text))
+        this.#texts.set(text, hasRunOwnCode || this.#texts.get(text) === true);
+      else this.#hasFurtherTexts = true;
+    }
+    if (!this.#hasFurtherTexts) this.#names.addAll(getSettingNames(request));
+    this.#endedAtMs = Number.POSITIVE_INFINITY;
+  }
+
+  /** True if a text itself calls a user-defined function, or has a DO block. */
+  get callsUserCode(): boolean {
+    const calls = ({ parsed }: StatementCacheEntry): boolean =>
+      listUserFunctions(parsed).length > 0 || parsed.statements.some(({ reason }) => reason.code === 'do-block');
+    return this.#hasFurtherTexts || [...this.#texts.keys()].some(calls);
+  }
+
+  /**
+   * Returns the requests' effects, with the settings that their functions can set. Returns null, and asks for a poll,
+   * if the catalog may still lack their code. Call this only after their transactions have ended.
+   */
+  analyze(classifier: SqlClassifier, catalog: CatalogCache): CodeEffects | null {
+    this.#endedAtMs = Math.min(this.#endedAtMs, performance.now());
+    const { snapshot } = catalog.lookup;
+    for (const text of this.#texts.keys()) classifier.reclassifyIfStale(text);
+    const queries = [...this.#texts.keys()].map(({ parsed }) => parsed);
+    if (!catalog.hasCodeAsOf(this.#endedAtMs, queries.flatMap(listMissingNames)) || snapshot === null) return null;
+    const hasRunDroppedFunction = [...this.#texts].some(
+      ([{ parsed }, isOwn]) =>
+        isOwn &&
+        listUserFunctions(parsed).some(
+          call => call.schema !== 'information_schema' && snapshot.getFunctionEffects(call) === null,
+        ),
+    );
+    const atLeast = maxSideEffectLevel(
+      hasRunDroppedFunction ? 'unknown' : 'nothing',
+      this.#hasFurtherTexts && this.#generation !== classifier.generation ? snapshot.worstSideEffect : 'nothing',
+    );
+    const { sideEffects, settingNames } = findCodeEffects(queries, () => this.#names, atLeast);
+    const inCode = queries
+      .filter(each => each.sideEffects !== 'nothing')
+      .flatMap(({ effects, referencedNames, namesOfWrites }) => [
+        ...customSettingNamesDefinedBy(effects),
+        ...snapshot.getReach(referencedNames).settingNames,
+        ...snapshot.getReach(namesOfWrites).settingNames,
+      ]);
+    return { sideEffects, settingNames: [...settingNames, ...inCode].filter(name => name.includes('.')) };
+  }
+}

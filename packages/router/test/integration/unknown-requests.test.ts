@@ -1,0 +1,164 @@
+import { frontend } from '@understudy/wire';
+import type pg from 'pg';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
+import {
+  connectClient,
+  type ProxyFixture,
+  startExtraProxy,
+  startProxyFixture,
+} from '../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../test/support/wait.ts';
+import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
+import { MAX_SETTING_NAMES } from '../../src/requests/setting-names.ts';
+import { MAX_UNKNOWN_TEXTS } from '../../src/state/request-analysis.ts';
+import { connectDirectly } from './support/statement-results.ts';
+
+let fixture: ProxyFixture;
+
+beforeAll(async () => {
+  fixture = await startProxyFixture(1);
+  await sql(
+    fixture.primary,
+    `CREATE TABLE lines (v text); CREATE TABLE one AS SELECT 1 AS i;
+     CREATE FUNCTION put(name text, value text) RETURNS text LANGUAGE sql AS 'SELECT set_config(name::text, value, false)'`,
+  );
+});
+afterAll(() => fixture?.close());
+
+const readSql = (name: string): string =>
+  `SELECT concat(current_setting('${name}', true), CASE WHEN pg_is_in_recovery() THEN '@replica' ELSE '@primary' END) AS v FROM one`;
+const read = async (client: pg.Client, name = 'app.tenant'): Promise<string> =>
+  (await client.query(readSql(name))).rows[0].v;
+const untilOnReplica = (client: pg.Client) =>
+  until('a read on the replica', async () => (await read(client)).endsWith('@replica'));
+
+async function connect(to = fixture): Promise<pg.Client> {
+  const client = await connectClient(to);
+  await untilOnReplica(client);
+  return client;
+}
+
+/** Runs `work` while no router can read the catalog. */
+async function withLockedCatalog(work: () => Promise<void>): Promise<void> {
+  const locker = await connectDirectly(fixture);
+  await locker.query('BEGIN; LOCK pg_enum');
+  await work().finally(() => locker.end());
+}
+
+describe('a call of a setting helper leaves the session on the replicas', () => {
+  test.each<[string, string, string[]?]>([
+    ['with a cast and a comment', '/* why */ SELECT put($1::text, $2) AS put', ['app.tenant', 'a']],
+    ['with CAST', 'SELECT public.put(CAST($2 AS text), $1)', ['a', 'app.tenant']],
+    ['beside another', "SELECT put('work_mem', '5MB'), put('app.tenant', 'a') FROM one"],
+    ['in a DO block', "DO $$ BEGIN PERFORM put('app.tenant', 'a'); END $$"],
+    [
+      'before a long list',
+      `SELECT put('app.tenant', 'a'); INSERT INTO lines VALUES ${Array(10_000).fill(`('${'x'.repeat(300)}')`)}`,
+    ],
+    ['after many statements', `${"INSERT INTO lines VALUES ('x');".repeat(10_000)} SELECT put('app.tenant', 'a')`],
+  ])('%s', async (_, text, values) => {
+    const client = await connect();
+    await client.query(text, values);
+    await untilOnReplica(client);
+    expect(await read(client)).toBe('a@replica');
+  });
+});
+
+test.each([
+  "SELECT put('app.other', 'b'), put('app.' || 'tenant', 'a')",
+  "SELECT put('app.tenants'::varchar(10), 'a')",
+  `SELECT put('app.other', 'b'), U&"p\\0075t"('app.tenant', 'a')`,
+  `CREATE FUNCTION gone() RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.tenant', 'a', false) $$; SELECT gone(); DROP FUNCTION gone`,
+  `CREATE FUNCTION fired() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN SET app.tenant = 'a'; RETURN NULL; END $$;
+   CREATE TRIGGER fired AFTER INSERT ON lines EXECUTE FUNCTION fired(); INSERT INTO lines SELECT; DROP FUNCTION fired CASCADE`,
+  `CREATE FUNCTION twice() RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.' || 'tenant', 'a', false) $$; SELECT twice();
+   CREATE OR REPLACE FUNCTION twice() RETURNS text LANGUAGE sql AS $$ SELECT '' $$`,
+])('a session keeps its backend if the name of a setting is unknown: %s', async text => {
+  const client = await connect();
+  await client.query(text);
+  await connect();
+  expect(await read(client)).toBe('a@primary');
+});
+
+test.each([
+  [MAX_SETTING_NAMES, 'a@replica'],
+  [MAX_SETTING_NAMES + 1, 'a@primary'],
+])('a batch that is too large to keep sets %i settings by parameter', async (count, expected) => {
+  const limited = await startExtraProxy(fixture, { maxRetainedBytes: 100 });
+  await connect(limited);
+  const client = await WireClient.login(limited.port, 'postgres', CREDENTIALS.superuser);
+  const set = (i: number): Buffer[] => [frontend.encodeBind('', '', [`batch.n${i}`]), frontend.encodeExecute()];
+  client.send(frontend.encodeParse('', "SELECT set_config($1, 'a', false)"), ...set(0), frontend.FLUSH);
+  await client.until('C');
+  client.send(...Array.from({ length: count - 1 }, (_, i) => set(i + 1)).flat(), frontend.SYNC);
+  await client.untilReady();
+  client.send(frontend.encodeQuery(readSql('batch.n0')));
+  expect((await client.untilReady()).map(formatWireMessage).join()).toContain(expected);
+  await client.end();
+});
+
+test('a text over the limit keeps its backend until DISCARD ALL, and no other client gets that backend', async () => {
+  const client = await connect(await startExtraProxy(fixture, { maxAnalyzedBytes: 200 }));
+  await client.query("SELECT put('app.tenant', 'a')".padEnd(200));
+  await expect(client.query('SELEC'.padEnd(201))).rejects.toMatchObject({ code: '42601' });
+  expect(await read(client)).toBe('a@replica');
+  const { rows } = await client.query("SELECT put('app.unseen', 'b'), pg_backend_pid() AS pid".padEnd(201));
+  expect(await read(client, 'app.unseen')).toBe('b@primary');
+  await client.query('DISCARD ALL');
+  await untilOnReplica(client);
+  await until(
+    'the backend has ended',
+    async () => (await sql(fixture.primary, `SELECT FROM pg_stat_activity WHERE pid = ${rows[0].pid}`)).length === 0,
+  );
+});
+
+test.each([
+  [0, 'a@replica'],
+  [MAX_UNKNOWN_TEXTS, 'a@primary'],
+])(
+  'a session that has run new code after %i other texts keeps its backend until the catalog is read',
+  async (count, expected) => {
+    const [admin, client] = [await connect(), await connect()];
+    const name = `late.n${count}`;
+    await withLockedCatalog(async () => {
+      await admin.query(
+        `CREATE OR REPLACE FUNCTION late() RETURNS text LANGUAGE sql AS $$ SELECT set_config('${name}', 'a', false) $$`,
+      );
+      for (let i = 0; i < count; i++) await client.query(`UPDATE one AS t${i} SET i = 1 WHERE false`);
+      await client.query("INSERT INTO lines VALUES (late()), (put('app.tenant', 'a'))");
+    });
+    await connect();
+    expect([await read(client, name), await read(client)]).toEqual([expected, expected]);
+  },
+);
+
+test('a statement that changes no definition leaves the catalog in use, and one that does makes it stale', async () => {
+  // Other backends report their earlier changes late, so this test has servers of its own.
+  const own = await startProxyFixture(1, { freshWaitMs: 1_000 });
+  try {
+    const locker = await connectDirectly(own);
+    await locker.query('CREATE TABLE one AS SELECT 1 AS i; SELECT pg_stat_force_next_flush()');
+    const [writer, reader] = [await connect(own), await connect(own)];
+    const block = (condition: boolean): string =>
+      `DO $$ BEGIN UPDATE one SET i = 1; IF ${condition} THEN CREATE VIEW v AS SELECT; END IF; END $$`;
+    const run = async (): Promise<void> => {
+      for (const text of [block(false), 'CREATE SCHEMA IF NOT EXISTS public', 'CREATE EXTENSION IF NOT EXISTS plpgsql'])
+        await writer.query(text);
+    };
+    const countStaleReads = async (): Promise<number> => {
+      await read(reader);
+      return own.proxy.stats().readRoutes.total['catalog-stale'] ?? 0;
+    };
+    await run();
+    await untilOnReplica(reader);
+    await locker.query('BEGIN; LOCK pg_enum');
+    const before = await countStaleReads();
+    await run();
+    expect(await countStaleReads()).toBe(before);
+    await writer.query(block(true));
+    expect(await countStaleReads()).toBe(before + 1);
+  } finally {
+    await own.close();
+  }
+});
