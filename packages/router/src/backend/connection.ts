@@ -139,6 +139,8 @@ export interface BackendConnectionPool {
   readonly isRoomWanted: boolean;
   /** Counts the connection as pinned until its release. Returns false if clients of other roles need the room. */
   admitPin(connection: BackendConnection): boolean;
+  /** True if an admitted pin has not been set aside yet, for example because its session still waits for the lock. */
+  readonly hasUnsettledPins: boolean;
   /**
    * Records that an idle session keeps its connection. With a `session`, the connection is set aside until its release:
    * it counts against the server's limit but not against `poolSize`, and may be reclaimed.

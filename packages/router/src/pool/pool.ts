@@ -444,6 +444,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     return true;
   }
 
+  get hasUnsettledPins(): boolean {
+    return [...this.#pinned].some(connection => !this.#setAside.has(connection));
+  }
+
   keep(connection: BackendConnection, session: ReclaimableSession | null): void {
     if (this.#endFallbackRead(connection)) this.#budget.allocate();
     if (session === null) return;

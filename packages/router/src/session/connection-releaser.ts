@@ -110,7 +110,7 @@ export class ConnectionReleaser implements ReclaimableSession {
     const mayBeSetAside = context.options.poolMode === 'auto' && (pins.isPinned || sequenceHold.isExpectingRead);
     const isShort = nowMs - kept.sinceMs < SHORT_PIN_MS && !pins.preventsBackendReuse;
     // A pin that the SQL did not show, as in a function, could not be refused beforehand.
-    const isCertain = pins.isPinned && !pins.areUnconfirmed && !pins.arePrecautionary;
+    const isCertain = pins.hasState && !pins.areUnconfirmed && !pins.arePrecautionary;
     if (mayBeSetAside && !isShort && isCertain && primary.pool?.admitPin(primary) === false)
       return this.#loop.fail(tooManyPinsError('FATAL', backends.user.identity.user));
     primary.pool?.keep(primary, mayBeSetAside && !isShort ? this : null);

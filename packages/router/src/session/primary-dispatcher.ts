@@ -2,7 +2,13 @@
 // request is held.
 
 import { performance } from 'node:perf_hooks';
-import { getStandbyClusterSource, type RoutableServer, type RouteReason } from '@understudy/core/routing';
+import { setTimeout as sleep } from 'node:timers/promises';
+import {
+  getStandbyClusterSource,
+  type RoutableServer,
+  type RouteReason,
+  WAIT_REVIEW_INTERVAL_MS,
+} from '@understudy/core/routing';
 import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
@@ -18,7 +24,7 @@ import { CheckoutSuperseded } from '../pool/open-connection.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { mayCommit } from '../requests/description/outcomes.ts';
-import { pinCreatedBy } from '../requests/description/statements.ts';
+import { pinsSessionToBackend } from '../requests/description/statements.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { PrimaryTransaction } from '../topology/primary-drain.ts';
 import type { SessionCheckout } from './checkout.ts';
@@ -72,10 +78,10 @@ export class PrimaryDispatcher {
     return primaryDrain.admits(this.#getKind(request), request.arrivedAtMs) ? primary.server : null;
   }
 
-  /** Returns null outside a transaction. Drivers may send BEGIN with the first statement, so the last text counts. */
+  /** Returns null for a single statement. Drivers may send BEGIN with the first statement, so the last text counts. */
   #getKind(request: ClientRequest): PrimaryTransaction['kind'] | null {
     const staysOpen = !request.complete || describeRequest(request).statusAfter[this.#components.state.status] !== 'I';
-    return staysOpen ? (request.texts.at(-1)?.runStats ?? null) : null;
+    return staysOpen || mayCommitWithUnknownXid(request) ? (request.texts.at(-1)?.runStats ?? null) : null;
   }
 
   /** `reason` says why the request goes to the primary. It is shown in `understudy.last_route`. */
@@ -115,17 +121,12 @@ export class PrimaryDispatcher {
     const hasOpenTransaction = last === undefined ? state.hasBackendTransaction : last.statusAfter !== 'I';
     const acceptsRequest = server !== null || (primary.kind === 'draining' && hasOpenTransaction);
     if (acceptsRequest && connection !== null && !connection.isLost && connection.term === term) {
-      if (
-        context.options.poolMode === 'auto' &&
-        createsPin(request) &&
-        connection.pool?.admitPin(connection) === false
-      ) {
-        const failure = tooManyPinsError('ERROR', backends.user.identity.user);
-        return last === undefined ? this.#waiter.blockOn(this.#waiter.abortStatement(request, failure)) : 'blocked';
-      }
+      if (context.options.poolMode === 'auto' && createsPin(request) && connection.pool?.admitPin(connection) === false)
+        return last === undefined ? this.#postponeOrRefusePin(request, connection) : 'blocked';
       if (!hasOpenTransaction) {
         const kind = this.#getKind(request);
         this.#lastTransaction = kind && { kind, startedAtMs: performance.now() };
+        if (this.#lastTransaction !== null) context.primaryDrain.onBegin(this.#lastTransaction);
       }
       return last === undefined
         ? this.#prepareAndSend(plan, connection, reason)
@@ -159,6 +160,18 @@ export class PrimaryDispatcher {
       if (outcome.kind === 'no-primary') return;
       transaction.recordConfirmation(replica, outcome.kind === 'failed' ? outcome.reason : null);
     }
+  }
+
+  /** Clients that queue for one lock each count as a pin, but only until their turn is over. */
+  #postponeOrRefusePin(request: ClientRequest, connection: BackendConnection): DispatchResult {
+    const { context, state, backends } = this.#components;
+    const hasTime = performance.now() - request.arrivedAtMs < context.options.queueTimeoutMs;
+    if (hasTime && connection.pool?.hasUnsettledPins && !state.hasBackendTransaction && !state.pins.isPinned) {
+      if (connection.isIdle) backends.release(connection);
+      return this.#waiter.blockOnCancellable(request, sleep(WAIT_REVIEW_INTERVAL_MS));
+    }
+    const failure = tooManyPinsError('ERROR', backends.user.identity.user);
+    return this.#waiter.blockOn(this.#waiter.abortStatement(request, failure));
   }
 
   #prepareAndSend(plan: RequestPlan, connection: BackendConnection, reason: RouteReason): DispatchResult {
@@ -220,7 +233,9 @@ export class PrimaryDispatcher {
 }
 
 const createsPin = ({ effects }: ClientRequest): boolean =>
-  effects.some(effect => effect.kind === 'listen' || pinCreatedBy(effect) !== null);
+  effects.some(effect =>
+    effect.kind === 'temporary-object' ? !effect.isDroppedOnCommit : pinsSessionToBackend(effect),
+  );
 
 const mayCommitWithUnknownXid = (request: ClientRequest): boolean =>
   describeRequest(request).mayCommitInternally ||

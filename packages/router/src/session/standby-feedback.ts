@@ -14,8 +14,6 @@ const MAX_WAIT_MS = 2_000;
 const POLL_INTERVAL_MS = 50;
 /** These programs send one statement for each table, but their user has given one command. */
 const BATCH_PROGRAMS: ReadonlySet<unknown> = new Set(['vacuumdb', 'clusterdb']);
-/** Each of these takes a transaction ID for its changes of the catalog. */
-const STEPS_THAT_WRITE = /\b(?:FULL|ANALY[SZ]E|CLUSTER|REPACK)\b/gi;
 
 const HORIZON_SQL = 'SELECT pg_catalog.xid(pg_catalog.pg_snapshot_xmin(pg_catalog.pg_current_snapshot()))';
 /** Without a slot, a replica's feedback is in its WAL sender. That is a backend without a database. */
@@ -41,8 +39,7 @@ export class StandbyFeedbackWait {
    * it again after the responses in flight, or after the promise, which never rejects.
    */
   beforeRequest(request: ClientRequest): Promise<void> | 'blocked' | null {
-    const reason = request.statements[0]?.reason;
-    if (reason?.code !== 'maintenance' || reason.detail !== 'removes dead rows') return null;
+    if (getVacuum(request) === undefined) return null;
     const { context, state, inFlight } = this.#components;
     const monitor = context.positions.primaryProber?.monitor;
     if (request === this.#command || state.transaction !== null || monitor === undefined) return null;
@@ -60,7 +57,7 @@ export class StandbyFeedbackWait {
     if (command === null || command.progress.attempts === 0 || this.#components.inFlight.size > 0) return;
     this.#command = null;
     const monitor = this.#components.context.positions.primaryProber?.monitor;
-    const ownXids = new TextDecoder().decode(command.texts[0]?.fingerprint).match(STEPS_THAT_WRITE)?.length ?? 0;
+    const ownXids = getVacuum(command)?.xidsPerTable ?? 0;
     if (monitor === undefined || ownXids === 0) return;
     this.#settledHorizon = Promise.all([this.#settledHorizon, readHorizon(monitor)]).then(
       ([before, after]) => (before !== null && Math.abs(after - before) <= ownXids ? after : null),
@@ -68,6 +65,9 @@ export class StandbyFeedbackWait {
     );
   }
 }
+
+const getVacuum = ({ statements }: ClientRequest) =>
+  statements[0]?.kind === 'utility' ? statements[0].vacuum : undefined;
 
 const readHorizon = async (monitor: WalPositionMonitor): Promise<number> =>
   Number((await monitor.query(HORIZON_SQL))[0]![0]);

@@ -12,6 +12,8 @@ import {
   type DrainTime,
   isDrainAdmitting,
   mayBeginDuringDrain,
+  type TransactionKind,
+  UNSEEN_KIND,
   WAIT_REVIEW_INTERVAL_MS,
 } from '@understudy/core/routing';
 import type { TopologyTracker } from './topology-tracker.ts';
@@ -48,9 +50,9 @@ interface Drain {
   readonly member: string;
   readonly startedAtMs: number;
   readonly untilMs: number;
-  readonly kinds: Map<PrimaryTransaction['kind'] | null, { maxAgeMs: number; maxDurationMs: number }>;
-  /** The transactions that were open at the last poll. */
-  open: ReadonlySet<PrimaryTransaction>;
+  readonly kinds: Map<PrimaryTransaction['kind'], TransactionKind>;
+  /** The transactions that were open at the last poll, or have begun since. */
+  open: Set<PrimaryTransaction>;
   phase: 'holding' | 'admitting' | 'drained';
 }
 
@@ -78,7 +80,13 @@ export class PrimaryDrain {
     const drain = this.#drain;
     if (drain?.phase !== 'admitting') return false;
     const time = getTime(drain);
-    return isDrainAdmitting(time) && mayBeginDuringDrain(drain.kinds.get(kind), performance.now() - arrivedAtMs, time);
+    const seen = kind && (drain.kinds.get(kind) ?? UNSEEN_KIND);
+    return isDrainAdmitting(time) && mayBeginDuringDrain(seen, performance.now() - arrivedAtMs, time);
+  }
+
+  /** A poll alone would miss a quick transaction, whose kind would then stay unknown. */
+  onBegin(transaction: PrimaryTransaction): void {
+    this.#drain?.open.add(transaction);
   }
 
   onTopology(): void {
@@ -139,13 +147,12 @@ function getTime({ startedAtMs, untilMs }: Drain): DrainTime {
   return { elapsedMs: nowMs - startedAtMs, remainingMs: untilMs - nowMs };
 }
 
-function recordAges(drain: Drain, open: ReadonlySet<PrimaryTransaction>): void {
+function recordAges(drain: Drain, open: Set<PrimaryTransaction>): void {
   const nowMs = performance.now();
   for (const work of [...open, ...drain.open]) {
-    const kind = drain.kinds.get(work.kind) ?? { maxAgeMs: 0, maxDurationMs: 0 };
+    const kind = drain.kinds.get(work.kind) ?? UNSEEN_KIND;
     const field = open.has(work) ? 'maxAgeMs' : 'maxDurationMs';
-    kind[field] = Math.max(kind[field], nowMs - work.startedAtMs);
-    drain.kinds.set(work.kind, kind);
+    drain.kinds.set(work.kind, { ...kind, [field]: Math.max(kind[field] ?? 0, nowMs - work.startedAtMs) });
   }
   drain.open = open;
 }

@@ -92,6 +92,7 @@ test.each([{ maxServerConnections: INTERNAL + 4 }, { databaseConnections: { post
       { reason: refusal },
     ]);
     await last!.query(`BEGIN; ${INSERT}`);
+    await last!.query('CREATE TEMP TABLE a () ON COMMIT DROP; CREATE TEMP TABLE b ON COMMIT DROP AS SELECT 1');
     await expect(last!.query('SELECT pg_advisory_lock(2)')).rejects.toMatchObject(refusal);
     expect((await last!.query('COMMIT')).command).toBe('ROLLBACK');
 
@@ -104,6 +105,21 @@ test.each([{ maxServerConnections: INTERNAL + 4 }, { databaseConnections: { post
     await last!.query('LISTEN news');
   },
 );
+
+test('G11: clients that only queue for a lock are not refused as pins', async () => {
+  const proxy = await startExtraProxy(fixture, { maxServerConnections: INTERNAL + 4 });
+  const [other, [holder, ...workers]] = [await login(proxy, 'jobs'), await loginMany(proxy, 6)];
+  const [LOCK, UNLOCK] = ['SELECT pg_advisory_lock(3)', 'SELECT pg_advisory_unlock(3)'];
+  await holder!.query(LOCK);
+  const turns = Promise.allSettled(workers.map(each => each.query(LOCK).then(() => each.query(UNLOCK))));
+  await until(
+    'two workers wait on the server',
+    async () => (await sql(fixture.primary, 'SELECT FROM pg_locks WHERE NOT granted')).length === 2,
+  );
+  await other.query(INSERT);
+  await holder!.query(UNLOCK);
+  expect((await turns).filter(({ status }) => status === 'rejected')).toEqual([]);
+});
 
 test.each([
   ['a write', ['INSERT INTO audit VALUES (1)']],

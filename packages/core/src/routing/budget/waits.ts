@@ -76,10 +76,12 @@ export interface DrainTime {
 
 /** What a drain has seen of the transactions that begin with one statement. */
 export interface TransactionKind {
-  /** The greatest age of any of them, and of any that has ended. */
+  /** The greatest age of any of them, and of any that has ended. The second is null until one has ended. */
   readonly maxAgeMs: number;
-  readonly maxDurationMs: number;
+  readonly maxDurationMs: number | null;
 }
+
+export const UNSEEN_KIND: TransactionKind = { maxAgeMs: 0, maxDurationMs: null };
 
 /** Returns true if a drain may now admit new work, provided that an open transaction waits for its client. */
 export const isDrainAdmitting = ({ elapsedMs, remainingMs }: DrainTime): boolean =>
@@ -91,8 +93,11 @@ export const isDrainAdmitting = ({ elapsedMs, remainingMs }: DrainTime): boolean
  * Work on a second connection is shorter than the transaction that waits for it. Slow kinds therefore go last:
  * admitting them all would replace each transaction that ends with a new one.
  */
-export function mayBeginDuringDrain(kind: TransactionKind | undefined, heldMs: number, time: DrainTime): boolean {
-  if (kind === undefined || kind.maxAgeMs < DRAIN_HOLD_MS / 2) return true;
-  const wouldEndInTime = kind.maxDurationMs * 2 < time.remainingMs;
+export function mayBeginDuringDrain(kind: TransactionKind | null, heldMs: number, time: DrainTime): boolean {
+  if (kind === null) return true;
+  // Held work succeeds on the next primary, whereas work that outlasts the drain may fail.
+  const wouldEndInTime =
+    kind.maxDurationMs === null ? time.elapsedMs < time.remainingMs : kind.maxDurationMs * 2 < time.remainingMs;
+  if (kind.maxAgeMs < DRAIN_HOLD_MS / 2) return wouldEndInTime;
   return wouldEndInTime && heldMs >= Math.min(kind.maxAgeMs * SLOW_KIND_FACTOR, MAX_SLOW_KIND_HOLD_MS);
 }

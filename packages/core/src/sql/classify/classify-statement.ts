@@ -132,7 +132,7 @@ function classifyByNodeType(
     case 'CopyStmt':
       return classifyCopy(fields, context);
     case 'CreateTableAsStmt':
-      return classifyWrite('ddl', references, context, createsTemporaryRelation(fields));
+      return classifyWrite('ddl', references, context, findTemporaryRelation(fields));
     case 'TransactionStmt':
       return toClassifiedStatement(classifyTransaction(fields));
     case 'DeclareCursorStmt':
@@ -370,12 +370,10 @@ function classifyWrite(
   code: ClassificationReasonCode,
   references: StatementReferences,
   context: ClassificationContext,
-  createsTemporaryTable: boolean = false,
+  effect: SessionEffect | null = null,
 ): ClassifiedStatement {
   const classifiedCalls = classifyCalls(references, context);
-  const effects: SessionEffect[] = createsTemporaryTable
-    ? [...classifiedCalls.effects, { kind: 'temporary-object' }]
-    : classifiedCalls.effects;
+  const effects = effect === null ? classifiedCalls.effects : [...classifiedCalls.effects, effect];
   const eventTriggerSideEffects = code === 'ddl' ? context.facts.ddlSideEffects : 'nothing';
   const sideEffects = maxSideEffectLevel(
     eventTriggerSideEffects,
@@ -641,8 +639,12 @@ function classifyUtilityByNodeType(type: string, fields: ParseNode): Statement {
     case 'VacuumStmt':
     case 'ClusterStmt':
     case 'RepackStmt': {
-      const isAnalyze = type === 'VacuumStmt' && fields['is_vacuumcmd'] !== true;
-      return { kind: 'utility', reason: reason('maintenance', isAnalyze ? '' : 'removes dead rows') };
+      const maintenance = { kind: 'utility', reason: reason('maintenance') } as const;
+      if (type === 'VacuumStmt' && fields['is_vacuumcmd'] !== true) return maintenance;
+      const steps = getListField(fields, type === 'VacuumStmt' ? 'options' : 'params')
+        .map(option => isRecord(option) && getRecordField(option, 'DefElem')?.['defname'])
+        .filter(name => name === 'full' || name === 'analyze');
+      return { ...maintenance, vacuum: { xidsPerTable: steps.length + (type === 'VacuumStmt' ? 0 : 1) } };
     }
     case 'ReindexStmt':
     case 'CheckPointStmt':
@@ -652,8 +654,8 @@ function classifyUtilityByNodeType(type: string, fields: ParseNode): Statement {
     default: {
       const effect = getSessionEffectOfStatement(type, fields);
       if (effect) return { kind: 'session', reason: reason(getEffectReasonCode(effect)), effect };
-      if (createsTemporaryRelation(fields))
-        return { kind: 'session', reason: reason('temporary-object'), effect: { kind: 'temporary-object' } };
+      const temporary = findTemporaryRelation(fields);
+      if (temporary) return { kind: 'session', reason: reason('temporary-object'), effect: temporary };
       return { kind: 'write', reason: reason('ddl', fields['concurrent'] === true ? 'concurrently' : '') };
     }
   }
@@ -759,10 +761,10 @@ function getEffectReasonCode(effect: SessionEffect): ClassificationReasonCode {
 }
 
 /**
- * Returns true for CREATE TEMP TABLE, VIEW or SEQUENCE, for CREATE TEMP TABLE AS, and for any relation created in
- * pg_temp.
+ * Returns the effect of CREATE TEMP TABLE, VIEW or SEQUENCE, of CREATE TEMP TABLE AS, and of creating any relation in
+ * pg_temp. Returns null for other statements.
  */
-function createsTemporaryRelation(fields: ParseNode): boolean {
+function findTemporaryRelation(fields: ParseNode): SessionEffect | null {
   const into = getRecordField(fields, 'into');
   const targets = [
     into && getRecordField(into, 'rel'),
@@ -770,5 +772,7 @@ function createsTemporaryRelation(fields: ParseNode): boolean {
     getRecordField(fields, 'view'),
     getRecordField(fields, 'sequence'),
   ];
-  return targets.some(isTemporaryRelation);
+  if (!targets.some(isTemporaryRelation)) return null;
+  const isDroppedOnCommit = (into?.['onCommit'] ?? fields['oncommit']) === 'ONCOMMIT_DROP';
+  return { kind: 'temporary-object', ...(isDroppedOnCommit && { isDroppedOnCommit }) };
 }

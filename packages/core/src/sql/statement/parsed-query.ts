@@ -71,7 +71,7 @@ export type SessionEffect =
   | { readonly kind: 'listen'; readonly channel: string }
   /** `channel` is null for `UNLISTEN *`. */
   | { readonly kind: 'unlisten'; readonly channel: string | null }
-  | { readonly kind: 'temporary-object' }
+  | { readonly kind: 'temporary-object'; readonly isDroppedOnCommit?: true }
   | { readonly kind: 'advisory-lock'; readonly scope: 'session' | 'transaction' }
   | { readonly kind: 'advisory-unlock'; readonly all: boolean }
   | { readonly kind: 'prepare'; readonly name: string }
@@ -129,7 +129,12 @@ export type Statement =
     }
   | { readonly kind: 'transaction'; readonly reason: ClassificationReason; readonly control: TransactionControl }
   | { readonly kind: 'session'; readonly reason: ClassificationReason; readonly effect: SessionEffect }
-  | { readonly kind: 'utility'; readonly reason: ClassificationReason }
+  | {
+      readonly kind: 'utility';
+      readonly reason: ClassificationReason;
+      /** Set for VACUUM, CLUSTER and REPACK. A rewrite and an ANALYZE each take a transaction ID for each table. */
+      readonly vacuum?: { readonly xidsPerTable: number };
+    }
   | {
       readonly kind: 'copy';
       readonly reason: ClassificationReason;

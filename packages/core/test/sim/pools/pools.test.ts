@@ -112,6 +112,18 @@ test.each(Object.keys(WORKLOADS) as Workload[])('G11: everybody finishes with %s
   expect(SEEDS.flatMap(seed => simulate(workload, seed, RULES).map(problem => `${seed}: ${problem}`))).toEqual([]);
 });
 
+test('a drain begins no long transaction that it would have to end', () => {
+  const router = new SimulatedRouter(RULES, 5, 100);
+  const work = (kind: string, ms: number): Thread => router.transact(router.connect('a'), kind, router.sleep(ms));
+  router.run([
+    work('import', 4_000),
+    after(router, 100, router.switchOver()),
+    after(router, 3_300, work('report', 2_000)),
+    after(router, 1_800, work('import', 4_000)),
+  ]);
+  expect([...router.problems]).toEqual([]);
+});
+
 test('a pool that is merely busy does not grow, however long its queue is', () => {
   const router = new SimulatedRouter(RULES, 5, 100);
   router.run(times(170, () => router.transact(router.connect('a'), 'write', router.sleep(800))));

@@ -7,6 +7,8 @@ import {
   leavesRoomForOthers,
   mayBeginDuringDrain,
   SequenceHold,
+  type TransactionKind,
+  UNSEEN_KIND,
   WAIT_REVIEW_INTERVAL_MS,
 } from '../../../src/routing/index.ts';
 
@@ -60,7 +62,7 @@ export class SimulatedRouter {
   readonly #pools = new Map<string, Pool>();
   readonly #clients: Client[] = [];
   #idle: { readonly pool: Pool; readonly connection: object }[] = [];
-  #drain: { startedAtMs: number; kinds: Map<string, { maxAgeMs: number; maxDurationMs: number }> } | null = null;
+  #drain: { startedAtMs: number; kinds: Map<string, TransactionKind> } | null = null;
   #isAdmitting = false;
 
   constructor(rules: Rules, poolSize: number, budget: number) {
@@ -139,13 +141,13 @@ export class SimulatedRouter {
 
   #admits(kind: string, arrivedAtMs: number): boolean {
     if (this.#drain === null) return true;
-    const seen = this.#drain.kinds.get(kind);
+    const seen = this.#drain.kinds.get(kind) ?? UNSEEN_KIND;
     return this.#isAdmitting && this.#rules.mayBeginDuringDrain(seen, this.nowMs - arrivedAtMs, this.#drainTime);
   }
 
   #recordAge({ kind, startedAtMs }: NonNullable<Client['work']>, field: 'maxAgeMs' | 'maxDurationMs'): void {
-    const seen = this.#drain?.kinds.get(kind) ?? { maxAgeMs: 0, maxDurationMs: 0 };
-    this.#drain?.kinds.set(kind, { ...seen, [field]: Math.max(seen[field], this.nowMs - startedAtMs) });
+    const seen = this.#drain?.kinds.get(kind) ?? UNSEEN_KIND;
+    this.#drain?.kinds.set(kind, { ...seen, [field]: Math.max(seen[field] ?? 0, this.nowMs - startedAtMs) });
   }
 
   #leavesRoom(pool: Pool, holds: (client: Client) => boolean): boolean {
