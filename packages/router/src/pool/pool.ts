@@ -634,9 +634,12 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     // opened for them, so they wait for one of the existing connections. After a changed default, they can instead
     // connect again.
     const mayWaitLong = this.key.role === 'primary' && !(error instanceof DefaultChangedError);
+    // A pin may last for ever, and its connection is no more likely to fit than the idle ones that did not.
+    const mayReturn =
+      this.busyCount + (this.#idle.all.every(idle => this.#onlyForLanes.has(idle)) ? this.#setAside.size : 0);
     const waitsForExisting =
       isLoginRevoked(error) &&
-      this.busyCount + this.#setAside.size > 0 &&
+      mayReturn > 0 &&
       this.openCount > this.#onlyForLanes.size &&
       (mayWaitLong || performance.now() - waiter.queuedAtMs < REVOKED_LOGIN_WAIT_MS);
     const canUseIdle = this.#idle.all.some(idle => this.#satisfies(idle, waiter.criteria));

@@ -121,6 +121,21 @@ test('G11: clients that only queue for a lock are not refused as pins', async ()
   expect((await turns).filter(({ status }) => status === 'rejected')).toEqual([]);
 });
 
+test('G11: a client with an old password does not wait for a pinned backend if no idle one fits', async () => {
+  await sql(fixture.primary, "CREATE ROLE rotated LOGIN PASSWORD 'pw' IN ROLE web");
+  const proxy = await startExtraProxy(fixture, { queueTimeoutMs: 5_000 });
+  const [listener, tenant, last] = [
+    await login(proxy, 'rotated'),
+    await login(proxy, 'rotated'),
+    await login(proxy, 'rotated'),
+  ];
+  await tenant!.query(`BEGIN; SET app.tenant = 'a'; ${INSERT}`);
+  await listener!.query('LISTEN news');
+  await tenant!.query('COMMIT');
+  await sql(fixture.primary, "ALTER ROLE rotated PASSWORD 'new'");
+  await expect(last!.query(`${INSERT}, current_setting('app.tenant', true)`)).rejects.toMatchObject({ code: '28P01' });
+});
+
 test.each([
   ['a write', ['INSERT INTO audit VALUES (1)']],
   ['a transaction', ['BEGIN', 'TABLE audit', 'INSERT INTO audit VALUES (1)', 'COMMIT']],
