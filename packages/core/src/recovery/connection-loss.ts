@@ -89,8 +89,8 @@ const isHarmless = ({ mayCommit, mayHaveExternalEffects }: LostRequestFacts): bo
 
 /**
  * Returns true if the backend committed nothing of the request and did not start any later request: it had not
- * received the Sync, it reported that it aborted the statement, or it exited without sending a message that precedes the
- * commit. That is the transaction ID, or the ReadyForQuery of a request that leaves its transaction open.
+ * received the Sync, it reported that it aborted the statement, or it exited without sending a message that precedes
+ * the commit. That is the transaction ID, or the ReadyForQuery of a request that leaves its transaction open.
  */
 function isKnownNotCommitted(request: LostRequestFacts, { receivedAllOutput }: ConnectionLossFacts): boolean {
   const { awaitsSync, responseStarted, error, transactionId, statusAfter, control, mayCommit } = request;

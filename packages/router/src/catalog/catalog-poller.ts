@@ -167,8 +167,9 @@ export class CatalogPoller {
   }
 
   /**
-   * Returns true if the copy has all code with side effects that statements may have run until `atMs` (monotonic clock),
-   * as far as the router can know. `missingNames` are their names that the copy lacks. Otherwise asks for a poll.
+   * Returns true if the copy has all code with side effects that statements may have run until `atMs` (monotonic
+   * clock), as far as the router can know. `missingNames` are their names that the copy lacks. Otherwise asks for a
+   * poll.
    */
   hasCodeAsOf(atMs: number, missingNames: readonly string[]): boolean {
     const hasUnreadChange = this.#handledInvalidations !== this.#invalidations || (this.#needsPoll && this.#isPolling);

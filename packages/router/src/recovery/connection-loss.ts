@@ -26,8 +26,8 @@ import { findUnnoticedWrites } from './unnoticed-writes.ts';
 type Components = SessionComponents<'context' | 'classifier' | 'catalog' | 'state' | 'queue' | 'responder'>;
 
 /**
- * Output that exceeds the window waits in the backend's socket, and is discarded if the backend exits with unread input.
- * A missing message then proves nothing. TCP starts with a window of ten segments (RFC 6928).
+ * Output that exceeds the window waits in the backend's socket, and is discarded if the backend exits with unread
+ * input. A missing message then proves nothing. TCP starts with a window of ten segments (RFC 6928).
  */
 const MIN_TCP_WINDOW_BYTES = 12_000;
 

@@ -15,8 +15,8 @@ export interface PendingCommit {
    * Says when the router queries the transaction ID: `before-commit` in an explicit transaction, and `after-statement`
    * for an autocommit statement. With `after-statement`, the statement's result arrives before the ID.
    *
-   * A COMMIT may also follow other statements before their Sync. With `before-last-statement`, it ends the request. With
-   * `before-first-commit`, more follows, so only the absence of the ID tells anything.
+   * A COMMIT may also follow other statements before their Sync. With `before-last-statement`, it ends the request.
+   * With `before-first-commit`, more follows, so only the absence of the ID tells anything.
    */
   readonly idQueryTiming: 'before-commit' | 'after-statement' | 'before-last-statement' | 'before-first-commit';
   /** True if COMMIT will run the query of a WITH HOLD cursor. That query may be the transaction's first write. */

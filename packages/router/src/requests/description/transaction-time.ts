@@ -6,8 +6,8 @@ import { type ClientRequest } from '../client-request.ts';
 
 /**
  * Returns true if the request may read the start time of its transaction. PostgreSQL reads the string `now` as that
- * time wherever it expects a date or a time ("Special Date/Time Inputs" in the manual). The parameters of a write, which
- * may be many, are not searched.
+ * time wherever it expects a date or a time ("Special Date/Time Inputs" in the manual). The parameters of a write,
+ * which may be many, are not searched.
  */
 export function mayUseTransactionTime({ texts, messages, queryTraits }: ClientRequest): boolean {
   for (const { parsed } of texts) {
