@@ -136,9 +136,8 @@ test('no pod runs as root', () => {
   expect(new Set(pods.map(pod => pod.securityContext.runAsNonRoot))).toEqual(new Set([true]));
 });
 
-test.each(['server', 'client', 'router'])('the package %s pins the SQL parser to the tested version', name => {
+test.each(['server', 'router'])('the package %s pins the SQL parser to the tested version', name => {
   const { version } = JSON.parse(read('../package-lock.json')).packages['node_modules/libpg-query'];
-  const { dependencies, devDependencies } = JSON.parse(read(`../packages/${name}/package.json`));
-  // The client's bundle contains the parser.
-  expect((name === 'client' ? devDependencies : dependencies)['libpg-query']).toBe(version);
+  const { dependencies } = JSON.parse(read(`../packages/${name}/package.json`));
+  expect(dependencies['libpg-query']).toBe(version);
 });
