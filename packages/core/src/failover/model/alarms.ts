@@ -459,7 +459,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   },
   'connections-exhausted': {
     problem: 'Clients wait in vain for a connection from the router to {member}.',
-    effect: 'Their statements fail with SQLSTATE 53300. Clients that have a server connection are not affected.',
+    effect: 'Their reads and writes fail with SQLSTATE 53300. Clients that have a server connection are not affected.',
     remedy:
       "The clients' error names the limit, and `SHOW understudy.pools` lists who holds the connections. End long transactions and pinned sessions, or raise that limit.",
     cleared: 'Clients get connections to {member} again.',
