@@ -147,7 +147,7 @@ export function recordEffectsOnConnection(
   if (description.sideEffects === 'unknown' || inCode.some(isParserSetting))
     statementCache.recordChange('parser-settings');
   if (inCode.some(affectsNameResolution)) statementCache.recordChange('name-resolution');
-  for (const effect of bindSettingNames(effects, request)) {
+  for (const effect of effects.length === 0 ? effects : bindSettingNames(effects, request)) {
     if (mayChangeSetting(effect, isParserSetting) || (effect.kind === 'discard' && effect.target === 'all')) {
       statementCache.recordChange('parser-settings');
       connection.record({ kind: 'plans-became-stale' });

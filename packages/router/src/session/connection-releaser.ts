@@ -57,7 +57,8 @@ export class ConnectionReleaser implements ReclaimableSession {
     const last = inFlight.last;
     if (last !== undefined) return last.statusAfter === 'I' && backends.mustYieldConnection(last.connection);
     const { primary, replica } = backends;
-    const endsHold = state.sequenceHold.mustYield && state.status === 'I' && mayRenewSequenceHold(next);
+    const endsHold =
+      primary !== null && state.status === 'I' && state.sequenceHold.mustYield && mayRenewSequenceHold(next);
     if (endsHold) state.sequenceHold.end();
     if (
       endsHold ||

@@ -123,7 +123,7 @@ export class RequestDispatcher {
 
   /** Lets other sessions have the response to a read that has ended. Returns true if a request can be dispatched. */
   settle(): boolean {
-    this.#primary.feedback.settle();
+    if (this.#primary.feedback.command !== null) this.#primary.feedback.settle();
     if (this.#multiplexedReader.read !== null) return false;
     this.#sharedReader.finishIfEnded();
     return !this.#sharedReader.isWaiting;

@@ -118,7 +118,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const sideEffects = this.#analyze(entry);
     if (sideEffects !== 'nothing') connection.record({ kind: 'untracked-code-ran' });
     if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, sideEffects);
-    else if (!entry.isStandalone) this.#onCompletedOnPrimary(entry, status, sideEffects);
+    else if (!entry.isStandalone) this.#onCompletedOnPrimary(entry, description, status, sideEffects);
     if (isSettled && status === 'I' && !entry.failed) this.#applyCustomSetting(entry);
   }
 
@@ -161,12 +161,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     );
   }
 
-  #onCompletedOnReplica(
-    entry: InFlightRequest,
-    status: TransactionStatus,
-
-    sideEffects: SideEffectLevel,
-  ): void {
+  #onCompletedOnReplica(entry: InFlightRequest, status: TransactionStatus, sideEffects: SideEffectLevel): void {
     const { state } = this.#components;
     const { request, connection } = entry;
     const inTransaction =
@@ -185,18 +180,18 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
   #onCompletedOnPrimary(
     entry: InFlightRequest,
+    description: RequestDescription,
     status: TransactionStatus,
-
     sideEffects: SideEffectLevel,
   ): void {
     const { context, state } = this.#components;
     const { request } = entry;
-    if (!entry.wasSuspended && !entry.failed && !describeRequest(request).onlyFetchesFromPortals)
+    if (!entry.wasSuspended && !entry.failed && !description.onlyFetchesFromPortals)
       for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = false;
     this.#schemaChanges.onCompleted(entry, status);
-    this.#trackSequenceValues(entry);
+    this.#trackSequenceValues(entry, description);
     // A signal to that process must reach this client's statements, and no other's.
-    if (describeRequest(request).readsBackendPid && !entry.failed) state.pins.add('its process ID');
+    if (description.readsBackendPid && !entry.failed) state.pins.add('its process ID');
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary', sideEffects);
     if (state.applyPrimaryCompletion(entry, status, sideEffects)) {
       context.freshness.recordCommit(state.consistencyState);
@@ -237,7 +232,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
     for (const name of names) if (!state.customSettingNames.has(name)) state.checkSettingName(name);
   }
 
-  #trackSequenceValues({ request, connection, failed }: InFlightRequest): void {
+  #trackSequenceValues(
+    { request, connection, failed }: InFlightRequest,
+    { mayWrite, hasCommit }: RequestDescription,
+  ): void {
     const { state, backends } = this.#components;
     const { sequenceHold } = state;
     if (request.effects.some(discardsSequenceState)) return sequenceHold.end();
@@ -248,7 +246,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       // Otherwise a client that saves rows without a pause would never leave its connection to others.
       if (backends.mustYieldConnection(connection)) sequenceHold.end();
     }
-    const mayDraw = readsValue ? request.statements.some(isKnownToWrite) : describeRequest(request).mayWrite;
+    const mayDraw = readsValue ? request.statements.some(isKnownToWrite) : mayWrite;
     if (mayDraw && !failed && request.executedTexts.length > 0)
       sequenceHold.onWrite(
         request.executedTexts.at(-1)!.runStats,
@@ -258,7 +256,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
           ),
         performance.now(),
       );
-    if (sequenceHold.isExpectingRead && describeRequest(request).hasCommit) sequenceHold.onCommit(performance.now());
+    if (hasCommit && sequenceHold.isExpectingRead) sequenceHold.onCommit(performance.now());
   }
 
   onReadyForQueryForwarded({ connection, request }: InFlightRequest, status: TransactionStatus): void {

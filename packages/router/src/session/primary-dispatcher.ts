@@ -9,6 +9,7 @@ import {
   type RouteReason,
   WAIT_REVIEW_INTERVAL_MS,
 } from '@understudy/core/routing';
+import { type SessionEffect } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
@@ -74,7 +75,8 @@ export class PrimaryDispatcher {
     const { topologyTracker, primaryDrain } = this.#components.context;
     const { primary } = topologyTracker.topology;
     if (primary.kind !== 'draining') return primary.kind === 'open' ? primary.server : null;
-    if (createsPin(request) || request.statements.some(({ reason }) => reason.code === 'maintenance')) return null;
+    if (request.effects.some(createsPin) || request.statements.some(({ reason }) => reason.code === 'maintenance'))
+      return null;
     return primaryDrain.admits(this.#getKind(request), request.arrivedAtMs) ? primary.server : null;
   }
 
@@ -94,7 +96,7 @@ export class PrimaryDispatcher {
     const { topology } = context.topologyTracker;
     const { term, primary } = topology;
     const { transaction } = state;
-    const server = this.findServerForNewWork(request);
+    const server = primary.kind === 'open' ? primary.server : this.findServerForNewWork(request);
     transaction?.recordRouteToPrimary(reason);
     if (transaction !== null && transaction.replicaReads.length > 0 && server !== null) {
       if (plan.route.kind === 'primary') context.commitVisibility.expectMoves(transaction.replicaReads);
@@ -111,7 +113,8 @@ export class PrimaryDispatcher {
           )
         : 'blocked';
     if (description.signalsBackend && last !== undefined) return 'blocked';
-    const feedback = server === null ? null : this.feedback.beforeRequest(request);
+    const mayVacuum = server !== null && request.statements[0]?.kind === 'utility';
+    const feedback = mayVacuum ? this.feedback.beforeRequest(request) : null;
     if (feedback !== null)
       return feedback === 'blocked' ? feedback : this.#waiter.blockOnCancellable(request, feedback);
     if (transaction !== null) this.#components.earlyBegin.beforePrimary(request);
@@ -121,7 +124,8 @@ export class PrimaryDispatcher {
     const hasOpenTransaction = last === undefined ? state.hasBackendTransaction : last.statusAfter !== 'I';
     const acceptsRequest = server !== null || (primary.kind === 'draining' && hasOpenTransaction);
     if (acceptsRequest && connection !== null && !connection.isLost && connection.term === term) {
-      if (context.options.poolMode === 'auto' && createsPin(request) && connection.pool?.admitPin(connection) === false)
+      const isPin = context.options.poolMode === 'auto' && request.effects.some(createsPin);
+      if (isPin && connection.pool?.admitPin(connection) === false)
         return last === undefined ? this.#postponeOrRefusePin(request, connection) : 'blocked';
       if (!hasOpenTransaction) {
         const kind = this.#getKind(request);
@@ -232,10 +236,8 @@ export class PrimaryDispatcher {
   }
 }
 
-const createsPin = ({ effects }: ClientRequest): boolean =>
-  effects.some(effect =>
-    effect.kind === 'temporary-object' ? !effect.isDroppedOnCommit : pinsSessionToBackend(effect),
-  );
+const createsPin = (effect: SessionEffect): boolean =>
+  effect.kind === 'temporary-object' ? !effect.isDroppedOnCommit : pinsSessionToBackend(effect);
 
 const mayCommitWithUnknownXid = (request: ClientRequest): boolean =>
   describeRequest(request).mayCommitInternally ||

@@ -26,7 +26,7 @@ const buildOlderFeedbackQuery = (xid: number): string => `SELECT FROM (
 export class StandbyFeedbackWait {
   readonly #components: Components;
   /** The command that has waited and has not ended yet. */
-  #command: ClientRequest | null = null;
+  command: ClientRequest | null = null;
   /** The primary's oldest running transaction ID, as of which the session has nothing to wait for. */
   #settledHorizon: Promise<number | null> | null = null;
 
@@ -42,20 +42,20 @@ export class StandbyFeedbackWait {
     if (getVacuum(request) === undefined) return null;
     const { context, state, inFlight } = this.#components;
     const monitor = context.positions.primaryProber?.monitor;
-    if (request === this.#command || state.transaction !== null || monitor === undefined) return null;
+    if (request === this.command || state.transaction !== null || monitor === undefined) return null;
     if (inFlight.size > 0) return 'blocked';
     const settled = this.#settledHorizon;
     if (settled !== null && BATCH_PROGRAMS.has(state.settings.current.values.get('application_name'))) return null;
-    this.#command = request;
+    this.command = request;
     this.#settledHorizon = waitForFeedback(monitor, settled).catch(() => null);
     return this.#settledHorizon.then(() => undefined);
   }
 
   /** Call this when a request may have ended. The next command does not wait for what the last one wrote itself. */
   settle(): void {
-    const command = this.#command;
+    const command = this.command;
     if (command === null || command.progress.attempts === 0 || this.#components.inFlight.size > 0) return;
-    this.#command = null;
+    this.command = null;
     const monitor = this.#components.context.positions.primaryProber?.monitor;
     const ownXids = getVacuum(command)?.xidsPerTable ?? 0;
     if (monitor === undefined || ownXids === 0) return;
