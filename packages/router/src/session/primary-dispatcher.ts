@@ -82,7 +82,8 @@ export class PrimaryDispatcher {
 
   /** Returns null for a single statement. Drivers may send BEGIN with the first statement, so the last text counts. */
   #getKind(request: ClientRequest): PrimaryTransaction['kind'] | null {
-    const staysOpen = !request.complete || describeRequest(request).statusAfter[this.#components.state.status] !== 'I';
+    const { statusAfter } = request.description ?? describeRequest(request);
+    const staysOpen = !request.complete || statusAfter[this.#components.state.status] !== 'I';
     return staysOpen || mayCommitWithUnknownXid(request) ? (request.texts.at(-1)?.runStats ?? null) : null;
   }
 
@@ -130,7 +131,8 @@ export class PrimaryDispatcher {
       if (!hasOpenTransaction) {
         const kind = this.#getKind(request);
         this.#lastTransaction = kind && { kind, startedAtMs: performance.now() };
-        if (this.#lastTransaction !== null) context.primaryDrain.onBegin(this.#lastTransaction);
+        if (this.#lastTransaction !== null && primary.kind === 'draining')
+          context.primaryDrain.onBegin(this.#lastTransaction);
       }
       return last === undefined
         ? this.#prepareAndSend(plan, connection, reason)

@@ -109,15 +109,15 @@ export class RequestSender {
     if (step.queriesId && commit !== null) requestCommitId(commit, connection);
     else if (step.queriesId) requestTransactionId(connection, 'with-next-response', state.transaction!.awaitId());
     if (plan.description.readsStatementStatistics) noticeStatisticsOfOneServer(this.#components, request, connection);
-    inFlight.push(
-      createInFlightRequest(request, connection, reason, step, this.#preamble.finish(connection), performance.now()),
-    );
-    if (newRead !== null) this.speculation.afterSend(newRead, inFlight.last!);
-    context.freshness.onReadStarted(connection.member, inFlight.last!.sentAtMs);
+    const preamble = this.#preamble.finish(connection);
+    const entry = createInFlightRequest(request, connection, reason, step, preamble, performance.now());
+    inFlight.push(entry);
+    if (newRead !== null) this.speculation.afterSend(newRead, entry);
+    context.freshness.onReadStarted(connection.member, entry.sentAtMs);
     request.progress.beginAttempt('dedicated', step.statusBefore !== 'I');
     recordRoute(request, connection.member, reason, connection);
     makeWayForDatabaseCommands(this.#components, request);
-    this.#queueMessages(inFlight.last!);
+    this.#queueMessages(entry);
     if (step.readsSettingsBack)
       state.settings.prefetchReadBack(
         bindSettingNames(request.effects, request),
