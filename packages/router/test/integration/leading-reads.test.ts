@@ -578,10 +578,11 @@ test('a savepoint that usually precedes a write starts on the primary, until the
     await c.query('COMMIT');
     return result;
   };
-  const writes = async () => await readsOnReplicaAfterRunsOf('UPDATE parent SET id = id WHERE false');
+  const write = 'UPDATE parent SET id = id WHERE false';
   await until('the transaction begins on the replica', () => readsOnReplicaAfterRunsOf('SELECT FROM parent'));
-  for (let round = 0; round < 4; round++) await writes();
-  expect(await writes()).toBe(false);
+  // No read comes in between, because one that happens to be slow would reset the prediction.
+  for (let i = 0; i < 40; i++) await run(c, 'BEGIN', `SAVEPOINT s${++count}`, write, 'COMMIT');
+  expect(await readsOnReplicaAfterRunsOf(write)).toBe(false);
   await until('the transaction returns to the replica', () => readsOnReplicaAfterRunsOf('SELECT FROM parent'));
 });
 
