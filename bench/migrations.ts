@@ -1,6 +1,6 @@
 // Measures DDL through the router beside a direct connection to the primary, in alternating rounds.
 //
-//     npm run bench -- migrations [--rounds 3] [--data DIR]
+//     npm run bench -- migrations [--rounds 3] [--only series] [--data DIR]
 //
 // It needs pgbench, and either the server's version of pg_dump on the PATH or micromamba. `--data` keeps the cluster
 // for the next run. Statements are counted in the primary's log, where a query string counts once, and so does each
@@ -21,15 +21,21 @@ import type { Endpoint } from './peers/peer.ts';
 const ALTERATIONS = 40;
 const READERS = 4;
 const TABLES = 200;
+/** A series of this many migrations runs in a database that already has this many tables. */
+const SERIES = { migrations: 100, tables: 1_000 };
 /** A migration takes milliseconds, so it needs more rounds than a restore. */
 const MIGRATIONS_PER_ROUND = 3;
 
-const { values } = parseArgs({ options: { rounds: { type: 'string', default: '3' }, data: { type: 'string' } } });
+const { values } = parseArgs({
+  options: { rounds: { type: 'string', default: '3' }, data: { type: 'string' }, only: { type: 'string' } },
+});
 const rounds = Number(values.rounds);
 if (!Number.isInteger(rounds) || rounds < 1) throw new Error('--rounds must be a positive integer');
 
+if (values.only !== undefined && values.only !== 'series') throw new Error('--only takes series');
+
 const keptDirectory = values.data === undefined ? null : resolve(values.data);
-const cluster = await BenchCluster.start({ keptDirectory, replicas: 2, postgres: { log_statement: 'all' } });
+const cluster = await BenchCluster.start({ keptDirectory, replicas: 2, postgres: {} });
 const dumpFile = join(cluster.directory, 'tables.dump');
 let migrationCount = 0;
 let toolDirectory = '';
@@ -63,6 +69,43 @@ function migrate(server: Endpoint): Promise<readonly number[]> {
     await client.query(`DROP TABLE ${table}`);
     return [ms];
   });
+}
+
+const createTable = (name: string): string =>
+  `CREATE TABLE ${name} (id bigserial PRIMARY KEY, name text NOT NULL, created timestamptz DEFAULT now())`;
+
+/** Returns the milliseconds for a series of migrations, each of which first reads the list of those applied. */
+function migrateSeries(server: Endpoint, inserts: 'list' | 'new table'): Promise<readonly number[]> {
+  const tables = Array.from({ length: SERIES.migrations }, () => `step_${migrationCount++}`);
+  return cluster.withClient(server, async client => {
+    await client.query('SELECT name FROM applied');
+    const beganAtMs = performance.now();
+    for (const table of tables) {
+      await client.query('SELECT name FROM applied');
+      await client.query('BEGIN');
+      await client.query(createTable(table));
+      await client.query(`CREATE INDEX ON ${table} (name)`);
+      await client.query(`INSERT INTO ${inserts === 'list' ? 'applied' : table} (name) VALUES ($1)`, [table]);
+      await client.query('COMMIT');
+    }
+    const ms = performance.now() - beganAtMs;
+    await client.query(`DELETE FROM applied; DROP TABLE ${tables.join()}`);
+    await cluster.waitForReplicas();
+    return [ms];
+  });
+}
+
+async function compareSeries(database: string): Promise<void> {
+  await cluster.withClient({ ...cluster.primary, database }, async client => {
+    for (let i = 0; i < SERIES.tables; i++) await client.query(createTable(i === 0 ? 'applied' : `t${i}`));
+    await client.query('VACUUM ANALYZE');
+  });
+  await cluster.warmUp();
+  for (const inserts of ['list', 'new table'] as const) {
+    await migrateSeries({ ...cluster.router, database }, inserts);
+    const title = `${SERIES.migrations} migrations beside ${SERIES.tables} tables, with an INSERT into the ${inserts}, ms`;
+    await compare([title], rounds, server => migrateSeries({ ...server, database }, inserts));
+  }
 }
 
 /** Returns '' if the programs on the PATH will do. */
@@ -131,10 +174,11 @@ async function compare(
   }
 }
 
-try {
+async function compareRestoreAndAlterations(): Promise<void> {
   toolDirectory = await findToolDirectory();
   await withDatabase(createDump);
-  process.stdout.write('| | Direct | Router | Ratio (range) |\n| --- | ---: | ---: | ---: |\n');
+  for (const sql of ["ALTER SYSTEM SET log_statement = 'all'", 'SELECT pg_reload_conf()'])
+    await cluster.query(cluster.primary, sql);
   const restoreTitles = [
     `\`pg_restore\` of ${TABLES} tables, ms`,
     'its statements on the primary',
@@ -143,6 +187,13 @@ try {
   await compare(restoreTitles, rounds, server => withDatabase(database => restore(server, database)));
   const migrationTitle = `${ALTERATIONS} \`ALTER TABLE\` with ${READERS} waiting readers, ms`;
   await compare([migrationTitle], rounds * MIGRATIONS_PER_ROUND, migrate);
+  await cluster.query(cluster.primary, 'ALTER SYSTEM RESET log_statement');
+}
+
+try {
+  process.stdout.write('| | Direct | Router | Ratio (range) |\n| --- | ---: | ---: | ---: |\n');
+  await withDatabase(compareSeries);
+  if (values.only === undefined) await compareRestoreAndAlterations();
 } finally {
   await cluster.stop();
 }

@@ -212,11 +212,11 @@ export class CatalogPoller {
    */
   recordUse(unknownNames: readonly string[]): boolean {
     this.keepPolling();
-    if (this.#postponement !== null) this.#endPostponement();
+    if (this.#postponement !== null && this.isStale) this.#endPostponement();
     if (unknownNames.length === 0) return this.isStale && this.#mayLoad;
     const requested = unknownNames.filter(name => !this.#lookedUpNames.has(name));
     for (const name of requested) if (this.#requestedNames.size < MAX_MISSING_NAMES) this.#requestedNames.add(name);
-    if (requested.length > 0) this.#interruptSleep?.();
+    if (requested.length > 0 && this.#postponement === null) this.#interruptSleep?.();
     this.#startPollingIfWanted();
     return (this.isStale || requested.length > 0) && this.#mayLoad;
   }
@@ -314,6 +314,7 @@ export class CatalogPoller {
       };
       const timer = setTimeout(done, timeoutMs);
       this.#loadWaiters.set(done, goal);
+      if (goal === 'up-to-date' && this.#postponement !== null) this.#endPostponement();
       this.#startPollingIfWanted();
     });
   }
@@ -333,7 +334,10 @@ export class CatalogPoller {
     this.#interruptSleep?.();
   }
 
-  /** Like {@link invalidate}, but the poll waits for a statement that needs it, or for the end of a run of DDL. */
+  /**
+   * Like {@link invalidate}, but the change is read only when a statement waits for it, when the run of DDL has ended,
+   * or with the next periodic poll.
+   */
   recordMinorChange(change: Exclude<SchemaChange, 'any'>): void {
     if (change === 'plain-tables') this.#unreadTableChanges += 1;
     else this.#unreadStatelessChanges += 1;
@@ -545,7 +549,8 @@ export class CatalogPoller {
   /** Waits until the next poll is due, which is sooner if statements are waiting. */
   async #pause(): Promise<void> {
     if (this.#failingSinceMs !== null) return void (await this.#sleep(POLL_INTERVAL_MS, 'uninterruptible'));
-    const isPostponed = this.#postponement !== null && !this.mayLackStatefulCode && this.#loadWaiters.size === 0;
+    const isAwaited = [...this.#loadWaiters.values()].includes('up-to-date');
+    const isPostponed = this.#postponement !== null && !this.mayLackStatefulCode && !isAwaited;
     if (isPostponed || (!this.#isPollUrgent && this.#unreadTableChanges === 0)) await this.#awaitPeriodicPoll();
     const backoffMs = this.#nextPollAtMs - performance.now();
     if (backoffMs > 0) await this.#sleep(backoffMs, 'uninterruptible');
