@@ -4,7 +4,7 @@ import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import pg from 'pg';
-import { delayRouters, NAME_WITHOUT_UNIX_SOCKETS, startRelay } from '../../test/network/delay.ts';
+import { delayRouters, startRelay } from '../../test/network/delay.ts';
 import { measureRoundTrips, OPERATIONS, SHOP_LOGIN, SHOP_SCHEMA } from '../../test/network/operations.ts';
 import { freePort } from '../../test/support/free-port.ts';
 import { BenchCluster } from '../lib/cluster.ts';
@@ -31,8 +31,7 @@ export async function measureAllRoundTrips(): Promise<RoundTripResult[]> {
     const directory = mkdtempSync(join(tmpdir(), 'understudy-bench-'));
     cleanups.push(() => rmSync(directory, { recursive: true, force: true }));
     chmodSync(directory, 0o755);
-    const keptDirectory = join(directory, NAME_WITHOUT_UNIX_SOCKETS);
-    const cluster = await BenchCluster.start({ keptDirectory, replicas: 2, postgres: {} });
+    const cluster = await BenchCluster.start({ keptDirectory: null, replicas: 2, postgres: {} });
     cleanups.push(() => cluster.stop());
     const { primary, replicas } = cluster;
     await cluster.query(primary, SHOP_SCHEMA);

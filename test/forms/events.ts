@@ -27,15 +27,15 @@ export interface OrdinaryEvent {
 const CUT_MS = 12_000;
 const OLD_PASSWORD =
   'Sessions that logged in with the old password must reconnect, because the proxy cannot open further server connections for them.';
-const UNIX_SOCKETS =
-  "The router reaches the servers through Unix sockets, so the suite cuts the application's link and the replication instead.";
+const ONE_ADDRESS =
+  "The router and the servers share one address, so the suite cuts the application's link and the replication instead.";
 const PROVIDER =
   'The provider promotes. No acknowledged write is lost only if its replication is synchronous, as in the suite.';
 
 const cutOff = (role: Role): OrdinaryEvent => ({
   title: `The link to ${role === 'primary' ? 'the primary' : 'a replica'} drops all packets for ${CUT_MS / 1000} s`,
   mayFailWrites: role === 'primary' ? ['machines', 'proxy'] : [],
-  limits: { up: UNIX_SOCKETS },
+  limits: { up: ONE_ADDRESS },
   async run({ form }) {
     const heal = await form.cut(role);
     await sleep(CUT_MS).finally(heal);

@@ -5,12 +5,6 @@ import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { delaySocket } from './delay-socket.mjs';
 
 /**
- * A directory name that is too long for a socket's path. The routers of a cluster in it use TCP, as they do between
- * machines. They take a server that has a Unix socket to be near.
- */
-export const NAME_WITHOUT_UNIX_SOCKETS: string = 'distant-'.repeat(12);
-
-/**
  * Delays the routers that start from now on, in this process and its descendants. Returns the function that ends this.
  * @param rangeMs The range of the random delay in each direction, such as `1-5`. Throws if it has another form.
  */

@@ -13,7 +13,7 @@ import { generateScenario } from '../twin/generate/index.ts';
 import { formatFailure, ProtocolFuzzer } from '../twin/protocol/fuzzer.ts';
 import { TwinServers } from '../twin/servers.ts';
 import { Twin } from '../twin/twin.ts';
-import { delayRouters, NAME_WITHOUT_UNIX_SOCKETS } from './delay.ts';
+import { delayRouters } from './delay.ts';
 
 const DELAY_MS = '1-5';
 
@@ -37,7 +37,7 @@ describe('G10: with jitter, a cluster and a plain server', () => {
   let directory = '';
   beforeAll(() => delayRouters(DELAY_MS));
   beforeAll(async () => {
-    directory = mkdtempSync(join(tmpdir(), NAME_WITHOUT_UNIX_SOCKETS));
+    directory = mkdtempSync(join(tmpdir(), 'jitter-'));
     servers = await TwinServers.start(directory);
   });
   afterAll(async () => {

@@ -103,8 +103,7 @@ export function hasUnprobedCommit(router: RouterConsistencyState): boolean {
 
 /** The two positions that a probe of the primary yields. */
 export interface PrimaryPositions {
-  /** Null if the probe did not ask for it, which is allowed only if no commit was unprobed when it was sent. */
-  readonly endOfWal: LsnFloor | null;
+  readonly endOfWal: LsnFloor;
   /** At or past every commit, and at most `endOfWal`. See `advanceCommitBound`. */
   readonly commitBound: LsnFloor;
 }
@@ -122,7 +121,7 @@ export function recordPrimaryPosition(
   topology: Topology,
 ): void {
   if (probeId <= router.probes.lastAnsweredId) return;
-  const floor = hasUnprobedCommit(router) ? (endOfWal ?? commitBound) : commitBound;
+  const floor = hasUnprobedCommit(router) ? endOfWal : commitBound;
   recordProbeAnswered(router.probes, probeId);
   router.floor = mergeLsnFloors(router.floor, floor, topology);
 }

@@ -9,7 +9,10 @@ import type { IdentifiedAddress } from './address.ts';
 /** A PostgreSQL server that the router may connect to. */
 export interface RoutableServer extends IdentifiedAddress {
   readonly id: MemberId;
-  /** Path of the server's Unix socket, for a router on the same machine. */
+  /**
+   * Path of the server's private Unix socket, for a router on the same machine. It serves only clients that have logged
+   * in with a certificate: without TLS, a server admits a router that has no password nowhere else.
+   */
   readonly socket?: string;
   /** The timeline that the server last reported, or 0 if unknown. */
   readonly timeline: number;

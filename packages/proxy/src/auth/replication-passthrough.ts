@@ -116,10 +116,8 @@ async function enableSlotFailover(login: PrimaryLogin, slot: string): Promise<vo
 async function logIn(
   request: PrimaryLogin,
 ): Promise<{ server: Socket; messagesForClient: readonly Buffer[]; cancel: () => Promise<void> }> {
-  const { socket: _, ...overTcp } = request.server;
-  // Without TLS, a server admits a router that has no password only on its private Unix socket.
-  const address = request.credential.kind === 'none' ? request.server : overTcp;
-  const plainSocket = dialServer(address);
+  const address = request.server;
+  const plainSocket = dialServer(address, request.credential);
   const timer = setTimeout(
     () => plainSocket.destroy(new Error('the server did not answer the login in time')),
     request.timeoutMs,

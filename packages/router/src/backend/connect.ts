@@ -37,7 +37,7 @@ export async function tryBothTransports<T>(
 }
 
 async function logInOnce(options: BackendConnectOptions, usesTls: boolean): Promise<AuthenticatedSocket> {
-  const plainSocket = dialServer(options.address);
+  const plainSocket = dialServer(options.address, options.credential);
   const onTimeout = (): void => void plainSocket.destroy(new Error('the server did not answer the login in time'));
   const onAbort = (): void => void plainSocket.destroy(new Error('the topology has changed'));
   const timer = setTimeout(onTimeout, options.timeoutMs);

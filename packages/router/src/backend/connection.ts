@@ -304,14 +304,7 @@ class Connection implements FrameHandler {
   }
 
   static async #connect(options: BackendConnectOptions): Promise<BackendConnection> {
-    const { host, port, socket } = options.address;
-    try {
-      return new Connection(options, await logIn(options));
-    } catch (error) {
-      // The server was started without a Unix socket, so fall back to TCP.
-      if (socket === undefined || (error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
-      return Connection.open({ ...options, address: { host, port } });
-    }
+    return new Connection(options, await logIn(options));
   }
 
   /** The settings that got a default at login: from the startup message, the role or the database. */

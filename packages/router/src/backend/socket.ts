@@ -5,17 +5,18 @@ import { connect, type Socket } from 'node:net';
 import { Readable } from 'node:stream';
 import type { IdentifiedAddress } from '@understudy/core/routing';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
+import { type BackendCredential } from './login.ts';
 import { IS_NODE, MAX_BYTEWISE_COPY } from './write-buffer.ts';
 
 export interface ServerAddress extends IdentifiedAddress {
-  /** Path of the server's Unix socket, if the server is on this machine. */
+  /** See `RoutableServer.socket`. */
   readonly socket?: string;
 }
 
-/** Starts connecting to the server, through its Unix socket if it has one and over TCP otherwise. */
-export function dialServer({ host, port, socket, identity }: ServerAddress): Socket {
+/** Starts connecting to the server. `credential` is that of the login that will follow, if one will. */
+export function dialServer({ host, port, socket, identity }: ServerAddress, credential?: BackendCredential): Socket {
   // As in libpq, a host that is a path names the socket directory.
-  const path = socket ?? (host.startsWith('/') ? `${host}/.s.PGSQL.${port}` : undefined);
+  const path = host.startsWith('/') ? `${host}/.s.PGSQL.${port}` : credential?.kind === 'none' ? socket : undefined;
   return path === undefined
     ? closeIfPeerIsLost(connect({ host: identity?.ip ?? host, port, noDelay: true }))
     : connect({ path });

@@ -174,15 +174,6 @@ export class WalPositionMonitor {
     return { backend, snapshot, position };
   }
 
-  /**
-   * Resolves to true if no transaction has ended since the observation, which costs the primary less than a probe.
-   * Resolves to false without asking if another backend might answer: after a reconnect, or through a pooler.
-   * Rejects if the server does not respond in time.
-   */
-  isSnapshotUnchanged({ backend, snapshot }: PrimaryObservation): Promise<boolean> {
-    return backend === this.#soleBackend ? this.fetchSnapshot().then(now => now === snapshot) : Promise.resolve(false);
-  }
-
   /** Returns pg_current_snapshot() as text. Rejects if the server does not respond in time. */
   fetchSnapshot(): Promise<string> {
     return this.#withTimeout(querySnapshot);

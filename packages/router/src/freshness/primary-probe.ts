@@ -26,7 +26,7 @@ import { WalFlushTrigger } from './wal-flush-trigger.ts';
 
 /**
  * While this many probes are in flight, the next is sent when one is answered, or after `PROBE_INTERVAL_MS`. That
- * limits the primary's work. Probes of a local primary never overlap, because there is no network time to hide.
+ * limits the primary's work.
  */
 const UNPACED_PROBES = 4;
 const PROBE_INTERVAL_MS = 1;
@@ -72,8 +72,6 @@ export class PrimaryProber {
   readonly flushTrigger: WalFlushTrigger;
   readonly monitor: WalPositionMonitor;
   readonly clock: Readonly<ClockOffsetEstimator>;
-  /** True if the primary is on the router's machine. */
-  readonly isLocal: boolean;
   /** True if the last probe has failed. */
   isFailing = false;
   readonly #owner: PrimaryProberOwner;
@@ -101,7 +99,6 @@ export class PrimaryProber {
     this.monitor = new WalPositionMonitor(server, options);
     this.flushTrigger = new WalFlushTrigger(this.monitor, () => owner.lsnToFlush);
     this.clock = this.monitor.clock;
-    this.isLocal = server.socket !== undefined;
     this.#owner = owner;
     this.#key = hash('sha256', `${term} ${server.id} ${getServerKey(server)}`, 'buffer').readBigInt64BE();
   }
@@ -133,12 +130,12 @@ export class PrimaryProber {
   }
 
   #hasRoom(): boolean {
-    return this.#inFlightCount < (this.isLocal ? 1 : UNPACED_PROBES);
+    return this.#inFlightCount < UNPACED_PROBES;
   }
 
   #postpone(): void {
     this.#needsAnotherProbe = true;
-    if (this.isLocal || this.#isPacing || this.#inFlightCount >= MAX_PROBES_IN_FLIGHT) return;
+    if (this.#isPacing || this.#inFlightCount >= MAX_PROBES_IN_FLIGHT) return;
     this.#isPacing = true;
     setTimeout(() => {
       this.#isPacing = false;
@@ -171,24 +168,17 @@ export class PrimaryProber {
   async #awaitTurn(probeId: number, shared: SharedProbes): Promise<bigint | 'answered'> {
     if (this.#isSampleDue || this.monitor.isClockSampleDue()) return shared.begin();
     const { consistencyState } = this.#owner;
-    const needsEndOfWal = hasUnprobedCommit(consistencyState);
     const answerMs = this.clock.roundTripMs + OTHER_WORKER_DELAY_MS;
-    const result = await shared.join(
-      this.#key,
-      this.isLocal
-        ? { maxInFlight: 1, intervalMs: answerMs, answerMs }
-        : { maxInFlight: UNPACED_PROBES, intervalMs: PROBE_INTERVAL_MS, answerMs },
-    );
+    const result = await shared.join(this.#key, {
+      maxInFlight: UNPACED_PROBES,
+      intervalMs: PROBE_INTERVAL_MS,
+      answerMs,
+    });
     if (typeof result === 'bigint') return result;
-    if (this.#ended || (needsEndOfWal && result.endOfWal === null)) return shared.begin();
+    if (this.#ended) return shared.begin();
     this.#countProbe(result.commitBound.lsn > consistencyState.floor.lsn);
     this.#owner.onProbeResult(probeId, result);
     return 'answered';
-  }
-
-  #report(probeId: number, turn: bigint | null, positions: PrimaryPositions): void {
-    if (turn !== null) this.#owner.sharedProbes!.publish(turn, this.#key, positions);
-    this.#owner.onProbeResult(probeId, positions);
   }
 
   #countProbe(hasFoundCommit: boolean): void {
@@ -214,17 +204,6 @@ export class PrimaryProber {
         ? null
         : await this.#awaitTurn(probeId, this.#owner.sharedProbes);
     if (turn === 'answered' || this.#ended) return !this.#ended;
-    const bound = this.lastObservation;
-
-    // Checking only the snapshot saves the primary work, but costs a second round trip if a transaction has ended.
-    if (probeId !== null && bound !== null && this.isLocal && !this.#isSampleDue && !this.expectsCommits) {
-      const isUnchanged = await this.monitor.isSnapshotUnchanged(bound);
-      if (this.#ended) return false;
-      if (isUnchanged) {
-        this.#report(probeId, turn, { endOfWal: null, commitBound: bound.position });
-        return true;
-      }
-    }
     // The lag sample is stamped with the time of sending. The returned position is at least as new as the primary's
     // position was at that time.
     const sentAtMs = performance.now();
@@ -237,11 +216,9 @@ export class PrimaryProber {
     const previous = this.lastObservation;
     this.lastObservation = advanceCommitBound(previous, observation, this.flushTrigger.takeLastCommit());
     this.#countProbe(this.lastObservation !== previous);
-    if (probeId !== null)
-      this.#report(probeId, turn, {
-        endOfWal: observation.position,
-        commitBound: this.lastObservation.position,
-      });
+    const positions = { endOfWal: observation.position, commitBound: this.lastObservation.position };
+    if (turn !== null) this.#owner.sharedProbes!.publish(turn, this.#key, positions);
+    if (probeId !== null) this.#owner.onProbeResult(probeId, positions);
     if (!this.#hasFetchedSystemIdentifier) {
       const systemIdentifier = await this.monitor.fetchSystemIdentifier();
       if (systemIdentifier !== null) this.#owner.onSystemIdentifier(systemIdentifier);

@@ -71,7 +71,7 @@ export class SharedProbes {
     Atomics.store(words, slot + PRIMARY, primary);
     Atomics.store(words, slot + TIMELINE, BigInt(commitBound.timeline));
     Atomics.store(words, slot + COMMIT_BOUND, commitBound.lsn);
-    Atomics.store(words, slot + END_OF_WAL, endOfWal?.lsn ?? 0n);
+    Atomics.store(words, slot + END_OF_WAL, endOfWal.lsn);
     Atomics.store(words, slot + NUMBER, number);
     const own = (number << WORKER_BITS) + BigInt(this.#workerIndex);
     for (let latest = Atomics.load(words, ANSWERED); latest < own; latest = Atomics.load(words, ANSWERED))
@@ -87,6 +87,6 @@ export class SharedProbes {
     const timeline = Number(load(TIMELINE));
     const [lsn, endLsn] = [BigInt.asUintN(64, load(COMMIT_BOUND)), BigInt.asUintN(64, load(END_OF_WAL))];
     if (number <= earlier || load(PRIMARY) !== primary || load(NUMBER) !== number) return null;
-    return { commitBound: { timeline, lsn }, endOfWal: endLsn === 0n ? null : { timeline, lsn: endLsn } };
+    return { commitBound: { timeline, lsn }, endOfWal: { timeline, lsn: endLsn } };
   }
 }

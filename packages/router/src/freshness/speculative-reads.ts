@@ -39,9 +39,7 @@ const MAX_RISKED_MS = 10;
 const MAX_RISKED_ROUND_TRIPS = 10;
 /** A response is given up if its probe is this late, so that a hung primary ties up no connections to replicas. */
 const MAX_PROBE_DELAY_MS = 250;
-/** With this many reads in flight on a replica, saving local probes gains more than overlapping them with the reads. */
-const BUSY_REPLICA_READS = 8;
-/** A probe of a primary on this machine is quick, so the router defers it once this share of the reads overlap. */
+/** The router counts as busy once this share of the reads overlap. */
 const MIN_OVERLAP_SHARE = 0.25;
 /** The moving average of that share spans about this many reads. */
 const OVERLAP_WINDOW_READS = 32;
@@ -99,8 +97,7 @@ export class SpeculativeReads {
     const neededId = Math.max(level.kind === 'strong' ? barrier.probeId : 0, session.primaryProbeId);
     const stage = isProbeAnswered(positions.probes, neededId) ? 'after-probe' : 'before-probe';
     if (!wait.maySpeculate(stage)) return null;
-    const isBusy =
-      (prober.isLocal || prober.clock.minRoundTripMs < NEAR_PRIMARY_MS) && this.#overlapShare >= MIN_OVERLAP_SHARE;
+    const isBusy = prober.clock.minRoundTripMs < NEAR_PRIMARY_MS && this.#overlapShare >= MIN_OVERLAP_SHARE;
     const credit = this.#addCredit(stage, isBusy ? WASTE_SHARE.busy : WASTE_SHARE.usual);
     if (isBusy && credit <= 0) return null;
     const candidates = onlyReplicaId === null ? narrowView(view, options, preference, nowMs) : view;
@@ -147,15 +144,9 @@ export class SpeculativeReads {
     }
   }
 
-  /**
-   * Requests the read's probe, so that it runs while the replica executes the read. If the primary is local and other
-   * reads are likely to begin meanwhile, {@link waitForProbe} requests it instead, for all reads in flight. That is not
-   * done beside commits, because a later probe finds more of them.
-   */
-  requestProbe({ replica, probeId, needsReport }: SpeculativeRead): void {
-    const prober = this.#positions.primaryProber;
-    const isWorthSharing = replica.inFlight >= BUSY_REPLICA_READS || this.#overlapShare >= MIN_OVERLAP_SHARE;
-    if (probeId > 0 && (needsReport || !isWorthSharing || !prober?.isLocal)) prober?.requestProbe(probeId);
+  /** Requests the read's probe, so that it runs while the replica executes the read. */
+  requestProbe({ probeId }: SpeculativeRead): void {
+    if (probeId > 0) this.#positions.primaryProber?.requestProbe(probeId);
   }
 
   /** Returns null if the read's probe has been answered. Otherwise resolves when it has, has failed, or is too late. */

@@ -91,7 +91,6 @@ export function getLaneCriteria(
 ): CheckoutCriteria {
   const session = describeLaneSession(profile);
   return {
-    isLane: true,
     isFallbackRead: role === 'primary',
     accepts: connection => findObstacle(connection, session, ANY_LANE_READ, catalog)?.kind !== 'replace',
   };

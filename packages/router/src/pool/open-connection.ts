@@ -50,7 +50,6 @@ export class ReplicaLacksRoleChangesError extends CheckoutSuperseded {
  */
 export async function openPooledConnection(
   { server, role, term, user }: PoolKey,
-  transport: 'tcp' | 'unix-socket',
   options: RouterOptions,
   waitForReplay: WaitForReplicaReplay,
   signal: AbortSignal,
@@ -58,11 +57,8 @@ export async function openPooledConnection(
   if (role === 'replica' && !(await waitForReplay(server.id, user.loginBarrier)))
     throw new ReplicaLacksRoleChangesError(server.id);
   const { credential } = user.identity;
-  // Without TLS, a server admits a router that has no password only on its private Unix socket.
-  const prefersSocket = transport === 'unix-socket' || credential.kind === 'none';
-  const { socket: _, ...overTcp } = server;
   const connection = await BackendConnection.open({
-    address: prefersSocket ? server : overTcp,
+    address: server,
     member: server.id,
     role,
     term,

@@ -40,11 +40,6 @@ export interface CheckoutCriteria {
   readonly settings?: SettingValueMap;
   /** The first choice is the connection that holds this session's values of currval() and lastval(). */
   readonly session?: SessionIdentity | undefined;
-  /**
-   * True for a lane, which may get a Unix socket. That is cheaper for both ends, but inet_server_port() and similar
-   * functions return null on it, so no session uses it.
-   */
-  readonly isLane?: boolean;
 }
 
 type PoolWaiter = Waiter<BackendConnection, CheckoutCriteria>;
@@ -87,7 +82,7 @@ const MAX_CONCURRENT_OPENS = 4;
  */
 const LANE_YIELD_AFTER_MS = 250;
 const LANE_SHARE_DIVISOR = 8;
-/** A pool may have this many lanes without concurrent reads, and as many connections that only lanes can use. */
+/** A pool may have this many lanes without concurrent reads. */
 const CHEAP_LANES = 4;
 /**
  * After the server refuses a connection (too many connections, or a revoked login), the pool opens no new connection
@@ -126,7 +121,6 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   /** Fallback reads have the second queue, so that writes do not wait behind them. */
   readonly #queues = [new WaitQueue<PoolWaiter>(), new WaitQueue<PoolWaiter>()] as const;
   readonly #fallbackReads = new Set<BackendConnection>();
-  readonly #onlyForLanes = new Set<BackendConnection>();
   readonly #connections = new Set<BackendConnection>();
   readonly #setAside = new Set<BackendConnection>();
   readonly #pinned = new Set<BackendConnection>();
@@ -305,15 +299,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   }
 
   #satisfies(connection: BackendConnection, criteria: CheckoutCriteria): boolean {
-    const hasTransport = this.#onlyForLanes.has(connection)
-      ? criteria.isLane === true
-      : !this.#opensUnixSocket(criteria);
-    return hasTransport && this.#reusableConnections.has(connection) && (criteria.accepts?.(connection) ?? true);
-  }
-
-  #opensUnixSocket({ isLane = false }: CheckoutCriteria): boolean {
-    if (!isLane || this.key.server.socket === undefined) return false;
-    return this.#onlyForLanes.size < CHEAP_LANES && this.size < this.#getMaxSize() && !this.#budget.isCrowded;
+    return this.#reusableConnections.has(connection) && (criteria.accepts?.(connection) ?? true);
   }
 
   #take(connection: BackendConnection | undefined, criteria: CheckoutCriteria): BackendConnection | null {
@@ -497,7 +483,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     if (this.#closed || isUnusable || isOverLimit(this))
       return connection.destroy(new Error('the connection cannot be used again'));
     const isExpired = this.#isExpired(connection, connection.idleSinceMs);
-    if ((isExpired && !this.#needsSuccessor(connection)) || !this.#mayKeepIdle(this.#idle.all.length + 1))
+    if ((isExpired && !this.#needsSuccessor()) || !this.#mayKeepIdle(this.#idle.all.length + 1))
       return connection.end();
     if (connection.socket.isPaused()) connection.socket.resume();
     this.#idle.add(connection);
@@ -505,11 +491,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     if (isExpired) this.#renew(connection);
   }
 
-  /** True for the last connection on which the clients can write. Their password may have changed since it opened. */
-  #needsSuccessor(connection: BackendConnection): boolean {
+  /** True if the clients can write on only one connection. Their password may have changed since it opened. */
+  #needsSuccessor(): boolean {
     const { role, user } = this.key;
-    if (role !== 'primary' || user.clientCount === 0 || this.#onlyForLanes.has(connection)) return false;
-    return this.openCount - this.#onlyForLanes.size - this.#setAside.size === 1;
+    return role === 'primary' && user.clientCount > 0 && this.openCount - this.#setAside.size === 1;
   }
 
   /** Closes an expired connection once the pool has another. */
@@ -570,7 +555,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   closeStaleIdleConnections(idleCutoffMs: number): void {
     for (const idle of this.#hasIrreplaceableConnections ? [] : this.#idle.all.slice()) {
       const isExpired = this.#isExpired(idle, performance.now());
-      if (idle.idleSinceMs < idleCutoffMs || (isExpired && !this.#needsSuccessor(idle))) this.#closeIdle(idle);
+      if (idle.idleSinceMs < idleCutoffMs || (isExpired && !this.#needsSuccessor())) this.#closeIdle(idle);
       else if (isExpired) this.#renew(idle);
     }
     this.closeSurplusIdle();
@@ -586,7 +571,6 @@ export class BackendPool implements BackendConnectionPool, Claimant {
 
   async #open(waiter: PoolWaiter, hasRoom: Promise<unknown>): Promise<void> {
     const { criteria } = waiter;
-    const transport = this.#opensUnixSocket(criteria) ? 'unix-socket' : 'tcp';
     const abort = new AbortController();
     const { signal } = abort;
     this.#pendingOpens.add(abort);
@@ -597,14 +581,13 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       signal.throwIfAborted();
       const revocation = this.key.role === 'replica' ? this.#revocation : null;
       if (revocation !== null && performance.now() - revocation.atMs < REVOKED_LOGIN_WAIT_MS) throw revocation.error;
-      const connection = await openPooledConnection(this.key, transport, this.#options, this.#waitForReplay, signal);
+      const connection = await openPooledConnection(this.key, this.#options, this.#waitForReplay, signal);
       this.#pendingOpens.delete(abort);
       this.#revocation = null;
       this.#connections.add(connection);
       connection.joinPool(this);
       this.#observer.onOpened(connection);
       this.#reusableConnections.add(connection);
-      if (transport === 'unix-socket') this.#onlyForLanes.add(connection);
       if (criteria.isFallbackRead) this.#fallbackReads.add(connection);
       if (this.#closed) waiter.settle(new CheckoutSuperseded());
       if (waiter.isDone) this.release(connection);
@@ -635,12 +618,11 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     // connect again.
     const mayWaitLong = this.key.role === 'primary' && !(error instanceof DefaultChangedError);
     // A pin may last for ever, and its connection is no more likely to fit than the idle ones that did not.
-    const mayReturn =
-      this.busyCount + (this.#idle.all.every(idle => this.#onlyForLanes.has(idle)) ? this.#setAside.size : 0);
+    const mayReturn = this.busyCount + (this.#idle.all.length === 0 ? this.#setAside.size : 0);
     const waitsForExisting =
       isLoginRevoked(error) &&
       mayReturn > 0 &&
-      this.openCount > this.#onlyForLanes.size &&
+      this.openCount > 0 &&
       (mayWaitLong || performance.now() - waiter.queuedAtMs < REVOKED_LOGIN_WAIT_MS);
     const canUseIdle = this.#idle.all.some(idle => this.#satisfies(idle, waiter.criteria));
     const full = code === TOO_MANY_CONNECTIONS && !canUseIdle ? this.#getScopeOfRefusal(error as LoginRefused) : null;
@@ -674,7 +656,6 @@ export class BackendPool implements BackendConnectionPool, Claimant {
   onConnectionClosed(connection: BackendConnection, isUnexpected: boolean): void {
     const wasIdle = this.#idle.remove(connection);
     this.#budget.remove(connection);
-    this.#onlyForLanes.delete(connection);
     this.#connections.delete(connection);
     this.#endCheckout(connection);
     this.#countConnection(-1);

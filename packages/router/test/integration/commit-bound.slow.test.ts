@@ -209,25 +209,6 @@ test("a pool's ping does not wait for a commit by another route, unless it may t
   expect(await read()).toBe('1 on n1');
 });
 
-test('while no transaction ends, a read asks a local primary only for its snapshot', async () => {
-  const { contexts } = vi.spyOn(PrimaryProber.prototype, 'probe').mock;
-  await read();
-  const prober = Object.assign(contexts.at(-1)!, { isLocal: true });
-  onTestFinished(() => void Object.assign(prober, { isLocal: false }));
-  const check = vi.spyOn(WalPositionMonitor.prototype, 'isSnapshotUnchanged');
-  const probe = vi.spyOn(WalPositionMonitor.prototype, 'probePrimary');
-  onTestFinished(() => void vi.restoreAllMocks());
-  // The periodic sample of the primary's position may fall into an attempt.
-  await until('a read needs no position', async () => {
-    vi.clearAllMocks();
-    await read();
-    return check.mock.calls.length > 0 && probe.mock.calls.length === 0;
-  });
-  await delayCommits();
-  await writer.query('INSERT INTO t VALUES (1)');
-  expect(await read()).toBe('1 on n1');
-});
-
 test('reads stop waiting for a replica that is late, and return to it when it has caught up', async () => {
   await delayCommits();
   await writer.query('INSERT INTO t VALUES (1)');

@@ -166,9 +166,7 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
     canRunInReplicaTransaction: !runsUnknownSql && queries.every(isReplicaSafeInTransaction),
     isSingleStatelessExecution:
       complete && !request.hasNextPart && statements.length === 1 && (kind === 'query' || areStateless(messages)),
-    // A lane may use a Unix socket, which has no network address.
-    isMultiplexable:
-      isReadWithoutEffects && queries.every(each => each.isMultiplexable && !calls(each, /^inet_(?:server|client)_/)),
+    isMultiplexable: isReadWithoutEffects && queries.every(each => each.isMultiplexable),
     isShareable:
       complete && !!queries[0]?.isShareable && !usedStaleCatalog && (kind === 'query' || bindsOnce(messages)),
   };

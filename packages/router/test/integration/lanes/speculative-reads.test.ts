@@ -191,7 +191,7 @@ function missAlways(expectsCommits: boolean) {
 test('concurrent reads stop speculating after many misses, even if no commit is expected', async () => {
   const readers = await Promise.all(Array.from({ length: 8 }, () => connectClient(fixture)));
   await settle();
-  vi.spyOn(positions.primaryProber!, 'isLocal', 'get').mockReturnValue(true);
+  vi.spyOn(positions.primaryProber!.clock, 'minRoundTripMs', 'get').mockReturnValue(0);
   const missing = missAlways(false);
   for (let i = 0; i < 50; i++) await Promise.all(readers.map((each, n) => each.query('SELECT n + $1 FROM t', [n])));
   expect(missing.mock.calls.length).toBeGreaterThan(4);

@@ -6,7 +6,7 @@ import { socketPath } from '@understudy/postgres/client';
 
 /**
  * Returns the topology with the path added for each server that has a Unix socket. The socket is in the member's
- * subdirectory of `membersDirectory`. A Unix socket costs both the router and the server much less than TCP.
+ * subdirectory of `membersDirectory`. See `RoutableServer.socket`.
  */
 export function withUnixSockets(topology: Topology, membersDirectory: string): Topology {
   const addSocket = (server: RoutableServer): RoutableServer => {
