@@ -106,6 +106,10 @@ export class BenchCluster {
     return this.#currentStatus.members.flatMap(member => member.postmasterPid ?? []);
   }
 
+  get primaryId(): string {
+    return this.#members('primary')[0]?.id ?? '';
+  }
+
   get primaryPid(): number {
     return this.#members('primary')[0]?.postmasterPid ?? 0;
   }

@@ -6,7 +6,17 @@ import type { ScenarioResult } from '../lib/scenario.ts';
 import { countStatements } from '../workloads/blog.ts';
 import { drawResults, formatResults, formatSummary, replaceResults } from '../workloads/page.ts';
 
-const EMPTY = { setup: '', workloads: [], orm: [], roundTrips: [], scaling: [], proxies: [], sizing: [], problems: [] };
+const EMPTY = {
+  setup: '',
+  workloads: [],
+  visits: [],
+  orm: [],
+  roundTrips: [],
+  scaling: [],
+  proxies: [],
+  sizing: [],
+  problems: [],
+};
 
 function resultOf(better: 'more' | 'less', ours: (number | null)[], theirs: (number | null)[]): ScenarioResult {
   const peer = (values: (number | null)[]) => ({
@@ -62,8 +72,9 @@ test('the README gets its figure once reads and writes are measured', () => {
   expect(formatSummary({ ...EMPTY, workloads: [mixed] })).toBeNull();
   const readme = readFileSync(new URL('../../README.md', import.meta.url), 'utf8');
   const scaling = [{ replicas: 4, understudy: [9], pgbouncer: [2] }];
-  expect(replaceResults(readme, formatSummary({ ...EMPTY, scaling, workloads: [mixed, tpcb] })!)).toMatch(
-    /4.5 times with 4 replicas.* 1.50 times, .* 0.50 times/s,
+  const visits = [1.2, 1.4, 1.6].map(median => ({ title: '', pgbouncerMs: 1, median, tail: 2, replicaShare: 1 }));
+  expect(replaceResults(readme, formatSummary({ ...EMPTY, scaling, visits, workloads: [mixed, tpcb] })!)).toMatch(
+    /4.5 times with 4 replicas.* 1.50 times, .* 0.50 times.* 1.2 times as long .* 1.6 times beside/s,
   );
 });
 

@@ -55,6 +55,7 @@ const SCRIPTS = {
     READ_POST,
   ),
   comment: `${ANY_POST}INSERT INTO comments (post_id, author_id, body) VALUES (:post, 1, 'Yes.');`,
+  batch: `${ANY_POST}UPDATE comments SET body = body WHERE post_id BETWEEN :post AND :post + 100;`,
   'select-only': 1,
   'tpcb-like': 7,
 };

@@ -1,7 +1,7 @@
 // Measures a blog's workloads through Understudy, direct connections and the PgBouncer on the PATH, and rewrites the
 // results in docs/performance.md, its chart and the README.
 //
-//     npm run bench -- [--only mixed,orm,round-trips,scaling] [--rounds 3] [--seconds 2] [--minutes 25] [--out DIR]
+//     npm run bench -- [--only mixed,orm,round-trips,scaling] [--rounds 3] [--seconds 5] [--minutes 45] [--out DIR]
 //
 // The page is written after each part, so a failure loses only that part. No part starts after `--minutes`. With
 // `--only`, the page goes to bench-results instead of docs, unless `--out` names another directory.
@@ -16,6 +16,7 @@ import { type BenchEnvironment, runScenario } from '../lib/scenario.ts';
 import { PEER_STARTERS } from '../peers/index.ts';
 import type { Peer } from '../peers/peer.ts';
 import { supportsPreparedStatements } from '../peers/pgbouncer.ts';
+import { requireEndpoint } from '../scenarios/pgbench-scenario.ts';
 import { BLOG_SCHEMA } from './blog.ts';
 import { measureOrmStatements } from './orm-statements.ts';
 import {
@@ -31,13 +32,14 @@ import { measureAllRoundTrips } from './round-trips.ts';
 import { measureProxyScaling, measureScaling } from './scaling.ts';
 import { createWorkloads } from './scenarios.ts';
 import { measureSizing } from './sizing.ts';
+import { measureVisit, VISITS } from './visitor.ts';
 
 const { values } = parseArgs({
   options: {
     only: { type: 'string' },
     rounds: { type: 'string', default: '3' },
-    seconds: { type: 'string', default: '2' },
-    minutes: { type: 'string', default: '25' },
+    seconds: { type: 'string', default: '5' },
+    minutes: { type: 'string', default: '45' },
     out: { type: 'string' },
   },
 });
@@ -103,6 +105,19 @@ function listParts(cluster: BenchCluster, peers: Peer[], environment: BenchEnvir
       },
     })),
     {
+      id: 'visitor',
+      title: 'One visitor',
+      run: async () => {
+        const peer = peers.find(({ name }) => name === 'pgbouncer');
+        if (peer === undefined) throw new Error('PgBouncer is missing');
+        const pgbouncer = requireEndpoint(peer, 'mixed', 'extended');
+        for (const visit of VISITS)
+          results.visits.push(
+            await measureVisit(visit, cluster, pgbouncer, { ...environment, seconds: rounds * seconds }),
+          );
+      },
+    },
+    {
       id: 'orm',
       title: "ORMs' statements",
       run: async () => results.orm.push(...(await measureOrmStatements(cluster, environment, rounds))),
@@ -155,6 +170,7 @@ async function measure(cluster: BenchCluster, peers: Peer[], directory: string):
   const results: Results = {
     setup,
     workloads: [],
+    visits: [],
     orm: [],
     scaling: [],
     proxies: [],

@@ -8,11 +8,13 @@ import type { OrmResult } from './orm-statements.ts';
 import { ROUND_TRIP_MS, type RoundTripResult } from './round-trips.ts';
 import { CPU_CAP, PROXY_CPU_CAP, type ProxyScalingResult, type ScalingResult } from './scaling.ts';
 import type { SizingResult } from './sizing.ts';
+import { type VisitorResult } from './visitor.ts';
 
 export interface Results {
   /** Sentences on the machine, the versions and the rounds. */
   readonly setup: string;
   readonly workloads: ScenarioResult[];
+  readonly visits: VisitorResult[];
   readonly orm: OrmResult[];
   readonly scaling: ScalingResult[];
   readonly proxies: ProxyScalingResult[];
@@ -55,6 +57,7 @@ export function formatResults(results: Results): string {
     ...formatProxyScaling(proxies),
     ...formatSizing(sizing),
     ...formatThroughput(workloads.filter(({ better }) => better === 'more')),
+    ...formatVisits(results.visits),
     ...formatLatency(workloads.filter(({ better }) => better === 'less')),
     ...formatOrmStatements(orm),
     ...formatRoundTrips(roundTrips),
@@ -63,7 +66,7 @@ export function formatResults(results: Results): string {
 }
 
 /** Formats the README's figure. Returns null until all of its parts have been measured. */
-export function formatSummary({ workloads, scaling }: Results): string | null {
+export function formatSummary({ workloads, scaling, visits }: Results): string | null {
   const [mixed, tpcb] = ['mixed', 'tpcb'].map(id => {
     const result = workloads.find(workload => workload.id === id);
     return result && ratioToPeer(result, 'pgbouncer')?.median.toFixed(2);
@@ -71,12 +74,14 @@ export function formatSummary({ workloads, scaling }: Results): string | null {
   const gains = scaling.map(
     row => `${ratioOfRounds(row.understudy, row.pgbouncer)?.median.toFixed(1)} times with ${row.replicas}`,
   );
-  if (mixed === undefined || tpcb === undefined || gains.length === 0) return null;
+  const [quiet, , busy] = visits.map(visit => visit.median.toFixed(1));
+  if (busy === undefined || mixed === undefined || tpcb === undefined || gains.length === 0) return null;
   return (
     '**Throughput** of a blog that mostly reads, beside one server behind PgBouncer. If each server and the router have\n' +
     `a machine of the same size: ${gains.join(', ')} replicas.\n` +
-    `If all share one machine: ${mixed} times, and ${tpcb} times for the writes of TPC-B\n` +
-    '([performance](docs/performance.md), `npm run bench`).'
+    `If all share one machine: ${mixed} times, and ${tpcb} times for the writes of TPC-B.\n\n` +
+    `**Latency:** ten fresh reads in a row take ${quiet} times as long as through PgBouncer, and ${busy} times beside 200\n` +
+    'commits a second. Both reach the servers over TCP ([performance](docs/performance.md), `npm run bench`).'
   );
 }
 
@@ -129,6 +134,19 @@ function formatLatency(results: readonly ScenarioResult[]): string[] {
     ['Milliseconds per point read.', ...describeSlowerRows(results)],
     head,
     results.map(formatValues),
+  );
+}
+
+function formatVisits(results: readonly VisitorResult[]): string[] {
+  return section(
+    'One visitor',
+    ["A request's time on a cluster that is far from its limit, divided by its time through PgBouncer."],
+    ['', 'PgBouncer, ms', 'Median', '95th percentile', 'On replicas'],
+    results.map(row => [
+      row.title,
+      ...[row.pgbouncerMs, row.median, row.tail].map(value => value.toFixed(2)),
+      `${(100 * row.replicaShare).toFixed(0)} %`,
+    ]),
   );
 }
 

@@ -1,5 +1,6 @@
 // The workloads of the performance page.
 
+import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { BenchCluster } from '../lib/cluster.ts';
 import { runPgbench } from '../lib/pgbench.ts';
@@ -45,6 +46,17 @@ export function createWorkloads(cluster: BenchCluster): readonly Scenario[] {
         await client.query('VACUUM comment_history');
       });
 
+  // Replay waits for a reader whose table the primary has locked.
+  const blockReplay =
+    (replica: number): Writer =>
+    signal =>
+      cluster.withClient(cluster.replicas[replica]!, async client => {
+        await client.query('BEGIN; LOCK comment_history IN ACCESS SHARE MODE');
+        await sleep(WRITER_LEAD_MS / 2);
+        await cluster.query(cluster.primary, 'BEGIN; LOCK comment_history; COMMIT');
+        if (!signal.aborted) await once(signal, 'abort');
+      });
+
   const latency = (id: string, title: string, writers: readonly Writer[]): Scenario => ({
     id,
     title,
@@ -80,6 +92,8 @@ export function createWorkloads(cluster: BenchCluster): readonly Scenario[] {
     throughput('insert', 'INSERT', { comment: 1 }),
     throughput('tpcb', 'TPC-B', { 'tpcb-like': 1 }),
     latency('commits', 'Beside commits', [commitEvery10Ms, commitEvery10Ms]),
+    latency('behind', 'One replica behind', [commitEvery10Ms, blockReplay(0)]),
+    latency('late', 'Both replicas behind', [commitEvery10Ms, blockReplay(0), blockReplay(1)]),
     latency('trickle', 'Beside uncommitted INSERTs', [inOpenTransaction(INSERT_COMMENT, 10)]),
     latency('bulk', 'Beside bulk UPDATEs', [inOpenTransaction('UPDATE comment_history SET body = body', 0)]),
   ];
