@@ -133,7 +133,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: '`currval()`, `lastval()`',
-    how: 'A client gets its own value, or 55000, `not yet defined in this session`. The error occurs after a failover, or if the pool is full and another client has taken the connection since the transaction ended. The router prevents that once such a call has followed the same statement, or for an INSERT, any write of the same client. While other clients need the connection, the call must come within half a second. If a sequence of the database has a `CACHE`, the first calls in a busy pool may also fail inside their transaction. `RETURNING` always works.',
+    how: 'A client gets its own value, or 55000, `not yet defined in this session`. The error occurs after a failover, or if the pool is full and another client has taken the connection since the transaction ended. The router prevents that once such a call has followed the same statement, or for an INSERT, any write of the same client. While other clients need the connection, the call must come within half a second. A client with startup settings, such as `search_path`, also loses its values at its first statement that may hide a `RESET`: dynamic SQL, or a text too large to analyze. If a sequence of the database has a `CACHE`, the first calls in a busy pool may also fail inside their transaction. `RETURNING` always works.',
     why: 'The server keeps these values per connection, and offers no way to restore them.',
     allows: null,
   },

@@ -350,6 +350,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     if (entry.request.hasNextPart) entry.request.progress.setSkipped(entry.failed || entry.replacementError !== null);
     else if (entry.isStandalone) this.#client.sendReadyForQuery(entry.failed ? 'E' : 'T');
     else this.#client.sendReadyForQuery(connection.status);
+    if (this.head?.request.hasNextPart) this.#client.deferParameters();
     // If a read left a transaction open on a replica although its SQL contains no BEGIN, close the connection, because
     // the session does not track that transaction.
     if (
