@@ -40,7 +40,7 @@ import { TopologyTracker } from './topology/topology-tracker.ts';
 /** Maximum time that startup waits for the servers to report their WAL positions. */
 const INITIAL_POSITIONS_TIMEOUT_MS = 500;
 
-/** What a router shares with the routers in the proxy's other worker threads. */
+/** The state that a router shares with the routers in the proxy's other worker threads. */
 export interface RouterWorker {
   /** The shared memory behind every worker's `SharedCommitCounter`. */
   readonly commitCounterMemory: SharedArrayBuffer;

@@ -141,6 +141,7 @@ export interface BackendConnectionPool {
   admitPin(connection: BackendConnection): boolean;
   /** True if an admitted pin has not been set aside yet, for example because its session still waits for the lock. */
   readonly hasUnsettledPins: boolean;
+  readonly queueTimeoutMs: number;
   /**
    * Records that an idle session keeps its connection. With a `session`, the connection is set aside until its release:
    * it counts against the server's limit but not against `poolSize`, and may be reclaimed.

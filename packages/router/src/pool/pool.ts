@@ -329,7 +329,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       queue.remove(waiter);
       this.#budget.allocate();
     };
-    const timeoutMs = this.#queueTimeoutMs;
+    const timeoutMs = this.queueTimeoutMs;
     const waiter: PoolWaiter = new Waiter(criteria, timeoutMs, () => {
       this.#observer.onWaitFailed();
       fail(poolQueueTimeoutError(timeoutMs, this.#describeLimit(this.#findFullLimit(criteria))));
@@ -353,14 +353,14 @@ export class BackendPool implements BackendConnectionPool, Claimant {
       if (limit === undefined) continue;
       const decision = decideOnWait({
         waitedMs: nowMs - first.queuedAtMs,
-        timeoutMs: this.#queueTimeoutMs,
+        timeoutMs: this.queueTimeoutMs,
         sinceReleaseMs: nowMs - releasedAtMs,
         fullLimit: limit === this.limits[0] ? 'pool' : 'shared',
         isDraining: this.#observer.isDraining(),
       });
       if (decision === 'wait') continue;
       // Even under a full server's limit, growth makes this router ask the other routers for more.
-      this.#grow(decision === 'replace-blocked' ? nowMs - this.#queueTimeoutMs / 2 : nowMs);
+      this.#grow(decision === 'replace-blocked' ? nowMs - this.queueTimeoutMs / 2 : nowMs);
       if (decision !== 'make-room') continue;
       this.#reservedSlotsUntilMs = nowMs + RESERVED_SLOTS_MS;
       this.#budget.reclaimUnder(limit);
@@ -386,7 +386,7 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     return limit === this.limits[0] ? { setting, used: used - pinned, pinned: 0 } : { setting, used, pinned };
   }
 
-  get #queueTimeoutMs(): number {
+  get queueTimeoutMs(): number {
     const { roleQueueTimeoutMs, databaseQueueTimeoutMs, queueTimeoutMs } = this.#options;
     const { identity, database } = this.key.user;
     const ms = Math.min(

@@ -170,8 +170,8 @@ export class PrimaryDispatcher {
 
   /** Clients that queue for one lock each count as a pin, but only until their turn is over. */
   #postponeOrRefusePin(request: ClientRequest, connection: BackendConnection): DispatchResult {
-    const { context, state, backends } = this.#components;
-    const hasTime = performance.now() - request.arrivedAtMs < context.options.queueTimeoutMs;
+    const { state, backends } = this.#components;
+    const hasTime = performance.now() - request.arrivedAtMs < connection.pool!.queueTimeoutMs;
     if (hasTime && connection.pool?.hasUnsettledPins && !state.hasBackendTransaction && !state.pins.isPinned) {
       if (connection.isIdle) backends.release(connection);
       return this.#waiter.blockOnCancellable(request, sleep(WAIT_REVIEW_INTERVAL_MS));

@@ -60,7 +60,7 @@ test('G11, G14: a grown pool leaves room for another role, and its timeouts are 
 });
 
 test.each(['UPDATE t SET id = 0 WHERE false', INSERT])('G11: users of lastval() give way after %s', async write => {
-  // The timeout is shorter than a hold that nobody contests.
+  // The timeout is shorter than an uncontested hold.
   const proxy = await startExtraProxy(fixture, { roleConnections: { web: 2 }, queueTimeoutMs: 4_000 });
   const clients = await loginMany(proxy, 4);
   const save = async (client: pg.Client): Promise<void> => {
@@ -119,6 +119,17 @@ test('G11: clients that only queue for a lock are not refused as pins', async ()
   await other.query(INSERT);
   await holder!.query(UNLOCK);
   expect((await turns).filter(({ status }) => status === 'rejected')).toEqual([]);
+});
+
+test("G18: a client that queues for a pin is refused after its role's timeout", async () => {
+  const timeouts = { queueTimeoutMs: 600_000, roleQueueTimeoutMs: { web: 500 } };
+  const proxy = await startExtraProxy(fixture, { maxServerConnections: INTERNAL + 4, ...timeouts });
+  const [, [holder, ...workers]] = [await login(proxy, 'jobs'), await loginMany(proxy, 4)];
+  await holder!.query('SELECT pg_advisory_lock(4)');
+  const turns = workers.map(each => each.query('SELECT pg_advisory_lock_shared(4)'));
+  await expect(Promise.race(turns)).rejects.toMatchObject({ code: '53300' });
+  await holder!.end();
+  await Promise.allSettled(turns);
 });
 
 test('G11: a client with an old password does not wait for a pinned backend if no idle one fits', async () => {

@@ -74,7 +74,7 @@ export interface DrainTime {
   readonly remainingMs: number;
 }
 
-/** What a drain has seen of the transactions that begin with one statement. */
+/** A drain's measurements of the transactions that begin with one statement. */
 export interface TransactionKind {
   /** The greatest age of any of them, and of any that has ended. The second is null until one has ended. */
   readonly maxAgeMs: number;
