@@ -66,7 +66,8 @@ interface Snapshot {
   readonly running: readonly bigint[];
 }
 
-function parseSnapshot(text: string): Snapshot {
+/** Parses the text of a pg_snapshot. */
+export function parseSnapshot(text: string): Snapshot {
   const [, xmax = '', running = ''] = text.split(':');
   return { xmax: BigInt(xmax), running: running === '' ? [] : running.split(',').map(BigInt) };
 }

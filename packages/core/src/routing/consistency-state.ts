@@ -101,11 +101,13 @@ export function hasUnprobedCommit(router: RouterConsistencyState): boolean {
   return !isProbeAnswered(router.probes, router.probeId);
 }
 
-/** The two positions that a probe of the primary yields. */
+/** The result of a probe of the primary. */
 export interface PrimaryPositions {
   readonly endOfWal: LsnFloor;
   /** At or past every commit, and at most `endOfWal`. See `advanceCommitBound`. */
   readonly commitBound: LsnFloor;
+  /** Every transaction that had ended has a lower ID (xid8). */
+  readonly xmax: bigint;
 }
 
 /**
@@ -117,7 +119,7 @@ export interface PrimaryPositions {
 export function recordPrimaryPosition(
   router: RouterConsistencyState,
   probeId: number,
-  { endOfWal, commitBound }: PrimaryPositions,
+  { endOfWal, commitBound }: Omit<PrimaryPositions, 'xmax'>,
   topology: Topology,
 ): void {
   if (probeId <= router.probes.lastAnsweredId) return;

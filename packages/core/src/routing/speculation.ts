@@ -3,18 +3,22 @@
 
 import type { MemberId } from '../cluster/member.ts';
 import type { SessionConsistencyState } from './consistency-state.ts';
-import { hasReachedLsnFloor, type LsnFloor, mergeLsnFloors } from './floors.ts';
+import { type PrimaryPositions } from './consistency-state.ts';
+import { hasReachedLsnFloor, type LsnFloor, mergeLsnFloors, type TimelinePosition } from './floors.ts';
 import { applyProbeResults } from './freshness-requirement.ts';
 import { isReplicaUsable, isWorthLeaving, pickReplica } from './load-balancer.ts';
 import { isProbeAnswered } from './probes.ts';
 import type { ReadBarrier, ReadRoutingOptions } from './read-barrier.ts';
 import type { ReplicaState } from './replica-state.ts';
 import type { RouterView } from './router-view.ts';
+import { type Topology } from './topology.ts';
 
-/** The response is valid if, before the read's snapshot, the replica had reached `floor` and the probe's result. */
+/** The conditions that {@link isSpeculationFresh} checks. */
 export interface Speculation {
   readonly replica: ReplicaState;
   readonly floor: LsnFloor;
+  /** The part of `floor` that no snapshot can replace. Null if it depends on an unanswered probe. */
+  readonly sessionFloor: LsnFloor | null;
   /** 0 if the read depends on no unanswered probe. */
   readonly probeId: number;
 }
@@ -63,5 +67,42 @@ export function chooseSpeculation(
   }
   if (replica === null || replica === view.primary) return null;
   if (onlyReplicaId === null && requiredId !== null && isWorthLeaving(view, replica, nowMs)) return null;
-  return { replica, floor, probeId };
+  return { replica, floor, sessionFloor: session.primaryProbeId === 0 ? session.floor : null, probeId };
+}
+
+/** A probe's result, with the floor for the reads that began before it was sent. */
+export interface ProbeResult {
+  readonly floor: LsnFloor;
+  readonly positions: PrimaryPositions;
+}
+
+/** The state of a replica before a read took its snapshot there. */
+export interface ReplicaEvidence {
+  readonly position: TimelinePosition;
+  /** The replica had completely replayed the end of each transaction with a lower ID (xid8). Null if unknown. */
+  readonly xmin: bigint | null;
+}
+
+/**
+ * Returns true if the replica had every commit that the read must see. Its position can show that, and so can its
+ * snapshot: beside writers, the floor usually includes commits that are still waiting for a disk or a standby.
+ *
+ * @param probe the result of the read's probe, or null if it needs none
+ */
+export function isSpeculationFresh(
+  { floor, sessionFloor }: Pick<Speculation, 'floor' | 'sessionFloor'>,
+  probe: ProbeResult | null,
+  { position, xmin }: ReplicaEvidence,
+  topology: Topology,
+): boolean {
+  if (
+    hasReachedLsnFloor(position, floor, topology) &&
+    (probe === null || hasReachedLsnFloor(position, probe.floor, topology))
+  )
+    return true;
+  if (probe === null || xmin === null || sessionFloor === null) return false;
+  // Another timeline may have given the same IDs to other transactions.
+  const isComparable =
+    position.timeline === probe.floor.timeline && position.timeline === probe.positions.endOfWal.timeline;
+  return isComparable && xmin >= probe.positions.xmax && hasReachedLsnFloor(position, sessionFloor, topology);
 }

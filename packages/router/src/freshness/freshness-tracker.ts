@@ -286,7 +286,7 @@ export class FreshnessTracker {
    */
   #viewAtBarrier(barrier: ReadBarrier): RouterView {
     const { probeId, floor } = this.#positions.consistencyState;
-    barrier.floor ??= this.#positions.getProbeResult(barrier.probeId);
+    barrier.floor ??= this.#positions.getProbeResult(barrier.probeId)?.floor ?? null;
     // Without a primary there are no new commits and nothing to probe, so the positions that this router has seen are
     // the best available.
     if (barrier.floor === null && this.#positions.view.topology.primary.kind === 'absent') return this.#positions.view;

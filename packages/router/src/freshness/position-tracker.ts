@@ -19,10 +19,10 @@ import {
   LagTracker,
   type LsnFloor,
   maxClockLagMs,
-  NO_LSN_FLOOR,
   nextProbeId,
   type PrimaryPositions,
   type ProbeCounters,
+  type ProbeResult,
   type ReadPolicy,
   type ReplicaState,
   type RoutableServer,
@@ -86,11 +86,12 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   #stopSlowPolls: (() => void) | null = null;
   readonly sharedProbes: SharedProbes | null;
   #commitsSinceLastRead = 0;
-  /** The floor after each recent probe, indexed by its ID modulo the length. */
-  readonly #probeResults: LsnFloor[] = new Array(KEPT_PROBE_RESULTS).fill(NO_LSN_FLOOR);
+  /** The results of recent probes, indexed by their IDs modulo the length. */
+  readonly #probeResults: ProbeResult[] = new Array(KEPT_PROBE_RESULTS);
   /**
-   * A position past the last DDL that this router has committed, or null until that is known. A replica that lacks it
-   * gets no speculative reads, because the router keeps what a backend says about statements and settings.
+   * A position past the last DDL or VACUUM through this router, or null until that is known. A replica that lacks it
+   * gets no speculative reads: the router keeps what a backend says about statements and settings, and no snapshot
+   * shows what VACUUM has written.
    */
   schemaFloor: LsnFloor | null = null;
   #schemaProbeId = 1;
@@ -135,10 +136,11 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     return entries.length === 0 ? undefined : Object.fromEntries(entries);
   }
 
-  /** Returns the floor for reads that began before a probe was sent, or null until it is answered. 0 needs no floor. */
-  getProbeResult(probeId: number): LsnFloor | null {
-    if (probeId === 0) return NO_LSN_FLOOR;
-    return isProbeAnswered(this.probes, probeId) ? this.#probeResults[probeId % KEPT_PROBE_RESULTS]! : null;
+  /** Returns null until the probe is answered, and for the ID 0. */
+  getProbeResult(probeId: number): ProbeResult | null {
+    return probeId > 0 && isProbeAnswered(this.probes, probeId)
+      ? this.#probeResults[probeId % KEPT_PROBE_RESULTS]!
+      : null;
   }
 
   /** Returns true if the member, as a replica in that term, was seen to have all commits before the probe. */
@@ -332,9 +334,9 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   onProbeResult(probeId: number, positions: PrimaryPositions): void {
     const firstId = Math.max(this.probes.lastAnsweredId, probeId - KEPT_PROBE_RESULTS) + 1;
     recordPrimaryPosition(this.consistencyState, probeId, positions, this.view.topology);
-    for (let id = firstId; id <= probeId; id++)
-      this.#probeResults[id % KEPT_PROBE_RESULTS] = this.consistencyState.floor;
-    this.schemaFloor ??= this.getProbeResult(this.#schemaProbeId);
+    const result = { floor: this.consistencyState.floor, positions };
+    for (let id = firstId; id <= probeId; id++) this.#probeResults[id % KEPT_PROBE_RESULTS] = result;
+    this.schemaFloor ??= this.getProbeResult(this.#schemaProbeId)?.floor ?? null;
     this.waiters.onProbeResult(this.probes.lastAnsweredId);
   }
 

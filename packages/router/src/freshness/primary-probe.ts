@@ -12,6 +12,7 @@ import {
   type LagTracker,
   type PrimaryObservation,
   type PrimaryPositions,
+  parseSnapshot,
   type RoutableServer,
   type RouterConsistencyState,
   recordProbeSent,
@@ -216,7 +217,8 @@ export class PrimaryProber {
     const previous = this.lastObservation;
     this.lastObservation = advanceCommitBound(previous, observation, this.flushTrigger.takeLastCommit());
     this.#countProbe(this.lastObservation !== previous);
-    const positions = { endOfWal: observation.position, commitBound: this.lastObservation.position };
+    const { xmax } = parseSnapshot(observation.snapshot);
+    const positions = { endOfWal: observation.position, commitBound: this.lastObservation.position, xmax };
     if (turn !== null) this.#owner.sharedProbes!.publish(turn, this.#key, positions);
     if (probeId !== null) this.#owner.onProbeResult(probeId, positions);
     if (!this.#hasFetchedSystemIdentifier) {

@@ -11,7 +11,7 @@ import type { PrimaryPositions } from '@understudy/core/routing';
 const [SENT, ANSWERED, FIRST_SLOT] = [0, 1, 2];
 const WORKER_BITS = 16n;
 /** Each worker then has a slot for its last result. No slot has two writers, so a dying thread leaves no lock. */
-const [NUMBER, PRIMARY, TIMELINE, COMMIT_BOUND, END_OF_WAL, SLOT_WORDS] = [0, 1, 2, 3, 4, 5];
+const [NUMBER, PRIMARY, TIMELINE, COMMIT_BOUND, END_OF_WAL, XMAX, SLOT_WORDS] = [0, 1, 2, 3, 4, 5, 6];
 
 /** How long a worker waits for others before it sends a probe of its own. */
 export interface ProbePacing {
@@ -64,7 +64,7 @@ export class SharedProbes {
   }
 
   /** Gives the other workers the result of the probe with this number. */
-  publish(number: bigint, primary: bigint, { commitBound, endOfWal }: PrimaryPositions): void {
+  publish(number: bigint, primary: bigint, { commitBound, endOfWal, xmax }: PrimaryPositions): void {
     const words = this.#words;
     const slot = FIRST_SLOT + this.#workerIndex * SLOT_WORDS;
     Atomics.store(words, slot + NUMBER, 0n);
@@ -72,6 +72,7 @@ export class SharedProbes {
     Atomics.store(words, slot + TIMELINE, BigInt(commitBound.timeline));
     Atomics.store(words, slot + COMMIT_BOUND, commitBound.lsn);
     Atomics.store(words, slot + END_OF_WAL, endOfWal.lsn);
+    Atomics.store(words, slot + XMAX, xmax);
     Atomics.store(words, slot + NUMBER, number);
     const own = (number << WORKER_BITS) + BigInt(this.#workerIndex);
     for (let latest = Atomics.load(words, ANSWERED); latest < own; latest = Atomics.load(words, ANSWERED))
@@ -84,9 +85,9 @@ export class SharedProbes {
     const slot = FIRST_SLOT + Number(latest % (1n << WORKER_BITS)) * SLOT_WORDS;
     const load = (field: number): bigint => Atomics.load(this.#words, slot + field);
     const number = load(NUMBER);
-    const timeline = Number(load(TIMELINE));
+    const [timeline, xmax] = [Number(load(TIMELINE)), load(XMAX)];
     const [lsn, endLsn] = [BigInt.asUintN(64, load(COMMIT_BOUND)), BigInt.asUintN(64, load(END_OF_WAL))];
     if (number <= earlier || load(PRIMARY) !== primary || load(NUMBER) !== number) return null;
-    return { commitBound: { timeline, lsn }, endOfWal: { timeline, lsn: endLsn } };
+    return { commitBound: { timeline, lsn }, endOfWal: { timeline, lsn: endLsn }, xmax };
   }
 }

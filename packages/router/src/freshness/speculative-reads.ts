@@ -8,6 +8,7 @@ import {
   chooseSpeculation,
   hasReachedLsnFloor,
   isProbeAnswered,
+  isSpeculationFresh,
   type LsnFloor,
   narrowView,
   type ReadRoutingOptions,
@@ -46,6 +47,8 @@ const OVERLAP_WINDOW_READS = 32;
 
 /** A read for a replica that is not known to be fresh enough. Only {@link SpeculativeReads} changes it. */
 export interface SpeculativeRead extends Speculation {
+  /** The probe that the read depends on, even if it has been answered. 0 if there is none. */
+  readonly neededProbeId: number;
   readonly wait: ReadWait;
   readonly stage: SpeculationStage;
   /** The replica's position and the router's floor, as they were known before the read was sent. */
@@ -93,7 +96,7 @@ export class SpeculativeReads {
     const { level, preference, nowMs } = options;
     if (prober === null || prober.isFailing || minFloor === null || preference === 'primary') return null;
     const { barrier } = wait;
-    barrier.floor ??= positions.getProbeResult(barrier.probeId);
+    barrier.floor ??= positions.getProbeResult(barrier.probeId)?.floor ?? null;
     const neededId = Math.max(level.kind === 'strong' ? barrier.probeId : 0, session.primaryProbeId);
     const stage = isProbeAnswered(positions.probes, neededId) ? 'after-probe' : 'before-probe';
     if (!wait.maySpeculate(stage)) return null;
@@ -103,7 +106,7 @@ export class SpeculativeReads {
     const candidates = onlyReplicaId === null ? narrowView(view, options, preference, nowMs) : view;
     const speculation = chooseSpeculation(candidates, options, barrier, session, onlyReplicaId, minFloor, Math.random);
     if (speculation === null) return null;
-    const { replica, floor, probeId } = speculation;
+    const { replica, floor, sessionFloor, probeId } = speculation;
     const knownPosition = replica.position;
     const knownFloor = view.consistencyState.floor;
     const needsReport =
@@ -117,7 +120,9 @@ export class SpeculativeReads {
     return {
       replica,
       floor,
+      sessionFloor,
       probeId,
+      neededProbeId: neededId,
       wait,
       stage,
       knownPosition,
@@ -160,14 +165,13 @@ export class SpeculativeReads {
   /** Returns true if the replica is proven to have had everything that the read must see. Call this once. */
   validate(read: SpeculativeRead): boolean {
     const { topology } = this.#positions.view;
-    const position = read.report === null ? read.knownPosition : read.report.position;
-    const probed = this.#positions.getProbeResult(read.probeId);
+    const evidence = read.report === null ? { position: read.knownPosition, xmin: null } : read.report.evidence;
+    const probe = this.#positions.getProbeResult(read.probeId || read.neededProbeId);
     this.#overlapShare += (Number(read.id < this.#lastId) - this.#overlapShare) / OVERLAP_WINDOW_READS;
     const isFresh =
-      position !== null &&
-      probed !== null &&
-      hasReachedLsnFloor(position, probed, topology) &&
-      hasReachedLsnFloor(position, read.floor, topology);
+      evidence !== null &&
+      (probe !== null || read.probeId === 0) &&
+      isSpeculationFresh(read, probe, evidence, topology);
     if (!isFresh) this.#recordMiss(read);
     return isFresh;
   }
@@ -182,7 +186,7 @@ export class SpeculativeReads {
     wait.recordMiss(stage, nowMs - plannedAtMs);
     this.#addCredit(stage, -1);
     if (report?.isDenied) this.#noReportsUntilMs = nowMs + DENIED_REPORT_BACKOFF_MS;
-    if (report?.position && !hasReachedLsnFloor(report.position, knownFloor, this.#positions.view.topology))
+    if (report?.evidence && !hasReachedLsnFloor(report.evidence.position, knownFloor, this.#positions.view.topology))
       replica.missedFloor = knownFloor;
   }
 }

@@ -103,6 +103,7 @@ export class SchemaChangeTracker {
     const { context } = this.#components;
     this.#report(this.#pending.apply(statement, isAborted));
     afterDatabaseCommand(context, statement);
+    if (statement.kind === 'utility' && statement.vacuum) context.positions.recordSchemaChange();
     if (statement.kind !== 'transaction' || statement.control.kind !== 'commit-prepared') return;
     if (context.databases.preparedTransactionHasDdl(statement.control.name)) this.#report(COMMITTED);
   }

@@ -5,7 +5,11 @@ import { SharedProbes } from '../../src/freshness/shared-probes.ts';
 
 const PRIMARY = 7n;
 const PATIENT = { maxInFlight: 1, intervalMs: Number.POSITIVE_INFINITY, answerMs: Number.POSITIVE_INFINITY };
-const at = (lsn: bigint) => ({ commitBound: { timeline: 2, lsn }, endOfWal: { timeline: 2, lsn: lsn + 8n } });
+const at = (lsn: bigint) => ({
+  commitBound: { timeline: 2, lsn },
+  endOfWal: { timeline: 2, lsn: lsn + 8n },
+  xmax: lsn + 1n,
+});
 
 function createWorkers(): readonly [SharedProbes, SharedProbes, SharedProbes] {
   const memory = SharedProbes.allocateMemory(3);
