@@ -3,7 +3,7 @@
 
 import { backoffMs } from '../cluster/index.ts';
 import { lagBytes } from '../cluster/lsn.ts';
-import { type LsnFloor, NO_LSN_FLOOR, type TimelinePosition } from './floors.ts';
+import { type TimelinePosition } from './floors.ts';
 import { createProbeCounters, type ProbeCounters, recordProbeAnswered } from './probes.ts';
 import type { ReplayProgress } from './replay-rate.ts';
 import type { RoutableServer } from './topology.ts';
@@ -55,8 +55,6 @@ export interface ReplicaState {
   lagBytes: number;
   /** Null unless the replica is behind a position that a read has needed. */
   replayProgress: ReplayProgress | null;
-  /** A floor that the replica still lacked after its probe. It gets no speculative reads until it has that. */
-  missedFloor: LsnFloor;
   /** When the last probe result arrived, or -Infinity before the first. */
   observedAtMs: number;
   /** True if an operator paused replay or the server is being cloned. The replica then takes no reads. */
@@ -112,7 +110,6 @@ export function createReplicaState(server: RoutableServer, nowMs: number, startM
     lagMs: 0,
     lagBytes: 0,
     replayProgress: null,
-    missedFloor: NO_LSN_FLOOR,
     observedAtMs: Number.NEGATIVE_INFINITY,
     replayPaused: false,
     exceedsLagLimit: false,

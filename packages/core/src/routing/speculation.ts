@@ -60,11 +60,7 @@ export function chooseSpeculation(
     }
 
   // Known positions are not compared with `floor`. The replica that reported last would otherwise get all reads.
-  let replica = pickReplica(view, level, minFloor, requiredId, nowMs, random, batchReplicaId);
-  if (replica !== null && !hasReachedLsnFloor(replica.position, replica.missedFloor, topology)) {
-    replica = pickReplica(view, level, replica.missedFloor, requiredId, nowMs, random);
-    if (replica !== null && !hasReachedLsnFloor(replica.position, replica.missedFloor, topology)) return null;
-  }
+  const replica = pickReplica(view, level, minFloor, requiredId, nowMs, random, batchReplicaId);
   if (replica === null || replica === view.primary) return null;
   if (onlyReplicaId === null && requiredId !== null && isWorthLeaving(view, replica, nowMs)) return null;
   return { replica, floor, sessionFloor: session.primaryProbeId === 0 ? session.floor : null, probeId };

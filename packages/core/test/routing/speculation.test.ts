@@ -3,6 +3,7 @@ import {
   chooseSpeculation,
   createSessionConsistencyState,
   EVENTUAL_CONSISTENCY,
+  isSpeculationFresh,
   NO_LSN_FLOOR,
   SESSION_CONSISTENCY,
   type SessionConsistencyState,
@@ -19,15 +20,11 @@ type Arguments = Parameters<typeof chooseSpeculation>;
 interface Case {
   readonly request?: Partial<Arguments[1] & { barrier: Arguments[2]; onlyReplicaId: string; minFloor: Arguments[5] }>;
   readonly session?: Partial<SessionConsistencyState>;
-  readonly missedByN2?: bigint;
 }
 
 /** Returns the distinct choices of many reads, as `replica probeId floor`. n2 is known to be at 10, and n3 at 20. */
-function choose({ request, session, missedByN2 = 0n }: Case): string {
-  const view = buildTestView([
-    { ...replicaAt('n2', 10n, NOW), missedFloor: at(missedByN2) },
-    replicaAt('n3', 20n, NOW),
-  ]);
+function choose({ request, session }: Case): string {
+  const view = buildTestView([replicaAt('n2', 10n, NOW), replicaAt('n3', 20n, NOW)]);
   view.consistencyState.floor = at(15n);
   const barrier = { probeId: 7, floor: null };
   const read = {
@@ -63,8 +60,6 @@ test.each<[string, Case, string]>([
   ['is needless if one is', { request: { barrier: answered(20n) } }, 'none'],
   ['stays on the replica of the last read', { request: { barrier: answered(20n) }, session: onN2 }, 'n2 0 20'],
   ['does not use a connection to another one', { request: { onlyReplicaId: 'n3' }, session: onN2 }, 'none'],
-  ['avoids a replica that has missed a floor', { missedByN2: 11n }, 'n3 7 15'],
-  ['returns to it once it has that floor', { missedByN2: 10n }, 'n2 7 15, n3 7 15'],
   ['avoids a replica that lacks the last DDL', { request: { minFloor: at(11n) } }, 'n3 7 15'],
   ["covers the session's token and last write", { session: { ...onN2, floor: at(40n), primaryProbeId: 8 } }, 'n2 8 40'],
   [
@@ -74,3 +69,26 @@ test.each<[string, Case, string]>([
   ],
   ['is needless at the level eventual', { request: { level: EVENTUAL_CONSISTENCY } }, 'none'],
 ])('a speculative read %s', (_, input, expected) => expect(choose(input)).toBe(expected));
+
+const BEHIND = {
+  position: at(20n),
+  xmin: 7n as bigint | null,
+  sessionFloor: at(20n) as ReturnType<typeof at> | null,
+  probed: at(30n),
+};
+
+test.each<[string, Partial<typeof BEHIND>, boolean]>([
+  ['shows every transaction that had ended', {}, true],
+  ['lacks one of them', { xmin: 6n }, false],
+  ['has no snapshot that counts', { xmin: null }, false],
+  ['has reached the floor', { xmin: null, position: at(30n) }, true],
+  ['lacks what the session has seen', { sessionFloor: at(21n) }, false],
+  ["may lack the session's last write", { sessionFloor: null }, false],
+  ['has those IDs from another timeline', { probed: { timeline: 2, lsn: 30n } }, false],
+])('G4: the freshness of a replica that %s', (_, changes, expected) => {
+  const { sessionFloor, probed, ...evidence } = { ...BEHIND, ...changes };
+  const probe = { floor: probed, positions: { endOfWal: probed, commitBound: probed, xmax: 7n } };
+  expect(isSpeculationFresh({ floor: at(25n), sessionFloor }, probe, evidence, buildTestView([]).topology)).toBe(
+    expected,
+  );
+});

@@ -25,12 +25,8 @@ import { ReadWaiters } from './read-waiters.ts';
 import { SharedProbes } from './shared-probes.ts';
 import { WalFlushTrigger } from './wal-flush-trigger.ts';
 
-/**
- * While this many probes are in flight, the next is sent when one is answered, or after `PROBE_INTERVAL_MS`. That
- * limits the primary's work.
- */
-const UNPACED_PROBES = 4;
-const PROBE_INTERVAL_MS = 1;
+/** See `ProbePacing`. */
+const WORKER_PACING = { maxInFlight: 4, intervalMs: 1 } as const;
 /** If another worker's probe is this late, that worker may be busy with other work, and is no longer awaited. */
 const OTHER_WORKER_DELAY_MS = 5;
 /** With this many in flight, the next probe waits for an answer. */
@@ -83,7 +79,6 @@ export class PrimaryProber {
   #lastSentId = 0;
   /** True if a `floor` probe was requested while too many were in flight. */
   #needsAnotherProbe = false;
-  #isPacing = false;
   /** True if a probe is scheduled for the end of this event loop iteration. */
   #isProbeScheduled = false;
   /** The result of the latest probe, with the commit bound as its position. Null before the first. */
@@ -115,8 +110,8 @@ export class PrimaryProber {
    */
   probe(purpose: PrimaryProbePurpose): Promise<void> | void {
     this.#isSampleDue ||= purpose === 'sample';
-    if (this.#hasRoom()) return this.#run(purpose);
-    if (purpose === 'floor') this.#postpone();
+    if (this.#inFlightCount < MAX_PROBES_IN_FLIGHT) return this.#run(purpose);
+    this.#needsAnotherProbe ||= purpose === 'floor';
   }
 
   /**
@@ -125,23 +120,8 @@ export class PrimaryProber {
    */
   requestProbe(probeId: number): void {
     if (this.#isProbeScheduled || (probeId <= this.#lastSentId && this.#inFlightCount > 0)) return;
-    if (!this.#hasRoom()) return this.#postpone();
     this.#isProbeScheduled = true;
     atEndOfTurn(this.#runScheduledProbe);
-  }
-
-  #hasRoom(): boolean {
-    return this.#inFlightCount < UNPACED_PROBES;
-  }
-
-  #postpone(): void {
-    this.#needsAnotherProbe = true;
-    if (this.#isPacing || this.#inFlightCount >= MAX_PROBES_IN_FLIGHT) return;
-    this.#isPacing = true;
-    setTimeout(() => {
-      this.#isPacing = false;
-      if (this.#needsAnotherProbe) void this.#run('floor');
-    }, PROBE_INTERVAL_MS).unref();
   }
 
   async #run(purpose: PrimaryProbePurpose): Promise<void> {
@@ -171,8 +151,7 @@ export class PrimaryProber {
     const { consistencyState } = this.#owner;
     const answerMs = this.clock.roundTripMs + OTHER_WORKER_DELAY_MS;
     const result = await shared.join(this.#key, {
-      maxInFlight: UNPACED_PROBES,
-      intervalMs: PROBE_INTERVAL_MS,
+      ...WORKER_PACING,
       answerMs,
     });
     if (typeof result === 'bigint') return result;

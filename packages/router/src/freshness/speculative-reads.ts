@@ -9,10 +9,10 @@ import {
   hasReachedLsnFloor,
   isProbeAnswered,
   isSpeculationFresh,
-  type LsnFloor,
   narrowView,
   type ReadRoutingOptions,
   type ReadWait,
+  type ReplicaState,
   recordChoice,
   type SessionConsistencyState,
   type Speculation,
@@ -23,16 +23,10 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { type PositionReport, requestPositionReport } from './position-report.ts';
 import type { PositionTracker } from './position-tracker.ts';
 
-/**
- * A stale read has run in vain. Each stage may waste at most this share of the reads, and the others wait. With a
- * near primary and concurrent reads, there is little time to gain, and wasted work delays the other reads.
- */
-const WASTE_SHARE = { busy: 1 / 64, usual: 1 / 8 } as const;
-/** The round trip within a machine or a zone. */
-const NEAR_PRIMARY_MS = 1;
-/** The limits of the number of misses that a stage has saved up or owes. */
+/** A stale read has run in vain. A replica may waste this share of its attempts, and the other reads wait. */
+const WASTE_SHARE = 1 / 8;
+/** The limit of the number of misses that a replica has saved up or owes. */
 const MAX_CREDIT = 8;
-const MAX_DEBT = 64;
 /** Each refused position report is an error in the server's log, so the next is requested only after this time. */
 const DENIED_REPORT_BACKOFF_MS = 60_000;
 /** Beside commits, a read speculates only if it takes less than this time, or this many round trips to the primary. */
@@ -40,10 +34,6 @@ const MAX_RISKED_MS = 10;
 const MAX_RISKED_ROUND_TRIPS = 10;
 /** A response is given up if its probe is this late, so that a hung primary ties up no connections to replicas. */
 const MAX_PROBE_DELAY_MS = 250;
-/** The router counts as busy once this share of the reads overlap. */
-const MIN_OVERLAP_SHARE = 0.25;
-/** The moving average of that share spans about this many reads. */
-const OVERLAP_WINDOW_READS = 32;
 
 /** A read for a replica that is not known to be fresh enough. Only {@link SpeculativeReads} changes it. */
 export interface SpeculativeRead extends Speculation {
@@ -51,27 +41,20 @@ export interface SpeculativeRead extends Speculation {
   readonly neededProbeId: number;
   readonly wait: ReadWait;
   readonly stage: SpeculationStage;
-  /** The replica's position and the router's floor, as they were known before the read was sent. */
+  /** The replica's position, as it was known before the read was sent. */
   readonly knownPosition: TimelinePosition;
-  readonly knownFloor: LsnFloor;
   /** True if `knownPosition` is probably too old, so that the replica must report its position ahead of the read. */
   readonly needsReport: boolean;
   report: PositionReport | null;
-  /** Numbers the router's speculative reads. */
-  readonly id: number;
   readonly plannedAtMs: number;
 }
 
 /** Plans and validates a router's speculative reads. */
 export class SpeculativeReads {
   readonly #positions: Readonly<PositionTracker>;
-  /** For the stages before and after the probe. */
-  readonly #credits = Float64Array.of(MAX_CREDIT, MAX_CREDIT);
+  readonly #credits = new WeakMap<ReplicaState, number>();
   readonly #latestReports = new WeakMap<BackendConnection, PositionReport>();
   #noReportsUntilMs = 0;
-  #lastId = 0;
-  /** The recent share of reads during which another read began, from 0 to 1. */
-  #overlapShare = 0;
 
   constructor(positions: Readonly<PositionTracker>) {
     this.#positions = positions;
@@ -100,9 +83,6 @@ export class SpeculativeReads {
     const neededId = Math.max(level.kind === 'strong' ? barrier.probeId : 0, session.primaryProbeId);
     const stage = isProbeAnswered(positions.probes, neededId) ? 'after-probe' : 'before-probe';
     if (!wait.maySpeculate(stage)) return null;
-    const isBusy = prober.clock.minRoundTripMs < NEAR_PRIMARY_MS && this.#overlapShare >= MIN_OVERLAP_SHARE;
-    const credit = this.#addCredit(stage, isBusy ? WASTE_SHARE.busy : WASTE_SHARE.usual);
-    if (isBusy && credit <= 0) return null;
     const candidates = onlyReplicaId === null ? narrowView(view, options, preference, nowMs) : view;
     const speculation = chooseSpeculation(candidates, options, barrier, session, onlyReplicaId, minFloor, Math.random);
     if (speculation === null) return null;
@@ -113,9 +93,9 @@ export class SpeculativeReads {
       probeId === 0 ||
       prober.expectsCommits ||
       !hasReachedLsnFloor(knownPosition, level.kind === 'strong' ? floor : knownFloor, view.topology);
+    const credit = this.#addCredit(replica, WASTE_SHARE);
     const maxRiskedMs = Math.max(MAX_RISKED_MS, MAX_RISKED_ROUND_TRIPS * prober.clock.roundTripMs);
     if (needsReport && (credit <= 0 || usualMs > maxRiskedMs || nowMs < this.#noReportsUntilMs)) return null;
-    const id = ++this.#lastId;
     recordChoice(replica, nowMs);
     return {
       replica,
@@ -126,10 +106,8 @@ export class SpeculativeReads {
       wait,
       stage,
       knownPosition,
-      knownFloor,
       needsReport,
       report: null,
-      id,
       plannedAtMs: nowMs,
     };
   }
@@ -167,7 +145,6 @@ export class SpeculativeReads {
     const { topology } = this.#positions.view;
     const evidence = read.report === null ? { position: read.knownPosition, xmin: null } : read.report.evidence;
     const probe = this.#positions.getProbeResult(read.probeId || read.neededProbeId);
-    this.#overlapShare += (Number(read.id < this.#lastId) - this.#overlapShare) / OVERLAP_WINDOW_READS;
     const isFresh =
       evidence !== null &&
       (probe !== null || read.probeId === 0) &&
@@ -176,17 +153,16 @@ export class SpeculativeReads {
     return isFresh;
   }
 
-  #addCredit(stage: SpeculationStage, misses: number): number {
-    const index = stage === 'before-probe' ? 0 : 1;
-    return (this.#credits[index] = Math.max(-MAX_DEBT, Math.min(MAX_CREDIT, this.#credits[index]! + misses)));
+  #addCredit(replica: ReplicaState, misses: number): number {
+    const credit = Math.max(-MAX_CREDIT, Math.min(MAX_CREDIT, (this.#credits.get(replica) ?? MAX_CREDIT) + misses));
+    this.#credits.set(replica, credit);
+    return credit;
   }
 
-  #recordMiss({ stage, wait, report, replica, knownFloor, plannedAtMs }: SpeculativeRead): void {
+  #recordMiss({ stage, wait, report, replica, plannedAtMs }: SpeculativeRead): void {
     const nowMs = performance.now();
     wait.recordMiss(stage, nowMs - plannedAtMs);
-    this.#addCredit(stage, -1);
+    this.#addCredit(replica, -1);
     if (report?.isDenied) this.#noReportsUntilMs = nowMs + DENIED_REPORT_BACKOFF_MS;
-    if (report?.evidence && !hasReachedLsnFloor(report.evidence.position, knownFloor, this.#positions.view.topology))
-      replica.missedFloor = knownFloor;
   }
 }

@@ -175,32 +175,39 @@ test('SET TRANSACTION still works after settings that follow a commit', async ()
   expect((await reader.query('COMMIT')).command).toBe('COMMIT');
 });
 
+test("G4: a read needs no WAL of an unfinished transaction, but does need an asynchronous commit's", async () => {
+  const [reader, writer] = [await connectClient(fixture), writers['another route']];
+  // A background process may flush the WAL, or a periodic probe may come between the two writes.
+  await until('a replica answers from behind the floor', async () => {
+    await writer.query('ROLLBACK');
+    const n = await increment(writer);
+    await writer.query('BEGIN; UPDATE t SET n = n + 1');
+    await until('the commit is replayed', async () => (await replica.query('TABLE t')).rows[0].n === n);
+    expect((await reader.query('SELECT n FROM t')).rows).toEqual([{ n }]);
+    const isBehind = positions.serverStates.get('n2')!.position.lsn < positions.consistencyState.floor.lsn;
+    return isBehind && (await lastRoute(reader)).startsWith('n2');
+  });
+  const { rows } = await writer.query('TABLE t');
+  await writer.query('SET LOCAL synchronous_commit = off; COMMIT');
+  expect((await reader.query('SELECT n FROM t')).rows).toEqual(rows);
+});
+
 /** Makes every speculative read miss, and returns the spy that counts them. */
-function missAlways(expectsCommits: boolean) {
-  vi.spyOn(PrimaryProber.prototype, 'expectsCommits', 'get').mockReturnValue(expectsCommits);
+function missAlways() {
+  vi.spyOn(PrimaryProber.prototype, 'expectsCommits', 'get').mockReturnValue(true);
   const { validate } = SpeculativeReads.prototype;
   const reads = new SpeculativeReads(positions);
   vi.spyOn(SpeculativeReads.prototype, 'plan').mockImplementation((options, wait, session, _, onlyId) =>
     plan.call(reads, options, wait, session, 0, onlyId),
   );
   return vi.spyOn(SpeculativeReads.prototype, 'validate').mockImplementation(read => {
-    return validate.call(reads, { ...read, floor: { timeline: 1, lsn: 2n ** 60n } });
+    return validate.call(reads, { ...read, sessionFloor: null, floor: { timeline: 1, lsn: 2n ** 60n } });
   });
 }
 
-test('concurrent reads stop speculating after many misses, even if no commit is expected', async () => {
-  const readers = await Promise.all(Array.from({ length: 8 }, () => connectClient(fixture)));
-  await settle();
-  vi.spyOn(positions.primaryProber!.clock, 'minRoundTripMs', 'get').mockReturnValue(0);
-  const missing = missAlways(false);
-  for (let i = 0; i < 50; i++) await Promise.all(readers.map((each, n) => each.query('SELECT n + $1 FROM t', [n])));
-  expect(missing.mock.calls.length).toBeGreaterThan(4);
-  expect(missing.mock.calls.length).toBeLessThan(100);
-});
-
 test('most reads wait for their probe while speculation keeps missing', async () => {
   await settle();
-  const missing = missAlways(true);
+  const missing = missAlways();
   for (let i = 0; i < 80; i++) await writers['the router'].query('SELECT n FROM t');
   expect(missing.mock.calls.length).toBeGreaterThan(4);
   expect(missing.mock.calls.length).toBeLessThan(30);
