@@ -3,8 +3,7 @@
 //     npm run bench -- migrations [--rounds 3] [--only series] [--data DIR]
 //
 // It needs pgbench, and either the server's version of pg_dump on the PATH or micromamba. `--data` keeps the cluster
-// for the next run. Statements are counted in the primary's log, where a query string counts once, and so does each
-// function call of the router's probes.
+// for the next run. Statements are counted in the primary's log, where a query string counts once.
 
 import { readFileSync, statSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
@@ -152,7 +151,7 @@ async function restore(server: Endpoint, database: string): Promise<readonly num
   const ms = performance.now() - beganAtMs;
   const log = readFileSync(logFile).toString('utf8', logStart);
   const roles = server.port === cluster.router.port ? 'postgres|understudy_router' : 'postgres';
-  const statements = log.match(new RegExp(` (${roles})@\\w+ LOG: +(statement|execute|fastpath)`, 'g'))?.length ?? 0;
+  const statements = log.match(new RegExp(` (${roles})@\\w+ LOG: +(statement|execute)`, 'g'))?.length ?? 0;
   if (statements < TABLES) throw new Error(`${logFile} lacks the statements of the restore`);
   return [ms, statements, readCpuMs() - cpuBeforeMs];
 }

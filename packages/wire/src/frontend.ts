@@ -172,11 +172,6 @@ export function encodeExecute(portal = '', maxRows = 0): Buffer {
   return new MessageWriter().cstring(latin1(portal)).int32(maxRows).frame(FrontendMessageType.execute);
 }
 
-/** Encodes a FunctionCall without arguments, which asks for its result in binary format. */
-export function encodeFunctionCall(functionOid: number): Buffer {
-  return new MessageWriter().int32(functionOid).int16(0).int16(0).int16(1).frame(FrontendMessageType.functionCall);
-}
-
 export function encodeSaslInitialResponse(mechanism: string, data: Buffer): Buffer {
   return new MessageWriter().cstring(mechanism).int32(data.length).raw(data).frame(FrontendMessageType.password);
 }

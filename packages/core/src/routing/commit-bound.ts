@@ -42,17 +42,6 @@ export function advanceCommitBound(
   return isOnlyEnd ? { ...current, position: previous.position } : current;
 }
 
-/**
- * Converts a pg_snapshot from its binary format to its text format: a 32-bit count of running IDs, then `xmin`, `xmax`
- * and those IDs with 64 bits each (pg_snapshot_send in xid8funcs.c).
- */
-export function formatBinarySnapshot(bytes: Uint8Array): string {
-  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-  let running = '';
-  for (let at = 20; at < bytes.length; at += 8) running += `${running && ','}${view.getBigUint64(at)}`;
-  return `${view.getBigUint64(4)}:${view.getBigUint64(12)}:${running}`;
-}
-
 /** Returns those of the transaction IDs (xid8, in decimal) that have not ended in the observation's snapshot. */
 export function filterRunning(ids: readonly string[], observation: PrimaryObservation): readonly string[] {
   const snapshot = parseSnapshot(observation.snapshot);
@@ -66,8 +55,7 @@ interface Snapshot {
   readonly running: readonly bigint[];
 }
 
-/** Parses the text of a pg_snapshot. */
-export function parseSnapshot(text: string): Snapshot {
+function parseSnapshot(text: string): Snapshot {
   const [, xmax = '', running = ''] = text.split(':');
   return { xmax: BigInt(xmax), running: running === '' ? [] : running.split(',').map(BigInt) };
 }

@@ -1,9 +1,8 @@
 // Ways to run the router's own queries, besides `BackendConnection.query`.
 
-import { BackendMessageType, backend, type ErrorFields, frontend } from '@understudy/wire';
+import { type ErrorFields, frontend } from '@understudy/wire';
 import type { BackendConnection } from './connection.ts';
 import { avoidSnapshotWait, READ_COMMITTED_SQL } from './connection.ts';
-import { append, EMPTY_LIST } from './deque.ts';
 import type { Rows } from './pending-responses.ts';
 import { INTERNAL, type ResponseHandler } from './pending-responses.ts';
 
@@ -25,13 +24,7 @@ export class PreparedInternalQuery {
       frontend.encodeClose({ kind: 'statement', name }),
       frontend.encodeParse(name, sql),
     ]);
-    this.#executeMessages = Buffer.concat([
-      frontend.encodeBind('', name),
-      frontend.encodeExecute(),
-      // Inside a transaction, the portal would keep its snapshot and hold back VACUUM.
-      frontend.encodeClose({ kind: 'portal', name: '' }),
-      frontend.SYNC,
-    ]);
+    this.#executeMessages = Buffer.concat([frontend.encodeBind('', name), frontend.encodeExecute(), frontend.SYNC]);
   }
 
   /** Runs the query, as `BackendConnection.run` does. */
@@ -41,26 +34,6 @@ export class PreparedInternalQuery {
     this.#preparedConnections.add(connection);
     return rows;
   }
-}
-
-/**
- * Calls functions without arguments through the protocol's fast path, for which the server needs no plan, portal or
- * executor. `calls` are FunctionCall messages, of functions that never return NULL. `decode` gets the results in
- * binary format. Rejects as `BackendConnection.run` does.
- *
- * Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-FUNCTION-CALL
- */
-export function callFunctions<T>(
-  connection: BackendConnection,
-  calls: Buffer,
-  decode: (results: readonly Buffer[]) => T,
-): Promise<T> {
-  let results: readonly Buffer[] = EMPTY_LIST;
-  const onMessage: ResponseHandler['onMessage'] = (type, chunk, start, end) => {
-    if (type === BackendMessageType.functionCallResponse)
-      results = append(results, backend.readFunctionCallResponse(chunk, start, end)!);
-  };
-  return connection.run(calls, onMessage).then(() => decode(results));
 }
 
 /**

@@ -183,7 +183,7 @@ export class CommitVisibility {
   async #findHiddenCommits(replica: ReplicaRun, primary: WalPositionMonitor, topology: Topology): Promise<HiddenIds> {
     const monitor = this.#positions.getMonitor(replica.member);
     if (monitor === null) return null;
-    const snapshot = await primary.fetchSnapshot();
+    const { snapshot } = await primary.probePrimary();
     const timeline = topology.replicas.find(({ id }) => id === replica.member)?.timeline;
     const rows = await queryWithin(monitor, buildReplicaQuery(snapshot), REPLICA_TIMEOUT_MS);
     const [startTime, lsn, ids] = rows[0] ?? [];

@@ -6,17 +6,15 @@ import {
   averageQueueingMs,
   ClockOffsetEstimator,
   type EmptyCommit,
-  formatBinarySnapshot,
   holdLongestStallMs,
   type PrimaryObservation,
   type RoutableServer,
   SYSTEM_IDENTIFIER_QUERY,
 } from '@understudy/core/routing';
 import { ROUTING_SETTING_NAMES } from '@understudy/core/sql';
-import { frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { INSUFFICIENT_PRIVILEGE, StatementRefused } from '../backend/errors.ts';
-import { callFunctions, PreparedInternalQuery } from '../backend/internal-query.ts';
+import { PreparedInternalQuery } from '../backend/internal-query.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
 
@@ -56,10 +54,6 @@ const PRIMARY_POSITION_QUERY = positionQuery(
  */
 const CONFIGURED_SETTINGS_SQL = `SELECT name, reset_val FROM pg_settings WHERE name = ANY ('{${ROUTING_SETTING_NAMES},synchronous_standby_names}')
   AND name NOT IN (SELECT split_part(unnest(setconfig), '=', 1) FROM (${ROLE_SETTINGS_SQL}) AS own)`;
-// These OIDs are from pg_proc.dat. PostgreSQL never changes the OID of a released function.
-const CURRENT_SNAPSHOT = frontend.encodeFunctionCall(5061);
-/** Also calls pg_current_wal_insert_lsn(). The snapshot must be older than the position. */
-const SNAPSHOT_AND_POSITION = Buffer.concat([CURRENT_SNAPSHOT, frontend.encodeFunctionCall(2852)]);
 const EMPTY_COMMIT_CALL = 'pg_current_xact_id()::text';
 /**
  * A nontransactional message changes no snapshot, so it raises the floor of no other router. An empty commit takes its
@@ -105,11 +99,6 @@ export class WalPositionMonitor {
   #connectionCount = 0;
   /** The primary's timeline, which the first probe on each connection fetches. It cannot change after that. */
   #timeline: number | null = null;
-  /**
-   * The backend that answers all queries on this connection. Null before the first probe, and behind a pooler, which
-   * reports a process ID of its own at login.
-   */
-  #soleBackend: string | null = null;
   #opening: Promise<BackendConnection> | null = null;
   #lastCloseOrFailureAtMs = Number.NEGATIVE_INFINITY;
   /** The failed logins since the last successful one: the time of the first, and the time and error of the last. */
@@ -144,20 +133,8 @@ export class WalPositionMonitor {
    * Returns the primary's snapshot and the end of its WAL. Rejects if the server is not a primary or does not respond
    * in time.
    */
-  probePrimary(): Promise<PrimaryObservation> {
-    if (this.server.refusesPositions) return Promise.reject(new Error('the server refuses to tell its position'));
-    const [backend, timeline] = [this.#soleBackend, this.#timeline];
-    if (backend === null || timeline === null || this.isClockSampleDue()) return this.#probeWithStatement();
-    return this.#withTimeout(connection =>
-      callFunctions(connection, SNAPSHOT_AND_POSITION, ([snapshot, lsn]) => {
-        const position = { timeline, lsn: endOfLastRecord(lsn!.readBigUInt64BE()) };
-        return { backend, snapshot: formatBinarySnapshot(snapshot!), position };
-      }),
-    );
-  }
-
-  /** Costs the primary more than two function calls, but also identifies the backend, its timeline and its clock. */
-  async #probeWithStatement(): Promise<PrimaryObservation> {
+  async probePrimary(): Promise<PrimaryObservation> {
+    if (this.server.refusesPositions) throw new Error('the server refuses to tell its position');
     if (this.#timeline === null) this.#lastClockSampleAtMs = Number.NEGATIVE_INFINITY;
     const [pid, snapshot, lsn, walFile, loadTime] = (await this.#queryPosition(PRIMARY_POSITION_QUERY)) ?? [];
     // A WAL segment name starts with the timeline, as eight hexadecimal digits.
@@ -169,14 +146,7 @@ export class WalPositionMonitor {
     }
     if (!snapshot || !lsn || this.#timeline === null) throw new Error('no position');
     const position = { timeline: this.#timeline, lsn: endOfLastRecord(parseLsn(lsn)) };
-    const backend = this.#identifyBackend(pid);
-    this.#soleBackend = Number(pid) === this.#connection?.cancelKey?.processId ? backend : null;
-    return { backend, snapshot, position };
-  }
-
-  /** Returns pg_current_snapshot() as text. Rejects if the server does not respond in time. */
-  fetchSnapshot(): Promise<string> {
-    return this.#withTimeout(querySnapshot);
+    return { backend: this.#identifyBackend(pid), snapshot, position };
   }
 
   /**
@@ -324,7 +294,6 @@ export class WalPositionMonitor {
       connection.socket.once('close', () => {
         if (this.#connection === connection) this.#connection = null;
         this.#timeline = null;
-        this.#soleBackend = null;
         this.#lastCloseOrFailureAtMs = performance.now();
       });
       this.#connectionCount += 1;
@@ -339,6 +308,3 @@ export class WalPositionMonitor {
     }
   }
 }
-
-const querySnapshot = (connection: BackendConnection): Promise<string> =>
-  callFunctions(connection, CURRENT_SNAPSHOT, results => formatBinarySnapshot(results[0]!));

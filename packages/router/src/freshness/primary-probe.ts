@@ -12,7 +12,6 @@ import {
   type LagTracker,
   type PrimaryObservation,
   type PrimaryPositions,
-  parseSnapshot,
   type RoutableServer,
   type RouterConsistencyState,
   recordProbeSent,
@@ -196,7 +195,7 @@ export class PrimaryProber {
     const previous = this.lastObservation;
     this.lastObservation = advanceCommitBound(previous, observation, this.flushTrigger.takeLastCommit());
     this.#countProbe(this.lastObservation !== previous);
-    const { xmax } = parseSnapshot(observation.snapshot);
+    const xmax = BigInt(observation.snapshot.split(':')[1]!);
     const positions = { endOfWal: observation.position, commitBound: this.lastObservation.position, xmax };
     if (turn !== null) this.#owner.sharedProbes!.publish(turn, this.#key, positions);
     if (probeId !== null) this.#owner.onProbeResult(probeId, positions);

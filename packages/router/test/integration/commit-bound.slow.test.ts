@@ -177,26 +177,6 @@ test('a snapshot counts as unchanged only on the backend that took it, and until
   expect(await monitor.isSnapshotUnchanged({ ...reconnected, backend: after.backend })).toBe(false);
 });
 
-test('function calls return the same snapshot and position as a statement', async () => {
-  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}));
-  onTestFinished(() => monitor.end());
-  for (const client of [await connectDirectly(fixture), await connectDirectly(fixture)]) {
-    await client.query('BEGIN; SELECT pg_current_xact_id()');
-    onTestFinished(async () => void (await client.query('ROLLBACK')));
-  }
-  await writer.query('INSERT INTO t VALUES (1)');
-  // Only the first probe on a connection is certain to be a statement.
-  const first = await monitor.probePrimary();
-  expect(first.snapshot).toMatch(/^\d+:\d+:\d+,\d+$/);
-  expect(await monitor.fetchSnapshot()).toBe(first.snapshot);
-  await writer.query('INSERT INTO t VALUES (2)');
-  const second = await monitor.probePrimary();
-  const { rows } = await writer.query('SELECT pg_current_snapshot() AS snapshot, pg_current_wal_insert_lsn() AS lsn');
-  expect(second).toMatchObject({ backend: first.backend, snapshot: rows[0].snapshot });
-  expect(second.position.lsn).toBeGreaterThan(first.position.lsn);
-  expect(second.position.lsn).toBeLessThanOrEqual(parseLsn(rows[0].lsn));
-});
-
 test("a pool's ping does not wait for a commit by another route, unless it may take a transaction's snapshot", async () => {
   await delayCommits();
   await writer.query('INSERT INTO t VALUES (1)');
