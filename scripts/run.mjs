@@ -25,6 +25,7 @@ const PROGRAMS = {
     stall: ['bench/stalled-replica.ts', 'reads while one of two replicas stalls, beside a cluster with one replica'],
     startup: ['bench/startup.ts', 'creating, restarting and resetting a cluster'],
     tenants: ['bench/tenants/main.ts', 'hundreds of databases, roles and schemas beside PgBouncer'],
+    warming: ['bench/cache-warming.ts', "a replica's first reads with a cold cache, and after warming"],
     workers: ['bench/workers.ts', 'what 1, 4 and 16 workers cost the primary at one rate of reads'],
   },
   check: {
