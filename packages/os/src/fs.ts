@@ -20,7 +20,6 @@ export {
   statfsSync,
   statSync,
   watch,
-  writeSync,
 } from 'node:fs';
 export { access, type FileHandle, lstat, readdir, readlink, realpath, stat, statfs } from 'node:fs/promises';
 export const writeToDescriptor = (fd: number, text: string): Promise<void> => promisify(fs.writeFile)(fd, text);

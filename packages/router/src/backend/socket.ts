@@ -6,7 +6,7 @@ import { Readable } from 'node:stream';
 import type { IdentifiedAddress } from '@understudy/core/routing';
 import { closeIfPeerIsLost } from '@understudy/os/lost-peers';
 import { type BackendCredential } from './login.ts';
-import { IS_NODE, MAX_BYTEWISE_COPY } from './write-buffer.ts';
+import { MAX_BYTEWISE_COPY } from './write-buffer.ts';
 
 export interface ServerAddress extends IdentifiedAddress {
   /** See `RoutableServer.socket`. */
@@ -42,6 +42,8 @@ export function readNextSocketChunk(socket: Socket): Promise<Buffer | null> {
   });
 }
 
+/** Other runtimes imitate the internals of Node's sockets only in part, so they get the public interface. */
+const IS_NODE = !['bun', 'deno', 'electron'].some(name => name in process.versions);
 /** Receives the bytes of all consumed sockets, until {@link copyReceivedBytes} has copied them. */
 const receivedMemory = new ArrayBuffer(64 * 1024);
 const received = Buffer.from(receivedMemory);

@@ -2,7 +2,6 @@
 // sockets.
 
 import { Socket } from 'node:net';
-import { writeSync } from '@understudy/os/fs';
 import { atEndOfTurn } from './end-of-turn.ts';
 
 /** Up to this size, copying into one buffer is cheaper than a vectored write. */
@@ -13,12 +12,6 @@ const MIN_VIEW_BYTES = 1024;
 export const MAX_BYTEWISE_COPY = 256;
 /** The lists of ranges are reused from write to write, up to this length. */
 const MAX_KEPT_RANGES = 256;
-const NO_DESCRIPTOR = -1;
-/** Other runtimes imitate the internals of Node's sockets only in part, so they get the public interface. */
-export const IS_NODE: boolean = !['bun', 'deno', 'electron'].some(name => name in process.versions);
-
-/** Holds a small write while it is assembled. */
-const scratch = Buffer.allocUnsafeSlow(MAX_COPY_BYTES);
 
 /**
  * Collects the output for one socket and writes it in one call. Adjacent ranges of the same chunk are merged, and
@@ -40,10 +33,7 @@ export class WriteBuffer {
     if (!this.isHeld) this.flush();
   };
   readonly #isKernelSocket: boolean;
-  /** The socket's descriptor while nothing is queued in its stream, and otherwise `NO_DESCRIPTOR`. */
-  #fd = NO_DESCRIPTOR;
 
-  /** From the first write on, nothing else may write to the socket, except to end it. */
   constructor(socket: Socket) {
     this.#socket = socket;
     this.#isKernelSocket = socket instanceof Socket;
@@ -91,40 +81,20 @@ export class WriteBuffer {
     const socket = this.#socket;
     this.#isScheduled = false;
     if (this.#count === 0) return !this.needsDrain;
-    const bytes = this.#totalBytes;
-    const views = bytes > MAX_COPY_BYTES ? this.#toBuffers() : null;
-    if (views === null) this.#copyTo(scratch);
+    const isCopied = this.#totalBytes <= Math.max(MAX_COPY_BYTES, this.#count * MIN_VIEW_BYTES);
+    const output = isCopied ? this.#copyTo(Buffer.allocUnsafe(this.#totalBytes)) : this.#toViews();
     while (this.#count > 0) this.#chunks[--this.#count] = null;
     if (this.#chunks.length > MAX_KEPT_RANGES) [this.#chunks, this.#bounds] = [[], []];
     this.#totalBytes = 0;
     this.#wasFull = false;
     if (!socket.writable) return true;
-    // A stopping proxy corks a client's socket to hold back a response.
-    const written = views === null && !socket.writableCorked ? this.#tryWrite(bytes) : 0;
-    if (written === bytes) return true;
-    this.#fd = NO_DESCRIPTOR;
-    if (views === null) this.#wasFull = !socket.write(Buffer.from(scratch.subarray(written, bytes)));
+    if (!Array.isArray(output)) this.#wasFull = !socket.write(output);
     else {
       socket.cork();
-      for (const view of views) this.#wasFull = !socket.write(view);
+      for (const view of output) this.#wasFull = !socket.write(view);
       socket.uncork();
     }
     return !this.#wasFull;
-  }
-
-  /**
-   * Writes as much of `scratch` as the kernel takes at once, like libuv's uv_try_write, and returns the count. The
-   * stream would allocate a buffer and a request for that. After an error, the stream's own write waits or reports it.
-   * The socket must be writable: the descriptor of a destroyed one may belong to another client by now.
-   */
-  #tryWrite(bytes: number): number {
-    if (this.#fd < 0) this.#fd = findDescriptor(this.#socket);
-    try {
-      // An explicit offset would have to be validated.
-      return this.#fd < 0 ? 0 : writeSync(this.#fd, scratch, undefined, bytes);
-    } catch {
-      return 0;
-    }
   }
 
   #copyTo(target: Buffer): Buffer {
@@ -139,8 +109,7 @@ export class WriteBuffer {
     return target;
   }
 
-  #toBuffers(): Buffer[] {
-    if (this.#totalBytes < this.#count * MIN_VIEW_BYTES) return [this.#copyTo(Buffer.allocUnsafe(this.#totalBytes))];
+  #toViews(): Buffer[] {
     return this.#chunks
       .slice(0, this.#count)
       .map((chunk, i) =>
@@ -150,10 +119,4 @@ export class WriteBuffer {
         ),
       );
   }
-}
-
-/** Returns a negative number with TLS, behind queued output, or if Node.js does not show the descriptor. */
-function findDescriptor(socket: Socket): number {
-  if (!IS_NODE || socket.constructor !== Socket || socket.writableLength > 0) return NO_DESCRIPTOR;
-  return (socket as { _handle?: { fd?: number } })._handle?.fd ?? NO_DESCRIPTOR;
 }
