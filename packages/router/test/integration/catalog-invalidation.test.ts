@@ -2,7 +2,7 @@ import { randomUUID } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { CatalogIndex, PREPARE_CATALOG_POLLS_SQL, readCatalogChanges } from '@understudy/core/sql';
 import type pg from 'pg';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { buildTenantSql } from '../../../../test/support/large-catalog.ts';
 import { sql } from '../../../../test/support/postgres-fixture.ts';
 import {
@@ -13,6 +13,7 @@ import {
   startTestCluster,
 } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
+import { CatalogPoller } from '../../src/catalog/catalog-poller.ts';
 import { connectDirectly } from './support/statement-results.ts';
 
 let fixture: ProxyFixture;
@@ -176,6 +177,21 @@ test.each([
   await migrator.query(change);
   await waitForCatalog();
   expect([await runQuery(), await runQuery(), await runQuery()]).toEqual([expected, expected, expected]);
+});
+
+test('G11: during a run of table migrations, only a statement that waits for the catalog causes a poll', async () => {
+  const spy = vi.spyOn(CatalogPoller.prototype, 'keepPolling');
+  await (await connectClient(fixture)).query('TABLE words');
+  const poller = spy.mock.contexts.at(-1) as CatalogPoller;
+  spy.mockRestore();
+  await until('the catalog is loaded', () => !poller.isStale);
+  poller.recordMinorChange('plain-tables');
+  for (const names of [[], ['just_created']]) poller.recordUse(names);
+  expect(poller.hasPostponedPoll).toBe(true);
+  const loading = poller.waitForLoad(60_000);
+  expect(poller.hasPostponedPoll).toBe(false);
+  await loading;
+  expect(poller.areKnownMissing(['just_created'])).toBe(true);
 });
 
 test('a view that replaces a table without the router seeing it is classified by what it does', async () => {
