@@ -114,7 +114,7 @@ export interface PrimaryPositions {
  * Records the result of probe `probeId`. Results that arrive out of order are ignored.
  *
  * After a commit through the router, the floor is the end of the WAL. That also covers a statement that writes without
- * a transaction ID, as VACUUM does when it updates pg_class.
+ * a transaction ID, as VACUUM does when it updates pg_class. A replica's snapshot proves nothing about such a write.
  */
 export function recordPrimaryPosition(
   router: RouterConsistencyState,

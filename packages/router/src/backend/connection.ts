@@ -472,7 +472,7 @@ class Connection implements FrameHandler {
   }
 
   /**
-   * Sends internal messages that end with a Sync, a Query or a function call. Returns their rows, unless `onMessage`
+   * Sends internal messages that end with a Sync or a Query. Returns their rows, unless `onMessage`
    * takes the responses. Rejects with the server's first error, or the error that closed the connection. The promise
    * settles only at ReadyForQuery, so that {@link status} is up to date.
    */

@@ -1,6 +1,7 @@
 // A preamble consists of the router's statements that a request relies on, such as those that restore its settings.
 // They are written together with the request, with no Sync in between. If one fails, the server therefore skips the
 // request. The router then closes the connection, and retries the request with one exchange for each step.
+// A position report has a Sync, so the speculative read behind it may still run. Its response is discarded.
 //
 // Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-PIPELINING
 

@@ -54,6 +54,10 @@ export class CatalogCache {
     return this.#poller.recordChangeCount(count, change);
   }
 
+  endPostponement(): void {
+    this.#poller.endPostponement();
+  }
+
   keepPolling(): void {
     this.#poller.keepPolling();
   }

@@ -212,7 +212,7 @@ export class CatalogPoller {
    */
   recordUse(unknownNames: readonly string[]): boolean {
     this.keepPolling();
-    if (this.#postponement !== null && this.isStale) this.#endPostponement();
+    if (this.#postponement !== null && this.isStale) this.endPostponement();
     if (unknownNames.length === 0) return this.isStale && this.#mayLoad;
     const requested = unknownNames.filter(name => !this.#lookedUpNames.has(name));
     for (const name of requested) if (this.#requestedNames.size < MAX_MISSING_NAMES) this.#requestedNames.add(name);
@@ -314,7 +314,7 @@ export class CatalogPoller {
       };
       const timer = setTimeout(done, timeoutMs);
       this.#loadWaiters.set(done, goal);
-      if (goal === 'up-to-date' && this.#postponement !== null) this.#endPostponement();
+      if (goal === 'up-to-date') this.endPostponement();
       this.#startPollingIfWanted();
     });
   }
@@ -342,11 +342,13 @@ export class CatalogPoller {
     if (change === 'plain-tables') this.#unreadTableChanges += 1;
     else this.#unreadStatelessChanges += 1;
     this.#lookedUpNames.clear();
-    (this.#postponement ??= setTimeout(() => this.#endPostponement(), DDL_QUIET_MS).unref()).refresh();
+    (this.#postponement ??= setTimeout(() => this.endPostponement(), DDL_QUIET_MS).unref()).refresh();
   }
 
-  #endPostponement(): void {
-    clearTimeout(this.#postponement!);
+  /** Reads the minor changes now, if there are any. */
+  endPostponement(): void {
+    if (this.#postponement === null) return;
+    clearTimeout(this.#postponement);
     this.#postponement = null;
     this.#interruptSleep?.();
   }

@@ -8,7 +8,6 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { INSUFFICIENT_PRIVILEGE } from '../backend/errors.ts';
 import { InternalStatement } from '../backend/internal-statement.ts';
 import { type Rows } from '../backend/pending-responses.ts';
-import type { PositionTracker } from './position-tracker.ts';
 
 /**
  * Replay makes a commit visible before it sends that commit's cache invalidations (xact_redo_commit in xact.c). The
@@ -20,7 +19,10 @@ const REPORT = new InternalStatement(
     pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()`,
 );
 
-/** A replica's answer. It holds for every later snapshot on the same connection. */
+/**
+ * A replica's answer. It holds for later snapshots on the same connection, and for no other connection, because a
+ * client's function could replace the prepared statement.
+ */
 export interface PositionReport {
   /** Null until the answer arrives, and if the query has failed. */
   readonly evidence: ReplicaEvidence | null;
@@ -37,23 +39,23 @@ export interface PositionReport {
 export function requestPositionReport(
   connection: BackendConnection,
   replica: ReplicaState,
-  positions: Readonly<PositionTracker>,
   onDone?: () => void,
 ): PositionReport {
   const report = { evidence: null as ReplicaEvidence | null, isDenied: false, writeCount: connection.writeCount };
   // A replica only moves to newer timelines, so the LSN is never attributed to one that it had not reached.
   const { timeline } = replica.server;
-  const lastPollId = replica.probes.lastAnsweredId;
   const rows: Rows = [];
-  const onError = ({ code }: ErrorFields): void => void (report.isDenied = code === INSUFFICIENT_PRIVILEGE);
+  const onError = ({ code }: ErrorFields): void => {
+    report.isDenied = code === INSUFFICIENT_PRIVILEGE;
+    connection.statementCache.forgetInternalStatements();
+  };
   const onAnswer = (ok: boolean): void => {
     const [xmin, receiver, received, replayed] = rows[0] ?? [];
-    if (ok && replayed) {
-      const position = { timeline, lsn: parseLsn(replayed) };
-      report.evidence = { position, xmin: receiver && received === replayed ? BigInt(xmin!) : null };
-      // A poll that has overtaken this answer may come from after a restart, which can undo replay.
-      if (replica.probes.lastAnsweredId === lastPollId) positions.raiseReplicaPosition(replica, position);
-    }
+    if (ok && replayed)
+      report.evidence = {
+        position: { timeline, lsn: parseLsn(replayed) },
+        xmin: receiver && received === replayed ? BigInt(xmin!) : null,
+      };
     onDone?.();
   };
   REPORT.send(connection, { isInternal: true, rows, onError, onDone: onAnswer });

@@ -32,7 +32,6 @@ import {
   recordPrimaryPosition,
   recordProbeResult,
   replayRateIntervalMs,
-  type TimelinePosition,
   type Topology,
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
@@ -370,13 +369,6 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     for (const { state: each } of this.#pollers.values())
       if (isReplicaUsable(each, EVENTUAL_CONSISTENCY, now, this.#policy.balance))
         this.waiters.onReplay(each.position.lsn);
-  }
-
-  /** Records a position that a replica has reported together with a read. */
-  raiseReplicaPosition(state: ReplicaState, position: TimelinePosition): void {
-    if (position.timeline !== state.position.timeline || position.lsn <= state.position.lsn) return;
-    state.position = position;
-    this.waiters.onReplay(position.lsn);
   }
 
   // ---- Polling

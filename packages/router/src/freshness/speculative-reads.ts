@@ -84,8 +84,14 @@ export class SpeculativeReads {
     const stage = isProbeAnswered(positions.probes, neededId) ? 'after-probe' : 'before-probe';
     if (!wait.maySpeculate(stage)) return null;
     const candidates = onlyReplicaId === null ? narrowView(view, options, preference, nowMs) : view;
-    const speculation = chooseSpeculation(candidates, options, barrier, session, onlyReplicaId, minFloor, Math.random);
+    let speculation = chooseSpeculation(candidates, options, barrier, session, onlyReplicaId, minFloor, Math.random);
     if (speculation === null) return null;
+    if (this.#addCredit(speculation.replica, WASTE_SHARE) <= 0) {
+      const { timeline, lsn } = speculation.replica.position;
+      const ahead = { timeline, lsn: lsn + 1n };
+      speculation =
+        chooseSpeculation(candidates, options, barrier, session, onlyReplicaId, ahead, Math.random) ?? speculation;
+    }
     const { replica, floor, sessionFloor, probeId } = speculation;
     const knownPosition = replica.position;
     const knownFloor = view.consistencyState.floor;
@@ -93,7 +99,7 @@ export class SpeculativeReads {
       probeId === 0 ||
       prober.expectsCommits ||
       !hasReachedLsnFloor(knownPosition, level.kind === 'strong' ? floor : knownFloor, view.topology);
-    const credit = this.#addCredit(replica, WASTE_SHARE);
+    const credit = this.#credits.get(replica) ?? MAX_CREDIT;
     const maxRiskedMs = Math.max(MAX_RISKED_MS, MAX_RISKED_ROUND_TRIPS * prober.clock.roundTripMs);
     if (needsReport && (credit <= 0 || usualMs > maxRiskedMs || nowMs < this.#noReportsUntilMs)) return null;
     recordChoice(replica, nowMs);
@@ -114,7 +120,7 @@ export class SpeculativeReads {
 
   /** Has the replica report its position ahead of a read that `needsReport`. See {@link requestPositionReport}. */
   requestReport(read: SpeculativeRead, connection: BackendConnection, onDone?: () => void): void {
-    read.report = requestPositionReport(connection, read.replica, this.#positions, onDone);
+    read.report = requestPositionReport(connection, read.replica, onDone);
   }
 
   /** Like {@link requestReport}, but one report serves all reads behind it in the same write. */
@@ -150,6 +156,9 @@ export class SpeculativeReads {
       (probe !== null || read.probeId === 0) &&
       isSpeculationFresh(read, probe, evidence, topology);
     if (!isFresh) this.#recordMiss(read);
+    // Once the commits have ended, one poll spares the following reads their reports.
+    else if (evidence.position.lsn > read.replica.position.lsn && !this.#positions.primaryProber?.expectsCommits)
+      this.#positions.pollReplica(read.replica.server.id);
     return isFresh;
   }
 

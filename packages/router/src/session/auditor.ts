@@ -161,6 +161,7 @@ export class SessionAuditor {
     // Without any catalog, every client would keep a backend. The audit then has to do for views and triggers.
     if (effects === null && (!catalog.isUnavailable || requests.callsUserCode)) {
       state.pins.setAwaitsCatalog(true);
+      if (primary.pool?.isExhausted) catalog.endPostponement();
       this.#nextReview ??= catalog.waitForLoad(CATALOG_REVIEW_MS, 'next-poll').then(() => {
         this.#nextReview = null;
         this.#loop.resume();

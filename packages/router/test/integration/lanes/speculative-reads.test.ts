@@ -165,6 +165,20 @@ test('SET LOCAL ROLE finds a role that the replica lacks at first', async () => 
   await reader.end();
 });
 
+test('G16: a role that the replica refuses in a preamble does not leave the read to the login role', async () => {
+  const [reader, writer] = [await connectClient(fixture), writers['another route']];
+  await settle();
+  await delayReplay('1h');
+  await writer.query('CREATE ROLE unknown_there; GRANT SELECT ON t TO unknown_there');
+  await reader.query("/* understudy:primary */ SELECT set_config('role', 'unknown_there', false)");
+  const report = vi.spyOn(SpeculativeReads.prototype, 'requestReport');
+  const reading = reader.query('SELECT current_user, pg_is_in_recovery() FROM t');
+  await until('the read is sent', () => report.mock.calls.length > 0);
+  await delayReplay('0');
+  expect((await reading).rows[0].current_user).toBe('unknown_there');
+  await reader.end();
+});
+
 test('SET TRANSACTION still works after settings that follow a commit', async () => {
   const reader = await connectClient(fixture);
   await settle();
