@@ -47,8 +47,10 @@ export class SessionCheckout {
   }
 
   /** Describes the connection that the request needs: one that {@link prepare} would not replace. */
-  getCriteria({ request, session, needs }: RequestPlan, role: BackendConnection['role']): CheckoutCriteria {
+  getCriteria(plan: RequestPlan, role: BackendConnection['role']): CheckoutCriteria {
+    const { request, needs } = plan;
     const { state, catalog } = this.#components;
+    const session = this.#describeSession(plan, role);
     const isRead = role === 'primary' && request.destination === 'replica' && !state.isTransactionWritable;
     return {
       accepts: connection => findObstacle(connection, session, needs, catalog.lookup.snapshot)?.kind !== 'replace',
@@ -78,16 +80,25 @@ export class SessionCheckout {
    */
   prepare(plan: RequestPlan, connection: BackendConnection): Promise<void> | null {
     const { state, catalog } = this.#components;
-    const { request, session, needs } = plan;
+    const { request, needs } = plan;
     const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
-    const isBesideTransaction = connection.role === 'primary' && state.isTransactionOnReplica;
     const decision = decideCheckout(
       connection,
-      isBesideTransaction ? { ...session, status: 'I', hasBackendTransaction: false } : session,
+      this.#describeSession(plan, connection.role),
       setTransactionSql === null ? { ...needs, allowsEarlierStatement: false } : needs,
       catalog.lookup.snapshot,
     );
     return decision.kind === 'use' ? null : this.#perform(decision, plan, connection, setTransactionSql);
+  }
+
+  /**
+   * A read on the primary beside a transaction on a replica runs in autocommit mode. The pool and {@link prepare} must
+   * agree on that, or the session would take and return the same connection for ever.
+   */
+  #describeSession({ session }: RequestPlan, role: BackendConnection['role']): RequestPlan['session'] {
+    const isBeside =
+      role === 'primary' && session.hasBackendTransaction && this.#components.state.isTransactionOnReplica;
+    return isBeside ? { ...session, status: 'I', hasBackendTransaction: false } : session;
   }
 
   #perform(
