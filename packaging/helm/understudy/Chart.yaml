@@ -1,6 +1,6 @@
 apiVersion: v2
 name: understudy
-description: PostgreSQL with read replicas and sub-second failover behind a single address
+description: PostgreSQL with read replicas and automatic failover behind a single address
 type: application
 version: 0.1.0
 appVersion: latest
