@@ -64,7 +64,7 @@ export function report(
 
 /** The result of a probe of a primary without open transactions. */
 export function primaryAt(lsn: bigint, timeline = 1): PrimaryPositions {
-  return { endOfWal: { timeline, lsn }, commitBound: { timeline, lsn } };
+  return { endOfWal: { timeline, lsn }, commitBound: { timeline, lsn }, xmax: 0n };
 }
 
 /** Simulates a probe of the primary that is answered immediately. */

@@ -96,8 +96,7 @@ export class SessionCheckout {
    * agree on that, or the session would take and return the same connection for ever.
    */
   #describeSession({ session }: RequestPlan, role: BackendConnection['role']): RequestPlan['session'] {
-    const isBeside =
-      role === 'primary' && session.hasBackendTransaction && this.#components.state.isTransactionOnReplica;
+    const isBeside = role === 'primary' && this.#components.state.isTransactionOnReplica;
     return isBeside ? { ...session, status: 'I', hasBackendTransaction: false } : session;
   }
 

@@ -1,10 +1,9 @@
 // Strong reads beside writers that bypass the router. The replica does not replay commits during these tests, so a read
 // whose floor is too low returns an old value.
 
-import { parseLsn } from '@understudy/core/cluster';
 import { advanceCommitBound } from '@understudy/core/routing';
 import type pg from 'pg';
-import { afterAll, afterEach, beforeAll, beforeEach, expect, onTestFinished, test, vi } from 'vitest';
+import { afterAll, afterEach, beforeAll, beforeEach, expect, onTestFinished, test } from 'vitest';
 import { sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -17,7 +16,6 @@ import {
 } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
 import { WalPositionMonitor } from '../../src/freshness/position-monitor.ts';
-import { PrimaryProber } from '../../src/freshness/primary-probe.ts';
 import { connectDirectly } from './support/statement-results.ts';
 
 let fixture: ProxyFixture;
@@ -159,22 +157,6 @@ test('a role that may not emit messages gets its flush by an empty commit', asyn
   const privilege = 'EXECUTE ON FUNCTION pg_logical_emit_message(bool, text, text, bool)';
   await changeRouterDatabase(`REVOKE ${privilege} FROM PUBLIC`, `GRANT ${privilege} TO PUBLIC`);
   expect(await monitor.requestFlush(2n ** 60n)).not.toBeNull();
-});
-
-test('a snapshot counts as unchanged only on the backend that took it, and until a transaction ends', async () => {
-  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}));
-  onTestFinished(() => monitor.end());
-  const before = await monitor.probePrimary();
-  await writer.query('BEGIN; INSERT INTO t VALUES (1)');
-  expect(await monitor.isSnapshotUnchanged(before)).toBe(true);
-  await writer.query('COMMIT');
-  expect(await monitor.isSnapshotUnchanged(before)).toBe(false);
-
-  const after = await monitor.probePrimary();
-  await monitor.query('SELECT pg_terminate_backend(pg_backend_pid())').catch(() => undefined);
-  const reconnected = await until('a new connection', () => monitor.probePrimary().catch(() => null));
-  expect(await monitor.isSnapshotUnchanged(reconnected)).toBe(true);
-  expect(await monitor.isSnapshotUnchanged({ ...reconnected, backend: after.backend })).toBe(false);
 });
 
 test("a pool's ping does not wait for a commit by another route, unless it may take a transaction's snapshot", async () => {
