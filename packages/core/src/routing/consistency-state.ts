@@ -125,7 +125,7 @@ export function recordPrimaryPosition(
   if (probeId <= router.probes.lastAnsweredId) return;
   const floor = hasUnprobedCommit(router) ? endOfWal : commitBound;
   recordProbeAnswered(router.probes, probeId);
-  router.floor = mergeLsnFloors(router.floor, floor, topology);
+  if (floor !== router.floor) router.floor = mergeLsnFloors(router.floor, floor, topology);
 }
 
 /**

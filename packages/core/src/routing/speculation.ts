@@ -93,7 +93,7 @@ export function isSpeculationFresh(
 ): boolean {
   if (
     hasReachedLsnFloor(position, floor, topology) &&
-    (probe === null || hasReachedLsnFloor(position, probe.floor, topology))
+    (probe === null || probe.floor === floor || hasReachedLsnFloor(position, probe.floor, topology))
   )
     return true;
   if (probe === null || xmin === null || sessionFloor === null) return false;

@@ -28,8 +28,13 @@ export class PreparedInternalQuery {
   }
 
   /** Runs the query, as `BackendConnection.run` does. */
-  async run(connection: BackendConnection): Promise<Rows> {
-    if (this.#preparedConnections.has(connection)) return await connection.run(this.#executeMessages);
+  run(connection: BackendConnection): Promise<Rows> {
+    return this.#preparedConnections.has(connection)
+      ? connection.run(this.#executeMessages)
+      : this.#prepareAndRun(connection);
+  }
+
+  async #prepareAndRun(connection: BackendConnection): Promise<Rows> {
     const rows = await connection.run(Buffer.concat([this.#prepareMessages, this.#executeMessages]));
     this.#preparedConnections.add(connection);
     return rows;

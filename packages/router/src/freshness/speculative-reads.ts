@@ -52,6 +52,7 @@ export interface SpeculativeRead extends Speculation {
 /** Plans and validates a router's speculative reads. */
 export class SpeculativeReads {
   readonly #positions: Readonly<PositionTracker>;
+  /** Lists only the replicas that have less than `MAX_CREDIT`. */
   readonly #credits = new WeakMap<ReplicaState, number>();
   readonly #latestReports = new WeakMap<BackendConnection, PositionReport>();
   #noReportsUntilMs = 0;
@@ -79,14 +80,14 @@ export class SpeculativeReads {
     const { level, preference, nowMs } = options;
     if (prober === null || prober.isFailing || minFloor === null || preference === 'primary') return null;
     const { barrier } = wait;
-    barrier.floor ??= positions.getProbeResult(barrier.probeId)?.floor ?? null;
     const neededId = Math.max(level.kind === 'strong' ? barrier.probeId : 0, session.primaryProbeId);
     const stage = isProbeAnswered(positions.probes, neededId) ? 'after-probe' : 'before-probe';
     if (!wait.maySpeculate(stage)) return null;
+    if (stage === 'after-probe') barrier.floor ??= positions.getProbeResult(barrier.probeId)?.floor ?? null;
     const candidates = onlyReplicaId === null ? narrowView(view, options, preference, nowMs) : view;
     let speculation = chooseSpeculation(candidates, options, barrier, session, onlyReplicaId, minFloor, Math.random);
     if (speculation === null) return null;
-    if (this.#addCredit(speculation.replica, WASTE_SHARE) <= 0) {
+    if (this.#credits.has(speculation.replica) && this.#addCredit(speculation.replica, WASTE_SHARE) <= 0) {
       const { timeline, lsn } = speculation.replica.position;
       const ahead = { timeline, lsn: lsn + 1n };
       speculation =
@@ -164,7 +165,8 @@ export class SpeculativeReads {
 
   #addCredit(replica: ReplicaState, misses: number): number {
     const credit = Math.max(-MAX_CREDIT, Math.min(MAX_CREDIT, (this.#credits.get(replica) ?? MAX_CREDIT) + misses));
-    this.#credits.set(replica, credit);
+    if (credit === MAX_CREDIT) this.#credits.delete(replica);
+    else this.#credits.set(replica, credit);
     return credit;
   }
 

@@ -79,7 +79,7 @@ export class SessionSpeculation {
   /** Returns true if the request can run again, and a run on a stale replica leaves nothing that a rollback keeps. */
   #canDiscard(request: ClientRequest): boolean {
     const { context, state } = this.#components;
-    const { sideEffects, onlyReads, isSetup } = describeRequest(request);
+    const { sideEffects, onlyReads, isSetup } = request.description ?? describeRequest(request);
     if (!request.complete || request.bytes > context.options.maxBatchBytes || sideEffects !== 'nothing') return false;
     if (state.status !== 'T') return onlyReads && state.status === 'I';
     if (state.isTransactionMovable) return onlyReads || isSetup;

@@ -507,7 +507,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
       );
     if (parserReplacement && this.#mustWaitForParser(text.classification, parserReplacement)) return;
     const deallocatedStatementName = getDeallocatedName(text.classification);
-    if (this.#mustWaitForName(deallocatedStatementName)) return;
+    if (deallocatedStatementName !== null && this.#mustWaitForName(deallocatedStatementName)) return;
     const request = this.#advance(message, 'statement', text.classification);
     if (request === null) return;
     const conflictsWith = name === '' ? null : this.#findExistingStatement(name);

@@ -214,7 +214,7 @@ export class SessionCheckout {
     const { context, catalog, backends, state } = this.#components;
     const { startupSettings } = state.settings;
     const isSessionMode = context.options.poolMode === 'session';
-    const { onlyReads, callsStatefulCode } = describeRequest(request);
+    const { onlyReads, callsStatefulCode } = request.description ?? describeRequest(request);
     if (!isSessionMode && state.status === 'I' && request.complete && onlyReads && !callsStatefulCode) return false;
     if (
       backends.usesLoginSettings(startupSettings) ||

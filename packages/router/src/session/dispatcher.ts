@@ -241,7 +241,7 @@ export class RequestDispatcher {
 
   #getPlanContext(request: ClientRequest): PlanContext {
     const { context, catalog, state, inFlight, backends } = this.#components;
-    const { unresolvedNames: names, dependsOnTime } = describeRequest(request);
+    const { unresolvedNames: names, dependsOnTime } = request.description ?? describeRequest(request);
     const { options, positions, topologyTracker } = context;
     const { topology } = topologyTracker;
     const facts = this.#planContext;
