@@ -34,6 +34,7 @@ export class Machines {
   readonly #environment: NodeJS.ProcessEnv;
   /** Null if all machines use the host's clock. */
   readonly clocks: Clocks | null;
+  commandTimeoutMs = 120_000;
   #token = '';
   #password = '';
 
@@ -92,7 +93,10 @@ export class Machines {
   command(member: number, ...args: string[]): ReturnType<typeof run> {
     const ca = join(this.#files(this.members[member]!), 'ca.crt');
     const env = { UNDERSTUDY_TOKEN: this.#token, UNDERSTUDY_CA: ca, NODE_EXTRA_CA_CERTS: ca, NO_COLOR: '1' };
-    return run(process.execPath, [this.#bin, ...args, '--url', this.#api(member)], { env, timeoutMs: 120_000 });
+    return run(process.execPath, [this.#bin, ...args, '--url', this.#api(member)], {
+      env,
+      timeoutMs: this.commandTimeoutMs,
+    });
   }
 
   /** Returns the status that this member reports, or null if it responds with an error. */

@@ -12,11 +12,13 @@ export { type ImportCutoverCommand, type ImportStreamingOptions } from './datadi
 export { BLOCK_BYTES, BLOCKS_PER_SEGMENT, combineBackups } from './datadir/incremental-files.ts';
 export { initializeDataDirectory, writeNewDataDirectory } from './datadir/initdb.ts';
 export {
+  analyzeUpgradedData,
+  convertDataDirectory,
   copyConfigurationToTarget,
   type DataDirectoryFormat,
   initializeUpgradeTarget,
+  type PgUpgradeOptions,
   runPgUpgrade,
-  switchUpgradedTimeline,
 } from './datadir/pg-upgrade.ts';
 export { postRestoreStatements, restoreAsNewClusterStatements } from './datadir/restore.ts';
 export { unpackArchiveStream, unpackInPlaceTablespace } from './datadir/unpack.ts';

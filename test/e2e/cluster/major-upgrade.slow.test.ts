@@ -3,8 +3,8 @@
 
 import { existsSync, readFileSync, realpathSync, renameSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { setImmediate as nextTurn } from 'node:timers/promises';
-import { UPGRADE_STEPS, type UpgradeStep } from '@understudy/core/failover';
+import { setTimeout as nextTurn } from 'node:timers/promises';
+import { type UpgradeStep } from '@understudy/core/cluster';
 import pg from 'pg';
 import { afterEach, describe, expect, it } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
@@ -14,6 +14,7 @@ import { until } from '../../support/wait.ts';
 
 const TIMEOUT_MS = 400_000;
 const UPGRADE = ['cluster', 'upgrade', '--postgres', '18', '--yes'];
+const ROLLBACK = ['cluster', 'upgrade', '--rollback', '--yes'];
 
 let cluster: TestCluster;
 afterEach(() => cluster.destroy());
@@ -35,8 +36,7 @@ async function query(sql: string, url: string = cluster.url): Promise<unknown> {
 const VERSION_AND_ROWS = "SELECT current_setting('server_version_num')::int / 10000 || ' ' || count(*) FROM t";
 
 function readStep(): UpgradeStep | null {
-  const path = join(cluster.data, 'upgrade.json');
-  return existsSync(path) ? (JSON.parse(readFileSync(path, 'utf8')) as { step: UpgradeStep }).step : null;
+  return JSON.parse(readFileSync(join(cluster.data, 'state.json'), 'utf8')).state.upgrade?.step ?? null;
 }
 
 /** Returns a moment after the newest base backup and all commits so far, once the archive covers it. */
@@ -91,7 +91,7 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     expect(await query(VERSION_AND_ROWS)).toBe(`18 ${rows}`);
 
     await query('INSERT INTO t VALUES (-1)');
-    expectSuccess(await cluster.command('cluster', 'upgrade', '--rollback', '--yes'));
+    expectSuccess(await cluster.command(...ROLLBACK));
     expect(await query('SELECT min(id) FROM t')).toBe(0);
     await query('DELETE FROM t WHERE id > 1');
     expect(await queryFork(await awaitRestorableMoment())).toBe('17 2');
@@ -113,9 +113,9 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
       expect(await cluster.command(...UPGRADE)).toMatchObject({ code: 6, stderr: expect.stringContaining(message) });
       await query(undo);
     }
-    expect((await cluster.command('cluster', 'upgrade', '--rollback', '--yes')).code).toBe(6);
+    expect((await cluster.command(...ROLLBACK)).code).toBe(6);
     expectSuccess(await cluster.command(...UPGRADE, '--dry-run'));
-    expect([readStep(), existsSync(join(cluster.data, 'upgrade'))]).toEqual([null, false]);
+    expect(existsSync(join(cluster.data, 'members/n1/upgrade'))).toBe(false);
     const pids = (list: typeof members): unknown => list.map(({ postmasterPid }) => postmasterPid);
     expect(pids((await cluster.status()).members)).toEqual(pids(members));
 
@@ -140,7 +140,7 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     await client.connect();
     await client.query('BEGIN; SELECT pg_advisory_xact_lock(1)');
     const upgrading = cluster.command(...UPGRADE);
-    await until('the step hold', () => readStep() === 'hold');
+    await until('the step drain', () => readStep() === 'drain');
     await client.query("SELECT pg_create_logical_replication_slot('late', 'pgoutput')");
     await client.query('COMMIT').finally(() => client.end());
     expect(await upgrading).toMatchObject({ code: 1, stderr: expect.stringContaining('slots: late') });
@@ -171,7 +171,7 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     const { primary, members } = await cluster.waitUntilHealthy();
     process.kill(members.find(({ id }) => id === primary)!.postmasterPid!, 'SIGKILL');
     await cluster.waitForStatus('a failover', status => status.primary !== primary && status.verdict === 'healthy');
-    expectSuccess(await cluster.command('cluster', 'upgrade', '--rollback', '--yes'));
+    expectSuccess(await cluster.command(...ROLLBACK));
     expect(await query(VERSION_AND_ROWS)).toBe('17 1');
     expect(realpathSync(link)).toBe(realpathSync(location));
   });
@@ -190,11 +190,11 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     }
     expect((await cluster.command('status')).stdout).toContain('warning The upgrade to PostgreSQL 18 is not confirmed');
     expectSuccess(await cluster.command('cluster', 'upgrade', '--confirm', '--yes'));
-    expect((await cluster.status()).unconfirmedUpgrade).toBeUndefined();
+    expect((await cluster.status()).majorUpgrade?.step).toBe('confirmed');
     expect(await query("SELECT current_setting('server_version') || encode(lo_get(7), 'escape')")).toMatch(
       /^18.*kept$/,
     );
-    expect(existsSync(join(cluster.data, 'upgrade'))).toBe(false);
+    expect(existsSync(join(cluster.data, 'members/n2/data.before-upgrade'))).toBe(false);
   });
 
   it('restarts a killed supervisor whose arguments name the old version', async () => {
@@ -209,36 +209,57 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     expect(await query(VERSION_AND_ROWS)).toBe('18 1');
   });
 
-  it.each<UpgradeStep[]>([
-    ['check', 'hold', 'stop', 'convert'],
-    ['swap', 'analyze'],
-  ])('resumes or rolls back after the supervisor is killed in each step from %s on', async (...steps) => {
+  it('copies the data of a cluster without replicas, and rolls back to the original', async () => {
+    await start('--provider', 'conda', '--replicas', '0');
+    expectSuccess(await cluster.command(...UPGRADE));
+    await query('DELETE FROM t; CHECKPOINT');
+    const previous = join(cluster.data, 'members/n1/data.before-upgrade');
+    renameSync(previous, `${previous}.away`);
+    expect((await cluster.command(...ROLLBACK)).stderr).toContain('is gone');
+    expect(await query(VERSION_AND_ROWS)).toBe('18 0');
+    renameSync(`${previous}.away`, previous);
+    expectSuccess(await cluster.command(...ROLLBACK));
+    expect(await query(VERSION_AND_ROWS)).toBe('17 1');
+  });
+
+  /** Runs the command, and kills the supervisor at a step, or once a file exists in the primary's directory. */
+  async function killAt(moment: string, command: string[]): Promise<void> {
+    const { supervisorPid, primary } = await cluster.waitForStatus(
+      'no work',
+      s => s.ready && !s.majorUpgrade?.pending.length,
+    );
+    let hasEnded = false;
+    const running = cluster.command(...command).finally(() => {
+      hasEnded = true;
+    });
+    while (!hasEnded && readStep() !== moment && !existsSync(join(cluster.memberDirectory(primary!), moment)))
+      await nextTurn();
+    process.kill(supervisorPid, 'SIGKILL');
+    expect((await running).code, moment).toBe(1);
+    await cluster.waitForStatus('another supervisor', s => s.supervisorPid !== supervisorPid && s.ready);
+  }
+
+  it('goes back if the supervisor is killed during the conversion', async () => {
     await start('--provider', 'conda');
-    let rows = 1;
-    for (const step of steps) {
-      const { supervisorPid } = await cluster.waitUntilHealthy();
-      await query(`INSERT INTO t VALUES (${rows++})`);
-      let hasEnded = false;
-      const upgrading = cluster.command(...UPGRADE).finally(() => {
-        hasEnded = true;
-      });
-      // A short step may be missed. The kill then hits a later one, and the record says which.
-      const index = (name: UpgradeStep | null): number => (UPGRADE_STEPS as readonly unknown[]).indexOf(name);
-      const hasPgUpgradeBegun = (): boolean =>
-        step !== 'convert' || existsSync(join(cluster.data, 'upgrade/new-members/n1/data/postmaster.pid'));
-      const isDue = (at = index(readStep())): boolean =>
-        at > index(step) || (at === index(step) && hasPgUpgradeBegun());
-      while (!hasEnded && !isDue()) await nextTurn();
-      process.kill(supervisorPid!, 'SIGKILL');
-      const { stderr } = await upgrading;
-      expect(index(readStep()), stderr).toBeGreaterThanOrEqual(index(step));
-      const isCommitted = index(readStep()) >= index('swap');
-      expectSuccess(await cluster.up());
-      expect(await query(VERSION_AND_ROWS), step).toBe(`${isCommitted ? 18 : 17} ${rows}`);
-      if (!isCommitted) continue;
-      expectSuccess(await cluster.command(...UPGRADE));
-      expectSuccess(await cluster.command('cluster', 'upgrade', '--rollback', '--yes'));
-      expect(await query(VERSION_AND_ROWS)).toBe(`17 ${rows}`);
+    await query('CREATE UNLOGGED TABLE u AS SELECT 1 AS n');
+    for (const moment of ['convert', 'data/global/pg_control.old']) {
+      await killAt(moment, UPGRADE);
+      expect([await query(VERSION_AND_ROWS), await query('TABLE u')], moment).toEqual(['17 1', 1]);
     }
+  });
+
+  it.each([
+    ['check', 'roll-back'],
+    ['upgraded', 'rolled-back'],
+    ['data.before-upgrade', 'data.before-rollback-6'],
+  ])('finishes if the supervisor is killed at %s, and in the rollback at %s', async (first, second) => {
+    await start('--provider', 'conda');
+    await killAt(first, UPGRADE);
+    expectSuccess(await cluster.command(...UPGRADE));
+    await query('INSERT INTO t VALUES (1)');
+    expect(await query(VERSION_AND_ROWS)).toBe('18 2');
+    await killAt(second, ROLLBACK);
+    expectSuccess(await cluster.command(...ROLLBACK));
+    expect(await query(VERSION_AND_ROWS)).toBe('17 1');
   });
 });

@@ -298,7 +298,7 @@ export const ERROR_CATALOG = {
   'different-major': {
     message: '{member} runs PostgreSQL {running}, but PostgreSQL {installed} is installed there.',
     action:
-      'A server cannot use the data of another major version. Install PostgreSQL {running} again, then run `understudy cluster upgrade --postgres N` (one machine), or move the data into a new cluster with `understudy up --postgres N --from postgresql://… --follow`.',
+      'A server cannot use the data of another major version. Install PostgreSQL {running} again, then run `understudy cluster upgrade --postgres N`.',
     exit: 'refused',
   },
   'upgrade-refused': {
@@ -313,7 +313,8 @@ export const ERROR_CATALOG = {
   },
   'upgrade-unfinished': {
     message: 'The major upgrade has not finished: {why}.',
-    action: 'No data is lost. Run `understudy up` if the cluster is not running, then run the command again.',
+    action:
+      'No data is lost. Start Understudy where it has stopped, and run the command again. --rollback goes back instead.',
     exit: 'error',
   },
   'would-lose-data': {
@@ -488,8 +489,7 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'restore-running': {
-    message:
-      'Another `understudy restore` or `understudy cluster upgrade` is running for the cluster in {path} (process {pid}).',
+    message: 'Another `understudy restore` is running for the cluster in {path} (process {pid}).',
     action: 'Wait until it is done, or stop it, then run the command again. Nothing was done.',
     exit: 'refused',
   },

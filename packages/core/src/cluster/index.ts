@@ -14,6 +14,7 @@ export * from './failover-config.ts';
 export * from './failover-timing.ts';
 export * from './glossary.ts';
 export * from './lsn.ts';
+export * from './major-upgrade.ts';
 export * from './managed-roles.ts';
 export * from './member.ts';
 export * from './memory-sizing.ts';

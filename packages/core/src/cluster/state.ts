@@ -9,6 +9,7 @@
 import type { ClusterAccess } from './access-rules.ts';
 import { type CopyProgress } from './copy-progress.ts';
 import type { Lsn } from './lsn.ts';
+import { type MajorUpgrade } from './major-upgrade.ts';
 import type { MemberId, MemberSpec } from './member.ts';
 import type { ClusterSettings } from './postgres-settings.ts';
 import type { SlotHandover } from './replication-slot.ts';
@@ -149,8 +150,8 @@ export interface ClusterState {
   readonly slotHandover?: SlotHandover | undefined;
   /** The last crashed primary that was restarted in place. Stored before that restart. */
   readonly crashRestart?: CrashRestart | undefined;
-  /** Set to the new major version while all servers are stopped for pg_upgrade. */
-  readonly upgradingTo?: number | undefined;
+  /** The latest major upgrade. Absent if there has been none. */
+  readonly upgrade?: MajorUpgrade | undefined;
   /** Set while an operator has paused automatic failover. `atMs` is when the pause began. */
   readonly paused: { readonly atMs: number } | null;
   /**

@@ -8,7 +8,7 @@
 // - `released` is set once an operator has asked Understudy to stop managing the cluster.
 // - `standby` is set if the whole cluster replicates another cluster.
 
-import type { QuorumRule } from '../cluster/index.ts';
+import { isStoppedForUpgrade, type QuorumRule } from '../cluster/index.ts';
 import { bootstrapCluster } from './election/bootstrap.ts';
 import { participateInElection } from './election/election.ts';
 import { decideSplitBrainSafeguards } from './election/fencing.ts';
@@ -46,9 +46,13 @@ import { decideStandbyClusterActions } from './standby/decide.ts';
  */
 export function decideNextActions(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const report = getLocalMemberReport(view);
-  if (report === null) return [];
+  const { upgrade } = view.state;
+  if (report === null || isStoppedForUpgrade(upgrade)) return [];
   if (hasForeignSystemId(view.state, report))
-    return [createAlarmDecision('foreign-data', { systemId: report.systemId, expected: view.state.systemId })];
+    // During a step of an upgrade, the supervisor is about to replace the data.
+    return upgrade?.done.includes(view.self) === false
+      ? []
+      : [createAlarmDecision('foreign-data', { systemId: report.systemId, expected: view.state.systemId })];
   if (view.state.released !== undefined) return decideReleaseFromManagement(view, view.state.released);
   if (view.state.paused !== null) return decideWhilePaused(view);
   if (view.state.members[view.self] === undefined) return decideLeave(view, 'It is not a member of this cluster.');

@@ -4,7 +4,7 @@
 // and determines whose votes an election needs. The copy may be of any age, so its rule cannot be trusted. The
 // recovered state gets a new rule that requires a vote from every member.
 
-import type { ClusterState, MemberId } from '../cluster/index.ts';
+import { type ClusterState, isSystemOfUpgrade, type MemberId } from '../cluster/index.ts';
 import { getHighestTerm } from './model/view-queries.ts';
 import { isSameSyncQuorum } from './replication/cohort-plan.ts';
 import { buildStateWithNewStandbyLeader } from './standby/succession.ts';
@@ -134,7 +134,10 @@ export function findConflictWithPersistedState(
   // There is nothing to conflict with if the member no longer has the saved cluster's data (`promisedTerm` is 0), if
   // that cluster never had a primary, or if it was released from Understudy's management.
   if (promisedTerm === 0 || !savedState?.rule || savedState.released) return null;
-  if (savedState.systemId !== state.systemId || savedState.id !== state.id)
+  const hasMissedUpgrade =
+    isSystemOfUpgrade(state.upgrade, savedState.systemId) &&
+    (savedState.upgrade?.sequence ?? 0) < state.upgrade!.sequence;
+  if ((savedState.systemId !== state.systemId && !hasMissedUpgrade) || savedState.id !== state.id)
     return 'etcd holds another cluster of the same name';
   // An election among former synchronous standbys would lose the commits that only their successors have.
   if (

@@ -12,6 +12,7 @@ import {
   type ClusterState,
   formatSourceHosts,
   isElectable,
+  isStoppedForUpgrade,
   listSettingsThatChangeAnswers,
   type MemberId,
   type MemberReport,
@@ -49,8 +50,8 @@ export function buildTopology(
   if (state.standby) return buildStandbyClusterTopology(state, state.standby, reports);
   if (!rule)
     return { term: 0, primary: { kind: 'absent', reason: 'the cluster is being created' }, replicas: [], history: [] };
-  if (state.upgradingTo !== undefined) {
-    const reason = `the cluster is being upgraded to PostgreSQL ${state.upgradingTo}`;
+  if (isStoppedForUpgrade(state.upgrade)) {
+    const reason = 'the cluster is changing its major version of PostgreSQL';
     return { term: rule.term, primary: { kind: 'absent', reason }, replicas: [], history: [] };
   }
   const report = reports.get(rule.primary);
@@ -139,11 +140,13 @@ function toStandbyClusterReplica(
   return toRoutableServer(state, id, server.timeline);
 }
 
-/**
- * Returns the operator's pending request if it is a switchover or a restart of the primary, and null otherwise. Both
- * require draining the primary.
- */
-export function findOperationRequiringDrain({ intent, rule }: ClusterState): PendingOperatorRequest | null {
+/** Returns the pending switchover, restart of the primary or major upgrade for which routers drain, or null. */
+export function findOperationRequiringDrain({
+  intent,
+  rule,
+  upgrade,
+}: ClusterState): Pick<PendingOperatorRequest, 'id' | 'fromTerm'> | null {
+  if (upgrade?.step === 'drain') return { id: `upgrade-${upgrade.sequence}`, fromTerm: upgrade.fromTerm };
   if (intent?.kind === 'switchover') return intent;
   return intent?.kind === 'restart' && intent.member === rule?.primary ? intent : null;
 }

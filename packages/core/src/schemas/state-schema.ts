@@ -8,6 +8,7 @@
 // - `released` is present once an operator has taken the cluster out of Understudy's management.
 
 import * as z from 'zod';
+import { UPGRADE_STEPS } from '../cluster/major-upgrade.ts';
 import { MAX_APPLY_DELAY_MS } from '../cluster/member.ts';
 import { SLOT_FILE_PATH } from '../cluster/replication-slot.ts';
 import type { CommitQuorum } from '../cluster/rule.ts';
@@ -171,7 +172,25 @@ const schema = z.looseObject({
   settings: z.looseObject({ version: z.number().int(), values: z.record(z.string(), z.string()) }).optional(),
   proxies: z.array(z.string()).optional(),
   requiredFeatures: z.array(z.string()).optional(),
-  upgradingTo: z.number().int().optional(),
+  upgrade: z
+    .looseObject({
+      step: z.enum(UPGRADE_STEPS),
+      sequence: z.number().int(),
+      done: z.array(memberId),
+      declined: z.array(memberId).optional(),
+      from: z.number().int(),
+      to: z.number().int(),
+      provider: z.enum(['auto', 'system', 'conda']).optional(),
+      binDir: z.string().optional(),
+      isDryRun: z.boolean().optional(),
+      fromTerm: term,
+      oldSystemId: z.string(),
+      newSystemId: z.string().optional(),
+      fallbacks: z.array(memberId),
+      warnings: z.array(z.string()),
+      failure: z.looseObject({ step: z.enum(UPGRADE_STEPS), why: z.string() }).optional(),
+    })
+    .optional(),
   paused: z.looseObject({ atMs: z.number() }).nullable(),
   released: z.looseObject({ atMs: z.number(), done: z.array(memberId) }).optional(),
   durability: z.looseObject({

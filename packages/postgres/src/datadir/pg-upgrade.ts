@@ -7,11 +7,13 @@ import { timelineHistoryFileName, toHex8 } from '@understudy/core/wal';
 import {
   chownToAccount,
   postgresEnvironment,
+  readIfExists,
   runCommand,
   spawnOptionsForAccount,
   writeFileAtomically,
 } from '@understudy/os';
 import { copyFile, mkdtemp, readdir, rm } from '@understudy/os/fs';
+import { type Endpoint } from '../client/connection.ts';
 import { formatSessionOptions } from '../client/conninfo.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
@@ -80,8 +82,10 @@ export async function copyConfigurationToTarget(target: ServerSpec, oldDataDirec
 
 export interface PgUpgradeOptions {
   readonly target: ServerSpec;
-  readonly oldMajor: number;
-  readonly oldBinDirectory: string;
+  /** The old version's programs. */
+  readonly old: ServerSpec['provider'];
+  /** With hard links, the old directory is unusable once the new version has served clients. */
+  readonly links: boolean;
   readonly oldDataDirectory: string;
   readonly installUser: string;
   /** Set to only check the running old server. Without it, that server must have been shut down cleanly. */
@@ -90,8 +94,7 @@ export interface PgUpgradeOptions {
 }
 
 /**
- * Runs pg_upgrade in copy mode, which leaves the old directory usable. Throws an Error with pg_upgrade's output. A
- * server that pg_upgrade has started may still run after a failure.
+ * Runs pg_upgrade. Throws an Error with its output. A server that it has started may still run after a failure.
  */
 export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
   const { target, check } = options;
@@ -109,7 +112,7 @@ export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
       'log_destination=stderr',
     ].flatMap(setting => ['-c', setting]);
     const args = [
-      `--old-bindir=${options.oldBinDirectory}`,
+      `--old-bindir=${options.old.binDirectory}`,
       `--old-datadir=${options.oldDataDirectory}`,
       `--old-port=${check?.port ?? PRIVATE_PORT}`,
       `--old-options=${serverOptions.join(' ')}`,
@@ -119,6 +122,7 @@ export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
       `--new-options=${serverOptions.join(' ')} -c archive_mode=off`,
       `--username=${options.installUser}`,
       `--socketdir=${socketDirectory}`,
+      ...(options.links ? ['--link'] : []),
       check ? '--check' : `--jobs=${PARALLEL_JOBS}`,
     ];
     const { isSuccess, output } = await runUntilParentExits(join(provider.binDirectory, 'pg_upgrade'), args, options);
@@ -137,7 +141,7 @@ const KILL_WITH_PARENT_SCRIPT = '(read line <&3; kill -9 0) >/dev/null 2>&1 & ex
 function runUntilParentExits(
   program: string,
   args: readonly string[],
-  { target, oldMajor, check, signal }: PgUpgradeOptions,
+  { target, old, check, signal }: PgUpgradeOptions,
 ): Promise<{ readonly isSuccess: boolean; readonly output: string }> {
   return new Promise((resolve, reject) => {
     const child = spawn('/bin/sh', ['-c', KILL_WITH_PARENT_SCRIPT, 'sh', program, ...args], {
@@ -145,7 +149,7 @@ function runUntilParentExits(
       cwd: target.paths.memberDirectory,
       env: {
         ...postgresEnvironment(),
-        PGOPTIONS: formatSessionOptions(getInternalSessionSettings(oldMajor)),
+        PGOPTIONS: formatSessionOptions(getInternalSessionSettings(old.version.major)),
         ...(check && { PGPASSWORD: check.password }),
       },
       stdio: ['ignore', 'pipe', 'pipe', 'pipe'],
@@ -184,10 +188,17 @@ async function describeFailure(output: string, { account, paths }: ServerSpec): 
 }
 
 /**
- * Moves the upgraded directory from timeline 1 to `timeline`, and returns the system identifier. A promotion would do
- * that too, but any recovery empties the unlogged tables.
+ * Fills the target from the cleanly stopped old directory, and returns its system identifier. The new data is on
+ * `timeline`, whose history continues the old one, so that routers find their sessions' commits in it. A promotion
+ * would change the timeline too, but any recovery empties the unlogged tables. Throws like `runPgUpgrade`.
  */
-export async function switchUpgradedTimeline(target: ServerSpec, timeline: number): Promise<string> {
+export async function convertDataDirectory(options: PgUpgradeOptions, timeline: number): Promise<string> {
+  const { target, oldDataDirectory } = options;
+  const oldTimeline = (await readControlFile(oldDataDirectory)).timeline;
+  const oldHistory = await readIfExists(join(oldDataDirectory, 'pg_wal', timelineHistoryFileName(oldTimeline)));
+  // The configuration may have changed since the check.
+  await copyConfigurationToTarget(target, oldDataDirectory);
+  await runPgUpgrade(options);
   const { account, provider } = target;
   const directory = target.paths.dataDirectory;
   // The name is a minimum. pg_resetwal takes its timeline, and continues after the last existing segment.
@@ -198,8 +209,27 @@ export async function switchUpgradedTimeline(target: ServerSpec, timeline: numbe
   const { checkpointLsn, systemId } = await readControlFile(directory);
   await reservePromotionTimeline(account, directory, 1, timeline);
   const historyFile = join(directory, 'pg_wal', timelineHistoryFileName(timeline));
-  await writeFileAtomically(account, historyFile, `1\t${formatLsn(checkpointLsn)}\tupgraded\n`);
+  await writeFileAtomically(
+    account,
+    historyFile,
+    `${oldHistory}${oldTimeline}\t${formatLsn(checkpointLsn)}\tupgraded\n`,
+  );
   // pg_resetwal leaves wal_level = minimal in pg_control, with which the server could not start as a standby.
   await runSingleUser({ account, provider, directory, statements: [] });
   return systemId;
+}
+
+/** pg_upgrade keeps no planner statistics before PostgreSQL 18, and no extended statistics in 18. Throws an Error. */
+export async function analyzeUpgradedData(
+  { account, provider }: Pick<ServerSpec, 'account' | 'provider'>,
+  { host, port, user, password }: Endpoint,
+  signal: AbortSignal,
+): Promise<void> {
+  const { major } = provider.version;
+  const args = ['--all', '--analyze-in-stages', ...(major >= 18 ? ['--missing-stats-only'] : [])];
+  const login = { PGHOST: host, PGPORT: String(port), PGUSER: user, PGPASSWORD: password };
+  const env = { ...login, PGOPTIONS: formatSessionOptions(getInternalSessionSettings(major)) };
+  const options = { timeoutMs: PG_UPGRADE_TIMEOUT_MS, signal, env };
+  const { exitCode, stderr } = await runCommand(account, join(provider.binDirectory, 'vacuumdb'), args, options);
+  if (exitCode !== 0) throw new Error(`vacuumdb failed: ${stderr.trim()}`);
 }

@@ -255,6 +255,11 @@ function toOperationRequest(member: string | null, query: PlanQueryParameters): 
       return { kind, applyDelayMs, follows: follows ?? null };
     case 'upgrade':
       return { kind, allowDowngrade: query.allowDowngrade === 'true' };
+    case 'major-upgrade':
+      if (query.major === undefined) throw new UnderstudyError('bad-request', { why: 'major is missing' });
+      return { kind, to: query.major };
+    case 'confirm-upgrade':
+    case 'rollback-upgrade':
     case 'pause':
     case 'resume':
     case 'release':

@@ -6,7 +6,7 @@ import type { Context, Hono, MiddlewareHandler } from 'hono';
 import { bodyLimit } from 'hono/body-limit';
 import * as z from 'zod';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
-import { applyDelayMsSchema, memberIdSchema } from './request-schemas.ts';
+import { applyDelayMsSchema, majorSchema, memberIdSchema } from './request-schemas.ts';
 import { rejectCrossSiteRequests, requireToken } from './security.ts';
 
 /** Request bodies hold only a name and a few numbers. */
@@ -88,7 +88,10 @@ function defineOperation<T extends { readonly timeoutMs?: number | undefined }>(
 }
 
 /** Defines an operation that has no parameters besides the timeout. */
-function defineSimpleOperation(kind: 'pause' | 'resume' | 'release' | 'shutdown', summary: string): ApiOperation {
+function defineSimpleOperation(
+  kind: 'confirm-upgrade' | 'rollback-upgrade' | 'pause' | 'resume' | 'release' | 'shutdown',
+  summary: string,
+): ApiOperation {
   return defineOperation(`post /${kind}`, summary, timeoutOnlyBody, () => ({ kind }));
 }
 
@@ -180,6 +183,20 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
     z.strictObject({ allowDowngrade: optionalBoolean, timeoutMs }),
     ({ allowDowngrade }) => ({ kind: 'upgrade', allowDowngrade }),
   ),
+  defineOperation(
+    'post /major-upgrade',
+    'Begin an upgrade to a new major version. The status shows its progress.',
+    z.strictObject({
+      to: majorSchema,
+      provider: z.enum(['auto', 'system', 'conda']).optional(),
+      binDir: z.string().startsWith('/').max(1024).optional(),
+      isDryRun: optionalBoolean,
+      timeoutMs,
+    }),
+    ({ to, provider, binDir, isDryRun }) => ({ kind: 'major-upgrade', to, provider, binDir, isDryRun }),
+  ),
+  defineSimpleOperation('confirm-upgrade', 'Begin to delete the data from before a major upgrade.'),
+  defineSimpleOperation('rollback-upgrade', 'Begin to go back to the data from before a major upgrade.'),
   defineSimpleOperation('pause', 'Take no automatic action.'),
   defineSimpleOperation('resume', 'Take automatic actions again.'),
   defineSimpleOperation('release', 'Let all servers go on without Understudy, and end the services of the members.'),

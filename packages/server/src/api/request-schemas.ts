@@ -6,6 +6,7 @@ import type { OperationRequest } from './facade.ts';
 
 /** A member ID: a lowercase letter followed by up to 15 lowercase letters or digits. */
 export const memberIdSchema: z.ZodString = z.string().regex(/^[a-z][a-z0-9]{0,15}$/, 'is not the name of a member');
+export const majorSchema: z.ZodNumber = z.number().int().min(15).max(19);
 export const applyDelayMsSchema: z.ZodNumber = z.number().int().min(0).max(MAX_APPLY_DELAY_MS);
 
 export const PLANNABLE_OPERATIONS: readonly [OperationRequest['kind'], ...OperationRequest['kind'][]] = [
@@ -18,6 +19,9 @@ export const PLANNABLE_OPERATIONS: readonly [OperationRequest['kind'], ...Operat
   'resume',
   'restart',
   'upgrade',
+  'major-upgrade',
+  'confirm-upgrade',
+  'rollback-upgrade',
   'move',
   'release',
   'promote',
@@ -41,6 +45,8 @@ export interface PlanQueryParameters {
   readonly follows?: string | undefined;
   /** For `promote`: promote even if the source cluster still accepts writes, which causes split brain. */
   readonly split?: 'true' | 'false' | undefined;
+  /** For `major-upgrade`: the new version. */
+  readonly major?: number | undefined;
   readonly standbyOf?: string | undefined;
 }
 
@@ -55,6 +61,7 @@ export const planQuerySchema: z.ZodType<PlanQueryParameters> = z.strictObject({
   applyDelayMs: z.coerce.number().pipe(applyDelayMsSchema).optional(),
   follows: memberIdSchema.optional(),
   split: z.enum(['true', 'false']).optional(),
+  major: z.coerce.number().pipe(majorSchema).optional(),
   standbyOf: z.string().max(4096).optional(),
 });
 

@@ -11,6 +11,7 @@ import type {
   ReplayBlocker,
   TermRecord,
 } from '@understudy/core/cluster';
+import { type MajorUpgrade } from '@understudy/core/cluster';
 import type { LogicalSlotRisk } from '@understudy/core/failover';
 
 import type { CapacityLimit, ReadSummary, RouterTraffic } from '@understudy/core/routing';
@@ -75,11 +76,8 @@ export interface StatusDocument {
   readonly versions?: Readonly<Record<string, readonly string[]>> | undefined;
   /** Present while the configuration file has settings that are invalid or not in effect. */
   readonly settingsWarning?: string | undefined;
-  /**
-   * Present from a major upgrade until it is confirmed or rolled back. `directory` holds the old version's data. `to`
-   * is null if the record of the upgrade cannot be read.
-   */
-  readonly unconfirmedUpgrade?: { readonly to: Integer | null; readonly directory: string } | undefined;
+  /** The latest major upgrade, if there has been one. */
+  readonly majorUpgrade?: MajorUpgradeStatus | undefined;
   readonly endpoints: { readonly router: string; readonly http: string };
   readonly members: readonly MemberStatus[];
   readonly router: RouterStatus;
@@ -515,3 +513,8 @@ export interface SessionActivity {
 }
 
 export type ActivityAction = 'cancel' | 'terminate';
+
+export interface MajorUpgradeStatus extends Pick<MajorUpgrade, 'step' | 'from' | 'to' | 'warnings' | 'failure'> {
+  /** The members that have not completed the step. */
+  readonly pending: readonly string[];
+}

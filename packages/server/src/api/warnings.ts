@@ -57,8 +57,8 @@ export function findResourceWarnings(
     archive,
     reads,
     settingsWarning,
-    unconfirmedUpgrade: upgrade,
-  }: Pick<StatusDocument, 'archive' | 'reads' | 'settingsWarning' | 'unconfirmedUpgrade'>,
+    majorUpgrade: upgrade,
+  }: Pick<StatusDocument, 'archive' | 'reads' | 'settingsWarning' | 'majorUpgrade'>,
   nowMs: number,
 ): readonly ResourceWarning[] {
   const { disk, members, certificates, etcd } = usage;
@@ -103,13 +103,11 @@ export function findResourceWarnings(
     );
   if (reads?.warning !== undefined) warn('replicas-unused', null, reads.warning);
   if (settingsWarning !== undefined) warn('settings-not-applied', null, settingsWarning);
-  if (upgrade !== undefined)
+  if (upgrade?.step === 'upgraded')
     warn(
       'upgrade-unconfirmed',
       null,
-      upgrade.to === null
-        ? `The record of a major upgrade cannot be read, so the upgrade can be neither confirmed nor rolled back, and data of the old version may remain in ${upgrade.directory}. \`understudy cluster upgrade --confirm --dry-run\` names the file and the cause.`
-        : `The upgrade to PostgreSQL ${upgrade.to} is not confirmed, so the data of the old version still takes disk space in ${upgrade.directory}. \`understudy cluster upgrade --confirm\` deletes it.`,
+      `The upgrade to PostgreSQL ${upgrade.to} is not confirmed, so the data of the old version still takes disk space. \`understudy cluster upgrade --confirm\` deletes it.`,
     );
   return warnings;
 }

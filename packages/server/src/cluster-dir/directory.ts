@@ -32,15 +32,23 @@ export interface MarkerFileContent {
    */
   readonly port: number;
   readonly httpPort: number;
+  /** The binaries of the other major versions that this machine has run, before an upgrade or its rollback. */
+  readonly formerBinaries?: readonly RecordedBinaries[] | undefined;
 }
 
+export type RecordedBinaries = Pick<MarkerFileContent, 'provider' | 'binDir' | 'major'>;
+
+const binariesShape = {
+  provider: z.enum(['embedded', 'system', 'conda']),
+  binDir: z.string().optional(),
+  major: z.number().int(),
+};
 const schema: z.ZodType<MarkerFileContent> = z.strictObject({
   schema: z.literal(1),
   cluster: z.string(),
   createdAtMs: z.number(),
-  provider: z.enum(['embedded', 'system', 'conda']),
-  binDir: z.string().optional(),
-  major: z.number().int(),
+  ...binariesShape,
+  formerBinaries: z.array(z.strictObject(binariesShape)).optional(),
   port: z.number().int(),
   httpPort: z.number().int(),
 });
@@ -72,7 +80,8 @@ export async function inspectClusterDirectory(paths: ClusterPaths): Promise<Clus
   return { kind: 'ours', marker: await readMarker(paths.marker) };
 }
 
-async function readMarker(path: string): Promise<MarkerFileContent> {
+/** Throws `state-corrupt` or `state-newer`. */
+export async function readMarker(path: string): Promise<MarkerFileContent> {
   try {
     const value = JSON.parse(await readFile(path, 'utf8')) as { schema?: unknown };
     if (typeof value.schema === 'number' && value.schema > 1)
@@ -150,11 +159,14 @@ export async function requireMatchingMajorVersion(
   binariesVersion: string,
 ): Promise<void> {
   if (!(await isAccessible(paths.members))) return;
+  // The marker changes before the data does. The supervisor completes an interrupted upgrade or rollback.
+  const marker = await readMarker(paths.marker).catch(() => null);
+  const former = marker?.major === major ? (marker.formerBinaries ?? []) : [];
   for (const id of await readdir(paths.members)) {
     const file = join(paths.members, id, 'data', 'PG_VERSION');
     if (!(await isAccessible(file))) continue;
     const found = (await readFile(file, 'utf8')).trim();
-    if (found !== String(major))
+    if (![{ major }, ...former].some(each => found === String(each.major)))
       throw new UnderstudyError('wrong-pg-version', {
         path: join(paths.members, id, 'data'),
         found,

@@ -8,7 +8,7 @@ import { resolveDataDirectory } from '@understudy/postgres/config';
 import { memberPaths, readPostmasterPidFile, stagingDirectoryPath } from '@understudy/postgres/formats';
 import { findListeningPostmasterPid } from '@understudy/postgres/instance';
 import { isProcessAlive } from './lock.ts';
-import { clusterPaths } from './paths.ts';
+import { clusterPaths, upgradePaths } from './paths.ts';
 
 const POLL_MS = 20;
 
@@ -30,11 +30,9 @@ export async function requireServersStopped(directory: string): Promise<void> {
 }
 
 async function listMemberDirectories(directory: string): Promise<readonly string[]> {
-  const { members, upgradeStaging } = clusterPaths(directory);
-  const directories: string[] = [];
-  for (const parent of await filterAccessible([members, upgradeStaging]))
-    directories.push(...(await readdir(parent)).map(id => join(parent, id)));
-  return directories;
+  const { members } = clusterPaths(directory);
+  const directories = ((await isAccessible(members)) ? await readdir(members) : []).map(id => join(members, id));
+  return [...directories, ...(await filterAccessible(directories.map(member => upgradePaths(member).staging)))];
 }
 
 /** Includes the staging directory, in which an unfinished import (`up --from … --follow`) runs its server. */

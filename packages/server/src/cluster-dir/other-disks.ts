@@ -1,5 +1,5 @@
-// Finds the members' directories that an operator has put on other disks. A restore and a major upgrade build the new
-// data in the cluster's directory, and keep the previous data intact, so only a linked pg_wal passes to the new data.
+// Finds the members' directories that an operator has put on other disks. A restore builds the new data in the
+// cluster's directory, and keeps the previous data intact, so only a linked pg_wal passes to the new data.
 
 import { basename, dirname, join } from 'node:path';
 import { choosePostgresOsAccount, errnoOf, isAccessible } from '@understudy/os';

@@ -56,12 +56,6 @@ export interface ClusterPaths {
   readonly restoreStaging: string;
   /** Where backups are restored to verify that they are usable. */
   readonly restoreVerification: string;
-  /** Exists from the start of a major upgrade until it is confirmed or undone. */
-  readonly upgradeRecord: string;
-  /** Holds `upgradeStaging`, and later the previous version's data. */
-  readonly upgrade: string;
-  /** Where the new version's member directory is built before it replaces `members`. */
-  readonly upgradeStaging: string;
   /** The generated certificate authority and the router's certificate, with their keys. */
   readonly tls: string;
 }
@@ -91,9 +85,6 @@ export function clusterPaths(root: string): ClusterPaths {
     preRestore: join(root, 'kept'),
     restoreStaging: join(root, 'brought-back'),
     restoreVerification: join(root, 'proof'),
-    upgradeRecord: join(root, 'upgrade.json'),
-    upgrade: join(root, 'upgrade'),
-    upgradeStaging: join(root, 'upgrade', 'new-members'),
     tls: join(root, 'tls'),
   };
 }
@@ -103,4 +94,18 @@ export function clusterPaths(root: string): ClusterPaths {
  */
 export function memberDirectory(paths: ClusterPaths, id: MemberId): string {
   return join(paths.members, id);
+}
+
+/** Returns the paths that a major upgrade uses in a member's directory. */
+export function upgradePaths(
+  member: string,
+): Readonly<Record<'staging' | 'conversionMarker' | 'previous' | 'rolledBackPrefix', string>> {
+  return {
+    /** Laid out like a member's directory. pg_upgrade builds the primary's new data there. */
+    staging: join(member, 'upgrade'),
+    /** Exists once pg_upgrade may have touched the old data. */
+    conversionMarker: join(member, 'upgrade', 'converting'),
+    previous: join(member, 'data.before-upgrade'),
+    rolledBackPrefix: join(member, 'data.before-rollback-'),
+  };
 }

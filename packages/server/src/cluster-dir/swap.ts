@@ -3,12 +3,12 @@
 
 import { basename, join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
-import { syncDirectory } from '@understudy/os';
-import { existsSync, readFileSync, renameSync, rmSync } from '@understudy/os/fs';
+import { choosePostgresOsAccount, makePrivateDirectory, syncDirectory } from '@understudy/os';
+import { existsSync, readdirSync, readFileSync, renameSync, rmSync, statSync } from '@understudy/os/fs';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { ensureTraversableDirectory } from './directory.ts';
 import { transferWalLocations } from './other-disks.ts';
-import type { ClusterPaths } from './paths.ts';
+import { type ClusterPaths, upgradePaths } from './paths.ts';
 
 type SwapPaths = Pick<ClusterPaths, 'swapMarker' | 'members' | 'state' | 'preRestore'>;
 
@@ -56,7 +56,15 @@ export async function commitDataSwap({ swapMarker }: Pick<ClusterPaths, 'swapMar
 export async function finishDataSwap({ swapMarker, members, preRestore }: SwapPaths): Promise<void> {
   const marker = committedMarkerPath(swapMarker);
   if (!existsSync(marker)) return;
-  await transferWalLocations(join(readPreviousDataDirectory(marker, preRestore), 'members'), members);
+  const previousMembers = join(readPreviousDataDirectory(marker, preRestore), 'members');
+  await transferWalLocations(previousMembers, members);
+  // An unconfirmed upgrade can still be rolled back, unless the member's directory was on another disk.
+  for (const id of existsSync(previousMembers) ? readdirSync(previousMembers) : []) {
+    const { previous } = upgradePaths(join(previousMembers, id));
+    if (!existsSync(previous) || statSync(join(previousMembers, id)).dev !== statSync(members).dev) continue;
+    await makePrivateDirectory(await choosePostgresOsAccount(), join(members, id));
+    renameSync(previous, upgradePaths(join(members, id)).previous);
+  }
   rmSync(marker);
 }
 

@@ -1,120 +1,371 @@
-// The supervisor's part of a major upgrade: the steps from `hold` to `swap`, during which the router holds statements.
-// `understudy cluster upgrade --postgres` has run the check before, and written the upgrade's record.
+// Carries out one machine's part of each step of a major upgrade (core/src/cluster/major-upgrade.ts). The supervisor
+// does this work, because it replaces the agents' programs and data. A restarted supervisor repeats the current step.
 
-import { randomUUID } from 'node:crypto';
-import type { PostgresError, Settings } from '@understudy/core/cluster';
-import { findUpgradeStateBlocker, type UpgradeStep } from '@understudy/core/failover';
-import { validateSettings } from '@understudy/postgres/config';
-import { copyConfigurationToTarget, runPgUpgrade, switchUpgradedTimeline } from '@understudy/postgres/datadir';
-import { memberPaths } from '@understudy/postgres/formats';
-import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
-import { findOrInstallPostgres, type PostgresInstallation } from '../provision/binaries.ts';
-import { requireNothingLeftBehind } from '../provision/upgrade/check.ts';
-import { recoverUpgrade } from '../provision/upgrade/directories.ts';
+import { join } from 'node:path';
+import type { ClusterState, MajorUpgrade, MemberId, PostgresSettings, UnsavedEvent } from '@understudy/core/cluster';
 import {
-  buildTargetSpec,
-  readUpgradeRecord,
-  type UpgradeRecord,
-  writeUpgradeRecord,
-} from '../provision/upgrade/record.ts';
-import type { EmbeddedStore } from '../store/embedded.ts';
-import type { Supervisor } from './supervisor.ts';
+  commitRollback,
+  commitUpgrade,
+  completeUpgradeStep,
+  declineRollback,
+  failUpgradeStep,
+  isCancellable,
+  listFallbackCandidates,
+  superviseUpgrade,
+} from '@understudy/core/failover';
+import { findOperationRequiringDrain } from '@understudy/core/routing';
+import { isAccessible, monotonicMs, pollUntil, SerialQueue, sleep, writeFileAtomically } from '@understudy/os';
+import { rename } from '@understudy/os/fs';
+import { type Endpoint, superuserLoginWithFallbacks } from '@understudy/postgres/client';
+import { analyzeUpgradedData, convertDataDirectory } from '@understudy/postgres/datadir';
+import { readControlFile } from '@understudy/postgres/formats';
+import type { PostgresProvider } from '@understudy/postgres/install';
+import type { StatusDocument } from '../api/types.ts';
+import { type ClusterPaths, memberDirectory, upgradePaths } from '../cluster-dir/paths.ts';
+import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
+import type { PostgresInstallation } from '../provision/binaries.ts';
+import {
+  findFormerInstallation,
+  findInstallationWithTools,
+  recordInstallation,
+} from '../provision/upgrade/binaries.ts';
+import {
+  type CheckedUpgrade,
+  checkUpgrade,
+  queryRows,
+  requireAcceptedSettings,
+  requireNothingLeftBehind,
+} from '../provision/upgrade/check.ts';
+import {
+  discardConvertedData,
+  holdsSystem,
+  removeLinkedData,
+  removeOldData,
+  switchToNewData,
+  switchToOldData,
+  type UpgradedMember,
+} from '../provision/upgrade/directories.ts';
+import type { SourcedSettings } from '../settings/load.ts';
+import type { TlsFiles } from '../settings/service.ts';
+import type { ClusterView } from '../status/cluster-view.ts';
+import type { EventLog } from '../status/event-log.ts';
+import type { StoreWithCurrentState } from '../store/cached-store.ts';
+import { createUnsavedEvent } from './processes/member-process.ts';
+import { discardSpares, spawnSpares } from './processes/spawn-program.ts';
 
-export interface MajorUpgradeContext {
-  readonly supervisor: Supervisor;
+const POLL_MS = 20;
+const STORE_RETRY_MS = 200;
+const STEP_RETRY_MS = 5000;
+/** How long the archiver, or a replica that is to keep the old data, may take to catch up. */
+const CATCH_UP_TIMEOUT_MS = 30_000;
+
+export interface UpgradeMachine extends PostgresInstallation, SourcedSettings {
   readonly paths: ClusterPaths;
-  readonly store: EmbeddedStore;
-  readonly settings: Settings;
-  /** Aborted when the supervisor stops. */
+  readonly store: StoreWithCurrentState;
+  readonly events: EventLog;
+  readonly secrets: () => ClusterSecrets;
+  readonly machineTls: TlsFiles | null;
+  readonly localMember: MemberId | null;
+}
+
+export interface UpgradeControls {
+  readonly view: ClusterView;
+  readonly status: () => StatusDocument;
+  readonly operatorSettings: () => PostgresSettings;
+  /** Stops the member's agent and server. */
+  readonly stopMember: (id: MemberId) => Promise<void>;
+  /** Starts the agents that `holds` no longer names. */
+  readonly startMembers: () => void;
+  readonly useProvider: (provider: PostgresProvider) => void;
+}
+
+/** One step, as this machine has seen it begin. `signal` is aborted when the next one begins. */
+interface Step {
+  readonly upgrade: MajorUpgrade;
+  readonly primary: MemberId | undefined;
+  /** The members on this machine, with the primary first, because clients wait for it. */
+  readonly ids: readonly MemberId[];
   readonly signal: AbortSignal;
-  /** Makes the supervisor start servers with these binaries from now on. */
-  readonly useInstallation: (installation: PostgresInstallation) => void;
-  readonly report: (message: string) => void;
 }
 
-/**
- * Performs the upgrade that the record asks for, if any. After a failure before the swap, the servers start again with
- * the old version, and the record says why. Throws if the servers cannot be started with either version.
- */
-export async function performRequestedUpgrade(context: MajorUpgradeContext): Promise<void> {
-  const { supervisor, paths, store, report } = context;
-  const request = await readUpgradeRecord(paths);
-  if (request?.step !== 'check' || request.failure !== undefined) return;
-  const { major } = request.to;
-  let record = request;
-  const begin = async (step: UpgradeStep, changes: Partial<UpgradeRecord> = {}): Promise<void> => {
-    context.signal.throwIfAborted();
-    record = await writeUpgradeRecord(paths, { ...record, ...changes, step });
-  };
-  const requireUnchangedCluster = (): void => {
-    const blocker = findUpgradeStateBlocker(store.current.state, request.member);
-    if (blocker !== null) throw new Error(blocker);
-  };
-  try {
-    const { provider, binDir = null } = request.to;
-    const installation = await findOrInstallPostgres({ provider, binDir, postgresMajor: major });
-    requireUnchangedCluster();
-    await begin('hold');
-    report(`The upgrade to PostgreSQL ${major} begins. New statements wait in the router.`);
-    await drainPrimary(context, request);
-    // A consumer may have created its slot again since the check.
-    await requireNothingLeftBehind(paths, store.current.state);
-    await begin('stop');
-    await supervisor.suspendServers();
-    store.forgetReports();
-    requireUnchangedCluster();
-    await begin('convert');
-    const data = await convert(context, request, installation);
-    requireUnchangedCluster();
-    await begin('swap', { data });
-    context.useInstallation(installation);
-    report(`The data of ${request.member} was upgraded to PostgreSQL ${major}. The replicas are copied again.`);
-  } catch (error) {
-    const { message, detail } = error as Partial<PostgresError>;
-    const failure = detail ? `${message}: ${detail}` : String(message);
-    record = { ...record, failure: context.signal.aborted ? 'the cluster was stopped' : failure };
-    report(`The upgrade to PostgreSQL ${major} failed, and the cluster keeps its version: ${record.failure}`);
-    if (record.step !== 'check') await supervisor.suspendServers();
+export class MajorUpgradeRunner {
+  readonly #machine: UpgradeMachine;
+  readonly #controls: UpgradeControls;
+  readonly #steps = new SerialQueue();
+  readonly #held = new Set<MemberId>();
+  #current: { readonly key: string; readonly ended: AbortController } | null = null;
+  #checked: CheckedUpgrade | null = null;
+  #drainedId: string | null = null;
+  #heartbeat: NodeJS.Timeout | undefined;
+  #isStopped = false;
+
+  constructor(machine: UpgradeMachine, controls: UpgradeControls) {
+    this.#machine = machine;
+    this.#controls = controls;
   }
-  await recoverUpgrade(paths, store, record);
-  if (!context.signal.aborted) supervisor.resumeServers();
-  if (record.failure !== undefined) await writeUpgradeRecord(paths, { ...record, step: 'check' });
-}
 
-/**
- * Lets open transactions end as before a restart of the primary, then tells the routers that no server is available.
- * The agents make no decisions any more, so they do not act on the restart request.
- */
-async function drainPrimary(
-  { supervisor, store, settings }: MajorUpgradeContext,
-  { member, to }: UpgradeRecord,
-): Promise<void> {
-  const id = randomUUID();
-  const drained = supervisor.stopDecisionsAndAwaitDrain(id, settings.failover.drainTimeoutMs);
-  const { state } = store.current;
-  const intent = { kind: 'restart', id, member, startedAtMs: 0, fromTerm: state.rule!.term, atMs: Date.now() } as const;
-  await store.update(latest => ({ ...latest, intent }));
-  await drained;
-  await store.update(latest => ({ ...latest, intent: null, upgradingTo: to.major }));
-}
+  /** True while the member's agent must not start. */
+  holds(id: MemberId): boolean {
+    return this.#held.has(id);
+  }
 
-async function convert(
-  { paths, store, settings, signal }: MajorUpgradeContext,
-  record: UpgradeRecord,
-  installation: PostgresInstallation,
-): Promise<NonNullable<UpgradeRecord['data']>> {
-  const { member } = record;
-  const target = await buildTargetSpec(paths, member, installation, settings.postgres);
-  const oldDataDirectory = memberPaths(memberDirectory(paths, member)).dataDirectory;
-  // The configuration may have changed since the check.
-  await copyConfigurationToTarget(target, oldDataDirectory);
-  await runPgUpgrade({ ...record, target, oldMajor: record.from.major, oldDataDirectory, signal });
-  const timeline = store.current.state.rule!.timeline + 1;
-  const systemId = await switchUpgradedTimeline(target, timeline);
-  const values = Object.entries(store.current.state.postgres?.values ?? {}).flatMap(([name, value]) =>
-    value === null ? [] : [[name, value] as const],
-  );
-  const rejection = await validateSettings(target.provider, target.account, Object.fromEntries(values));
-  if (rejection !== null) throw new Error(rejection);
-  return { member, major: record.to.major, systemId, timeline, atMs: Date.now() };
+  /** Must be called with each state, before agents are started for it. */
+  onState({ upgrade, members, rule }: ClusterState): void {
+    if (upgrade === undefined || this.#isStopped) return;
+    const primary = rule?.primary;
+    const local = Object.keys(members).filter(id => (this.#machine.localMember ?? id) === id);
+    const key = `${upgrade.sequence} ${local}`;
+    if (key === this.#current?.key) return;
+    this.#current?.ended.abort();
+    this.#current = { key, ended: new AbortController() };
+    const ids = local.toSorted((a, b) => Number(b === primary) - Number(a === primary));
+    const step = { upgrade, primary, ids, signal: this.#current.ended.signal };
+    if (upgrade.step !== 'check') for (const id of ids) this.#held.add(id);
+    if (isCancellable(upgrade.step) || upgrade.step === 'roll-back') void this.#supervise(step);
+    void this.#steps.run(() => this.#runUntilDone(step));
+  }
+
+  onDrained(operationId: string): void {
+    this.#drainedId = operationId;
+  }
+
+  /** Interrupts the current step. The other machines, or the next start, cancel an unfinished conversion. */
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    this.#current?.ended.abort();
+    await this.#steps.drain();
+    clearInterval(this.#heartbeat);
+    discardSpares();
+  }
+
+  get #state(): ClusterState {
+    return this.#machine.store.current.state;
+  }
+
+  get #primaryEndpoint(): Endpoint {
+    const { host, port } = this.#state.members[this.#state.rule!.primary]!;
+    return { host, port, ...superuserLoginWithFallbacks(this.#machine.secrets()), tls: this.#machine.machineTls };
+  }
+
+  #member(id: MemberId): UpgradedMember {
+    const { account, paths } = this.#machine;
+    return { account, directory: memberDirectory(paths, id), stop: () => this.#controls.stopMember(id) };
+  }
+
+  /** Changes the state unless the step has ended, and retries for as long as it lasts. Never rejects. */
+  async #update({ upgrade, signal }: Step, change: (state: ClusterState) => ClusterState): Promise<void> {
+    const { store, events } = this.#machine;
+    while (!signal.aborted && this.#state.upgrade?.sequence === upgrade.sequence) {
+      const { revision, state } = store.current;
+      const next = change(state);
+      if (next === state) return;
+      const result = await store.compareAndSwap(revision, next).catch(() => sleep(STORE_RETRY_MS, signal));
+      if (result?.kind !== 'done') continue;
+      const { to, step, failure } = next.upgrade!;
+      const message = `The upgrade to PostgreSQL ${to} has reached the step "${step}"${failure ? `: ${failure.why}` : ''}.`;
+      if (step !== upgrade.step) events.append(createUnsavedEvent('decision', null, message));
+      return;
+    }
+  }
+
+  async #supervise(step: Step): Promise<void> {
+    const { failover } = this.#machine.settings;
+    const beganAtMs = monotonicMs();
+    const seenAtMs = new Map<MemberId, number>();
+    while (!step.signal.aborted) {
+      await sleep(failover.heartbeatMs, step.signal);
+      await this.#update(step, state => {
+        const nowMs = monotonicMs();
+        for (const id of [...step.ids, ...this.#controls.view.recentReports().keys()]) seenAtMs.set(id, nowMs);
+        const isSilent = (id: MemberId) => nowMs - (seenAtMs.get(id) ?? beganAtMs) > failover.replicaTimeoutMs;
+        return superviseUpgrade(state, Object.keys(state.members).filter(isSilent), nowMs - beganAtMs, failover);
+      });
+    }
+  }
+
+  async #runUntilDone(step: Step): Promise<void> {
+    for (let reported = ''; !step.signal.aborted; await sleep(STEP_RETRY_MS, step.signal)) {
+      try {
+        return await this.#run(step);
+      } catch (error) {
+        clearInterval(this.#heartbeat);
+        const why = this.#describe(error);
+        if (isCancellable(step.upgrade.step)) return await this.#update(step, state => failUpgradeStep(state, why));
+        const message = `The step "${step.upgrade.step}" of the major upgrade cannot finish. Cause: ${why}. What to do: Remove the cause; the step is retried automatically.`;
+        const event: UnsavedEvent = createUnsavedEvent('alarm', this.#machine.localMember, message);
+        if (why !== reported && !step.signal.aborted) this.#machine.events.append(event);
+        reported = why;
+      }
+    }
+  }
+
+  #describe(error: unknown): string {
+    const { message, detail } = error as Error & { detail?: string };
+    const { localMember } = this.#machine;
+    return `${localMember ? `on ${localMember}, ` : ''}${message}${detail ? `: ${detail}` : ''}`.replace(/\.$/, '');
+  }
+
+  async #run(step: Step): Promise<void> {
+    const { upgrade, ids, primary } = step;
+    let warnings: readonly string[] = [];
+    switch (upgrade.step) {
+      case 'check':
+        warnings = await this.#check(step);
+        break;
+      case 'drain':
+      case 'convert': {
+        if (ids[0] !== primary) return;
+        const conversion = this.#checked?.conversion;
+        if (!conversion) throw new Error('Understudy was restarted');
+        return await (upgrade.step === 'drain' ? this.#drain(step) : this.#convert(step, conversion));
+      }
+      case 'upgraded':
+        await this.#resume(step, upgrade.to, member => switchToNewData(member, upgrade));
+        for (const id of ids) await removeLinkedData(this.#member(id));
+        if (ids[0] === primary && !upgrade.done.includes(primary!)) warnings = await this.#finishPrimary(step);
+        break;
+      case 'confirmed':
+        await this.#resume(step, upgrade.to, async () => undefined);
+        for (const id of ids) await removeOldData(this.#member(id));
+        break;
+      case 'cancelled':
+        await this.#resume(step, upgrade.from, discardConvertedData);
+        break;
+      case 'roll-back':
+        return await this.#rollBack(step);
+      case 'rolled-back':
+        await this.#resume(step, upgrade.from, member => switchToOldData(member, upgrade));
+        break;
+      default:
+        upgrade.step satisfies never;
+    }
+    await this.#update(step, state => completeUpgradeStep(state, ids, warnings));
+  }
+
+  async #check({ ids, signal }: Step): Promise<readonly string[]> {
+    const { paths, provider, secrets } = this.#machine;
+    const { operatorSettings, status } = this.#controls;
+    const [state, primary] = [this.#state, this.#primaryEndpoint];
+    const inputs = { paths, provider, state, ids, primary, signal };
+    this.#checked = await checkUpgrade({ ...inputs, credentials: secrets(), operatorSettings: operatorSettings() });
+    if (this.#checked.conversion === null) return this.#checked.warnings;
+    // WAL that is not archived when the old version stops is never archived.
+    const isArchiving = () => !state.archive?.to || status().archive?.state === 'archiving' || null;
+    if (!(await pollUntil(isArchiving, { timeoutMs: CATCH_UP_TIMEOUT_MS, intervalMs: POLL_MS, signal })))
+      throw new Error('WAL is not being archived; `understudy status` says why');
+    if (!state.upgrade!.isDryRun) {
+      // Clients then wait neither for the next agent to load, nor for a long shutdown checkpoint.
+      spawnSpares(['agent/main']);
+      await queryRows(primary, 'CHECKPOINT');
+    }
+    return this.#checked.warnings;
+  }
+
+  async #drain(step: Step): Promise<void> {
+    const isDrained = () => this.#drainedId === findOperationRequiringDrain(this.#state)?.id || null;
+    const timeoutMs = this.#machine.settings.failover.drainTimeoutMs;
+    await pollUntil(isDrained, { timeoutMs, intervalMs: POLL_MS, signal: step.signal });
+    // A consumer may have created its slot again since the check.
+    await requireNothingLeftBehind(this.#primaryEndpoint);
+    await this.#update(step, state => completeUpgradeStep(state, step.ids));
+  }
+
+  async #convert(step: Step, conversion: NonNullable<CheckedUpgrade['conversion']>): Promise<void> {
+    const { signal } = step;
+    const { primary, timeline } = this.#state.rule!;
+    const member = this.#member(primary);
+    await writeFileAtomically(member.account, upgradePaths(member.directory).conversionMarker, '');
+    this.#reportInPlaceOfAgent(primary);
+    await member.stop();
+    const { checkpointLsn } = await readControlFile(conversion.oldDataDirectory);
+    const newSystemId = await convertDataDirectory({ ...conversion, signal }, timeline + 1).catch(async error => {
+      // The copy may have filled the disk on which the failure is to be recorded.
+      await discardConvertedData(member);
+      throw error;
+    });
+    await requireAcceptedSettings(conversion.target, this.#state, this.#controls.operatorSettings());
+    const findFallbacks = (): readonly MemberId[] | null => {
+      const caughtUp = listFallbackCandidates(this.#state).filter(id => {
+        const server = this.#controls.view.recentReports().get(id)?.server;
+        return server?.kind === 'replica' && server.timeline === timeline && (server.replayLsn ?? 0n) > checkpointLsn;
+      });
+      return conversion.links ? (caughtUp.length > 0 ? caughtUp : null) : [primary];
+    };
+    const fallbacks = await pollUntil(findFallbacks, { timeoutMs: CATCH_UP_TIMEOUT_MS, intervalMs: POLL_MS, signal });
+    if (fallbacks === null) throw new Error("no replica has replayed the primary's last WAL, as a rollback would need");
+    await this.#update(step, state => commitUpgrade(state, { newSystemId, fallbacks }, Date.now()));
+  }
+
+  /** The other machines cancel the upgrade if the primary is silent. A report with an operation is never a vote. */
+  #reportInPlaceOfAgent(id: MemberId): void {
+    const { store, settings } = this.#machine;
+    const last = this.#controls.view.reports().get(id)!;
+    const busy = { server: { kind: 'starting' }, operation: { kind: 'starting' }, noProgressMs: 0 } as const;
+    let { sequence } = last;
+    this.#heartbeat = setInterval(() => {
+      const report = { ...last, ...busy, sequence: ++sequence, openTerm: null, postmasterPid: null };
+      store.publishReport(report).catch(() => undefined);
+    }, settings.failover.heartbeatMs);
+  }
+
+  /** Switches to the programs of `major`, and lets each member's agent start once `prepare` has dealt with its data. */
+  async #resume(step: Step, major: number, prepare: (member: UpgradedMember) => Promise<void>): Promise<void> {
+    const { paths, provider } = this.#machine;
+    if (provider.version.major !== major) {
+      const installation = await (major === step.upgrade.to
+        ? (this.#checked?.installation ?? findInstallationWithTools(paths, step.upgrade))
+        : findFormerInstallation(paths, major));
+      await recordInstallation(paths, installation);
+      this.#controls.useProvider(installation.provider);
+    }
+    for (const id of step.ids) {
+      if (!step.upgrade.done.includes(id)) await prepare(this.#member(id));
+      step.signal.throwIfAborted();
+      clearInterval(this.#heartbeat);
+      this.#held.delete(id);
+      this.#controls.startMembers();
+    }
+    if (this.#checked) discardSpares();
+    this.#checked = null;
+  }
+
+  /** Gathers planner statistics once the primary serves clients. Returns warnings. */
+  async #finishPrimary({ primary, signal }: Step): Promise<readonly string[]> {
+    while (this.#controls.view.topology().primary.kind !== 'open' && !signal.aborted) await sleep(STORE_RETRY_MS);
+    const { directory } = this.#member(primary!);
+    const script = join(directory, 'update_extensions.sql');
+    const written = join(upgradePaths(directory).staging, 'update_extensions.sql');
+    const warnings = await analyzeUpgradedData(this.#machine, this.#primaryEndpoint, signal).then(
+      () => [],
+      (error: Error) => [`Run ANALYZE in each database, because ${error.message}`],
+    );
+    if (!(await isAccessible(written))) return warnings;
+    await rename(written, script);
+    return [...warnings, `Some extensions have newer versions. ${script} on ${primary} updates them.`];
+  }
+
+  async #rollBack(step: Step): Promise<void> {
+    const { ids, signal } = step;
+    const leaseExpiresAtMs = monotonicMs() + 2 * this.#machine.settings.failover.leaseMs;
+    for (const id of ids) await this.#controls.stopMember(id);
+    await this.#update(step, state => completeUpgradeStep(state, ids));
+    const member = await this.#findFallback(step).catch((error: unknown) =>
+      this.#update(step, state => declineRollback(state, ids, this.#describe(error))),
+    );
+    for (; member && !signal.aborted; await sleep(POLL_MS))
+      await this.#update(step, state => commitRollback(state, member, monotonicMs() > leaseExpiresAtMs, Date.now()));
+  }
+
+  /** Returns a member on this machine that can be promoted with its old data. Throws if there is none. */
+  async #findFallback({ ids, upgrade }: Step): Promise<MemberId> {
+    const installation = await findFormerInstallation(this.#machine.paths, upgrade.from);
+    await requireAcceptedSettings(installation, this.#state, this.#controls.operatorSettings());
+    for (const id of ids.filter(each => upgrade.fallbacks.includes(each))) {
+      const { directory } = this.#member(id);
+      // A member that was down during the upgrade has not set its data aside.
+      for (const data of [upgradePaths(directory).previous, join(directory, 'data')])
+        if (await holdsSystem(data, upgrade.oldSystemId)) return id;
+    }
+    throw new Error(`the data of PostgreSQL ${upgrade.from} is gone`);
+  }
 }

@@ -89,7 +89,7 @@ export async function superviseMember(
     ports: { router: settings.port, http: settings.httpPort },
     secrets: () => secrets.current,
     localMember: name,
-    agentOptions: () => buildAgentOptionsForAllSecrets(config, resources),
+    agentOptions: (_, provider) => buildAgentOptionsForAllSecrets(config, { ...resources, provider }),
     remoteRouters: routers,
     remoteSettings,
     parts: () => partsMonitor.parts,

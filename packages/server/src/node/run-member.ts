@@ -66,6 +66,7 @@ export async function runMemberService(
     await writeDirectoryMarker(paths, {
       ...createDirectoryMarker(config.settings, provider),
       ...describeBinariesForMarker(installation),
+      formerBinaries: marker?.kind === 'ours' ? marker.marker.formerBinaries : undefined,
     });
     const listenHost = await resolveListenAddress(config.settings.host);
     const sourcePassword = await readStandbySourcePassword(config.settings);

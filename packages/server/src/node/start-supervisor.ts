@@ -3,13 +3,11 @@
 import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { listRouterCertificatePaths } from '../cluster-dir/tls.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
-import type { PostgresInstallation } from '../provision/binaries.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PrepareClusterOptions, prepareNewOrExistingCluster } from '../provision/prepare-cluster.ts';
 import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { EventLog } from '../status/event-log.ts';
-import { performRequestedUpgrade } from './major-upgrade.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { discardSpares } from './processes/spawn-program.ts';
 import { Supervisor } from './supervisor.ts';
@@ -46,37 +44,8 @@ export async function startSupervisor(
     const message = `The cluster starts with data restored from an archive: ${describeRecoveredData(recoveryOutcome)}.`;
     events.append(createUnsavedEvent('cluster-restored', null, message));
   }
-  let { provider } = cluster;
-  const stopping = new AbortController();
-  let upgrading: Promise<void> = Promise.resolve();
-  const onUpgradeRequest = (): void => {
-    const report = (message: string): void => void events.append(createUnsavedEvent('decision', null, message));
-    const useInstallation = (installation: PostgresInstallation): void => {
-      provider = installation.provider;
-    };
-    const { store } = cluster;
-    upgrading = upgrading
-      .then(() =>
-        performRequestedUpgrade({
-          supervisor,
-          paths,
-          store,
-          settings,
-          signal: stopping.signal,
-          useInstallation,
-          report,
-        }),
-      )
-      .catch((error: Error) => {
-        report(`The upgrade cannot continue, and the cluster stops. Its next start resumes: ${error.message}`);
-        void supervisor.stop();
-      });
-  };
-  const supervisor: Supervisor = new Supervisor({
+  const supervisor = new Supervisor({
     ...cluster,
-    get provider() {
-      return provider;
-    },
     settings,
     sources,
     configPath,
@@ -84,7 +53,7 @@ export async function startSupervisor(
     events,
     secrets: () => cluster.secrets,
     localMember: null,
-    agentOptions: ({ id, host, port, applyDelayMs }) => ({
+    agentOptions: ({ id, host, port, applyDelayMs }, provider) => ({
       ...buildAgentOptions(
         { name: id, settings, applyDelayMs, machineTls: null },
         {
@@ -112,17 +81,13 @@ export async function startSupervisor(
           'Understudy was asked to stop, and shuts down the router and all servers.',
         ),
       );
-      stopping.abort();
-      await upgrading;
     },
     afterStop: () =>
       cluster.store.close().finally(async () => {
         removeRuntimeFile(paths.runtimeFile);
         await cluster.lock.release();
-        process.off('SIGUSR2', onUpgradeRequest);
       }),
   });
-  process.on('SIGUSR2', onUpgradeRequest);
   await supervisor.start().finally(discardSpares);
   return supervisor;
 }

@@ -2,7 +2,6 @@
 // processes. `understudy up` gives it a store in a file and all members; `understudy member` gives it etcd and one.
 
 import { X509Certificate } from 'node:crypto';
-import { basename } from 'node:path';
 import {
   type ClusterState,
   groupByVersion,
@@ -16,6 +15,9 @@ import {
 import { isLoopback } from '@understudy/core/routing';
 import { isAccessible, monotonicMs, sleep } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
+import { memberPaths } from '@understudy/postgres/formats';
+import { type PostgresProvider } from '@understudy/postgres/install';
+import { killLeftoverServer } from '@understudy/postgres/instance';
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { ProcessSettings, StatusDocument } from '../api/types.ts';
@@ -34,11 +36,10 @@ import type { PostgresInstallation } from '../provision/binaries.ts';
 import { claimMemberPort } from '../provision/cluster-ports.ts';
 import { restorePaths, setMemberDataAside, swapInMemberData } from '../provision/member-data.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
-import { findUnconfirmedUpgrade } from '../provision/upgrade/record.ts';
 import { type AskRouters, UNKNOWN_CLIENTS } from '../proxy/messages.ts';
 import { describeUnappliedSettings, reportProcessSettings } from '../settings/changes.ts';
 import type { SourcedSettings } from '../settings/load.ts';
-import { type ReloadCause, watchDirectory } from '../settings/reloads.ts';
+import type { ReloadCause } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import { ClusterView } from '../status/cluster-view.ts';
 import type { EventLog } from '../status/event-log.ts';
@@ -50,6 +51,7 @@ import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress } from './listen-address.ts';
+import { MajorUpgradeRunner } from './major-upgrade.ts';
 import { PostgresSettingsReloader } from './postgres-reloader.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
 import { createUnsavedEvent, MemberProcess } from './processes/member-process.ts';
@@ -87,7 +89,7 @@ export interface SupervisorOptions extends PostgresInstallation, SourcedSettings
   readonly secrets: () => ClusterSecrets;
   /** The one member that runs on this machine, or null if all do. */
   readonly localMember: MemberId | null;
-  readonly agentOptions: (spec: MemberSpec) => AgentOptions;
+  readonly agentOptions: (spec: MemberSpec, provider: PostgresProvider) => AgentOptions;
   /** The routers that run as services of their own, or null if the supervisor runs the proxy. */
   readonly remoteRouters: RouterRegistry | null;
   /** The settings of the members on other machines, by name. */
@@ -136,20 +138,15 @@ export class Supervisor {
   #api: ApiServer | null = null;
   readonly #stopWatchers: (() => void)[] = [];
   #stopping: Promise<void> | null = null;
-  /** True while no agent and no archiver may start. */
-  #isSuspended = false;
-  /** A copy in memory, because the status must not wait for a disk. */
-  #unconfirmedUpgrade: StatusDocument['unconfirmedUpgrade'];
-  readonly #upgradeRecordReads = new CoalescingWriter<void>(async () => {
-    this.#unconfirmedUpgrade = await findUnconfirmedUpgrade(this.#options.paths);
-  });
+  readonly #upgrade: MajorUpgradeRunner;
   readonly #runtimeFileWrites = new CoalescingWriter<void>(() => this.#writeRuntimeFile());
   /** What is known about each path at which a restore may have left data. */
   readonly #restoredData = new Map<string, 'checking' | 'present' | 'absent'>();
-  #onDrained: (operationId: string) => void = () => undefined;
   #resolveStopped: (code: number) => void = () => undefined;
 
-  constructor(options: SupervisorOptions) {
+  constructor(given: SupervisorOptions) {
+    // A major upgrade replaces `provider`.
+    const options = { ...given };
     const { settings, paths, ports, store, remoteRouters } = options;
     this.#options = options;
     this.#configured = options;
@@ -161,6 +158,19 @@ export class Supervisor {
       validatePostgresSettings: next => requireValidPostgresSettings(options, next, options.configPath),
       members: () => [...this.#members.values()],
       onEvent: event => this.#emit(event),
+    });
+    this.#upgrade = new MajorUpgradeRunner(options, {
+      view: this.#view,
+      status: () => this.status(),
+      operatorSettings: () => this.#postgresReloader.current,
+      stopMember: async id => {
+        await this.#pendingWork.get(id);
+        await this.#withMemberStopped(id, directory => killLeftoverServer(memberPaths(directory).dataDirectory));
+      },
+      startMembers: () => this.#reconcileMembers(store.current.state),
+      useProvider: provider => {
+        options.provider = provider;
+      },
     });
     this.whenStopped = new Promise(resolve => {
       this.#resolveStopped = resolve;
@@ -198,13 +208,8 @@ export class Supervisor {
    * start fails, everything is stopped again.
    */
   async start(): Promise<void> {
-    const { store, remoteRouters, ports, paths } = this.#options;
+    const { store, remoteRouters, ports } = this.#options;
     try {
-      const watcher = watchDirectory(paths.root, name => {
-        if (name === basename(paths.upgradeRecord)) void this.#upgradeRecordReads.put();
-      });
-      this.#stopWatchers.push(() => watcher?.close());
-      await this.#upgradeRecordReads.put();
       await this.#startApi();
       this.#stopWatchers.push(store.watch(this.#createStoreListener()));
       await this.#runtimeFileWrites.put();
@@ -233,15 +238,11 @@ export class Supervisor {
       archive: this.#archiver?.status ?? null,
       storeContact: storeContact?.() ?? null,
     });
-    const unconfirmedUpgrade = this.#unconfirmedUpgrade;
-    // Not every file system notifies of the record's removal.
-    if (unconfirmedUpgrade) void this.#upgradeRecordReads.put();
     const settingsWarning = describeUnappliedSettings(this.#listProcessSettings());
     return {
       ...status,
       ...(remoteRouters && { versions: groupByVersion(this.#listSoftware()) }),
       ...(settingsWarning && { settingsWarning }),
-      ...(unconfirmedUpgrade && { unconfirmedUpgrade }),
     };
   }
 
@@ -311,36 +312,7 @@ export class Supervisor {
   /** Tells the agents that no router has an open transaction on the primary, for this switchover or restart. */
   notifyDrained(operationId: string): void {
     for (const member of this.#members.values()) member.notifyDrained(operationId);
-    this.#onDrained(operationId);
-  }
-
-  /**
-   * Stops the agents from making decisions until they are restarted. Resolves when the router has drained the primary
-   * for this operation, or after `timeoutMs`.
-   */
-  stopDecisionsAndAwaitDrain(operationId: string, timeoutMs: number): Promise<void> {
-    for (const member of this.#members.values()) member.stopDecisions();
-    return new Promise(resolve => {
-      setTimeout(resolve, timeoutMs).unref();
-      this.#onDrained = id => (id === operationId ? resolve() : undefined);
-    });
-  }
-
-  /** Stops the servers, their agents and the archiver until `resumeServers`. The router and the API keep running. */
-  async suspendServers(): Promise<void> {
-    this.#isSuspended = true;
-    await this.#stopMembers();
-    for (const id of this.#members.keys()) this.#view.removeMember(id);
-    this.#members.clear();
-    await this.#archiver?.stop();
-    this.#archiver = null;
-  }
-
-  resumeServers(): void {
-    this.#isSuspended = false;
-    void this.#upgradeRecordReads.put();
-    this.#reconcileMembers(this.#options.store.current.state);
-    this.#reconcileArchiver();
+    this.#upgrade.onDrained(operationId);
   }
 
   /** Passes the current secrets to the agents, the archiver and the runtime file. */
@@ -348,10 +320,10 @@ export class Supervisor {
     for (const spec of Object.values(this.#options.store.current.state.members)) {
       const member = this.#members.get(spec.id);
       if (member === undefined) continue;
-      const { credentials } = this.#options.agentOptions(spec);
+      const { credentials } = this.#options.agentOptions(spec, this.#options.provider);
       member.setCredentials(credentials);
-      this.#archiver?.setCredentials(credentials);
     }
+    this.#reconcileArchiver();
     this.#runtimeFileWrites
       .put()
       .catch((error: Error) =>
@@ -422,6 +394,7 @@ export class Supervisor {
 
   async #stop(): Promise<void> {
     try {
+      await this.#upgrade.stop();
       await this.#options.beforeStop();
       await this.#router?.stop(0);
       await this.#stopMembers();
@@ -476,6 +449,7 @@ export class Supervisor {
   #createStoreListener(): StoreListener {
     return {
       onState: ({ state }) => {
+        this.#upgrade.onState(state);
         this.#reconcileMembers(state);
         this.#reconcileArchiver();
       },
@@ -493,10 +467,10 @@ export class Supervisor {
    */
   #reconcileMembers(state: ClusterState): void {
     for (const id of this.#members.keys()) if (!state.members[id]) this.#removeMember(id);
-    if (this.#stopping || this.#isSuspended) return;
+    if (this.#stopping) return;
     const timeline = state.restoredTimeline;
     for (const spec of Object.values(state.members).sort((a, b) => (a.id < b.id ? -1 : 1))) {
-      if (!this.#isLocal(spec.id) || this.#pendingWork.has(spec.id)) continue;
+      if (!this.#isLocal(spec.id) || this.#pendingWork.has(spec.id) || this.#upgrade.holds(spec.id)) continue;
       const restoredData = timeline ? this.#findRestoredData(spec.id, timeline) : 'absent';
       if (timeline && restoredData === 'present') this.#completeRestore(spec.id, timeline);
       else if (restoredData === 'absent' && !this.#members.has(spec.id)) this.#startMember(spec);
@@ -533,7 +507,7 @@ export class Supervisor {
         store,
         logDirectory: paths.log,
         inheritedSettings: spec.id === this.#adoptedServer?.member ? undefined : this.#adoptedServer?.settings,
-        agent: { ...agentOptions(spec), postgres: this.#postgresReloader.current },
+        agent: { ...agentOptions(spec, this.#options.provider), postgres: this.#postgresReloader.current },
         onEvent: event => this.#emit(event),
         onReport: report => this.#view.recordReport(report),
         onReleased: () => void this.#stopAfterRelease(),
@@ -639,26 +613,19 @@ export class Supervisor {
    * several machines, any member may add an archive to the state at any time.
    */
   #reconcileArchiver(): void {
-    const { store, localMember } = this.#options;
+    const { store, paths, settings, secrets, provider, machineTls: tls, localMember } = this.#options;
     const { state } = store.current;
-    if (!this.#stopping && !this.#isSuspended) this.#archiver ??= this.#startArchiver(state);
+    const sequenceFile = localMember === null ? paths.archiveSequence : null;
+    const archiver = buildArchiverOptions(state, settings, { paths, provider, secrets: secrets(), tls, sequenceFile });
+    if (archiver && !this.#stopping) {
+      const onEvent = (event: UnsavedEvent): void => this.#emit(event);
+      this.#archiver ??= new ArchiverProcess({ archiver, store, logDirectory: paths.log, onEvent });
+      this.#archiver.setOptions(archiver);
+    }
     this.#archiver?.setServers({
       ...selectServersToArchiveFrom(state, this.#view.reports(), localMember),
       ...(localMember !== null && { state }),
     });
-  }
-
-  #startArchiver(state: ClusterState): ArchiverProcess | null {
-    const { store, paths, settings, secrets, provider, machineTls, localMember } = this.#options;
-    const archiver = buildArchiverOptions(state, settings, {
-      paths,
-      provider,
-      secrets: secrets(),
-      tls: machineTls,
-      sequenceFile: localMember === null ? paths.archiveSequence : null,
-    });
-    const onEvent = (event: UnsavedEvent): void => this.#emit(event);
-    return archiver && new ArchiverProcess({ archiver, store, logDirectory: paths.log, onEvent });
   }
 
   /** The host under which clients reach the API. A wildcard address would not match a member's certificate. */

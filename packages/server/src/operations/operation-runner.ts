@@ -8,6 +8,7 @@ import {
   type ClusterState,
   type DemotionRecord,
   type MemberId,
+  requireFeatures,
   type Settings,
   standbyClusterSlotName,
 } from '@understudy/core/cluster';
@@ -15,6 +16,7 @@ import {
   describeDemotion,
   describeLostLogicalSlots,
   type OperationPlan,
+  requestUpgradeStep,
   requireWalToDemote,
 } from '@understudy/core/failover';
 import type { StatementSample } from '@understudy/core/routing';
@@ -129,6 +131,7 @@ export class OperationRunner implements ClusterFacade {
       localMember: deps.localMember,
       adoptedServer: this.#adoptedServer,
       isRestartRunning: this.#rollingRestart.isRunning,
+      healthProblem: this.#healthProblem,
     }));
     this.#urls = new ConnectionUrls(deps);
     this.settings = new ClusterSettingsController(this.#context, this.#urls, deps, values =>
@@ -179,6 +182,11 @@ export class OperationRunner implements ClusterFacade {
       isLocal: deps.memberPlacement.where === 'here' && this.#adoptedServer === null,
     });
     this.tour = new Tour(this, deps.memberPlacement.where);
+  }
+
+  get #healthProblem(): string | undefined {
+    const { ready, summary } = this.status();
+    return ready ? undefined : summary;
   }
 
   get token(): string {
@@ -262,6 +270,15 @@ export class OperationRunner implements ClusterFacade {
       case 'restart':
       case 'upgrade':
         return this.#rollingRestart.run(request, timeoutMs);
+      case 'major-upgrade':
+      case 'confirm-upgrade':
+      case 'rollback-upgrade':
+        requireFeatures(['major-upgrade'], this.#deps.software());
+        await this.#context.updateState(
+          state => requestUpgradeStep(state, this.#context.reports, this.#healthProblem, request),
+          `An operator requested the operation ${request.kind}.`,
+        );
+        return this.#context.buildResult('The request is stored. `majorUpgrade` in the status shows its progress.');
       case 'move':
         return moveMember(this.#context, this.#primaryChanger, request, timeoutMs);
       case 'release':

@@ -13,7 +13,7 @@ import {
   type PostgresProvider,
   prepareEmbeddedInstallation,
 } from '@understudy/postgres/install';
-import type { MarkerFileContent } from '../cluster-dir/directory.ts';
+import type { MarkerFileContent, RecordedBinaries } from '../cluster-dir/directory.ts';
 import { copiedBinariesDirectory } from '../cluster-dir/paths.ts';
 import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
 import { toUserError } from '../cluster-dir/user-errors.ts';
@@ -47,32 +47,33 @@ const DEFAULT_MAJOR = 18;
  * Returns the settings that select the binaries with which the cluster was created, as recorded in the cluster
  * directory's marker file.
  */
-export function binarySettingsFromMarker({ provider, binDir, major }: MarkerFileContent): BinarySettings {
+export function binarySettingsFromMarker({ provider, binDir, major }: RecordedBinaries): BinarySettings {
   return { provider, binDir: binDir ?? null, postgresMajor: major };
 }
 
 /**
  * Returns the loaded settings, changed to select the binaries that the cluster was created with. Binaries that the user
- * has configured explicitly take precedence.
+ * has configured explicitly take precedence, unless a major upgrade has replaced them.
  */
 export function withRecordedBinaries(
   { settings }: Pick<LoadedSettings, 'settings'>,
   marker: MarkerFileContent,
 ): Settings {
   const recorded = binarySettingsFromMarker(marker);
-  const isExplicit = settings.provider !== 'auto' || settings.binDir !== null;
+  const { provider, binDir, postgresMajor } = settings;
+  const former = marker.formerBinaries ?? [];
+  const isReplaced = former.some(each => (binDir === null ? each.provider === provider : each.binDir === binDir));
+  const isExplicit = (provider !== 'auto' || binDir !== null) && !isReplaced;
+  const isMajorReplaced = former.some(({ major }) => major === postgresMajor);
   return {
     ...settings,
     ...(isExplicit ? {} : recorded),
-    postgresMajor: settings.postgresMajor ?? recorded.postgresMajor,
+    postgresMajor: isMajorReplaced ? marker.major : (postgresMajor ?? marker.major),
   };
 }
 
 /** Returns what a cluster's marker file records, so that the cluster keeps these binaries. */
-export function describeBinariesForMarker({
-  source,
-  provider,
-}: FoundInstallation): Pick<MarkerFileContent, 'provider' | 'binDir' | 'major'> {
+export function describeBinariesForMarker({ source, provider }: FoundInstallation): RecordedBinaries {
   return {
     provider: source,
     ...(source === 'system' && { binDir: provider.binDirectory }),

@@ -44,7 +44,6 @@ import { writeFileDurably } from '../store/durable-file.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
 import {
-  binarySettingsFromMarker,
   describeBinariesForMarker,
   type FoundInstallation,
   findOrInstallPostgres,
@@ -69,7 +68,6 @@ import {
   requireUsableStandbySource,
   resolveStandbySpec,
 } from './standby-source.ts';
-import { recoverInterruptedUpgrade } from './upgrade/directories.ts';
 
 /** A validated and locked cluster directory, with everything needed to run the cluster. */
 export interface PreparedCluster {
@@ -91,8 +89,6 @@ export interface PrepareClusterOptions {
   readonly progress: ProgressListener;
   /** Aborts the import of a server, which may take hours. */
   readonly signal?: AbortSignal;
-  /** True to use the binaries with which the cluster last ran, because the settings may predate a major upgrade. */
-  readonly keepsBinaries?: boolean;
 }
 
 /**
@@ -111,17 +107,12 @@ export async function prepareNewOrExistingCluster(
   if (origin !== null && (await hasClusterData(paths)))
     throw new UnderstudyError('restore-into-existing', { path: paths.root });
   if (origin === null && !existsSync(paths.state)) requireNoUnfinishedCopy(paths, loadedSettings.settings);
-  await recoverInterruptedUpgrade(paths);
   const content = await inspectClusterDirectory(paths);
   await requireAdoptedServerStartable(paths);
   const isNew = content.kind === 'new';
   const inspectedOrigin = origin === null ? null : await resolveDataOrigin(origin);
   const server = inspectedOrigin?.kind === 'server' ? inspectedOrigin.server : null;
-  let baseSettings = loadedSettings.settings;
-  if (content.kind === 'ours')
-    baseSettings = options.keepsBinaries
-      ? { ...baseSettings, ...binarySettingsFromMarker(content.marker) }
-      : withRecordedBinaries(loadedSettings, content.marker);
+  const baseSettings = isNew ? loadedSettings.settings : withRecordedBinaries(loadedSettings, content.marker);
   const originMajor = inspectedOrigin?.kind === 'archive' ? inspectedOrigin.major : server?.major;
   const effectiveSettings = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? originMajor ?? null };
   let resolvedOrigin = inspectedOrigin;
@@ -233,6 +224,7 @@ async function createOrResumeCluster(
     cluster: directoryMarker?.cluster ?? settings.cluster,
     createdAtMs: directoryMarker?.createdAtMs ?? Date.now(),
     ...describeBinariesForMarker(installation),
+    formerBinaries: directoryMarker?.formerBinaries,
     port: ports.router,
     httpPort: ports.http,
   });

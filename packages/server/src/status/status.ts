@@ -29,6 +29,7 @@ import {
   getSimulatedLagMs,
   isDelayingReplay,
   isFarBehindInReplay,
+  listPendingMembers,
   listPendingRestart,
   shouldBeSyncStandby,
   toMajorVersion,
@@ -78,6 +79,7 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
     cluster: state.name,
     verdict: verdict === 'healthy' && (!ready || alarms.length > 0) ? 'degraded' : verdict,
     ready,
+    ...(state.upgrade && { majorUpgrade: describeUpgrade(state) }),
     summary: (verdict === 'healthy' ? [...otherProblems, summary] : [summary, ...otherProblems]).join(' '),
     term: state.rule?.term ?? 0,
     primary: primaryId,
@@ -517,4 +519,9 @@ function describeMemberActivity(report: MemberReport, spec: MemberSpec, elected:
 /** Returns how long a member may go without reporting before it is shown as unreachable. */
 export function unreachableAfterMs({ failover }: Settings): number {
   return Math.max(2000, failover.leaseMs * 2);
+}
+
+function describeUpgrade(state: StatusInputs['state']): StatusDocument['majorUpgrade'] {
+  const { step, from, to, warnings, failure } = state.upgrade!;
+  return { step, from, to, warnings, failure, pending: listPendingMembers(state) };
 }

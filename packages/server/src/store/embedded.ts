@@ -62,11 +62,6 @@ export class EmbeddedStore implements Store {
     });
   }
 
-  /** Changes the state without a conflict: `change` is called when all earlier changes are complete. */
-  async update(change: (state: ClusterState) => ClusterState): Promise<void> {
-    await this.#enqueue(() => this.#replace(change(this.current.state)));
-  }
-
   publishReport(report: MemberReport): Promise<void> {
     if (this.#closed) return Promise.reject(new Error('the store is closed'));
     this.#cache.applyReport(report);
@@ -75,11 +70,6 @@ export class EmbeddedStore implements Store {
 
   watch(listener: StoreListener): () => void {
     return this.#cache.watch(listener);
-  }
-
-  /** Forgets the members' reports, so that agents that start later do not take them for current ones. */
-  forgetReports(): void {
-    for (const id of this.#cache.reportedMemberIds) this.#cache.removeReport(id);
   }
 
   /** Rejects further writes and removes all listeners. Another process may then take over the file. */

@@ -316,7 +316,7 @@ describe('with a remote cluster', () => {
   });
 
   it('says so if the use of resources is unknown, and still shows the other warnings', async () => {
-    cluster.document = status({ unconfirmedUpgrade: { to: 18, directory: '/data/upgrade' } });
+    cluster.document = status({ majorUpgrade: { step: 'upgraded', from: 17, to: 18, pending: [], warnings: [] } });
     const usage = vi.spyOn(ApiClient.prototype, 'resourceUsage').mockResolvedValue(null);
     const terminal = new RecordedTerminal();
     const context = { terminal, env: {}, cwd: directory, confirm: null, prompt: null };
@@ -327,7 +327,7 @@ describe('with a remote cluster', () => {
   });
 
   it('shows warnings in `status --watch`, such as an unconfirmed upgrade', async () => {
-    cluster.document = status({ unconfirmedUpgrade: { to: 18, directory: '/data/upgrade' } });
+    cluster.document = status({ majorUpgrade: { step: 'upgraded', from: 17, to: 18, pending: [], warnings: [] } });
     const terminal = new RecordedTerminal();
     const interrupt = new AbortController();
     const context = { terminal, env: {}, cwd: directory, confirm: null, prompt: null };

@@ -1,7 +1,8 @@
 // The one check of every operation. A dry run prints its result. The operation itself runs it before it does anything,
 // and again on the state that it is about to replace.
 
-import { formatSourceHosts, UnderstudyError } from '../../cluster/index.ts';
+import { formatSourceHosts, isStoppedForUpgrade, UnderstudyError } from '../../cluster/index.ts';
+import { describeUpgradeRequest, requestUpgradeStep } from '../operations/major-upgrade.ts';
 import { buildRollingRestartView } from '../operations/restart-view.ts';
 import { planAddReplica, planMove, planRebuildReplica, planRelease, planRemoveReplica } from './member-checks.ts';
 import type { OperationInputs, OperationPlan, OperationRequest } from './operation.ts';
@@ -16,9 +17,12 @@ const REFUSED_IN_STANDBY_CLUSTER: ReadonlySet<Kind> = new Set([
   'failover',
   'restart',
   'upgrade',
+  'major-upgrade',
+  'rollback-upgrade',
   'move',
   'rebuild-replica',
 ]);
+const ALLOWED_DURING_UPGRADE: ReadonlySet<Kind> = new Set(['major-upgrade', 'rollback-upgrade', 'shutdown']);
 const ALLOWED_WHILE_PAUSED: ReadonlySet<Kind> = new Set(['pause', 'resume', 'shutdown']);
 
 /** Returns what the operation would do now. Throws the `UnderstudyError` with which it is refused. */
@@ -27,7 +31,14 @@ export function checkOperation(inputs: OperationInputs, request: OperationReques
   if (standby && REFUSED_IN_STANDBY_CLUSTER.has(request.kind))
     throw new UnderstudyError('standby-cluster', { source: formatSourceHosts(standby.source), what: request.kind });
   if (paused && !ALLOWED_WHILE_PAUSED.has(request.kind)) throw new UnderstudyError('cluster-paused');
+  if (isStoppedForUpgrade(inputs.state.upgrade) && !ALLOWED_DURING_UPGRADE.has(request.kind))
+    throw new UnderstudyError('intent-pending', { kind: 'major upgrade' });
   switch (request.kind) {
+    case 'major-upgrade':
+    case 'confirm-upgrade':
+    case 'rollback-upgrade':
+      requestUpgradeStep(inputs.state, inputs.reports, inputs.healthProblem, request);
+      return { member: null, steps: describeUpgradeRequest(inputs.state, request) };
     case 'switchover':
       return planSwitchover(inputs, request.to);
     case 'failover':

@@ -2,6 +2,7 @@
 
 import { type ClusterState, type MemberId, type MemberSpec, UnderstudyError } from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
+import { type MajorUpgradeRequest } from '../operations/major-upgrade.ts';
 import type { ClusterPromotionOptions } from '../standby/promotion.ts';
 
 /** An operation that an operator requests. */
@@ -15,6 +16,7 @@ export type OperationRequest =
   /** Replaces a replica's data with a new copy of the primary's. */
   | { readonly kind: 'rebuild-replica'; readonly id: MemberId }
   | RestartRequest
+  | MajorUpgradeRequest
   /** Replaces the member `from` with the member `to` on another machine. */
   | { readonly kind: 'move'; readonly from: MemberId; readonly to: MemberId }
   /** Stops managing the cluster, and leaves all PostgreSQL servers running without Understudy. */
@@ -58,6 +60,8 @@ export interface OperationInputs {
   readonly adoptedServer: { readonly member: MemberId; readonly dataDirectory: string } | null;
   /** True while this process runs a rolling restart. */
   readonly isRestartRunning: boolean;
+  /** The summary of the status, unless all members work. */
+  readonly healthProblem?: string | undefined;
 }
 
 /** The plan of an allowed operation. */

@@ -1,120 +1,219 @@
-// The decisions of a major upgrade with pg_upgrade: the order of its steps, what follows an interruption, which
-// clusters are refused, and the cluster state afterwards. See docs/operating/major-upgrade.md.
+// The transitions of a major upgrade, whose steps cluster/major-upgrade.ts describes. Each function returns the next
+// cluster state, or the same object if nothing changes. See docs/operating/major-upgrade.md.
 
-import { type ClusterState, MAX_TERM_RECORDS, type MemberId } from '../../cluster/index.ts';
-import { getHighestTerm } from '../model/view-queries.ts';
-import { chooseInitialSyncQuorum } from '../replication/cohort.ts';
+import {
+  type ClusterState,
+  type FailoverConfig,
+  hasElectionQuorum,
+  type MajorUpgrade,
+  type MemberId,
+  UnderstudyError,
+  type UpgradeOptions,
+  type UpgradeStep,
+} from '../../cluster/index.ts';
+import type { LiveMemberReports } from '../model/view.ts';
+import { canBecomePrimary, getHighestTerm } from '../model/view-queries.ts';
+import { beginTermWithReplacedData } from './restore.ts';
+
+/** Each write of the cluster state carries the warnings and the failure. */
+const [MAX_WARNINGS, MAX_TEXT_LENGTH] = [20, 6000];
+/** The new version starts again if a rollback has not replaced it within this time, plus two leases. */
+export const ROLLBACK_TIMEOUT_MS = 60_000;
+
+export type MajorUpgradeRequest =
+  | ({ readonly kind: 'major-upgrade' } & UpgradeOptions)
+  | { readonly kind: 'confirm-upgrade' }
+  | { readonly kind: 'rollback-upgrade' };
+
+function refuse(why: string): never {
+  throw new UnderstudyError('upgrade-refused', { why });
+}
+
+const shorten = (text: string): string => (text.length > MAX_TEXT_LENGTH ? `${text.slice(0, MAX_TEXT_LENGTH)}…` : text);
+
+/** True while the upgrade can still be cancelled without any loss. */
+export const isCancellable = (step: UpgradeStep | undefined): boolean =>
+  step === 'check' || step === 'drain' || step === 'convert';
+
+/** Returns the members that have yet to complete the current step. */
+export const listPendingMembers = ({ members, upgrade }: ClusterState): readonly MemberId[] =>
+  Object.keys(members).filter(id => upgrade?.done.includes(id) === false);
+
+/** Returns the replicas that a rollback could promote. Without one, pg_upgrade must copy the primary's files. */
+export const listFallbackCandidates = ({ members, rule }: ClusterState): readonly MemberId[] =>
+  Object.keys(members).filter(id => id !== rule?.primary && canBecomePrimary(members[id]));
+
+function beginStep(state: ClusterState, step: UpgradeStep, changes: Partial<MajorUpgrade> = {}): ClusterState {
+  const sequence = (state.upgrade?.sequence ?? 0) + 1;
+  return { ...state, upgrade: { ...state.upgrade!, failure: undefined, ...changes, step, sequence, done: [] } };
+}
+
+/** Gives up the current step, which must be cancellable or `roll-back`. The cluster keeps the version that it has. */
+export function failUpgradeStep(state: ClusterState, why: string): ClusterState {
+  const { step } = state.upgrade!;
+  return beginStep(state, step === 'roll-back' ? 'upgraded' : 'cancelled', { failure: { step, why: shorten(why) } });
+}
+
+function findBlocker(state: ClusterState, term: number): string | null {
+  if (state.paused !== null) return 'the cluster is paused';
+  if (getHighestTerm(state) !== term) return 'the primary has changed';
+  return state.intent || state.restarting || state.released ? 'another operation is in progress' : null;
+}
 
 /**
- * The steps in order. Each is recorded on disk before it begins.
+ * Applies an operator's request. A repeated request changes nothing. Throws `upgrade-refused`.
  *
- * 1. `check`: create an empty data directory of the new version, and run `pg_upgrade --check`.
- * 2. `hold`: the router lets open transactions end, and holds new statements.
- * 3. `stop`: shut down all servers.
- * 4. `convert`: pg_upgrade copies the primary's data into the new directory.
- * 5. `swap`: the new directory replaces the members' directories, which are kept.
- * 6. `analyze`: the new version serves clients, and gets planner statistics.
- * 7. `await-confirmation`: the operator chooses one of the two final steps, `confirm` and `roll-back`.
+ * @param healthProblem Why the cluster is not healthy, if it is not.
  */
-export const UPGRADE_STEPS = ['check', 'hold', 'stop', 'convert', 'swap', 'analyze', 'await-confirmation'] as const;
-export type UpgradeStep = (typeof UPGRADE_STEPS)[number] | 'confirm' | 'roll-back';
-
-/** The work that makes a cluster directory startable. Each kind can be repeated after another interruption. */
-export type UpgradeRecovery = 'discard' | 'stop-servers-and-discard' | 'swap' | 'roll-back' | 'none';
-
-/** Returns what must precede the next start if the upgrade was interrupted in this step. */
-export function decideUpgradeRecovery(step: UpgradeStep): UpgradeRecovery {
-  switch (step) {
-    case 'check':
-    case 'hold':
-    case 'confirm':
-      return 'discard';
-    // An agent must not attach to a server that is shutting down, or that pg_upgrade has started.
-    case 'stop':
-    case 'convert':
-      return 'stop-servers-and-discard';
-    case 'swap':
-    case 'roll-back':
-      return step;
-    case 'analyze':
-    case 'await-confirmation':
-      return 'none';
+export function requestUpgradeStep(
+  state: ClusterState,
+  reports: LiveMemberReports,
+  healthProblem: string | undefined,
+  request: MajorUpgradeRequest,
+): ClusterState {
+  const { upgrade, rule } = state;
+  const step = upgrade?.step;
+  const requireSettled = (): void => {
+    if (healthProblem !== undefined) refuse(`the cluster is not healthy: ${healthProblem.replace(/\.$/, '')}`);
+    const pending = listPendingMembers(state);
+    if (pending.length > 0) refuse(`the previous step is not complete on ${pending.join(', ')}`);
+  };
+  if (request.kind === 'major-upgrade') {
+    const { to, provider, binDir, isDryRun = false } = request;
+    if (upgrade && (isCancellable(step) || step === 'upgraded' || step === 'roll-back'))
+      return upgrade.to === to && upgrade.isDryRun === isDryRun && step !== 'roll-back'
+        ? state
+        : refuse(`the upgrade to PostgreSQL ${upgrade.to} needs --confirm or --rollback first`);
+    requireSettled();
+    const version = (rule && reports.get(rule.primary)?.serverVersion) ?? refuse('there is no primary');
+    const from = Math.floor(version / 10_000);
+    if (to <= from) refuse(`the cluster already runs PostgreSQL ${from}`);
+    const blocker = findBlocker(state, rule!.term);
+    if (blocker !== null) refuse(blocker);
+    const origin = { from, fromTerm: rule!.term, oldSystemId: state.systemId!, newSystemId: undefined };
+    return beginStep(state, 'check', { ...origin, to, provider, binDir, isDryRun, fallbacks: [], warnings: [] });
   }
+  const isConfirm = request.kind === 'confirm-upgrade';
+  if (isConfirm ? step === 'confirmed' : step === 'roll-back' || step === 'rolled-back') return state;
+  if (!isConfirm && isCancellable(step)) return beginStep(state, 'cancelled');
+  if (upgrade?.step !== 'upgraded' || rule === null) refuse('no upgrade is waiting for a decision');
+  if (isConfirm) {
+    // The old data is the only second copy until the replicas are back.
+    requireSettled();
+    return beginStep(state, 'confirmed');
+  }
+  if (!upgrade.fallbacks.some(id => state.members[id]))
+    refuse(`the old data was removed with ${upgrade.fallbacks.join(', ')}`);
+  return beginStep(state, 'roll-back', { declined: [] });
 }
 
-/** True if the new version may have acknowledged writes, and the old version's data is still kept. */
-export const isUpgradeUnconfirmed = (step: UpgradeStep): boolean => decideUpgradeRecovery(step) === 'none';
-
-/** The properties of a cluster that pg_upgrade does not check, or that it would silently drop. */
-export interface UpgradeFacts {
-  readonly logicalSlots: readonly string[];
-  readonly subscriptions: readonly string[];
-  readonly tablespaces: readonly string[];
-  /** Mount points among the members' directories. The swap would move them aside, or fail to. */
-  readonly mountPoints: readonly string[];
+/** Records that these members have completed the step, and begins the next step if that is due. */
+export function completeUpgradeStep(
+  state: ClusterState,
+  ids: readonly MemberId[],
+  newWarnings: readonly string[] = [],
+): ClusterState {
+  const upgrade = state.upgrade!;
+  if (ids.every(id => upgrade.done.includes(id))) return state;
+  const warnings = [...new Set([...upgrade.warnings, ...newWarnings.map(shorten)])];
+  if (warnings.length > MAX_WARNINGS) warnings.splice(MAX_WARNINGS, Infinity, 'Further warnings are left out.');
+  const next = { ...state, upgrade: { ...upgrade, warnings, done: [...new Set([...upgrade.done, ...ids])] } };
+  if (!isCancellable(upgrade.step)) return next;
+  const blocker = findBlocker(state, upgrade.fromTerm);
+  if (blocker !== null) return failUpgradeStep(state, blocker);
+  if (upgrade.step === 'drain') return beginStep(next, 'convert');
+  return listPendingMembers(next).length > 0 ? next : beginStep(next, upgrade.isDryRun ? 'cancelled' : 'drain');
 }
 
-/** Returns one phrase for each reason against the upgrade. */
-export function listUpgradeBlockers(facts: UpgradeFacts): readonly string[] {
-  const reasons: readonly (readonly [readonly string[], string])[] = [
-    [facts.logicalSlots, 'let the consumers of these logical slots finish, and drop the slots'],
-    [facts.subscriptions, 'drop these subscriptions, and create them again afterwards'],
-    [facts.tablespaces, 'move the data out of these tablespaces, and drop them'],
-    [facts.mountPoints, 'move the data off these mount points, and unmount them'],
-  ];
-  return reasons.flatMap(([names, advice]) => (names.length > 0 ? [`${advice}: ${names.join(', ')}`] : []));
+/**
+ * Gives up a step that cannot end. Every machine calls this regularly, so the replicas cancel the upgrade of a lost
+ * primary, and then replace it.
+ *
+ * @param silent The members that have not reported for `replicaTimeoutMs`.
+ * @param stepMs How long this machine has seen the current step.
+ */
+export function superviseUpgrade(
+  state: ClusterState,
+  silent: readonly MemberId[],
+  stepMs: number,
+  { leaseMs }: Pick<FailoverConfig, 'leaseMs'>,
+): ClusterState {
+  const { step, fromTerm } = state.upgrade!;
+  if (step === 'roll-back' && stepMs > ROLLBACK_TIMEOUT_MS + 2 * leaseMs)
+    return failUpgradeStep(state, `it timed out waiting for ${listPendingMembers(state).join(', ') || 'the old data'}`);
+  if (!isCancellable(step)) return state;
+  const lost = silent.find(id => step === 'check' || id === state.rule?.primary);
+  const why = lost === undefined ? findBlocker(state, fromTerm) : `${lost} stopped responding`;
+  return why === null ? state : failUpgradeStep(state, why);
 }
 
-/** Returns why the cluster cannot be stopped for an upgrade of `member`'s data now, or null if it can. */
-export function findUpgradeStateBlocker(state: ClusterState, member: MemberId): string | null {
-  if (state.standby) return 'a standby cluster has the version of its source; upgrade that, and create this one again';
-  if (state.paused !== null) return 'the cluster is paused; run `understudy cluster resume` first';
-  if (state.rule?.primary !== member || getHighestTerm(state) !== state.rule.term) return 'the primary has changed';
-  return state.intent !== null || state.restarting !== undefined ? 'another operation is in progress' : null;
-}
-
-/** The data directory that pg_upgrade has produced. */
-export interface UpgradedData {
-  readonly member: MemberId;
-  readonly major: number;
-  readonly systemId: string;
-  /** Above every earlier timeline, so that routers order the WAL positions from before and after the upgrade. */
-  readonly timeline: number;
-  readonly atMs: number;
-}
-
-/** Returns the state in which the upgraded member leads a new term. The other members have no data yet. */
-export function buildUpgradedState(previous: ClusterState, data: UpgradedData): ClusterState {
-  const { upgradingTo: _done, crashRestart: _crash, slotHandover: _slots, ...state } = previous;
-  const { member: primary, systemId, timeline, atMs } = data;
-  const term = getHighestTerm(state) + 1;
-  const record = {
-    term,
-    primary,
-    timeline,
-    trigger: 'bootstrap',
-    reason: `Its data was upgraded to PostgreSQL ${data.major}.`,
-    cause: `the cluster was upgraded to PostgreSQL ${data.major}`,
-    detectMs: null,
-    raisedAtMs: atMs,
-    electedAtMs: atMs,
-    promotedAtMs: atMs,
-    establishedAtMs: atMs,
-    lostBytes: 0,
-  } as const;
+/** The timeline is above every earlier one, so that routers can order the WAL positions of both versions. */
+function switchSystem(state: ClusterState, member: MemberId, systemId: string, major: number, atMs: number) {
+  const cause = `the cluster changed to PostgreSQL ${major}`;
   return {
-    ...state,
+    ...beginTermWithReplacedData(state, { member, timeline: state.rule!.timeline + 1, atMs }, cause),
     systemId,
-    intent: null,
-    proposal: { term, by: primary, trigger: 'bootstrap', atMs, noticedMs: 0 },
-    rule: { term, primary, ...chooseInitialSyncQuorum(state, primary), timeline, established: true, before: [] },
-    history: [...state.history, record].slice(-MAX_TERM_RECORDS),
+    restoredTimeline: undefined,
     ...(state.archive && { archive: { ...state.archive, systemSinceMs: atMs } }),
   };
 }
 
-/** Returns the state from before the upgrade, with the archive that the cluster has now. */
-export function buildRolledBackState(saved: ClusterState, { archive }: ClusterState, atMs: number): ClusterState {
-  const { upgradingTo: _done, ...state } = saved;
-  return { ...state, ...(archive && { archive: { ...archive, systemSinceMs: atMs } }) };
+/** Ends `convert`: the primary leads a new term with its converted data. */
+export function commitUpgrade(
+  state: ClusterState,
+  converted: { readonly newSystemId: string; readonly fallbacks: readonly MemberId[] },
+  atMs: number,
+): ClusterState {
+  const { fromTerm, to } = state.upgrade!;
+  const blocker = findBlocker(state, fromTerm);
+  if (blocker !== null) return failUpgradeStep(state, blocker);
+  return beginStep(switchSystem(state, state.rule!.primary, converted.newSystemId, to, atMs), 'upgraded', converted);
+}
+
+/**
+ * Ends `roll-back` by electing `member` with its old data, once the new version can acknowledge no more commits. As in
+ * a failover that accepts data loss, a lost primary without synchronous standbys is stopped only by its lease.
+ */
+export function commitRollback(
+  state: ClusterState,
+  member: MemberId,
+  hasLeaseExpired: boolean,
+  atMs: number,
+): ClusterState {
+  const { done, oldSystemId, from } = state.upgrade!;
+  if (!hasElectionQuorum(state.rule!, new Set(done)) && !(state.rule!.acks === 0 && hasLeaseExpired)) return state;
+  const next = switchSystem(state, member, oldSystemId, from, atMs);
+  return beginStep({ ...next, rule: { ...next.rule!, established: false } }, 'rolled-back');
+}
+
+/** Records that these members cannot go back to their old data. The rollback fails if no other member can. */
+export function declineRollback(state: ClusterState, ids: readonly MemberId[], why: string): ClusterState {
+  const { fallbacks, declined = [] } = state.upgrade!;
+  const next = { ...state, upgrade: { ...state.upgrade!, declined: [...declined, ...ids] } };
+  const isHopeless = fallbacks.every(id => next.upgrade.declined.includes(id) || !state.members[id]);
+  return isHopeless ? failUpgradeStep(state, why) : next;
+}
+
+/** Returns what an allowed request does, as sentences. */
+export function describeUpgradeRequest(state: ClusterState, request: MajorUpgradeRequest): readonly string[] {
+  const { upgrade, members, durability, archive } = state;
+  if (request.kind === 'confirm-upgrade')
+    return [`The data of PostgreSQL ${upgrade!.from} is deleted. A rollback is then no longer possible.`];
+  if (request.kind === 'rollback-upgrade')
+    return [
+      `The cluster goes back to PostgreSQL ${upgrade!.from}, with its data from the moment of the upgrade.`,
+      `EVERYTHING COMMITTED ON POSTGRESQL ${upgrade!.to} IS LOST. Each member keeps that data in its directory.`,
+    ];
+  const untilFirstReplica = durability.whenAlone === 'block' ? 'WRITES WAIT' : 'commits are on one server only';
+  return [
+    `Each machine checks its programs and extensions of PostgreSQL ${request.to}.`,
+    'The routers let open transactions end and make new statements wait, each for at most proxy.holdTimeoutMs.',
+    `The primary stops, and pg_upgrade ${listFallbackCandidates(state).length > 0 ? 'links' : 'copies'} its files.`,
+    'The primary starts, and the waiting statements continue.',
+    ...(Object.keys(members).length > 1
+      ? [`The replicas are copied again. Until the first one is ready, ${untilFirstReplica}.`]
+      : []),
+    ...(archive?.to ? ['The archive continues. Later moments can be restored from its next backup on.'] : []),
+    'The old data is kept until `understudy cluster upgrade --confirm`.',
+  ];
 }

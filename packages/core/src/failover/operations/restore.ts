@@ -48,21 +48,34 @@ export function requireRestorableByMember(state: ClusterState, member: MemberId)
  * Returns the state in which `member` is the primary of a new term, with restored data on `timeline`. Throws like
  * `requireRestorableByMember`, also if failovers have meanwhile brought the cluster to that timeline.
  */
-export function beginRestoredTerm(
-  state: ClusterState,
-  { member, timeline, atMs }: { readonly member: MemberId; readonly timeline: number; readonly atMs: number },
-): ClusterState {
-  requireRestorableByMember(state, member);
-  if (state.rule!.timeline >= timeline)
+export function beginRestoredTerm(state: ClusterState, data: ReplacedData): ClusterState {
+  requireRestorableByMember(state, data.member);
+  if (state.rule!.timeline >= data.timeline)
     throw new UnderstudyError('restore-refused', { why: 'its primary has changed too often meanwhile' });
+  const cause = 'the cluster was restored to an earlier point in time';
+  return { ...beginTermWithReplacedData(state, data, cause), restoredTimeline: data.timeline };
+}
+
+interface ReplacedData {
+  readonly member: MemberId;
+  readonly timeline: number;
+  readonly atMs: number;
+}
+
+/** Makes `member` the primary of a new term without an election. `cause` is a clause for the history. */
+export function beginTermWithReplacedData(
+  state: ClusterState,
+  { member, timeline, atMs }: ReplacedData,
+  cause: string,
+): ClusterState {
   const term = getHighestTerm(state) + 1;
   const record: TermRecord = {
     term,
     primary: member,
     timeline,
     trigger: 'operator',
-    reason: 'An operator restored the cluster to an earlier point in time.',
-    cause: 'the cluster was restored to an earlier point in time',
+    reason: `At an operator's request, ${cause}.`,
+    cause,
     detectMs: null,
     raisedAtMs: atMs,
     electedAtMs: atMs,
@@ -73,7 +86,6 @@ export function beginRestoredTerm(
   return {
     ...state,
     ...NO_PENDING_WORK,
-    restoredTimeline: timeline,
     proposal: { term, by: member, trigger: 'operator', atMs, noticedMs: 0 },
     rule: { term, primary: member, ...chooseInitialSyncQuorum(state, member), timeline, established: true, before: [] },
     history: [...state.history, record].slice(-MAX_TERM_RECORDS),

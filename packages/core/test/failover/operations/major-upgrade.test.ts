@@ -1,76 +1,124 @@
-// The order of a major upgrade's steps, the decision after an interruption, and the cluster state afterwards.
+// The transitions of a major upgrade.
 
 import { expect, it } from 'vitest';
-import { hasElectionQuorum } from '../../../src/cluster/index.ts';
+import { type ClusterState, hasElectionQuorum } from '../../../src/cluster/index.ts';
 import {
-  buildRolledBackState,
-  buildUpgradedState,
-  decideUpgradeRecovery,
-  findUpgradeStateBlocker,
-  listUpgradeBlockers,
-  UPGRADE_STEPS,
+  commitRollback,
+  commitUpgrade,
+  completeUpgradeStep,
+  declineRollback,
+  findConflictWithPersistedState,
+  type MajorUpgradeRequest,
+  ROLLBACK_TIMEOUT_MS,
+  requestUpgradeStep,
+  superviseUpgrade,
 } from '../../../src/failover/index.ts';
-import { buildTopology } from '../../../src/routing/index.ts';
+import { buildTopology, findOperationRequiringDrain } from '../../../src/routing/index.ts';
+import { parseClusterState } from '../../../src/schemas/index.ts';
 import { buildState, healthyReports } from '../view-builder.ts';
 
-const DATA = { member: 'n1', major: 18, systemId: '99', timeline: 9, atMs: 5 };
+const ALL = ['n1', 'n2', 'n3'];
+const UPGRADE = { kind: 'major-upgrade', to: 18 } as const;
+const CONVERTED = { newSystemId: '99', fallbacks: ['n2', 'n3'] };
+const ELECTION = { proposal: { term: 8, by: 'n2', trigger: 'operator', atMs: 0, noticedMs: 0 } } as const;
+const reports = new Map(healthyReports().map(report => [report.id, { ...report, serverVersion: 170_004 }]));
+const request = (state: ClusterState, what: MajorUpgradeRequest, problem?: string) =>
+  requestUpgradeStep(state, reports, problem, what);
 
-it('goes back after an interruption before the swap, and forward from then on', () => {
-  const steps = [...UPGRADE_STEPS, 'confirm', 'roll-back'] as const;
-  expect(steps.map(step => [step, decideUpgradeRecovery(step)])).toEqual([
-    ['check', 'discard'],
-    ['hold', 'discard'],
-    ['stop', 'stop-servers-and-discard'],
-    ['convert', 'stop-servers-and-discard'],
-    ['swap', 'swap'],
-    ['analyze', 'none'],
-    ['await-confirmation', 'none'],
-    ['confirm', 'discard'],
-    ['roll-back', 'roll-back'],
-  ]);
+const initial = buildState({ archive: { id: 'a', to: '/a' } });
+const check = request(initial, UPGRADE);
+const drain = completeUpgradeStep(check, ALL);
+const convert = completeUpgradeStep(drain, ['n1']);
+const upgraded = commitUpgrade(convert, CONVERTED, 5);
+const rollBack = request(upgraded, { kind: 'rollback-upgrade' });
+const STATES = { initial, check, drain, convert, upgraded, rollBack };
+
+it('drains only when every machine has passed its check, and never in a dry run', () => {
+  expect(findOperationRequiringDrain(completeUpgradeStep(check, ['n1', 'n2']))).toBeNull();
+  expect(findOperationRequiringDrain(drain)).not.toBeNull();
+  expect(completeUpgradeStep(request(initial, { ...UPGRADE, isDryRun: true }), ALL).upgrade?.step).toBe('cancelled');
 });
 
 it.each([
-  [{}, 'n1', null],
-  [{}, 'n2', 'primary has changed'],
-  [{ proposal: { term: 8, by: 'n2', trigger: 'operator', atMs: 0, noticedMs: 0 } }, 'n1', 'primary has changed'],
-  [{ paused: { atMs: 0 } }, 'n1', 'paused'],
-  [{ restarting: {} }, 'n1', 'another operation'],
-] as const)('judges the state %j for %s', (change, member, blocker) => {
-  expect(findUpgradeStateBlocker(buildState(change), member)).toEqual(blocker && expect.stringContaining(blocker));
+  ['initial', { ...UPGRADE, to: 17 }, undefined, 'already runs'],
+  ['initial', UPGRADE, 'n2 is down', 'n2 is down'],
+  ['initial', { kind: 'rollback-upgrade' }, undefined, 'no upgrade'],
+  ['convert', { kind: 'confirm-upgrade' }, undefined, 'no upgrade'],
+  ['upgraded', { ...UPGRADE, to: 19 }, undefined, '--confirm or --rollback'],
+  ['upgraded', { kind: 'confirm-upgrade' }, undefined, 'not complete on n1, n2, n3'],
+] as const)('refuses in the state %s: %j', (name, what, problem, message) => {
+  expect(() => request(STATES[name], what, problem)).toThrow(message);
 });
 
-const NO_FACTS = {
-  logicalSlots: [],
-  subscriptions: [],
-  tablespaces: [],
-  mountPoints: [],
-};
-
-it.each(Object.keys(NO_FACTS))('refuses %s by name', key => {
-  expect(listUpgradeBlockers({ ...NO_FACTS, [key]: ['a', 'b'] })).toEqual([expect.stringMatching(/: a, b$/)]);
+it('changes nothing for a repeated request', () => {
+  for (const state of [check, convert, upgraded]) expect(request(state, UPGRADE, 'no primary')).toBe(state);
 });
 
-it('offers routers no server while the data is converted', () => {
-  const reports = new Map(healthyReports().map(report => [report.id, report]));
-  const topology = buildTopology(buildState({ upgradingTo: 18 }), reports, null);
-  expect(topology).toMatchObject({ primary: { kind: 'absent' }, replicas: [] });
+it.each([
+  ['check', ['n3'], 0, 'cancelled'],
+  ['convert', ['n3'], 1e9, 'convert'],
+  ['convert', ['n1'], 0, 'cancelled'],
+  ['upgraded', ALL, 1e9, 'upgraded'],
+  ['rollBack', ['n1'], ROLLBACK_TIMEOUT_MS, 'roll-back'],
+  ['rollBack', ['n1'], ROLLBACK_TIMEOUT_MS + 1, 'upgraded'],
+] as const)('goes from %s, with %j silent after %d ms, to %s', (name, silent, stepMs, step) => {
+  expect(superviseUpgrade(STATES[name], silent, stepMs, { leaseMs: 0 }).upgrade?.step).toBe(step);
 });
 
-it('begins a term that the empty replicas cannot take over, and keeps unknown fields', () => {
-  const before = { ...buildState({ upgradingTo: 18, archive: { id: 'a', to: '/a' } }), future: 1 };
-  const after = buildUpgradedState(before, DATA);
-  expect(after).toMatchObject({ future: 1, systemId: '99', rule: { term: 8, timeline: 9, acks: 0 } });
-  expect([after.upgradingTo, after.archive?.systemSinceMs]).toEqual([undefined, 5]);
-  expect(hasElectionQuorum(after.rule!, new Set(['n2', 'n3']))).toBe(false);
-  expect(buildRolledBackState(before, after, 6)).toEqual({
-    ...before,
-    upgradingTo: undefined,
-    archive: { id: 'a', to: '/a', systemSinceMs: 6 },
+it('is cancelled by an election', () => {
+  expect(completeUpgradeStep({ ...drain, ...ELECTION }, ['n1']).upgrade?.step).toBe('cancelled');
+  expect(commitUpgrade({ ...convert, ...ELECTION }, CONVERTED, 5).systemId).toBe(initial.systemId);
+});
+
+it('offers routers no server while the version changes', () => {
+  for (const state of [convert, rollBack])
+    expect(buildTopology(state, reports, null)).toMatchObject({ primary: { kind: 'absent' }, replicas: [] });
+});
+
+it('begins a term that the empty replicas cannot take over', () => {
+  expect(parseClusterState(upgraded)).toMatchObject({
+    systemId: '99',
+    rule: { term: 8 },
+    archive: { systemSinceMs: 5 },
   });
+  expect(hasElectionQuorum(upgraded.rule!, new Set(['n2', 'n3']))).toBe(false);
+  const blocking = { ...convert, durability: { ...convert.durability, whenAlone: 'block' } } as const;
+  expect(commitUpgrade(blocking, CONVERTED, 5).rule).toMatchObject({ cohort: ['n2', 'n3'], acks: 1 });
 });
 
-it('keeps the synchronous standbys if writes must not continue alone', () => {
-  const state = buildState({ durability: { ...buildState().durability, whenAlone: 'block' } });
-  expect(buildUpgradedState(state, DATA).rule).toMatchObject({ cohort: ['n2', 'n3'], acks: 1 });
+it.each([
+  [0, ['n1', 'n2'], false, true],
+  [0, ['n2', 'n3'], false, false],
+  [0, ['n2'], true, true],
+  [1, ['n2'], true, false],
+  [1, ['n2', 'n3'], false, true],
+])(
+  'G3: with acks %d, %j stopped and the lease expired: %s, a rollback commits: %s',
+  (acks, stopped, isExpired, does) => {
+    const state = { ...rollBack, rule: { ...rollBack.rule!, acks, cohort: acks ? ['n2', 'n3'] : [] } };
+    const next = commitRollback(completeUpgradeStep(state, stopped), 'n2', isExpired, 6);
+    expect([next.systemId, next.rule?.primary]).toEqual(does ? [initial.systemId, 'n2'] : ['99', 'n1']);
+  },
+);
+
+it('gives up a rollback when no member can go back', () => {
+  const state = declineRollback(rollBack, ['n1', 'n2'], 'gone');
+  expect([state, declineRollback(state, ['n3'], 'gone')].map(each => each.upgrade?.step)).toEqual([
+    'roll-back',
+    'upgraded',
+  ]);
+});
+
+it('admits a member that missed the upgrade, but not a store that did', () => {
+  const join = (state: ClusterState, savedState: ClusterState) =>
+    findConflictWithPersistedState(state, { savedState, promisedTerm: 7 }, 9);
+  expect([join(upgraded, convert), join(convert, upgraded)]).toEqual([null, expect.any(String)]);
+});
+
+it.each([
+  [20, '19'],
+  [21, 'Further warnings are left out.'],
+])('limits %d warnings', (count, last) => {
+  const warnings = Array.from({ length: count }, (_, i) => String(i));
+  expect(completeUpgradeStep(check, ['n1'], warnings).upgrade?.warnings.at(-1)).toBe(last);
 });

@@ -17,12 +17,11 @@ export async function checkKeptData({
 }: {
   readonly cluster: { readonly paths: ClusterPaths };
 }): Promise<DoctorResult> {
-  const candidates = [...(await listPaths(paths.preRestore)), paths.upgrade];
+  const candidates = await listPaths(paths.preRestore);
   for (const member of await listPaths(paths.members)) {
     const { dataDirectory, divergedDirectory } = memberPaths(member);
     const data = await resolveDataDirectory(member).catch(() => dataDirectory);
-    const isSetAside = (path: string): boolean =>
-      path === `${data}.replaced` || path.startsWith(`${data}.before-restore-`);
+    const isSetAside = (path: string): boolean => path === `${data}.replaced` || path.startsWith(`${data}.before-`);
     candidates.push(...(await listPaths(dirname(data))).filter(isSetAside), divergedDirectory);
   }
   const found: string[] = [];

@@ -43,9 +43,9 @@ export function addClusterCommands(program: Command, define: DefineCommand): voi
     () => import('../commands/cluster/upgrade.ts'),
   )
     .option('--allow-downgrade', 'also if the installed minor version is older than the running one')
-    .option('--postgres <major>', 'upgrade in place to this major version, with pg_upgrade (one machine only)')
+    .option('--postgres <major>', 'upgrade in place to this major version, with pg_upgrade')
     .option('--provider <name>', 'where the new major version comes from: auto, system or conda (default: auto)')
-    .option('--bin-dir <dir>', "the directory of the new major version's programs")
+    .option('--bin-dir <dir>', "the directory of the new major version's programs on every machine")
     .option('--confirm', 'keep the new major version, and delete the data of the old one')
     .option('--rollback', 'go back to the old major version; every write since the upgrade is lost')
     .option(...YES_OPTION)

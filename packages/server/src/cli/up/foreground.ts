@@ -49,7 +49,7 @@ export async function runForeground(
   // The loop that restarts a killed supervisor gives it no IPC channel.
   const wasKilled = options.isDetachedChild && process.send === undefined;
   try {
-    await runSupervisorOnce({ ...run, keepsBinaries: wasKilled });
+    await runSupervisorOnce(run);
   } catch (error) {
     // After an error the loop would try again, and could start the cluster that its new owner has stopped.
     if (wasKilled && error instanceof UnderstudyError && error.code === 'already-running')
@@ -61,7 +61,6 @@ export async function runForeground(
       ...run,
       loadedSettings: await reloadSettingsOrKeepPrevious(loadedSettings, options),
       options: { ...options, origin: null },
-      keepsBinaries: true,
     });
 }
 
@@ -86,7 +85,6 @@ interface RunContext {
   readonly context: CommandContext;
   readonly options: ForegroundOptions;
   readonly interruptSignal: AbortSignal;
-  readonly keepsBinaries: boolean;
 }
 
 async function runSupervisorOnce({
@@ -95,7 +93,6 @@ async function runSupervisorOnce({
   context,
   options,
   interruptSignal,
-  keepsBinaries,
 }: RunContext): Promise<void> {
   const { terminal } = context;
   const view = createProgressView(terminal);
@@ -103,7 +100,7 @@ async function runSupervisorOnce({
     options.isDetachedChild ? void sendToParent({ kind: 'progress', event }) : view.show(event);
   const runEnded = new AbortController();
   try {
-    const startOptions = { progress, origin: options.origin, signal: interruptSignal, keepsBinaries };
+    const startOptions = { progress, origin: options.origin, signal: interruptSignal };
     const supervisor = await startSupervisor(loadedSettings, directory, packageVersion(), startOptions).catch(
       (error: unknown) => {
         if (interruptSignal.aborted) return null;

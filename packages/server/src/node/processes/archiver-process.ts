@@ -2,6 +2,7 @@
 // and receives its status.
 
 import { join } from 'node:path';
+import { isDeepStrictEqual } from 'node:util';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { Store, UnsavedEvent } from '@understudy/core/cluster';
 import { formatAlarm } from '@understudy/core/failover';
@@ -42,10 +43,9 @@ export interface ArchiverProcessOptions {
  * agent.
  */
 export class ArchiverProcess {
-  readonly #options: ArchiverProcessOptions;
+  #options: ArchiverProcessOptions;
   readonly #child: SupervisedProcess;
   #topology: ArchiverTopology = { primary: null, replicas: [] };
-  #credentials: ArchiverOptions['credentials'];
   #controlChannel: IpcLink | null = null;
   #status: ArchiveStatus | null = null;
   #hasArchived = false;
@@ -54,7 +54,6 @@ export class ArchiverProcess {
 
   constructor(options: ArchiverProcessOptions) {
     this.#options = options;
-    this.#credentials = options.archiver.credentials;
     this.#child = new SupervisedProcess({
       name: 'archiver',
       programPath: 'archive/main',
@@ -78,14 +77,15 @@ export class ArchiverProcess {
     this.#controlChannel?.send({ kind: 'servers', servers } satisfies MessageToArchiver);
   }
 
-  /**
-   * Stops the archiver process if the replication password has changed. The process is then restarted automatically
-   * with the new credentials.
-   */
-  setCredentials(credentials: ArchiverOptions['credentials']): void {
-    if (credentials.replication === this.#credentials.replication) return;
-    this.#credentials = credentials;
+  /** Stops the archiver if the options have changed. It is then restarted automatically, with the new ones. */
+  setOptions(archiver: ArchiverOptions): void {
+    const before = this.#options.archiver;
+    if (isDeepStrictEqual(before, { ...archiver, isNewArchive: before.isNewArchive })) return;
+    this.#options = { ...this.#options, archiver };
+    if (before.location !== archiver.location) this.#hasArchived = false;
+    this.#status = null;
     this.#controlChannel?.send({ kind: 'stop' } satisfies MessageToArchiver);
+    this.#controlChannel = null;
   }
 
   async stop(): Promise<void> {
@@ -133,6 +133,7 @@ export class ArchiverProcess {
         this.#options.onEvent(received.event);
         return;
       }
+      if (control !== this.#controlChannel) return;
       this.#missedHeartbeats = 0;
       const { alarm, newestAtMs } = received.status;
       this.#hasArchived ||= newestAtMs !== null;
@@ -146,7 +147,7 @@ export class ArchiverProcess {
     });
     control.send({
       kind: 'begin',
-      options: { ...this.#options.archiver, credentials: this.#credentials, isNewArchive },
+      options: { ...this.#options.archiver, isNewArchive },
       servers: this.#topology,
     } satisfies MessageToArchiver);
   }

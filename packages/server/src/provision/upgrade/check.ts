@@ -1,144 +1,49 @@
-// The first step of a major upgrade, which runs while the cluster serves clients: finds the programs, creates the new
-// version's empty data directory, and checks that the data can be moved into it.
+// The first step of a major upgrade, which each machine runs while the cluster serves clients. The primary's machine
+// also creates the new version's empty data directory, and checks that the data can be moved into it.
 
-import { join } from 'node:path';
-import { type ClusterState, type PostgresSettings, type Settings } from '@understudy/core/cluster';
-import { listUpgradeBlockers } from '@understudy/core/failover';
-import { chownToAccount, isAccessible, restrictPermissions } from '@understudy/os';
-import { type Endpoint, type QueryRow, superuserLoginWithFallbacks, withConnection } from '@understudy/postgres/client';
+import { type ClusterState, type MemberId, type PostgresSettings, withoutResets } from '@understudy/core/cluster';
+import { listFallbackCandidates } from '@understudy/core/failover';
+import { isAccessible, makePrivateDirectory } from '@understudy/os';
+import { lstat, stat } from '@understudy/os/fs';
+import { type Credentials, type Endpoint, type QueryRow, withConnection } from '@understudy/postgres/client';
+import { DEFAULT_SETTINGS, readAdoptionRecord, validateSettings } from '@understudy/postgres/config';
 import {
   copyConfigurationToTarget,
   type DataDirectoryFormat,
   initializeUpgradeTarget,
+  type PgUpgradeOptions,
   runPgUpgrade,
 } from '@understudy/postgres/datadir';
 import { memberPaths } from '@understudy/postgres/formats';
-import { ensureTraversableDirectory, type MarkerFileContent, requireDiskSpace } from '../../cluster-dir/directory.ts';
-import { listDirectoriesOnOtherDisks, measureLinkedWal } from '../../cluster-dir/other-disks.ts';
-import { type ClusterPaths, memberDirectory } from '../../cluster-dir/paths.ts';
-import type { ProgressListener } from '../../cluster-dir/progress.ts';
-import { readSecrets } from '../../cluster-dir/secrets.ts';
-import {
-  binarySettingsFromMarker,
-  describeBinariesForMarker,
-  type FoundInstallation,
-  findOrInstallPostgres,
-  listBinarySources,
-} from '../binaries.ts';
+import type { PostgresProvider } from '@understudy/postgres/install';
+import { removeMemberDirectory } from '@understudy/postgres/instance';
+import { requireDiskSpace } from '../../cluster-dir/directory.ts';
+import { measureLinkedWal } from '../../cluster-dir/other-disks.ts';
+import { type ClusterPaths, memberDirectory, upgradePaths } from '../../cluster-dir/paths.ts';
+import type { FoundInstallation, PostgresInstallation } from '../binaries.ts';
 import { requireCompatibleInstallation } from '../import-checks.ts';
-import { buildTargetSpec, type UpgradeRecord } from './record.ts';
+import { findInstallationWithTools } from './binaries.ts';
 
 const QUERY_TIMEOUT_MS = 600_000;
 
-export interface UpgradeRequest extends Pick<Settings, 'provider' | 'binDir'> {
+export interface UpgradeCheckInputs {
   readonly paths: ClusterPaths;
-  readonly marker: MarkerFileContent;
   readonly state: ClusterState;
-  readonly major: number;
+  /** The members on this machine, and the programs that they run. */
+  readonly ids: readonly MemberId[];
+  readonly provider: PostgresProvider;
+  readonly primary: Endpoint;
+  readonly credentials: Credentials;
   /** The settings under `postgres:` in the configuration. */
   readonly operatorSettings: PostgresSettings;
-  /** The bootstrap superuser's password, if it is not the generated one. */
-  readonly password: string | undefined;
-  readonly progress: ProgressListener;
   readonly signal: AbortSignal;
 }
 
 export interface CheckedUpgrade {
-  readonly record: UpgradeRecord;
-  readonly dataBytes: number;
+  readonly installation: FoundInstallation;
+  /** Null unless the primary is on this machine. */
+  readonly conversion: Omit<PgUpgradeOptions, 'signal'> | null;
   readonly warnings: readonly string[];
-}
-
-/** Throws an error that says what prevents the upgrade. The caller must discard the staging directory. */
-export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgrade> {
-  const { paths, marker, state, major, signal } = request;
-  const member = state.rule!.primary;
-  const endpoint = await primaryEndpoint(paths, state);
-  await requireNothingLeftBehind(paths, state);
-  const { format, dataBytes } = await inspectPrimary(endpoint);
-  const memberCount = Object.keys(state.members).length;
-  await requireDiskSpace(paths.root, memberCount, dataBytes + (await measureLinkedWal(paths)) / memberCount);
-  const installation = await findInstallationWithTools(request, major);
-  const old =
-    marker.provider === 'embedded'
-      ? await findInstallationWithTools({ ...request, provider: 'auto', binDir: null }, marker.major)
-      : await findOrInstallPostgres(binarySettingsFromMarker(marker));
-  // pg_upgrade keeps the indexes, but not the versions of the system's collations, so PostgreSQL would never warn.
-  const { operatorSettings } = request;
-  const options = { ...installation, operatorSettings, signal, method: 'major-upgrade' } as const;
-  const warnings = await requireCompatibleInstallation(endpoint, options, () => undefined, Error);
-  const target = await buildTargetSpec(paths, member, installation, operatorSettings);
-  await ensureTraversableDirectory(target.paths.memberDirectory);
-  await restrictPermissions(target.paths.memberDirectory, 0o700);
-  await chownToAccount(target.account, target.paths.memberDirectory);
-  await initializeUpgradeTarget(target, format);
-  const oldDataDirectory = memberPaths(memberDirectory(paths, member)).dataDirectory;
-  await copyConfigurationToTarget(target, oldDataDirectory);
-  const programs = { oldBinDirectory: old.provider.binDirectory, installUser: format.installUser };
-  const check = { port: endpoint.port, password: request.password ?? target.credentials.superuser };
-  await runPgUpgrade({ ...programs, target, oldMajor: marker.major, oldDataDirectory, check, signal }).catch(
-    (error: Error) => {
-      if (!error.message.includes('password authentication failed')) throw error;
-      throw new Error(`pg_upgrade must log in as ${format.installUser}; put that role's password into PGPASSWORD`);
-    },
-  );
-  const from = { provider: marker.provider, binDir: marker.binDir, major: marker.major };
-  const to = describeBinariesForMarker(installation);
-  return { record: { step: 'check', member, from, to, ...programs }, dataBytes, warnings };
-}
-
-/** Throws an error that names the parts of the running cluster that the upgraded one would lack. */
-export async function requireNothingLeftBehind(paths: ClusterPaths, state: ClusterState): Promise<void> {
-  const list = async (sql: string): Promise<readonly string[]> => queryColumn(await primaryEndpoint(paths, state), sql);
-  const blockers = listUpgradeBlockers({
-    logicalSlots: await list("SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'"),
-    subscriptions: await list('SELECT subname FROM pg_subscription'),
-    tablespaces: await list("SELECT spcname FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')"),
-    mountPoints: (await listDirectoriesOnOtherDisks(paths)).flatMap(({ path, linkTarget }) =>
-      linkTarget === null ? path : [],
-    ),
-  });
-  if (blockers.length > 0) throw new Error(blockers.join('; '));
-}
-
-/** Returns the agent role's login to the primary. */
-export async function primaryEndpoint(paths: ClusterPaths, { rule, members }: ClusterState): Promise<Endpoint> {
-  const { host, port } = members[rule!.primary]!;
-  return { host, port, protocol: 'sql', ...superuserLoginWithFallbacks(await readSecrets(paths.secrets)) };
-}
-
-/** Runs one statement, and returns its rows. */
-export async function queryRows(endpoint: Endpoint, sql: string): Promise<readonly QueryRow[]> {
-  return (await withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, server => server.query(sql)))[0] ?? [];
-}
-
-/** Returns an installation that has pg_upgrade and its helper programs. The cluster's own source is tried first. */
-async function findInstallationWithTools(
-  { provider, binDir, marker, progress }: UpgradeRequest,
-  major: number,
-): Promise<FoundInstallation> {
-  const sources = (await listBinarySources({ provider, binDir, postgresMajor: major }))
-    .filter(source => source !== 'embedded')
-    .toSorted((a, b) => Number(b === marker.provider) - Number(a === marker.provider));
-  const problems = ['the npm build lacks them'];
-  for (const source of sources) {
-    try {
-      const found = await findOrInstallPostgres({ provider: source, binDir, postgresMajor: major }, progress);
-      const { binDirectory, version } = found.provider;
-      if (version.major === major && (await isAccessible(join(binDirectory, 'pg_upgrade')))) return found;
-      problems.push(`${binDirectory} has ${version.major === major ? 'no pg_upgrade' : `PostgreSQL ${version.text}`}`);
-    } catch (error) {
-      problems.push((error as Error).message.replace(/\.$/, ''));
-    }
-  }
-  throw new Error(
-    `pg_upgrade needs all programs of PostgreSQL ${major} (${problems.join('; ')}). Install your system's package of that version, or micromamba`,
-  );
-}
-
-interface InspectedPrimary {
-  readonly format: DataDirectoryFormat;
-  readonly dataBytes: number;
 }
 
 const FORMAT_SQL = `SELECT json_build_object('installUser', pg_get_userbyid(10),
@@ -148,14 +53,93 @@ const FORMAT_SQL = `SELECT json_build_object('installUser', pg_get_userbyid(10),
     (SELECT sum(pg_database_size(oid)) FROM pg_database) AS bytes
   FROM pg_database WHERE datname = 'template0'`;
 
-async function inspectPrimary(endpoint: Endpoint): Promise<InspectedPrimary> {
-  const [row] = await queryRows(endpoint, FORMAT_SQL);
-  return {
-    format: JSON.parse(row!['format']!) as DataDirectoryFormat,
-    dataBytes: Number(row!['bytes']),
-  };
+/** Throws an error that says what prevents the upgrade. The caller must discard the staging directory. */
+export async function checkUpgrade(inputs: UpgradeCheckInputs): Promise<CheckedUpgrade> {
+  const { paths, state, ids, primary, credentials, operatorSettings, signal } = inputs;
+  const warnings = (await Promise.all(ids.map(id => checkDirectory(id, memberDirectory(paths, id))))).flat();
+  await requireNothingLeftBehind(primary);
+  const hasPrimary = ids.includes(state.rule!.primary);
+  const directory = memberDirectory(paths, hasPrimary ? state.rule!.primary : ids[0]!);
+  const oldDataDirectory = memberPaths(directory).dataDirectory;
+  const isOnOneDisk = (await stat(oldDataDirectory)).dev === (await stat(directory)).dev;
+  const links = hasPrimary && isOnOneDisk && listFallbackCandidates(state).length > 0;
+  const [row] = await queryRows(primary, FORMAT_SQL);
+  const copiedBytes = Number(row!['bytes']) * (ids.length - Number(links)) + (await measureLinkedWal(paths));
+  await requireDiskSpace(directory, ids.length, copiedBytes / ids.length);
+  const installation = await findInstallationWithTools(paths, state.upgrade!);
+  await requireAcceptedSettings(installation, state, operatorSettings);
+  // pg_upgrade keeps the indexes, but not the versions of the system's collations, so PostgreSQL would never warn.
+  const options = { ...installation, operatorSettings, signal, method: 'major-upgrade' } as const;
+  warnings.push(...(await requireCompatibleInstallation(primary, options, () => undefined, Error)));
+  if (!hasPrimary) return { installation, conversion: null, warnings };
+
+  const { staging } = upgradePaths(directory);
+  // pg_upgrade chooses the port, and the agent writes the real settings at the first start.
+  const settings = { ...DEFAULT_SETTINGS, operatorSettings, port: 5432 };
+  const target = { ...installation, paths: memberPaths(staging), settings, credentials };
+  const format = JSON.parse(row!['format']!) as DataDirectoryFormat;
+  await removeMemberDirectory(staging);
+  await makePrivateDirectory(target.account, staging);
+  await initializeUpgradeTarget(target, format);
+  await copyConfigurationToTarget(target, oldDataDirectory);
+  const old = (await isAccessible(`${inputs.provider.binDirectory}/pg_controldata`))
+    ? inputs.provider
+    : (await findInstallationWithTools(paths, { to: state.upgrade!.from })).provider;
+  const conversion = { target, old, oldDataDirectory, installUser: format.installUser, links };
+  const check = { port: primary.port, password: credentials.superuser };
+  await runPgUpgrade({ ...conversion, check, signal }).catch((error: Error) => {
+    if (!/authentication failed|pg_hba\.conf/.test(error.message)) throw error;
+    warnings.push(
+      `pg_upgrade cannot log in to the running primary as ${format.installUser}, so its own checks run only when clients already wait.`,
+    );
+  });
+  return { installation, conversion, warnings };
 }
 
-async function queryColumn(endpoint: Endpoint, sql: string): Promise<readonly string[]> {
-  return (await queryRows(endpoint, sql)).map(row => Object.values(row)[0]!);
+/** Throws unless the member's data directory can be set aside. Returns warnings. */
+async function checkDirectory(id: MemberId, directory: string): Promise<readonly string[]> {
+  if ((await readAdoptionRecord(directory)) !== null)
+    throw new Error(`${id} is an adopted server, whose directories belong to you. Replace it with a new member first`);
+  const { previous } = upgradePaths(directory);
+  if (await isAccessible(previous)) throw new Error(`${previous} is left from an earlier upgrade. Move it away`);
+  const { dataDirectory: data } = memberPaths(directory);
+  for (const [path, parent] of [
+    [data, directory],
+    [`${data}/pg_wal`, data],
+  ] as const)
+    if ((await lstat(path)).dev !== (await stat(parent)).dev)
+      throw new Error(`move the data off the mount point ${path}, and unmount it`);
+  return (await lstat(data)).isSymbolicLink()
+    ? [`${data} is a link, which stays with the old data. The new data is copied to the disk of ${directory}.`]
+    : [];
+}
+
+/** Throws PostgreSQL's message if these programs would not start with the cluster's settings. */
+export async function requireAcceptedSettings(
+  { provider, account }: PostgresInstallation,
+  { postgres }: ClusterState,
+  operatorSettings: PostgresSettings,
+): Promise<void> {
+  const settings = { ...operatorSettings, ...withoutResets(postgres?.values ?? {}) };
+  const rejection = await validateSettings(provider, account, settings);
+  if (rejection !== null) throw new Error(`PostgreSQL ${provider.version.major} rejects the settings: ${rejection}`);
+}
+
+const LEFT_BEHIND_SQL = `SELECT advice || ': ' || string_agg(name, ', ') AS blocker FROM (
+    SELECT 'let the consumers of these logical slots finish, and drop the slots', slot_name
+      FROM pg_replication_slots WHERE slot_type = 'logical'
+    UNION SELECT 'drop these subscriptions, and create them again afterwards', subname FROM pg_subscription
+    UNION SELECT 'move the data out of these tablespaces, and drop them', spcname
+      FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')
+  ) AS found (advice, name) GROUP BY advice`;
+
+/** Throws an error that names the parts of the running cluster that the upgraded one would lack. */
+export async function requireNothingLeftBehind(primary: Endpoint): Promise<void> {
+  const rows = await queryRows(primary, LEFT_BEHIND_SQL);
+  if (rows.length > 0) throw new Error(rows.map(({ blocker }) => blocker).join('; '));
+}
+
+/** Runs one statement, and returns its rows. */
+export async function queryRows(endpoint: Endpoint, sql: string): Promise<readonly QueryRow[]> {
+  return (await withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, server => server.query(sql)))[0] ?? [];
 }

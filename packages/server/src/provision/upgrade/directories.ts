@@ -1,109 +1,95 @@
-// The changes that a major upgrade makes to a cluster's directory: swap, roll back and discard. Each can be repeated
-// after a crash at any point.
+// The changes that a major upgrade makes to a member's directory. Each can be repeated after a crash at any point.
+// `stop` must end the member's agent and server, and is called only if the data directory has to change.
 
-import { dirname, join } from 'node:path';
-import { stringifyWithLsns } from '@understudy/core/cluster';
-import { buildRolledBackState, buildUpgradedState, decideUpgradeRecovery } from '@understudy/core/failover';
-import { isAccessible, syncDirectory } from '@understudy/os';
-import { readdir, rename, rm } from '@understudy/os/fs';
-import { memberPaths } from '@understudy/postgres/formats';
-import { killLeftoverServer, removeMemberDirectory } from '@understudy/postgres/instance';
-import {
-  ensureTraversableDirectory,
-  inspectClusterDirectory,
-  writeDirectoryMarker,
-} from '../../cluster-dir/directory.ts';
-import { lockDirectory } from '../../cluster-dir/lock.ts';
-import { stopOrphanedServers } from '../../cluster-dir/orphans.ts';
-import { transferWalLocations } from '../../cluster-dir/other-disks.ts';
-import type { ClusterPaths } from '../../cluster-dir/paths.ts';
-import { writeFileDurably } from '../../store/durable-file.ts';
-import { EmbeddedStore, readStateFile } from '../../store/embedded.ts';
-import { type RecordedBinaries, readUpgradeRecord, type UpgradeRecord, writeUpgradeRecord } from './record.ts';
+import { join } from 'node:path';
+import type { MajorUpgrade } from '@understudy/core/cluster';
+import { isAccessible, nullIfMissing, type OsAccount, syncDirectory } from '@understudy/os';
+import { lstat, rename, rm } from '@understudy/os/fs';
+import { saveWalLocation, transferWalLocation } from '@understudy/postgres/datadir';
+import { memberPaths, readControlFile, stagingDirectoryPath } from '@understudy/postgres/formats';
+import { removeMemberDirectory } from '@understudy/postgres/instance';
+import { upgradePaths } from '../../cluster-dir/paths.ts';
 
-const previousMembers = ({ upgrade }: ClusterPaths): string => join(upgrade, 'previous-members');
-const previousState = ({ upgrade }: ClusterPaths): string => join(upgrade, 'previous-state.json');
+export interface UpgradedMember {
+  readonly account: OsAccount | null;
+  readonly directory: string;
+  readonly stop: () => Promise<void>;
+}
 
-/** Returns where a rollback keeps the new version's data. */
-export const rolledBackDirectory = ({ preRestore }: ClusterPaths, { to, rolledBackAtMs }: UpgradeRecord): string =>
-  join(preRestore, `postgres-${to.major}-${rolledBackAtMs}`);
+/** pg_upgrade --link renames pg_control, because the old directory is unusable once the new version has written. */
+const disabledControlFile = (data: string): string => join(data, 'global', 'pg_control.old');
+const controlFile = (data: string): string => join(data, 'global', 'pg_control');
+const remove = (path: string): Promise<void> => rm(path, { recursive: true, force: true });
 
-/** Completes or undoes an interrupted upgrade, so that the cluster can start. Throws `already-running`. */
-export async function recoverInterruptedUpgrade(paths: ClusterPaths): Promise<void> {
-  if (!(await isAccessible(paths.upgradeRecord))) return;
-  const lock = await lockDirectory(paths.lock);
-  try {
-    // A killed supervisor is restarted automatically, and may have finished the recovery before the lock was taken.
-    const record = await readUpgradeRecord(paths);
-    if (record === null) return;
-    const store = await EmbeddedStore.open(paths.state);
-    await recoverUpgrade(paths, store, record).finally(() => store.close());
-  } finally {
-    await lock.release();
+/** True if the directory has a readable pg_control with this system identifier. */
+export const holdsSystem = async (data: string, systemId: string | undefined): Promise<boolean> =>
+  (await readControlFile(data).catch(() => ({ systemId: null }))).systemId === systemId;
+
+/** Undoes the check and the conversion. The new version has not served clients, so linked files are unchanged. */
+export async function discardConvertedData({ directory, stop }: UpgradedMember): Promise<void> {
+  const { staging, conversionMarker } = upgradePaths(directory);
+  const { dataDirectory } = memberPaths(directory);
+  if (await isAccessible(conversionMarker)) {
+    // An agent must not attach to a server that pg_upgrade has started.
+    await stop();
+    if (!(await isAccessible(controlFile(dataDirectory))))
+      await rename(disabledControlFile(dataDirectory), controlFile(dataDirectory));
+    await syncDirectory(join(dataDirectory, 'global'));
   }
+  if (await isAccessible(staging)) await removeMemberDirectory(staging);
 }
 
-/** Performs what `decideUpgradeRecovery` asks for. The caller must hold the cluster directory's lock. */
-export async function recoverUpgrade(paths: ClusterPaths, store: EmbeddedStore, record: UpgradeRecord): Promise<void> {
-  const recovery = decideUpgradeRecovery(record.step);
-  if (recovery === 'none') return;
-  if (recovery === 'swap') return await swapInUpgradedData(paths, store, record);
-  if (recovery !== 'discard') await stopAllServers(paths);
-  if (recovery === 'roll-back') await swapInPreviousData(paths, store, record);
-  // The discarded data may have filled the disk, so it must go before the state is written.
-  await discardUpgradeData(paths);
-  const { upgradingTo, ...state } = store.current.state;
-  if (upgradingTo !== undefined) await store.update(() => state);
-  // A failure stays recorded until the waiting command has read it.
-  if (record.failure === undefined) await rm(paths.upgradeRecord);
-}
-
-/** Deletes the staging directory and the data that was kept for a rollback. */
-export async function discardUpgradeData({ upgrade, upgradeStaging }: ClusterPaths): Promise<void> {
-  if (await isAccessible(upgradeStaging))
-    for (const id of await readdir(upgradeStaging)) await removeMemberDirectory(join(upgradeStaging, id));
-  await rm(upgrade, { recursive: true, force: true });
-}
-
-async function stopAllServers(paths: ClusterPaths): Promise<void> {
-  await stopOrphanedServers(paths.root);
-  if (!(await isAccessible(paths.members))) return;
-  for (const id of await readdir(paths.members))
-    await killLeftoverServer(memberPaths(join(paths.members, id)).dataDirectory);
-}
-
-async function swapInUpgradedData(paths: ClusterPaths, store: EmbeddedStore, record: UpgradeRecord): Promise<void> {
-  const data = record.data!;
-  if (await isAccessible(paths.upgradeStaging))
-    await replaceMembers(paths, paths.upgradeStaging, previousMembers(paths));
-  await transferWalLocations(previousMembers(paths), paths.members);
-  await recordBinaries(paths, record.to);
-  if (store.current.state.systemId !== data.systemId) {
-    await writeFileDurably(previousState(paths), stringifyWithLsns(store.current));
-    await store.update(state => buildUpgradedState(state, data));
+/** Sets the old version's data aside. The primary gets its converted data, and a replica is left to be cloned. */
+export async function switchToNewData(member: UpgradedMember, { oldSystemId }: MajorUpgrade): Promise<void> {
+  const paths = memberPaths(member.directory);
+  const { staging, previous } = upgradePaths(member.directory);
+  const isLinked = await isAccessible(disabledControlFile(paths.dataDirectory));
+  const wal = join(paths.dataDirectory, 'pg_wal');
+  if (isLinked && (await lstat(wal).catch(nullIfMissing))?.isSymbolicLink()) {
+    // Clients would wait for a copy of WAL that is of no further use.
+    await saveWalLocation(paths);
+    await rm(wal);
   }
-  await writeUpgradeRecord(paths, { ...record, step: 'analyze' });
+  const isOutdated = isLinked || (await holdsSystem(paths.dataDirectory, oldSystemId));
+  await replaceData(member, isOutdated, previous, memberPaths(staging).dataDirectory);
 }
 
-async function swapInPreviousData(paths: ClusterPaths, store: EmbeddedStore, record: UpgradeRecord): Promise<void> {
-  if (await isAccessible(previousMembers(paths)))
-    await replaceMembers(paths, previousMembers(paths), rolledBackDirectory(paths, record));
-  await transferWalLocations(rolledBackDirectory(paths, record), paths.members);
-  await recordBinaries(paths, record.from);
-  // The saved state is deleted only after it has been put back.
-  if (!(await isAccessible(previousState(paths)))) return;
-  const saved = (await readStateFile(previousState(paths))).state;
-  await store.update(state => buildRolledBackState(saved, state, record.rolledBackAtMs!));
+/** Sets the new version's data aside, and puts the old data back. A member without usable old data is cloned. */
+export async function switchToOldData(member: UpgradedMember, upgrade: MajorUpgrade): Promise<void> {
+  const { dataDirectory } = memberPaths(member.directory);
+  const { staging, previous, rolledBackPrefix } = upgradePaths(member.directory);
+  // A primary that was lost just after the conversion has not switched yet.
+  if (await isAccessible(memberPaths(staging).dataDirectory)) await switchToNewData(member, upgrade);
+  await removeLinkedData(member);
+  const isOutdated = await holdsSystem(dataDirectory, upgrade.newSystemId);
+  await replaceData(member, isOutdated, `${rolledBackPrefix}${Number(upgrade.sequence)}`, previous);
+  await remove(staging);
 }
 
-async function replaceMembers({ members, root }: ClusterPaths, replacement: string, keepAt: string): Promise<void> {
-  await ensureTraversableDirectory(dirname(keepAt));
-  if (!(await isAccessible(keepAt))) await rename(members, keepAt);
-  await rename(replacement, members);
-  for (const directory of [dirname(keepAt), dirname(replacement), root]) await syncDirectory(directory);
+async function replaceData(
+  { account, directory, stop }: UpgradedMember,
+  isOutdated: boolean,
+  keepAt: string,
+  replacement: string,
+): Promise<void> {
+  const paths = memberPaths(directory);
+  if (!isOutdated && (await isAccessible(paths.dataDirectory))) return;
+  await stop();
+  if (!(await isAccessible(directory))) return;
+  await remove(stagingDirectoryPath(paths));
+  if (isOutdated) await rename(paths.dataDirectory, keepAt);
+  await transferWalLocation(account, { ...paths, dataDirectory: keepAt }, paths, replacement);
+  if (await isAccessible(replacement)) await rename(replacement, paths.dataDirectory);
+  await syncDirectory(directory);
 }
 
-async function recordBinaries(paths: ClusterPaths, binaries: RecordedBinaries): Promise<void> {
-  const content = await inspectClusterDirectory(paths);
-  if (content.kind === 'ours') await writeDirectoryMarker(paths, { ...content.marker, binDir: undefined, ...binaries });
+/** Deletes old data that pg_upgrade has disabled. Its links would keep dropped tables from freeing their space. */
+export async function removeLinkedData({ directory }: UpgradedMember): Promise<void> {
+  const { previous } = upgradePaths(directory);
+  if ((await lstat(controlFile(previous)).catch(nullIfMissing)) === null) await remove(previous);
+}
+
+export async function removeOldData({ directory }: UpgradedMember): Promise<void> {
+  const { previous, staging } = upgradePaths(directory);
+  for (const path of [previous, staging]) await remove(path);
 }

@@ -15,7 +15,6 @@ import { describe, expect, test } from 'vitest';
 import { expectSuccess, run } from '../../../../../test/support/program.ts';
 import { has } from '../../../../../test/support/requirements.ts';
 import { clusterPaths } from '../../../src/cluster-dir/paths.ts';
-import { readUpgradeRecord } from '../../../src/provision/upgrade/record.ts';
 import { testDirectory } from '../../store/fixture.ts';
 
 const compiled = (name: string): string => new URL(`../../../../${name}.js`, import.meta.url).href;
@@ -126,10 +125,4 @@ test('only functions for metadata and descriptors are exported without the rule'
   const harmless = /^(access|close|constants|exists|[fl]?stat|readdir|readlink|realpath|statfs|watch|write)(Sync)?$/;
   const exported = Object.entries(await import('@understudy/os/fs'));
   expect(exported.filter(([name, value]) => native.has(value) && !harmless.test(name))).toEqual([]);
-});
-
-test("an upgrade's record cannot name a path outside the cluster", async () => {
-  const paths = clusterPaths(testDirectory());
-  writeFileSync(paths.upgradeRecord, JSON.stringify({ member: '../../other', to: { major: 18 } }));
-  await expect(readUpgradeRecord(paths)).rejects.toThrow('a name has a slash');
 });
