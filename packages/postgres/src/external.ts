@@ -1,14 +1,6 @@
 // Servers that Understudy did not create: inspection, adoption and import.
 
 export {
-  type BinariesRecord,
-  describeCollationChange,
-  findBinaryChangeObstacles,
-  isRecordOf,
-  readBinariesRecord,
-  writeBinariesRecord,
-} from './adoption/binary-change.ts';
-export {
   inspectServerAndInstallation,
   type ServerInspection,
   type ServerInspectionOptions,

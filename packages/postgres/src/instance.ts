@@ -3,12 +3,13 @@
 export { inspectServerForAdoption } from './instance/adoption-inspection.ts';
 export { warmCache } from './instance/cache-warming.ts';
 export {
-  buildDatabasesQuery,
-  type DatabaseCollations,
+  type DatabaseCollation,
   describeCollationMismatches,
   hasChangedVersion,
   inspectCollations,
-  toUsedCollations,
+  listDatabases,
+  readCollationVersions,
+  rebuildCollationDependents,
 } from './instance/collations.ts';
 export { CorruptionScan } from './instance/corruption.ts';
 export {

@@ -1,94 +1,105 @@
-import { readFileSync, renameSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+// A cluster on one machine meets another C library. test/long/maintenance.slow.test.ts does so on several.
+
+import { rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import pg from 'pg';
-import { expect, onTestFinished, test } from 'vitest';
+import { afterEach, beforeEach, describe, expect, onTestFinished, test } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
+import { TestInstallation } from '../../support/installation.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 
 useRelaxedTimeouts();
 
-test.runIf(has('micromamba'))('G14: a build with another ICU is refused, and the advice leads through', async () => {
-  const cluster = await TestCluster.prepare();
-  onTestFinished(() => cluster.destroy());
-  const run = async (database: string, ...statements: string[]): Promise<void> => {
-    const url = Object.assign(new URL(cluster.url), { pathname: database }).href;
-    const client = new pg.Client(url).on('error', () => undefined);
+describe.runIf(has('micromamba', 'cc', 'as', 'ld'))('another C library', () => {
+  let cluster: TestCluster;
+  let installation: TestInstallation;
+  async function run(database: string, text: string, port = cluster.port): Promise<unknown> {
+    const client = new pg.Client(Object.assign(new URL(cluster.url), { pathname: database, port }).href);
     await client.connect();
-    for (const statement of statements) await client.query(statement);
-    await client.end();
-  };
-  expectSuccess(await cluster.up('--provider', 'embedded', '--replicas', '1'));
-  await run(
-    'postgres',
-    'create database shop',
-    "create database books template template0 locale_provider icu icu_locale 'de'",
-  );
-  await run('shop', 'create table people (name text collate "en-x-icu" primary key)');
-  await run('books', 'create table titles (name text primary key)');
-  expectSuccess(await cluster.command('down'));
-  writeFileSync(join(cluster.data, 'members', '.DS_Store'), '');
+    return (await client.query({ text, rowMode: 'array' }).finally(() => client.end())).rows?.[0]?.[0];
+  }
+  const checkIndexes = () =>
+    run(
+      'shop',
+      '/* understudy:primary */ select bt_index_check(indexrelid, true) from pg_index where indexrelid > 16383',
+    );
+  const awaitAlarm = (pattern: RegExp) =>
+    cluster.waitForStatus(`the alarm ${pattern}`, ({ alarms }) => alarms.some(({ message }) => pattern.test(message)));
 
-  const indexes = /shop, the collation \S*en-x-icu.*public.people_pkey.*books, the default .*public.titles_pkey/;
-  const { code, stderr } = await cluster.up('--provider', 'conda');
-  expect([code, stderr.replace(/\s+/g, ' ')]).toEqual([6, expect.stringMatching(indexes)]);
-  expectSuccess(await cluster.up());
-  expectSuccess(await cluster.command('down'));
-
-  // An upgrade of the operating system leaves the directory and version of the binaries as they are.
-  const recordFile = join(cluster.data, 'members', 'n1', 'binaries.json');
-  const record = readFileSync(recordFile, 'utf8');
-  writeFileSync(recordFile, record.replaceAll(/Version":"[\d.]+"/g, 'Version":"1.0"'));
-  rmSync(join(cluster.data, 'members', 'n2', 'binaries.json'));
-  expect((await cluster.up()).stderr.replace(/\s+/g, ' ')).toMatch(indexes);
-  writeFileSync(recordFile, record);
-
-  await cluster.up('--provider', 'conda', '--binary-check', 'off');
-  await cluster.waitForStatus('an alarm for each member', ({ alarms }) => {
-    return alarms.filter(({ code, message }) => code === 'collation-changed' && indexes.test(message)).length === 2;
+  beforeEach(async () => {
+    cluster = await TestCluster.prepare();
+    installation = await TestInstallation.create(join(cluster.parent, 'postgres'), 18);
+    expectSuccess(
+      await cluster.up('--bin-dir', installation.binDirectory, '--locale', 'en_US.UTF-8', '--replicas', '1'),
+    );
+    await run('postgres', 'create database shop');
+    await run(
+      'shop',
+      `create extension amcheck;
+        create table people as select n, md5(n::text) as name, to_jsonb(md5(n::text)) as doc from generate_series(1, 999) n;
+        alter table people add primary key (name); create index on people (doc); create index on people (n) where name > '8'`,
+    );
   });
-  await run('shop', 'reindex index people_pkey', 'alter collation "en-x-icu" refresh version');
-  await run('books', 'reindex index titles_pkey', 'alter database books refresh collation version');
-  await cluster.waitForStatus('no alarm', ({ alarms }) => alarms.length === 0);
+  afterEach(() => cluster.destroy());
+
+  test('G14: a start rebuilds the indexes, and clients wait while a row is in the wrong partition', async () => {
+    await run(
+      'shop',
+      `create table words (word text) partition by range (word);
+        create table early partition of words for values from (minvalue) to ('m'); insert into words values ('a')`,
+    );
+    expectSuccess(await cluster.command('down'));
+    writeFileSync(join(cluster.data, 'members', '.DS_Store'), '');
+    installation.replaceLibrary();
+    const starting = cluster.up();
+    const { verdict, members } = await awaitAlarm(/early.*another partition/);
+    expect(verdict).toBe('no-primary');
+    await run('shop', 'drop table words', members[0]!.port);
+    expectSuccess(await starting);
+    await checkIndexes();
+    await run('postgres', 'create database tenant');
+    await cluster.waitUntilHealthy();
+  });
+
+  test('G14: with binaryCheck off, the alarm names all that the operator must repair', async () => {
+    expectSuccess(await cluster.command('down'));
+    installation.replaceLibrary();
+    await cluster.up('--binary-check', 'off');
+    await awaitAlarm(/template1.*shop.*people_pkey/);
+    await expect(checkIndexes()).rejects.toMatchObject({ code: 'XX002' });
+    await run('shop', 'reindex table people');
+    const names = await run('postgres', 'select array_agg(datname::text) from pg_database where datallowconn');
+    for (const name of names as string[]) await run('postgres', `alter database ${name} refresh collation version`);
+    await cluster.waitUntilHealthy();
+  });
+
+  test('a restart visits no database, and a rolling restart keeps another library from the primary', async () => {
+    expectSuccess(await cluster.command('cluster', 'restart', 'n2', '--yes'));
+    const { members } = await cluster.waitUntilHealthy();
+    expect(
+      await run('postgres', "select sessions from pg_stat_database where datname = 'shop'", members[1]!.port),
+    ).toBe('0');
+    installation.replaceLibrary();
+    expect((await cluster.command('cluster', 'restart', '--all', '--yes')).stderr).toContain('sorts text differently');
+    await awaitAlarm(/n2.*people_pkey/);
+    await cluster.killPrimary();
+    await checkIndexes();
+  });
 });
 
-test.runIf(has('micromamba'))('G14: no restart brings a build with another ICU to a running cluster', async () => {
-  const findInstallation = async (provider: string) => {
-    const other = await TestCluster.prepare();
-    onTestFinished(() => other.destroy());
-    expectSuccess(await other.up('--provider', provider, '--replicas', '0'));
-    const { postmasterPid, version } = (await other.status()).members[0]!;
-    const [program] = readFileSync(`/proc/${postmasterPid}/cmdline`, 'utf8').split('\0');
-    expectSuccess(await other.command('down'));
-    return { directory: dirname(dirname(program!)), minor: Number(version!.split('.')[1]) };
-  };
-  const builds = [await findInstallation('embedded'), await findInstallation('conda')];
-  // A step to an older release would be refused for that reason.
-  const [older, newer] = builds.sort((a, b) => a.minor - b.minor).map(({ directory }) => directory);
+test.runIf(has('micromamba'))('G14: a build with another ICU rebuilds the indexes that use it', async () => {
   const cluster = await TestCluster.prepare();
   onTestFinished(() => cluster.destroy());
-  const link = join(cluster.parent, 'postgres');
-  const install = (directory: string): void => {
-    symlinkSync(directory, `${link}.new`);
-    renameSync(`${link}.new`, link);
-  };
-  const up = () => cluster.up('--provider', 'system', '--bin-dir', join(link, 'bin'), '--replicas', '0');
-  install(older!);
-  expectSuccess(await up());
-  const client = cluster.client();
-  await client.connect();
-  await client.query('create table people (name text collate "en-x-icu" primary key)');
-  await client.end();
-
-  install(newer!);
-  expect((await cluster.command('cluster', 'restart', '--all', '--yes')).stderr.replace(/\s+/g, ' ')).toMatch(
-    /would sort text differently.*people_pkey/,
-  );
+  const sql = async (text: string) => (await cluster.command('psql', '--', '-Atc', text)).stdout.trim();
+  expectSuccess(await cluster.up('--provider', 'embedded', '--replicas', '0'));
+  await sql('create table people (name text collate "en-x-icu" primary key, id text unique)');
   expectSuccess(await cluster.command('down'));
-  expect((await up()).stderr).toContain('people_pkey');
-
-  install(older!);
-  expectSuccess(await up());
-  expectSuccess(await cluster.command('cluster', 'restart', '--all', '--yes'));
+  // conda-forge's minor release may be the older one.
+  rmSync(join(cluster.memberDirectory('n1'), 'binaries.json'));
+  expectSuccess(await cluster.up('--provider', 'conda'));
+  expect(await sql("select relname from pg_class where relname like 'people%' and relfilenode <> oid")).toBe(
+    'people_pkey',
+  );
 });

@@ -89,29 +89,6 @@ export function findAlterSystemChanges(before: PostgresSettings, after: Postgres
   return Object.fromEntries(changes.filter(([name, value]) => validateClusterSetting(name, value) === null));
 }
 
-type Collations = Pick<MemberReport, 'changedCollations' | 'libcVersion'> | null | undefined;
-
-/** Names the two versions of the C library if both are known and they differ. Otherwise returns null. */
-export function describeLibcDifference(member: Collations, primary: Collations): string | null {
-  const [own, other] = [member?.libcVersion, primary?.libcVersion];
-  return own && other && own !== other ? `the C library has version ${own}, and ${other} on the primary` : null;
-}
-
-/** True unless the member's collations are known to be those of its indexes, or to be those of the primary. */
-export function mayHaveOtherCollations(member: Collations, primary: Collations): boolean {
-  if (describeLibcDifference(member, primary) !== null) return true;
-  // The primary's agent has just started, and may yet report another C library.
-  if (member?.libcVersion && !primary?.libcVersion && primary?.changedCollations === null) return true;
-  const own = member?.changedCollations;
-  return own === null || (own !== undefined && own !== primary?.changedCollations);
-}
-
-/** True if the member's collations are known to differ from both. Its scans can then miss rows. */
-export function hasOtherCollations(member: Collations, primary: Collations): boolean {
-  const areKnown = [member, primary].every(report => report && report.changedCollations !== null);
-  return areKnown && mayHaveOtherCollations(member, primary);
-}
-
 /**
  * Returns the settings that make a member answer queries differently from the primary, as far as both have reported.
  */

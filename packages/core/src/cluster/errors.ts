@@ -40,7 +40,7 @@ export const ERROR_CATALOG = {
   'binaries-refused': {
     message: 'PostgreSQL {version} in {path} is refused for this data: {why}.',
     action:
-      'Nothing was changed. Use the previous programs, or start once with `--binary-check off` (for a member, `binaryCheck: off`). If indexes are named, do that while the applications are stopped, and run REINDEX for each, then ALTER COLLATION name REFRESH VERSION (for a default collation, ALTER DATABASE name REFRESH COLLATION VERSION).',
+      'Nothing was changed. Use the previous programs, or start once with `--binary-check off` (for a member, `binaryCheck: off`).',
     exit: 'refused',
   },
   'wrong-owner': {

@@ -3,6 +3,7 @@
 export * from './access-rules.ts';
 export * from './bytes.ts';
 export * from './cluster-settings.ts';
+export * from './collations.ts';
 export * from './copy-progress.ts';
 export * from './did-you-mean.ts';
 export * from './duration.ts';

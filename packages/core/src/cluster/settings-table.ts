@@ -105,7 +105,7 @@ export const SETTINGS_TABLE = {
     default: 'on',
     scope: 'memberStart',
     description:
-      'Whether a start refuses other PostgreSQL programs that are an older minor release, or that have another version of a collation in use.',
+      'Whether a start refuses an older minor release of PostgreSQL, and a primary with another C library or ICU rebuilds the affected indexes before it serves clients.',
   },
   postgres: {
     type: 'postgres',

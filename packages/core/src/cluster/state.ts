@@ -150,6 +150,8 @@ export interface ClusterState {
   readonly slotHandover?: SlotHandover | undefined;
   /** The last crashed primary that was restarted in place. Stored before that restart. */
   readonly crashRestart?: CrashRestart | undefined;
+  /** Absent until a primary has recorded its libraries. See collations.ts. */
+  readonly collations?: IndexCollations | undefined;
   /** The latest major upgrade. Absent if there has been none. */
   readonly upgrade?: MajorUpgrade | undefined;
   /** Set while an operator has paused automatic failover. `atMs` is when the pause began. */
@@ -199,6 +201,15 @@ export interface ClusterState {
    */
   readonly secretsGeneration?: number | undefined;
   readonly history: readonly TermRecord[];
+}
+
+export type CollationLibrary = 'libc' | 'icu';
+export type CollationVersions = { readonly [Name in CollationLibrary]?: string | undefined };
+
+/** The versions with which the indexes were built. For a missing one, as after a restore, the catalog is asked. */
+export interface IndexCollations extends CollationVersions {
+  /** The end of the last rebuild. */
+  readonly rebuilt?: { readonly term: number; readonly lsn: string } | undefined;
 }
 
 export interface PendingCreation {
@@ -284,18 +295,10 @@ export interface MemberReport {
   readonly startedAtMs?: number | null;
   /** server_version_num of the binaries that the next start will use. */
   readonly installedVersion?: number | null;
-  /**
-   * Describes the collations in use that those binaries would change. Absent if there are none, and null until the
-   * agent has checked.
-   */
-  readonly installedCollationChange?: string | null;
-  /**
-   * A digest of the running server's collation versions that differ from those of its indexes. Absent if none does, and
-   * null until the agent has checked this run of the server.
-   */
-  readonly changedCollations?: string | null;
-  /** The version of the C library, if a database's default collation uses it and has no recorded version, as on 14. */
-  readonly libcVersion?: string;
+  /** The running server's libraries. Null until the agent has asked this run of the server. */
+  readonly collations?: CollationVersions | null;
+  /** The libraries that some database uses. The agent finds out only if its versions are not those of the indexes. */
+  readonly usedLibraries?: readonly CollationLibrary[];
   /** Settings whose new values take effect only after a restart. */
   readonly pendingRestart?: readonly string[];
   /** The `version` of the cluster's settings that the running server has loaded. */

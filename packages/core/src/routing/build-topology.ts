@@ -134,7 +134,7 @@ function toStandbyClusterReplica(
   const server = report?.server;
   if (server?.kind !== 'replica' || server.replayPaused || report?.isDamaged) return null;
   if (state.members[id]?.withoutReads) return null;
-  if (state.rule && mayHaveOtherCollations(report, reports.get(state.rule.primary))) return null;
+  if (state.rule && mayHaveOtherCollations(state, report, reports.get(state.rule.primary))) return null;
   if (state.rule && listSettingsThatChangeAnswers(report, reports.get(state.rule.primary)).length > 0) return null;
   if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
   return toRoutableServer(state, id, server.timeline);
@@ -230,7 +230,7 @@ function toReadableReplica(
     report?.isDamaged
   )
     return null;
-  if (mayHaveOtherCollations(report, reports.get(rule.primary))) return null;
+  if (mayHaveOtherCollations(state, report, reports.get(rule.primary))) return null;
   if (listSettingsThatChangeAnswers(report, reports.get(rule.primary)).length > 0) return null;
   if (hasLowerLimits(report, reports.get(rule.primary))) return null;
   // The replica is about to be shut down. Reads in flight may finish, but new ones go elsewhere.

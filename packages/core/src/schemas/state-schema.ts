@@ -191,6 +191,13 @@ const schema = z.looseObject({
       failure: z.looseObject({ step: z.enum(UPGRADE_STEPS), why: z.string() }).optional(),
     })
     .optional(),
+  collations: z
+    .looseObject({
+      libc: z.string().optional(),
+      icu: z.string().optional(),
+      rebuilt: z.looseObject({ term, lsn: lsnText }).optional(),
+    })
+    .optional(),
   paused: z.looseObject({ atMs: z.number() }).nullable(),
   released: z.looseObject({ atMs: z.number(), done: z.array(memberId) }).optional(),
   durability: z.looseObject({

@@ -273,13 +273,13 @@ describe('an election', () => {
   });
 
   it('breaks a tie against a voter that sorts text differently', () => {
-    const reports = [report('n1', primary()), { ...vote('n2'), changedCollations: 'a' }, vote('n3')];
+    const reports = [report('n1', primary()), { ...vote('n2'), collations: { libc: 'a' } }, vote('n3')];
     expect(nextState({ self: 'n2', reports, state: ELECTION, silentMs }).rule).toMatchObject({ primary: 'n3' });
   });
 
   it('keeps the priorities if the collations of the primary are unknown', () => {
-    const changed = (id: string) => ({ ...vote(id), changedCollations: 'a' });
-    const reports = [report('n1', primary(), { changedCollations: null }), changed('n2'), changed('n3')];
+    const changed = (id: string) => ({ ...vote(id), collations: { libc: 'a' } });
+    const reports = [report('n1', primary(), { collations: null }), changed('n2'), changed('n3')];
     const members = { n1: memberSpec('n1'), n2: memberSpec('n2'), n3: memberSpec('n3', { priority: 200 }) };
     expect(nextState({ self: 'n2', reports, state: { ...ELECTION, members }, silentMs }).rule?.primary).toBe('n3');
   });

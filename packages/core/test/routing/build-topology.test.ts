@@ -153,24 +153,24 @@ describe('the primary accepts no new work', () => {
   });
 });
 
+const REBUILT = { libc: '2.36', rebuilt: { term: 7, lsn: 'FF/0' } };
 test.each([
-  [{ libcVersion: '2.36' }, ['n2', 'n3']],
-  [{ libcVersion: '2.31' }, ['n3']],
-  [{ changedCollations: null }, ['n3']],
-  [{ changedCollations: null, libcVersion: '2.36' }, ['n2', 'n3']],
-])('if a replica of PostgreSQL 14 has the C library 2.36 and the primary reports %j, %j serve reads', (n1, served) => {
-  const n2 = report('n2', streaming('n2'), { libcVersion: '2.36' });
-  expect(ids(topology({ reports: { n1: { ...OPEN, ...n1 }, n2 } }))).toEqual(served);
-});
-
-test.each([
-  ['a', ['n2', 'n3']],
-  ['b', ['n3']],
-])(
-  "if the primary has the collation change 'a' and a replica has '%s', %j serve reads",
-  (changedCollations, served) => {
-    const n2 = report('n2', streaming('n2'), { changedCollations });
-    expect(ids(topology({ reports: { n1: { ...OPEN, changedCollations: 'a' }, n2 } }))).toEqual(served);
+  [{ libc: '2.36' }, {}, true],
+  [{ libc: '2.31' }, {}, false],
+  [{ libc: '2.31' }, { usedLibraries: ['icu'] }, true],
+  [{ libc: '2.31' }, { usedLibraries: ['libc'] }, false],
+  [{ libc: 'mixed' }, {}, false],
+  [{}, {}, false],
+  [undefined, {}, false],
+  [undefined, { collations: { libc: '2.31' } }, true],
+  [REBUILT, {}, false],
+  [{ ...REBUILT, rebuilt: { term: 7, lsn: '0/1' } }, {}, true],
+] as const)(
+  'with indexes of %j, a replica with the C library 2.36 and %j serves reads: %s',
+  (collations, own, serves) => {
+    const n1 = { ...OPEN, collations: { libc: '2.31' } };
+    const n2 = report('n2', streaming('n2'), { collations: { libc: '2.36' }, ...own });
+    expect(ids(topology({ state: { collations }, reports: { n1, n2 } })).includes('n2')).toBe(serves);
   },
 );
 
@@ -210,8 +210,8 @@ describe('a replica', () => {
     ['with a failing disk', n2({ kind: 'failing', forMs: 600, was: 'replica', fault: 'fsync' })],
     ['of another cluster', n2(streaming('n2'), { systemId: '43' })],
     ['of an unknown cluster', n2(streaming('n2'), { systemId: null })],
-    ['whose collation differs from that of the primary', n2(streaming('n2'), { changedCollations: 'a' })],
-    ['whose collations are not checked yet', n2(streaming('n2'), { changedCollations: null })],
+    ['whose collation differs from that of the primary', n2(streaming('n2'), { collations: { libc: 'a' } })],
+    ['whose collations are not checked yet', n2(streaming('n2'), { collations: null })],
     ['that is leaving', { state: { members: { ...members, n2: memberSpec('n2', { lifecycle: 'leaving' }) } } }],
   ])('%s serves no reads', (_what, overrides) => {
     expect(ids(topology(overrides))).toEqual(['n3']);

@@ -56,15 +56,6 @@ const toCollationQuestion = ({ provider, locale }: CollationName): Question => (
   query: "SELECT pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'probe'",
 });
 
-/** Returns each collation's version in the installation, or `none`. Takes about a second. Throws `initdb-failed`. */
-export async function probeCollationVersions(
-  installation: Installation,
-  collations: readonly CollationName[],
-): Promise<readonly string[]> {
-  const [answers = []] = await askTemporaryCluster(installation, {}, [collations.map(toCollationQuestion)]);
-  return answers.map(answer => (answer.error === undefined ? answer.value : null) ?? 'none');
-}
-
 export async function supportsLz4({ provider, account }: Installation): Promise<boolean> {
   return (await validateSettings(provider, account, { default_toast_compression: 'lz4' })) === null;
 }

@@ -2,21 +2,18 @@
 // of the operating system may sort text differently, and an index then misses rows without any error.
 
 import type { UsedCollation } from '@understudy/core/adoption';
-import { type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
+import { type CollationLibrary, type CollationVersions } from '@understudy/core/cluster';
+import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
 
 /** The most collations, and the most indexes of each, that a message names. */
 const MAX_NAMES = 10;
+const INSPECTION_TIMEOUT_MS = 30_000;
+const REBUILD_TIMEOUT_MS = 7 * 86_400_000;
 
 export interface DatabaseCollation extends UsedCollation {
   readonly database: string;
   /** Null for the database's default collation. */
   readonly name: string | null;
-}
-
-export interface DatabaseCollations {
-  readonly collations: readonly DatabaseCollation[];
-  /** True if a collation has another version on this server than the catalog says, even if it is not in use yet. */
-  readonly mayDiffer: boolean;
 }
 
 /** The version of the C library, for PostgreSQL 14, which reports no version for a database's default collation. */
@@ -26,7 +23,7 @@ const LIBC_VERSION_SQL = `CASE WHEN datcollate !~* '^(C|POSIX|C[.].*)$' THEN (SE
 /** The names of the locale columns differ between major versions, so the queries read them from JSON. */
 export const buildDatabasesQuery = (
   major: number,
-): string => `SELECT d.oid, datname AS name, datallowconn AND NOT datistemplate AS is_open,
+): string => `SELECT d.oid, datname AS name, datallowconn AS is_open, datistemplate AS is_template,
     datcollate AS collate, datctype AS ctype,
     coalesce(j->>'datlocprovider', 'c') AS provider, coalesce(j->>'datlocale', j->>'daticulocale', datcollate) AS locale,
     j->>'datcollversion' AS recorded, ${major >= 15 ? 'pg_database_collation_actual_version(d.oid)' : LIBC_VERSION_SQL} AS actual
@@ -34,7 +31,8 @@ export const buildDatabasesQuery = (
 
 /**
  * Lists the collations in use, with the indexes and partitioned tables that depend on their order. pg_depend alone is
- * not enough, because it omits built-in collations. Provider `d` stands for the database's default collation.
+ * not enough, because it omits built-in collations. Provider `d` stands for the database's default collation
+ * (OID 100), by which jsonb sorts its strings.
  */
 export const COLLATIONS_SQL = `WITH uses (coll, dependent) AS (
     SELECT unnest(indcollation::oid[]), indexrelid FROM pg_index WHERE indexrelid >= 16384
@@ -44,6 +42,10 @@ export const COLLATIONS_SQL = `WITH uses (coll, dependent) AS (
       LEFT JOIN pg_attribute field ON field.attrelid = t.typrelid LEFT JOIN pg_range ON rngtypid = t.oid WHERE indexrelid >= 16384
     UNION SELECT refobjid, indexrelid FROM pg_depend LEFT JOIN pg_index ON classid = 'pg_class'::regclass AND indexrelid = objid
       WHERE refclassid = 'pg_collation'::regclass
+    UNION SELECT found[1]::oid, indexrelid
+      FROM pg_index, regexp_matches(concat(indexprs, indpred), ':inputcollid ([0-9]+)', 'g') found
+    UNION SELECT 100, indexrelid FROM pg_index JOIN pg_opclass class ON class.oid = ANY (indclass::oid[])
+      WHERE opcintype = 'jsonb'::regtype AND opcmethod = (SELECT oid FROM pg_am WHERE amname = 'btree')
     UNION SELECT attcollation, NULL FROM pg_attribute WHERE attrelid >= 16384
     UNION SELECT oid, NULL FROM pg_collation WHERE oid >= 16384)
   SELECT c.oid::regcollation AS name, collprovider AS provider, collcollate AS collate, collctype AS ctype, collversion AS recorded,
@@ -52,9 +54,22 @@ export const COLLATIONS_SQL = `WITH uses (coll, dependent) AS (
   FROM pg_collation c JOIN (SELECT coll, json_agg(dependent::regclass::text ORDER BY dependent) FILTER (WHERE dependent IS NOT NULL) AS dependents
     FROM uses GROUP BY coll) u ON coll = c.oid, to_jsonb(c) j ORDER BY c.oid`;
 
-/** One collation stands for all that come from the same library. */
-const MAY_DIFFER_SQL = `SELECT FROM (SELECT DISTINCT ON (collprovider) oid, collversion FROM pg_collation
-    WHERE collversion IS NOT NULL ORDER BY collprovider, oid) c WHERE collversion <> pg_collation_actual_version(oid)`;
+/**
+ * Returns the versions of the server's libraries, without a visit to each database. Any locale of the C library has that
+ * library's version. ICU adds the version of its data only for a language with rules of its own, such as Swedish.
+ */
+export async function readCollationVersions(connection: Connection, major: number): Promise<CollationVersions> {
+  const versionOf = (condition: string): string => `(SELECT coalesce(pg_collation_actual_version(oid), 'none')
+    FROM (SELECT oid FROM pg_collation WHERE collversion IS NOT NULL AND ${condition} LIMIT 1) c)`;
+  const [rows] = await connection.query(`SELECT ${versionOf("collname = 'sv-x-icu'")} AS icu,
+    coalesce(${versionOf("collprovider = 'c'")}, (SELECT coalesce(actual, 'none') FROM (${buildDatabasesQuery(major)}) d
+      WHERE provider = 'c' AND recorded IS NOT NULL LIMIT 1)) AS libc`);
+  const { libc, icu } = rows![0]!;
+  return { ...(libc && { libc }), ...(icu && { icu }) };
+}
+
+export const listDatabases = async (connection: Connection, major: number): Promise<readonly QueryRow[]> =>
+  (await connection.query(buildDatabasesQuery(major)))[0] ?? [];
 
 /**
  * Combines a row of {@link buildDatabasesQuery} with that database's rows of {@link COLLATIONS_SQL}. Leaves out the
@@ -76,19 +91,69 @@ export function toUsedCollations(database: QueryRow, used: readonly QueryRow[]):
     }));
 }
 
-/** Connects to the database of a row of {@link buildDatabasesQuery}. Throws connection errors and `query-failed`. */
+/**
+ * Returns the collations with a version that the database of a row of {@link listDatabases} uses. Unless `connects`, only
+ * its default is known. Throws connection errors and `query-failed`.
+ */
 export async function inspectCollations(
   endpoint: Endpoint,
   database: QueryRow,
-  timeoutMs: number,
-): Promise<DatabaseCollations> {
-  const [, used = [], differing = []] = await withConnection(
-    { ...endpoint, database: database['name']! },
-    { timeoutMs },
-    connection => connection.query(`SET jit = off; ${COLLATIONS_SQL}; ${MAY_DIFFER_SQL}`),
-  );
-  const collations = toUsedCollations(database, used);
-  return { collations, mayDiffer: differing.length > 0 || collations.some(hasChangedVersion) };
+  connects: boolean,
+): Promise<readonly DatabaseCollation[]> {
+  const [, used = []] = connects
+    ? await withConnection(
+        { ...endpoint, database: database['name']! },
+        { timeoutMs: INSPECTION_TIMEOUT_MS },
+        connection => connection.query(`SET jit = off; ${COLLATIONS_SQL}`),
+      )
+    : [];
+  return toUsedCollations(database, used).filter(each => each.actualVersion ?? each.recordedVersion);
+}
+
+/** Yields a statement for each index, and for each partition a query that returns a row if one no longer belongs there. */
+const REBUILD_STATEMENTS_SQL = `SELECT format('REINDEX INDEX %s', oid::regclass) AS statement
+    FROM pg_class JOIN pg_index ON indexrelid = oid
+    WHERE oid::regclass::text = ANY ($1) AND relkind = 'i' AND relpersistence <> 't' AND indisvalid
+  UNION SELECT format('SELECT FROM %s WHERE NOT (%s) LIMIT 1', relid, coalesce(pg_get_partition_constraintdef(relid), 'true'))
+    FROM pg_class parent, pg_partition_tree(parent.oid) JOIN pg_class leaf ON leaf.oid = relid
+    WHERE parent.oid::regclass::text = ANY ($1) AND parent.relkind = 'p' AND leaf.relkind = 'r' AND leaf.relpersistence <> 't'`;
+
+/**
+ * Rebuilds the `dependents` in the endpoint's database, and records the current versions of the libraries in its catalog.
+ * Skips the statements in `done`, and adds those that succeed. Throws an Error that names the statement.
+ */
+export async function rebuildCollationDependents(
+  endpoint: Endpoint,
+  major: number,
+  libraries: readonly CollationLibrary[],
+  dependents: readonly string[],
+  done: Set<string>,
+): Promise<void> {
+  await withConnection({ ...endpoint, protocol: 'sql' }, { timeoutMs: REBUILD_TIMEOUT_MS }, async ({ client }) => {
+    await client.query(`SET lock_timeout = ${INSPECTION_TIMEOUT_MS}; SET constraint_exclusion = off`);
+    for (const { statement } of (await client.query(REBUILD_STATEMENTS_SQL, [dependents])).rows) {
+      const name = `${statement} in database ${endpoint.database}`;
+      if (done.has(name)) continue;
+      const { rowCount } = await client.query(statement).catch((error: Error) => {
+        throw new Error(`${name} failed: ${error.message}`);
+      });
+      if (rowCount) throw new Error(`${name} found a row that now belongs into another partition`);
+      done.add(name);
+    }
+    // REFRESH VERSION makes the same updates, but would run event triggers for each of hundreds of collations.
+    const providers = [libraries.map(library => (library === 'libc' ? 'c' : 'i'))];
+    await client.query(
+      `UPDATE pg_collation SET collversion = pg_collation_actual_version(oid)
+        WHERE collprovider::text = ANY ($1) AND collversion <> coalesce(pg_collation_actual_version(oid), '')`,
+      providers,
+    );
+    if (major < 15) return;
+    await client.query(
+      `UPDATE pg_database SET datcollversion = pg_database_collation_actual_version(oid)
+        WHERE datname = current_database() AND datlocprovider::text = ANY ($1) AND datcollversion IS NOT NULL`,
+      providers,
+    );
+  });
 }
 
 export const hasChangedVersion = ({ recordedVersion, actualVersion }: UsedCollation): boolean =>

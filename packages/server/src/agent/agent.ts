@@ -169,7 +169,9 @@ export class Agent {
     this.#transitionEvents = new TransitionEventEmitter(options.member, emit);
     this.#monitor = new ServerMonitor(deps.server, options.failover, monotonicMs, () => this.#idleMode.isIdle);
     this.#maintenance = new ServerMaintenance({
-      binaries: deps.binaries,
+      rebuildsIndexes: options.rebuildsIndexes,
+      store: this.#storeClient,
+      wake: () => this.wake(),
       member: options.member,
       server: deps.server,
       now: monotonicMs,

@@ -32,6 +32,8 @@ export interface AgentOptions {
   readonly server: Pick<ServerSettings, 'locale' | 'memoryBytes' | 'logFormat'>;
   /** The pgBackRest, Barman or WAL-G repository from which new replicas are copied. */
   readonly repository: Settings['repository'];
+  /** Whether a primary with another C library or ICU rebuilds the affected indexes. */
+  readonly rebuildsIndexes: boolean;
   /** The replay delay (`recovery_min_apply_delay`). Greater than 0 only on a delayed replica. */
   readonly applyDelayMs: number;
   /** PEM files of this machine's certificate, used for streaming between members. Null disables TLS. */

@@ -54,7 +54,7 @@ export async function runMemberService(
   const { provider, account } = installation;
   await requireValidPostgresSettings(installation, config.settings, config.configPath);
   await requireMatchingMajorVersion(paths, provider.version.major, provider.version.text);
-  await requireSafeBinaries(paths, installation, config.settings, ({ message }) => context.log.warn(message));
+  await requireSafeBinaries(paths, installation, config.settings);
   for (const folder of [paths.root, paths.run, paths.log, paths.members]) await ensureTraversableDirectory(folder);
   for (const changedDirectory of await grantTraverseAccess(account, paths.root))
     context.info(

@@ -7,6 +7,7 @@ import {
   type ClusterEvent,
   type ClusterState,
   type DemotionRecord,
+  hasOtherCollations,
   type MemberId,
   requireFeatures,
   type Settings,
@@ -327,7 +328,11 @@ export class OperationRunner implements ClusterFacade {
     const warnings = await listSwitchoverWarnings(primary).catch((error: Error) => [
       `Cannot find out what would be lost: ${error.message}.`,
     ]);
-    return [...describeLostLogicalSlots(logicalSlots, 'lostInSwitchoverTo', switchoverTo), ...warnings];
+    const { state, reports } = this.#context;
+    const rebuild = hasOtherCollations(state, reports.get(switchoverTo), reports.get(state.rule!.primary))
+      ? [`${switchoverTo} sorts text differently, so clients wait while it rebuilds the indexes on text.`]
+      : [];
+    return [...describeLostLogicalSlots(logicalSlots, 'lostInSwitchoverTo', switchoverTo), ...warnings, ...rebuild];
   }
 
   /**

@@ -53,6 +53,7 @@ export function buildAgentOptions(
     postgres: settings.postgres,
     server: buildServerDefaults(settings, membersOnMachine),
     repository: settings.repository,
+    rebuildsIndexes: settings.binaryCheck === 'on',
     applyDelayMs,
     tls: machineTls,
   };

@@ -1,14 +1,15 @@
-// Refuses to start a cluster's members with binaries that could damage their indexes, or that lack earlier fixes.
+// Refuses to start a cluster's members with binaries that lack earlier fixes.
 
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isAccessible } from '@understudy/os';
 import { readdir } from '@understudy/os/fs';
 import { readAdoptionRecord } from '@understudy/postgres/config';
-import { findBinaryChangeObstacles, getAdoptedServerPaths } from '@understudy/postgres/external';
+import { getAdoptedServerPaths } from '@understudy/postgres/external';
 import { memberPaths } from '@understudy/postgres/formats';
+import { toServerVersionNum } from '@understudy/postgres/install';
 import { findPostmaster } from '@understudy/postgres/instance';
+import { readLastRunVersion } from '../agent/state/installed-binaries.ts';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
-import type { ProgressListener } from '../cluster-dir/progress.ts';
 import type { PostgresInstallation } from './binaries.ts';
 
 /** Throws `binaries-refused`, unless a server is still running: a refusal would leave it without its agent. */
@@ -16,7 +17,6 @@ export async function requireSafeBinaries(
   paths: ClusterPaths,
   installation: PostgresInstallation,
   { binaryCheck }: Pick<Settings, 'binaryCheck'>,
-  progress: ProgressListener,
 ): Promise<void> {
   if (binaryCheck === 'off' || !(await isAccessible(paths.members))) return;
   const entries = await readdir(paths.members, { withFileTypes: true });
@@ -27,14 +27,13 @@ export async function requireSafeBinaries(
     // One member's unreadable directory must not keep the others from starting.
     if (await findPostmaster(dataDirectory).catch(() => null)) return;
   }
-  const obstacles = await findBinaryChangeObstacles(installation, directories, message =>
-    progress({ kind: 'step', step: 'install', state: 'warning', message }),
-  );
-  if (obstacles.length === 0) return;
   const { version, binDirectory } = installation.provider;
+  const versions = await Promise.all(directories.map(readLastRunVersion));
+  const newest = Math.max(...versions.filter(each => Math.floor(each / 10_000) === version.major));
+  if (toServerVersionNum(version) >= newest) return;
   throw new UnderstudyError('binaries-refused', {
     version: version.text,
     path: binDirectory,
-    why: obstacles.join(', and '),
+    why: `it is older than ${version.major}.${newest % 10_000}, which has run on this data`,
   });
 }

@@ -72,6 +72,7 @@ export async function planBootstrap(
         id: randomUUID(),
         creation,
         systemId,
+        ...(restore && { collations: {} }),
         secretsGeneration: (await readSecretGenerations(config.secretsPath)).generation,
       },
       buildMemberSpec(config),

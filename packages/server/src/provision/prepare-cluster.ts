@@ -126,7 +126,7 @@ export async function prepareNewOrExistingCluster(
   const { version } = installation.provider;
   // The files of an unfinished first start are not synced, so PG_VERSION may be empty. They are removed below.
   if (await hasClusterData(paths)) await requireMatchingMajorVersion(paths, version.major, version.text);
-  await requireSafeBinaries(paths, installation, effectiveSettings, options.progress);
+  await requireSafeBinaries(paths, installation, effectiveSettings);
   if (inspectedOrigin?.kind === 'archive' && originMajor && originMajor !== version.major)
     throw new UnderstudyError('backup-version', {
       why: `it is of PostgreSQL ${originMajor}, and the programs are ${version.text}`,
@@ -275,7 +275,7 @@ async function createOrResumeCluster(
     paths.state,
     createsDatabase
       ? withFirstPrimary({ ...state, creation }, { primary: primary!, copies, systemId, timeline, wallMs: Date.now() })
-      : { ...state, systemId },
+      : { ...state, systemId, ...(origin?.kind === 'archive' && { collations: {} }) },
   );
   rmSync(paths.copyMarker, { force: true });
   return { store, secrets, ports, isNewCluster, recoveryOutcome };

@@ -1,7 +1,7 @@
 // Writes the summary of the status document: what is wrong first, then what that means for writes, then who the primary
 // is.
 
-import { formatDuration, formatMeasuredDuration, type MemberId } from '@understudy/core/cluster';
+import { awaitsIndexRebuild, formatDuration, formatMeasuredDuration, type MemberId } from '@understudy/core/cluster';
 import type { MemberStatus } from '../api/types.ts';
 import { formatStandbySummary } from './standby-status.ts';
 import { hasLostStoreContact, isLeadershipInDoubt, type StatusInputs, type StoreContact } from './status-inputs.ts';
@@ -56,6 +56,8 @@ function describeCluster(inputs: StatusInputs, { members, unhealthyMembers, areW
     return `No synchronous standby acknowledges the commits of ${primary}, so it may have been replaced as the primary.`;
   if (hasLostStoreContact(inputs))
     return `${primary} is still the primary, and commits. Without etcd there is no failover.`;
+  if (topology.primary.kind === 'unconfirmed' && awaitsIndexRebuild(inputs.state, inputs.reports.get(primary)?.report))
+    return `No primary: ${primary} is checking or rebuilding its indexes on text, and accepts writes after that.`;
   if (topology.primary.kind === 'unconfirmed')
     return `No primary: ${primary} is waiting for a synchronous standby to catch up, and accepts writes after that.`;
   const replicas = members.filter(member => member.role === 'replica' && member.state === 'running').length;

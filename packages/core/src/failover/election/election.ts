@@ -264,10 +264,11 @@ function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): 
   const requestedPrimary = getRequestedPrimary(view.state.intent);
   const failedWinner = view.state.rule?.established === false ? view.state.rule.primary : null;
   const primaryReport = view.state.rule && getMemberReport(view, view.state.rule.primary);
-  const comesLast = (id: MemberId): boolean =>
-    id === failedWinner || hasOtherCollations(getMemberReport(view, id), primaryReport);
-  const rank = (id: MemberId): number =>
-    id === requestedPrimary ? 1001 : comesLast(id) ? -1 : (view.state.members[id]?.priority ?? 0);
+  const rank = (id: MemberId): number => {
+    if (id === requestedPrimary) return 1001;
+    const needsRebuild = hasOtherCollations(view.state, getMemberReport(view, id), primaryReport);
+    return id === failedWinner ? -2000 : (view.state.members[id]?.priority ?? 0) - (needsRebuild ? 1001 : 0);
+  };
   const compare = ({ id: a }: ElectionVote, { id: b }: ElectionVote): number =>
     rank(b) - rank(a) || compareReplayBacklog(getMemberReport(view, a), getMemberReport(view, b)) || (a < b ? -1 : 1);
   return mostAdvancedVotes.toSorted(compare)[0] ?? null;

@@ -144,9 +144,9 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
   'collation-changed': {
     problem: 'The collation version on {member} differs from the one that its indexes were built with.',
     effect:
-      'Reads that use indexes on text may miss rows, and writes may create duplicates. A replica serves no reads, unless the primary has the same problem.',
+      'Indexes on text would miss rows there. A replica acknowledges commits, but serves no reads. A new primary rebuilds those indexes while clients wait.',
     remedy:
-      'Install the same build of PostgreSQL and release of the operating system on all machines. If this is the primary, run REINDEX for the named indexes, then ALTER COLLATION name REFRESH VERSION (for a default collation, ALTER DATABASE name REFRESH COLLATION VERSION).',
+      'Give all replicas the same build of PostgreSQL and release of the operating system, switch over to one of them, and update the former primary. If a primary serves clients with this alarm, run REINDEX for the named indexes, then ALTER COLLATION name REFRESH VERSION (for a default collation, ALTER DATABASE name REFRESH COLLATION VERSION).',
     cleared: 'The collation versions on {member} match its indexes again.',
   },
   'settings-differ': {

@@ -167,7 +167,9 @@ export function commitUpgrade(
   const { fromTerm, to } = state.upgrade!;
   const blocker = findBlocker(state, fromTerm);
   if (blocker !== null) return failUpgradeStep(state, blocker);
-  return beginStep(switchSystem(state, state.rule!.primary, converted.newSystemId, to, atMs), 'upgraded', converted);
+  const next = switchSystem(state, state.rule!.primary, converted.newSystemId, to, atMs);
+  // The check has shown that the new programs sort every index alike.
+  return beginStep({ ...next, collations: undefined }, 'upgraded', converted);
 }
 
 /**

@@ -30,7 +30,7 @@ type Refusal = { readonly kind: 'refused'; readonly reason: string };
 /**
  * Returns the member that takes over in a switchover, or why none can. If `to` is null, the target is the eligible
  * member with the highest priority, then with the least WAL to replay, then the first by name. `server` is the report
- * of the running primary.
+ * of the running primary. A member that would have to rebuild indexes comes last.
  */
 export function checkSwitchover(
   state: ClusterState,
@@ -39,11 +39,15 @@ export function checkSwitchover(
   reports: LiveMemberReports,
   to: MemberId | null,
 ): { readonly kind: 'allowed'; readonly target: MemberId } | Refusal {
+  const needsRebuild = (id: MemberId) => Number(hasOtherCollations(state, reports.get(id), reports.get(rule.primary)));
   const replicas = Object.values(state.members)
     .filter(({ id }) => id !== rule.primary)
     .sort(
       (a, b) =>
-        b.priority - a.priority || compareReplayBacklog(reports.get(a.id), reports.get(b.id)) || (a.id < b.id ? -1 : 1),
+        needsRebuild(a.id) - needsRebuild(b.id) ||
+        b.priority - a.priority ||
+        compareReplayBacklog(reports.get(a.id), reports.get(b.id)) ||
+        (a.id < b.id ? -1 : 1),
     );
   const blockers: string[] = [];
   for (const target of to === null ? replicas.map(({ id }) => id) : [to]) {
@@ -111,7 +115,6 @@ function findTargetBlocker(
   if (!canBecomePrimary(spec)) return `${target} is marked ${spec.nofailover ? 'nofailover' : 'leaving'}`;
   const report = reports.get(target);
   if (report === undefined) return `${target} does not answer`;
-  if (hasOtherCollations(report, reports.get(rule.primary))) return `${target} sorts text differently from the primary`;
   return isDiskFull(report) ? `the disk of ${target} is full` : null;
 }
 

@@ -77,9 +77,10 @@ function toRollingRestartMember(
     isElectable: canBecomePrimary(spec),
     limits: report?.limits ?? null,
     hasReplayedPrimaryLimits: hasReplayedPrimaryStartup(report, reports.get(rule.primary)),
-    areCollationsUnchecked: report?.changedCollations === null || (isDue && report.installedCollationChange === null),
-    hasOtherCollations: hasOtherCollations(report, reports.get(rule.primary)),
-    installedCollationChange: report?.installedCollationChange ?? undefined,
+    areCollationsUnchecked:
+      report?.collations === null ||
+      (hasOtherCollations(state, report, reports.get(rule.primary)) && !report?.usedLibraries),
+    hasOtherCollations: hasOtherCollations(state, report, reports.get(rule.primary)),
   };
 }
 

@@ -22,6 +22,7 @@ const NO_PENDING_WORK = {
   restarting: undefined,
   slotHandover: undefined,
   crashRestart: undefined,
+  collations: {},
 } as const;
 
 /** Returns the state of a stopped single-machine cluster in which only one member has data, the restored data. */

@@ -26,12 +26,10 @@ export interface RollingRestartMember {
   readonly limits: HotStandbySettingValues | null;
   /** False for a replica that has not yet replayed the WAL record in which the primary logged its limits at startup. */
   readonly hasReplayedPrimaryLimits: boolean;
-  /** True until the member has checked the collations of its running server and of its installed binaries. */
+  /** True until the member has checked the collations of its running server. */
   readonly areCollationsUnchecked?: boolean;
   /** True if the running server sorts text differently from the primary. */
   readonly hasOtherCollations?: boolean;
-  /** Describes the collations that a restart with the installed binaries would change. */
-  readonly installedCollationChange?: string | undefined;
 }
 
 /** The input of `nextRestartStep`. */
@@ -85,17 +83,13 @@ export function nextRestartStep(view: RollingRestartView): RestartStep {
   return { kind: 'done' };
 }
 
-/**
- * Returns the step that keeps other collations away from the data, or null. New binaries are checked beforehand, but a
- * new library of the operating system shows only on the first replica that has restarted.
- */
+/** Returns the step that keeps a restart from leading to a rebuild of indexes, during which clients wait, or null. */
 function checkCollations({ members }: RollingRestartView, primaryMember: RollingRestartMember): RestartStep | null {
   if (!members.some(({ needsRestart }) => needsRestart)) return null;
-  const advice = 'Install the previous build again, or stop all servers and follow the advice of the next start.';
-  for (const { id, needsRestart, areCollationsUnchecked, hasOtherCollations, installedCollationChange } of members) {
+  const advice =
+    'Install the previous build again, or run `understudy switchover --to` that member, which rebuilds them.';
+  for (const { id, needsRestart, areCollationsUnchecked, hasOtherCollations } of members) {
     if (areCollationsUnchecked) return { kind: 'wait', reason: `${id} has not checked its collations yet` };
-    if (needsRestart && installedCollationChange !== undefined)
-      return { kind: 'refused', reason: `${id} would sort text differently: ${installedCollationChange}. ${advice}` };
     if (!needsRestart && hasOtherCollations && primaryMember.needsRestart)
       return {
         kind: 'refused',

@@ -3,7 +3,13 @@
 // members have flushed the WAL up to the primary's promotion. The term, the cohort and `acks` are in the `rule` of the
 // cluster state.
 
-import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
+import {
+  awaitsIndexRebuild,
+  type ClusterState,
+  type MemberId,
+  type PrimaryServerReport,
+  type QuorumRule,
+} from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
@@ -74,7 +80,7 @@ function confirmEarlierCommits(
       ),
     ];
   }
-  if (barrier.confirmed) return null;
+  if (barrier.confirmed || awaitsIndexRebuild(view.state, getMemberReport(view, view.self))) return null;
   return [
     createDecision(
       { kind: 'confirm', term: rule.term },

@@ -244,5 +244,13 @@ export function createPromotedClusterState(
   const proposal = { term: term + 1, by: rule.primary, trigger: 'promotion', atMs: wallMs, noticedMs: 0 } as const;
   const wal = getReplicaWalPosition(reports.get(rule.primary) ?? null);
   const promotedFrom = wal ? { wal: walPositionToJson(wal), lastTimeline: timeline } : undefined;
-  return { ...state, standby: null, intent: null, promotedFrom, rule: { ...rule, term, timeline }, proposal };
+  return {
+    ...state,
+    standby: null,
+    intent: null,
+    promotedFrom,
+    collations: {},
+    rule: { ...rule, term, timeline },
+    proposal,
+  };
 }

@@ -54,7 +54,6 @@ describe('nextRestartStep', () => {
 
   it.each<[string, Partial<RollingRestartMember>, string[]]>([
     ['has restarted with other collations', { needsRestart: false, hasOtherCollations: true }, ['refused']],
-    ['would restart with other collations', { installedCollationChange: 'de has version 2' }, ['refused']],
     ['has not checked its collations', { needsRestart: false, areCollationsUnchecked: true }, ['wait']],
     [
       'goes back to the collations of the primary',

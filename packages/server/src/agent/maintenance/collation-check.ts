@@ -1,166 +1,205 @@
-// Periodic check for collation changes, which silently invalidate indexes on text.
+// Reports the versions of the server's C library and ICU, and on a primary rebuilds the indexes that were built with
+// others. core/src/cluster/collations.ts has the rules.
 
-import { createHash } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
-import type { MemberReport } from '@understudy/core/cluster';
-import { queryPrepared } from '@understudy/postgres/client';
 import {
-  type BinariesRecord,
-  describeCollationChange,
-  isRecordOf,
-  readBinariesRecord,
-  writeBinariesRecord,
-} from '@understudy/postgres/external';
-import type { PostgresProvider } from '@understudy/postgres/install';
+  type ClusterState,
+  type CollationLibrary,
+  type CollationVersions,
+  type EventKind,
+  findIndexVersions,
+  type IndexCollations,
+  listChangedLibraries,
+  type MemberReport,
+  MIXED_VERSIONS,
+} from '@understudy/core/cluster';
+import { type AgentView, getHighestTerm } from '@understudy/core/failover';
+import { sleep } from '@understudy/os';
+import type { Connection, QueryRow } from '@understudy/postgres/client';
 import {
-  buildDatabasesQuery,
-  type DatabaseCollations,
+  type DatabaseCollation,
   describeCollationMismatches,
   hasChangedVersion,
   inspectCollations,
+  listDatabases,
   type PostgresServer,
-  toUsedCollations,
+  readCollationVersions,
+  rebuildCollationDependents,
 } from '@understudy/postgres/instance';
-import type { InstalledBinaries } from '../state/installed-binaries.ts';
+import { recordRunVersion } from '../state/installed-binaries.ts';
 import { runEach } from './failing-steps.ts';
 import { PeriodicTask } from './periodic-task.ts';
 
 const INTERVAL_MS = 10_000;
-/** Each look into a database costs a connection, so one whose collations cannot differ gets it only this often. */
-const REVISIT_INTERVAL_MS = 300_000;
+/** Each look into a database costs a connection, so it happens only this often unless its result is awaited. */
+const VISIT_INTERVAL_MS = 300_000;
 const QUERY_TIMEOUT_MS = 5000;
+const RETRY_MS = 100;
 
-/**
- * Detects that the local server sorts text differently from the one on which the indexes were built, or that the
- * installed binaries would. Records the collations in use for the check before a start.
- */
+export interface CollationCheckDependencies {
+  readonly server: PostgresServer;
+  readonly maintenanceClock: () => number;
+  /** False if the operator has chosen to deal with the indexes. */
+  readonly rebuildsIndexes: boolean;
+  readonly store: {
+    readonly state: ClusterState | null;
+    submitChange(next: ClusterState, reason: string, inputs: Record<string, never>): Promise<void>;
+  };
+  readonly emit: (kind: EventKind, message: string) => void;
+  readonly wake: () => void;
+}
+
 export class CollationCheck {
-  readonly #server: PostgresServer;
-  readonly #binaries: Pick<InstalledBinaries, 'provider'>;
-  readonly #now: () => number;
-  readonly #task: PeriodicTask;
-  /** By the database's row in pg_database. */
-  #databases = new Map<string, DatabaseCollations & { readonly atMs: number }>();
-  /** The postmaster and the binaries for which the last check was started. */
-  #attempt: { readonly pid: number | null; readonly provider: PostgresProvider } | null = null;
-  #running: { readonly pid: number | null; readonly record: BinariesRecord; readonly digest: string | null } | null =
-    null;
-  #installed: {
-    readonly record: BinariesRecord;
-    readonly provider: PostgresProvider;
-    readonly change: string | null;
-  } | null = null;
-  #written: BinariesRecord | null = null;
-  /** The record from before the agent started. */
-  #earlier: BinariesRecord | null = null;
+  readonly #deps: CollationCheckDependencies;
+  readonly #onProblem: (description: string | null) => void;
+  readonly #versionsTask: PeriodicTask;
+  readonly #dataTask: PeriodicTask;
+  #running: { readonly pid: number | null; readonly versions: CollationVersions } | null = null;
+  /** The inputs of the check of the data. A change makes it due. */
+  #situation = '';
+  #used: readonly CollationLibrary[] | undefined;
+  #nextVisitAtMs: number;
+  /** The statements of a rebuild that a retry in the same situation need not repeat. */
+  #done = new Set<string>();
 
-  constructor(server: PostgresServer, binaries: Pick<InstalledBinaries, 'provider'>, now: () => number) {
-    this.#server = server;
-    this.#binaries = binaries;
-    this.#now = now;
-    this.#task = new PeriodicTask(INTERVAL_MS, now);
-    // Replicas are compared with the primary's C library even while its server is down.
-    readBinariesRecord(server.spec.paths.memberDirectory).then(
-      ([record = null]) => (this.#earlier = record),
-      () => undefined,
-    );
+  constructor(deps: CollationCheckDependencies, onProblem: (description: string | null) => void) {
+    this.#deps = deps;
+    this.#onProblem = onProblem;
+    this.#versionsTask = new PeriodicTask(INTERVAL_MS, deps.maintenanceClock);
+    this.#dataTask = new PeriodicTask(INTERVAL_MS, deps.maintenanceClock);
+    this.#nextVisitAtMs = deps.maintenanceClock() + VISIT_INTERVAL_MS;
   }
 
-  get reportFields(): Pick<MemberReport, 'changedCollations' | 'installedCollationChange' | 'libcVersion'> {
-    const [running, installed] = [this.#running, this.#installed];
-    const libcVersion = (running?.record ?? this.#earlier)?.collations.find(
-      ({ provider, recordedVersion, actualVersion }) => provider === 'libc' && !recordedVersion && actualVersion,
-    )?.actualVersion;
-    const libc = libcVersion ? { libcVersion } : {};
-    // The result for a stopped server is kept, so that an election can compare its replicas with it.
-    if (running === null || running.pid !== (this.#server.pid ?? running.pid))
-      return { ...libc, changedCollations: null, installedCollationChange: null };
-    const isProbed = installed?.record === running.record && installed.provider === this.#binaries.provider;
-    return {
-      ...libc,
-      ...(running.digest !== null && { changedCollations: running.digest }),
-      ...(!isProbed || installed.change !== null
-        ? { installedCollationChange: isProbed ? installed.change : null }
-        : {}),
-    };
+  get reportFields(): Pick<MemberReport, 'collations' | 'usedLibraries'> {
+    const running = this.#running;
+    // The result for a stopped server is kept, so that a standby cluster can compare its replicas with it.
+    if (running === null || running.pid !== (this.#deps.server.pid ?? running.pid)) return { collations: null };
+    return { collations: running.versions, ...(this.#used && { usedLibraries: this.#used }) };
   }
 
-  /**
-   * Checks the running server and the installed binaries, at once if either is new. Calls `onResult` with a description
-   * of the changed collations, or null. Resolves to undefined if the check was not due, and rejects if it has missed a
-   * database.
-   */
-  async runIfDue(onResult: (problem: string | null) => void): Promise<null | undefined> {
-    const [{ pid }, { provider }] = [this.#server, this.#binaries];
-    if (this.#attempt?.pid !== pid || this.#attempt.provider !== provider) this.#task.markDue();
-    return await this.#task.runIfDue(() => {
-      if (this.#attempt?.pid !== pid) this.#databases.clear();
-      const maxAgeMs = this.#attempt?.provider === provider ? REVISIT_INTERVAL_MS : 0;
-      this.#attempt = { pid, provider };
-      return this.#check(maxAgeMs, onResult).finally(() => this.#probe(provider));
+  /** Asks the server for its versions, at once if it is new. Resolves to undefined if that was not due. */
+  readVersionsIfDue({ serverVersion }: MemberReport): Promise<null | undefined> {
+    const { pid, spec } = this.#deps.server;
+    const isNew = this.#running?.pid !== pid;
+    if (isNew) this.#versionsTask.markDue();
+    return this.#versionsTask.runIfDue(async () => {
+      this.#running = { pid, versions: await this.#query(readCollationVersions) };
+      if (isNew) this.#deps.wake();
+      if (isNew && serverVersion) await recordRunVersion(spec.paths.memberDirectory, serverVersion);
+      return null;
     });
   }
 
-  async #probe(provider: PostgresProvider): Promise<void> {
-    const record = this.#running?.record;
-    if (record === undefined || (this.#installed?.record === record && this.#installed.provider === provider)) return;
-    const { spec } = this.#server;
-    // Another build may have the same directory and version. After a restart of the agent, only the record can tell.
-    const isRunning = provider === spec.provider && (await isRecordOf(record, provider));
-    const change = isRunning ? null : await describeCollationChange({ provider, account: spec.account }, [record]);
-    this.#installed = { record, provider, change };
+  /** Compares the versions with those of the indexes, and acts on a difference. Resolves to undefined if not due. */
+  async checkDataIfDue({ state, self, members }: AgentView, report: MemberReport): Promise<null | undefined> {
+    const { rule, standby, paused, collations } = state;
+    const own = report.collations;
+    if (!own || !rule?.established) return undefined;
+    const primary = members[rule.primary]?.report;
+    if ((standby || !collations) && !primary?.collations) return undefined;
+    const expected = findIndexVersions(state, report, primary);
+    const changed = listChangedLibraries(state, report, primary);
+    const isLeader = rule.primary === self;
+    const mayWrite = isLeader && report.server.kind === 'primary' && !standby && !paused;
+    const situation = JSON.stringify([own, changed, mayWrite && rule.term]);
+    if (situation !== this.#situation) {
+      [this.#situation, this.#used, this.#done] = [situation, undefined, new Set()];
+      if (changed.length > 0) this.#nextVisitAtMs = 0;
+      this.#dataTask.markDue();
+    }
+    return await this.#dataTask.runIfDue(async () => {
+      if (mayWrite && (changed.length > 0 || !collations)) {
+        const rebuilds = changed.length > 0 && this.#deps.rebuildsIndexes;
+        const rebuilt = rebuilds ? await this.#rebuild(rule.term, changed, expected) : undefined;
+        await this.#record(rule.term, { ...expected, ...own, ...(rebuilt && { rebuilt }) });
+        this.#nextVisitAtMs = 0;
+      } else if (isLeader || changed.length > 0) await this.#visitIfDue(own, changed, mayWrite);
+      else this.#onProblem(null);
+      return null;
+    });
   }
 
-  /** Brings the record up to date, because the next start may have other binaries. Never rejects. */
-  async runBeforeShutdown(): Promise<void> {
-    await this.#check(0, () => undefined).catch(() => undefined);
+  #query<T>(use: (connection: Connection, major: number) => Promise<T>): Promise<T> {
+    const { server } = this.#deps;
+    return server.withMaintenanceConnection(QUERY_TIMEOUT_MS, each => use(each, server.spec.provider.version.major));
   }
 
-  async #check(maxAgeMs: number, onResult: (problem: string | null) => void): Promise<null> {
-    const { endpoint, spec, pid } = this.#server;
-    const sql = `SELECT *, current_setting('server_version_num') AS version,
-        (SELECT setting FROM pg_config WHERE name = 'BINDIR') AS bin_directory
-      FROM (${buildDatabasesQuery(spec.provider.version.major)}) d WHERE is_open`;
-    const [rows = []] = await this.#server.withMaintenanceConnection(QUERY_TIMEOUT_MS, connection =>
-      queryPrepared(connection, sql),
-    );
-    const previous = this.#databases;
-    const databases: typeof previous = new Map();
+  /** Finds the libraries in use, and the collations whose version in the catalog is not this server's. */
+  async #visitIfDue(own: CollationVersions, changed: readonly CollationLibrary[], mayWrite: boolean): Promise<void> {
+    const { server, maintenanceClock } = this.#deps;
+    if (maintenanceClock() < this.#nextVisitAtMs) return;
+    const situation = this.#situation;
+    const found: DatabaseCollation[] = [];
+    // A connection to a template would make CREATE DATABASE wait.
+    const inspect = (row: QueryRow) =>
+      inspectCollations(server.endpoint, row, row['is_open'] === 't' && row['is_template'] === 'f');
+    await runEach(await this.#query(listDatabases), async row => found.push(...(await inspect(row)))).catch(error => {
+      this.#used = undefined;
+      throw error;
+    });
+    if (situation !== this.#situation) return;
+    const used = [...new Set(found.map(({ provider }) => provider))];
+    const affected = changed.filter(name => used.includes(name));
+    const problem =
+      describeCollationMismatches(found) ??
+      (affected.map(name => `${name} has version ${own[name]}`).join(', ') || null);
+    this.#used = changed.length > 0 ? used : undefined;
+    this.#onProblem(problem);
+    // An operator's repair, or the first use of a library that differs, should show soon.
+    const isAwaited = changed.length > 0 ? affected.length === 0 : problem !== null;
+    this.#nextVisitAtMs = isAwaited ? 0 : maintenanceClock() + VISIT_INTERVAL_MS;
+    // The locale was installed after initdb, so the agents' database has none whose version they could ask for.
+    if (mayWrite && used.includes('libc') && !own.libc)
+      await this.#query(connection => connection.query("SELECT pg_import_system_collations('pg_catalog')"));
+  }
+
+  /** Returns where the rebuild ended, or undefined if no index was affected. */
+  async #rebuild(
+    term: number,
+    changed: readonly CollationLibrary[],
+    expected: CollationVersions,
+  ): Promise<IndexCollations['rebuilt']> {
+    const { server, emit } = this.#deps;
+    const done = this.#done;
+    const mixed = { ...expected, ...Object.fromEntries(changed.map(name => [name, MIXED_VERSIONS])) };
+    const isAffected = (collation: DatabaseCollation): boolean =>
+      changed.includes(collation.provider) &&
+      (expected[collation.provider] !== undefined || hasChangedVersion(collation));
     try {
-      return await runEach(rows, async row => {
-        const key = JSON.stringify(row);
-        const known = previous.get(key);
-        // If the inspection fails, the row still shows the default collation.
-        databases.set(key, known ?? { collations: toUsedCollations(row, []), mayDiffer: true, atMs: Number.NaN });
-        if (known && !known.mayDiffer && this.#now() - known.atMs < maxAgeMs) return;
-        databases.set(key, { ...(await inspectCollations(endpoint, row, QUERY_TIMEOUT_MS)), atMs: this.#now() });
-      });
-    } finally {
-      this.#databases = databases;
-      const collations = [...databases.values()].flatMap(database => database.collations);
-      onResult(describeCollationMismatches(collations));
-      const found = {
-        binDirectory: rows[0]?.['bin_directory'] ?? '',
-        version: Number(rows[0]?.['version']),
-        collations,
-      };
-      const record = isDeepStrictEqual(found, this.#running?.record) ? this.#running!.record : found;
-      const changed = collations.filter(hasChangedVersion).map(each => [each.database, each.name, each.actualVersion]);
-      const digest =
-        changed.length === 0 ? null : createHash('sha256').update(JSON.stringify(changed)).digest('base64url');
-      const inspected = [...databases.values()].filter(({ atMs }) => !Number.isNaN(atMs));
-      const isComplete = inspected.length === databases.size;
-      // All databases use the same libraries, so one that cannot be inspected matters only if those have changed.
-      if (
-        isComplete ||
-        (inspected.length > 0 && !inspected.some(({ mayDiffer }) => mayDiffer)) ||
-        this.#running?.pid === pid
-      )
-        this.#running = { pid, record, digest };
-      if (isComplete && record !== this.#written) {
-        await writeBinariesRecord(spec.paths.memberDirectory, record);
-        this.#written = record;
+      for (const row of (await this.#query(listDatabases)).filter(({ is_open }) => is_open === 't')) {
+        const affected = (await inspectCollations(server.endpoint, row, true)).filter(isAffected);
+        if (affected.length === 0) continue;
+        const dependents = affected.flatMap(collation => collation.dependents);
+        if (dependents.length > 0) {
+          this.#onProblem(`it is rebuilding the indexes of the database ${row['name']}`);
+          await this.#record(term, mixed);
+        }
+        const endpoint = { ...server.endpoint, database: row['name']! };
+        await rebuildCollationDependents(endpoint, server.spec.provider.version.major, changed, dependents, done);
       }
+    } catch (error) {
+      this.#onProblem(
+        `${(error as Error).message}. Connect to this server directly, and correct the rows or drop the index`,
+      );
+      throw error;
+    }
+    this.#onProblem(null);
+    if (done.size === 0) return undefined;
+    emit(
+      'indexes-rebuilt',
+      `The primary has another version of ${changed.join(' and ')}, and has rebuilt its indexes on text.`,
+    );
+    const [rows] = await this.#query(connection => connection.query('SELECT pg_current_wal_flush_lsn() AS lsn'));
+    return { term, lsn: rows![0]!['lsn']! };
+  }
+
+  /** Resolves when the state has these versions. Throws if the term or the server ends first. */
+  async #record(term: number, collations: IndexCollations): Promise<void> {
+    const { store, server } = this.#deps;
+    const { pid } = server;
+    for (; !isDeepStrictEqual(store.state!.collations, collations); await sleep(RETRY_MS)) {
+      if (getHighestTerm(store.state!) !== term || server.pid !== pid) throw new Error('the primary has changed');
+      await store.submitChange({ ...store.state!, collations }, "The indexes' collation versions are recorded.", {});
     }
   }
 }

@@ -9,10 +9,8 @@
 // In the cluster state, `rule.primary` is the elected primary, and `released` is set once Understudy has stopped
 // managing the cluster.
 
-import { setTimeout as sleep } from 'node:timers/promises';
 import {
   type ClusterState,
-  describeLibcDifference,
   type EventKind,
   listSettingsThatChangeAnswers,
   type MemberId,
@@ -25,8 +23,7 @@ import { readFile } from '@understudy/os/fs';
 import { describeExpiry } from '@understudy/postgres/client';
 import { memberTlsFiles } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
-import type { InstalledBinaries } from '../state/installed-binaries.ts';
-import { CollationCheck } from './collation-check.ts';
+import { CollationCheck, type CollationCheckDependencies } from './collation-check.ts';
 import { CorruptionCheck } from './corruption-check.ts';
 import { FailingSteps } from './failing-steps.ts';
 import { LogAndSlotHousekeeping } from './housekeeping.ts';
@@ -49,13 +46,10 @@ const LOCKED_OUT_TIMEOUT_MS = 10_000;
 /** A new primary usually starts to accept writes within this time. */
 const NEW_PRIMARY_GRACE_MS = 1000;
 const CERTIFICATE_INTERVAL_MS = 10_000;
-/** The last look at the collations may delay a shutdown by this much. */
-const SHUTDOWN_CHECK_MS = 2000;
 
-interface MaintenanceDependencies {
+interface MaintenanceDependencies extends CollationCheckDependencies {
   readonly member: MemberId;
   readonly server: PostgresServer;
-  readonly binaries: InstalledBinaries;
   readonly now: () => number;
   /**
    * A monotonic clock that runs slowly while the cluster is idle. Tasks that can be postponed are scheduled by this
@@ -107,7 +101,7 @@ export class ServerMaintenance {
       ),
     );
     this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
-    this.#collationCheck = new CollationCheck(server, deps.binaries, maintenanceClock);
+    this.#collationCheck = new CollationCheck(deps, problem => this.#problems.update('collation-changed', problem));
     this.#slotMaintenance = new SlotMaintenance(server, now, maintenanceClock, emit);
     this.#subscriptionGuard = new SubscriptionGuard(server, maintenanceClock, subscription =>
       emit(
@@ -175,13 +169,9 @@ export class ServerMaintenance {
     this.#repairTask.markDue();
   }
 
-  /**
-   * Restores the managed objects one last time if this member accepts writes, and records the collations in use. Must
-   * be called before a clean shutdown of the server.
-   */
+  /** Restores the managed objects one last time if this member accepts writes. Call it before a clean shutdown. */
   async runBeforeShutdown(): Promise<void> {
     if (this.#acceptsWrites) await this.#repairTask.runBeforeShutdown();
-    await Promise.race([this.#collationCheck.runBeforeShutdown(), sleep(SHUTDOWN_CHECK_MS, null, { ref: false })]);
   }
 
   /**
@@ -280,7 +270,8 @@ export class ServerMaintenance {
    * Runs the data checks. A corrupt replica is marked to be cloned again. If the primary is corrupt, or there is no
    * primary to clone, an operator must decide what to do.
    */
-  #checkData({ state, members, self }: AgentView, report: MemberReport): void {
+  #checkData(view: AgentView, report: MemberReport): void {
+    const { state, self } = view;
     const { server, operation } = report;
     this.#isBeingRebuilt = operation?.kind === 'cloning' || operation?.kind === 'rewinding';
     if (this.#isBeingRebuilt) {
@@ -292,14 +283,10 @@ export class ServerMaintenance {
     }
     this.#tablespaceWatcher.setEnabled(server.kind === 'replica' && !isOnlyMemberOnHost(state, self));
     const isElectedPrimary = state.rule?.primary === self;
-    const primary = state.rule === null || isElectedPrimary ? undefined : members[state.rule.primary]?.report;
-    if (server.kind === 'primary' || server.kind === 'replica')
-      void this.#steps.watch(
-        'checking collations',
-        this.#collationCheck.runIfDue(problem =>
-          this.#problems.update('collation-changed', problem ?? describeLibcDifference(report, primary)),
-        ),
-      );
+    if (server.kind === 'primary' || server.kind === 'replica') {
+      void this.#steps.watch('reading collation versions', this.#collationCheck.readVersionsIfDue(report));
+      void this.#steps.watch('checking collations', this.#collationCheck.checkDataIfDue(view, report));
+    }
     const scan = this.#corruptionCheck.runIfDue(isElectedPrimary ? 'primary' : 'replica');
     void this.#steps.watch('looking for damage', scan).then(problem => {
       // A result from before a clone or rewind began does not apply to the new data.

@@ -1,6 +1,8 @@
 // Tracks the installed PostgreSQL binaries, so that a minor upgrade is reported and takes effect at the next start.
 
-import { stat } from '@understudy/os/fs';
+import { join } from 'node:path';
+import { writeFileAtomically } from '@understudy/os';
+import { readFile, stat } from '@understudy/os/fs';
 import { type PostgresProvider, toServerVersionNum } from '@understudy/postgres/install';
 
 /** The currently installed PostgreSQL binaries. A package upgrade can replace them while the server runs. */
@@ -45,4 +47,17 @@ export class InstalledBinaries {
 export async function fingerprintFile(path: string): Promise<string> {
   const { ino, size, mtimeMs } = await stat(path);
   return `${ino} ${size} ${mtimeMs}`;
+}
+
+const recordPath = (memberDirectory: string): string => join(memberDirectory, 'binaries.json');
+
+/** Returns the `server_version_num` with which the member last ran, or 0 if its record is missing or unreadable. */
+export const readLastRunVersion = (memberDirectory: string): Promise<number> =>
+  readFile(recordPath(memberDirectory), 'utf8')
+    .then(text => Number(JSON.parse(text).version))
+    .catch(() => 0);
+
+export async function recordRunVersion(memberDirectory: string, version: number): Promise<void> {
+  if ((await readLastRunVersion(memberDirectory)) !== version)
+    await writeFileAtomically(null, recordPath(memberDirectory), JSON.stringify({ version }));
 }
