@@ -83,7 +83,7 @@ function generateEtcdConfig(layout: ClusterLayout, address: string, name: string
     'election-timeout': 500,
     'pre-vote': true,
     'auto-compaction-mode': 'periodic',
-    'auto-compaction-retention': '1h',
+    'auto-compaction-retention': '10m',
     // Must be set explicitly: in etcd 3.4 the gRPC gateway is on by default with command-line flags, but off by default
     // with a configuration file.
     'enable-grpc-gateway': true,

@@ -16,12 +16,12 @@ import { findReachableHost } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';
 import { buildClusterAccess } from './proxy-options.ts';
 import { serveRouterClients } from './router-clients.ts';
-import { ROUTERS_TOPIC, RouterRegistry, type RouterReport } from './router-registry.ts';
+import { HEARTBEATS_TOPIC, isReportDue, ROUTERS_TOPIC, RouterRegistry, type RouterReport } from './router-registry.ts';
 import type { RouterService } from './router-service.ts';
 import type { ProxyContext, ProxySource } from './run-proxy.ts';
 
 /**
- * How often the router publishes its report. Each response from the store also confirms that the router's copy of the
+ * How often the router publishes its report or heartbeat. Each response confirms that the router's copy of the
  * cluster state is current, so the reports go on while clients drain.
  */
 const REPORT_INTERVAL_MS = 250;
@@ -41,6 +41,9 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
   let router: RouterService | null = null;
   let drained: string | null = null;
   let lastProblem: string | null = null;
+  /** The report in etcd. Null if a write has failed, or the lease has expired. */
+  let stored: RouterReport | null = null;
+  let storedAtMs = 0;
 
   const publishReport = async (): Promise<void> => {
     if (router === null) return;
@@ -56,9 +59,14 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
       secretsGeneration: secrets.newestGeneration,
     };
     try {
-      await store.publishTopicMessage(ROUTERS_TOPIC, name, report);
+      const { clients, reads, writes, held } = report.status;
+      if (isReportDue(report, stored, performance.now() - storedAtMs)) {
+        [stored, storedAtMs] = [report, performance.now()];
+        await store.publishTopicMessage(ROUTERS_TOPIC, name, report);
+      } else await store.publishTopicMessage(HEARTBEATS_TOPIC, name, { clients, reads, writes, held });
       lastProblem = null;
     } catch (error) {
+      stored = null;
       const { message } = error as Error;
       if (store.contact.problem !== lastProblem && !stopSignal.aborted)
         log.warn(`Proxy ${name} serves only while the last known primary commits, because etcd fails: ${message}`);
@@ -78,6 +86,7 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
       serveRouterClients(store, name, request => started.process.askClients(request)),
       store.watchTopicMessages(message => {
         if (message.topic !== ROUTERS_TOPIC) return;
+        if (message.from === name && message.content === null) stored = null;
         routers.onTopicMessage(message);
         routers.forgetStopped();
         started.process.setPeers(routers.listPeers(name));

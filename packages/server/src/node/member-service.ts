@@ -29,7 +29,7 @@ import { PartsMonitor } from './parts-monitor.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { parseRemoteEvent } from './proxy-messages.ts';
 import { requestRouterClients } from './router-clients.ts';
-import { EVENTS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from './router-registry.ts';
+import { EVENTS_TOPIC, HEARTBEATS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from './router-registry.ts';
 import { runSecretRotation } from './secret-rotation.ts';
 import { Supervisor } from './supervisor.ts';
 
@@ -149,7 +149,8 @@ export async function superviseMember(
       if (message.topic === ROUTERS_TOPIC) {
         routers.onTopicMessage(message);
         notifyIfDrained();
-      } else if (message.topic === SETTINGS_TOPIC) {
+      } else if (message.topic === HEARTBEATS_TOPIC) routers.onHeartbeat(message);
+      else if (message.topic === SETTINGS_TOPIC) {
         if (message.content === null) remoteSettings.delete(message.from);
         else remoteSettings.set(message.from, message.content as ProcessSettings);
       } else if (message.topic === EVENTS_TOPIC && message.from !== name)

@@ -83,11 +83,17 @@ const trafficSchema = objectOf<RouterTraffic>({
   }),
 });
 
+const countersShape = { clients: count, reads: counts, writes: count, held: count };
+const heartbeatSchema = z.object(countersShape);
+
+export type RouterHeartbeat = Pick<RouterStatus, 'clients' | 'reads' | 'writes' | 'held'>;
+
+/** Returns undefined if the heartbeat is not valid. */
+export const parseRouterHeartbeat = (content: unknown): RouterHeartbeat | undefined =>
+  heartbeatSchema.safeParse(content).data;
+
 const statusSchema = objectOf<Omit<RouterStatus, 'pid'>>({
-  clients: count,
-  reads: counts,
-  writes: count,
-  held: count,
+  ...countersShape,
   outages: z.array(text).optional(),
   expiringCertificate: text.optional(),
   traffic: trafficSchema.optional(),

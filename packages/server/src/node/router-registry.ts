@@ -1,21 +1,24 @@
 // Tracks the routers of a multi-machine cluster. Each router publishes its report as a notice: a short-lived message
 // that the store delivers to all machines.
 
+import { isDeepStrictEqual } from 'node:util';
 import { isMemberId, type Software, type SoftwareList } from '@understudy/core/cluster';
 import { type Address, formatAddress, type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
 import type { ProcessSettings, RouterStatus } from '../api/types.ts';
 import type { TopicMessage } from '../store/etcd/key-cache.ts';
-import { type CheckedRouterReport, parseRouterReport } from './proxy-messages.ts';
+import { type CheckedRouterReport, parseRouterHeartbeat, parseRouterReport } from './proxy-messages.ts';
 
 /** The notice topic under which routers publish their reports. */
 export const ROUTERS_TOPIC = 'routers';
+/** The topic of the small, frequent messages by which a router confirms its copy of the state. */
+export const HEARTBEATS_TOPIC = 'heartbeats';
 /**
  * The notice topic under which each machine publishes its events, so that every member can add them to its own event
  * log.
  */
 export const EVENTS_TOPIC = 'news';
 
-/** A router's report, published periodically and whenever the router has drained for a switchover. */
+/** A router's report. `isReportDue` says when it is published. */
 export interface RouterReport {
   readonly host: string;
   readonly port: number;
@@ -35,6 +38,23 @@ export interface RouterReport {
   readonly secretsGeneration: number;
 }
 
+/** etcd keeps every write until its next compaction, so a router's statistics may cost only this much. */
+export const STATISTICS_BYTES_PER_SECOND = 1500;
+
+/** A change of the router's state is due at once. A change of its statistics waits the longer, the larger the report is. */
+export function isReportDue(report: RouterReport, stored: RouterReport | null, storedAgoMs: number): boolean {
+  if (stored === null) return true;
+  const toState = ({ status, ...rest }: RouterReport) => [
+    rest,
+    status.outages,
+    status.expiringCertificate,
+    !status.traffic,
+  ];
+  if (!isDeepStrictEqual(toState(report), toState(stored))) return true;
+  const budgetBytes = (storedAgoMs / 1000) * STATISTICS_BYTES_PER_SECOND;
+  return JSON.stringify(report).length <= budgetBytes && !isDeepStrictEqual(report, stored);
+}
+
 /** The latest report of each live router. */
 export class RouterRegistry {
   readonly #reports = new Map<string, CheckedRouterReport>();
@@ -47,6 +67,11 @@ export class RouterRegistry {
     this.#reports.set(from, report);
     if (report.isStopping) this.#stopped.add(from);
     else this.#stopped.delete(from);
+  }
+
+  onHeartbeat({ from, content }: TopicMessage): void {
+    const report = this.#reports.get(from);
+    if (report) this.#reports.set(from, { ...report, status: { ...report.status, ...parseRouterHeartbeat(content) } });
   }
 
   get running(): readonly string[] {
