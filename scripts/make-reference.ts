@@ -12,6 +12,7 @@ import {
   EXIT_CODES,
   getEventLabel,
   getSettingScope,
+  isServiceSetting,
   isVerboseEvent,
 } from '@understudy/core/cluster';
 import { describeRouteReason, getRouteAdvice, listPrimaryReadReasons, routeReason } from '@understudy/core/routing';
@@ -172,6 +173,7 @@ function configurationPage(): string {
     if (value !== null && value !== '') facts.push(`default: \`${value}\``);
     if (values) facts.push(`values: ${values.replaceAll(' | ', ', ')}`);
     const { users, applies, isShared } = getSettingScope(key);
+    if (isServiceSetting(key)) facts.push('on several machines');
     if (users !== 'all') facts.push(`for ${users}`);
     if (applies !== 'by-command') facts.push(`applies ${applies.replace('-', ' ')}`);
     if (isShared) facts.push('`config set` changes it for the cluster');

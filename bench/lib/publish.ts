@@ -14,6 +14,7 @@ const SECTIONS = {
   archive: 'The archive',
   idle: 'An idle cluster',
   startup: 'Starting a cluster',
+  upgrade: 'Major upgrade',
 } as const;
 
 export type Section = keyof typeof SECTIONS;

@@ -57,10 +57,11 @@ export class Machines {
     environment: NodeJS.ProcessEnv = {},
     clocks: ClockMode = 'one-clock',
     bin: string = UNDERSTUDY_BIN,
+    editFiles?: (machines: Machines) => Promise<void>,
   ): Promise<Machines> {
     const machines = new Machines(environment, clocks, bin);
     try {
-      await machines.#start();
+      await machines.#start(editFiles);
       return machines;
     } catch (error) {
       const logs = machines.logs();
@@ -256,13 +257,14 @@ export class Machines {
     if (init.code !== 0) throw new Error(`init ended with ${init.code}: ${init.stderr}`);
   }
 
-  async #start(): Promise<void> {
+  async #start(editFiles?: (machines: Machines) => Promise<void>): Promise<void> {
     await this.init();
     // The spare needs its files from `init`, but joins later. The creation of the cluster must not wait for it.
     for (const address of this.members) {
       const file = join(this.#files(address), 'member.yaml');
       writeFileSync(file, readFileSync(file, 'utf8').replace(/^initialMembers: 4$/m, 'initialMembers: 3'));
     }
+    await editFiles?.(this);
     mkdirSync(join(this.network.directory, 'data'), { mode: 0o755 });
     const secrets = JSON.parse(readFileSync(join(this.#files('ca'), 'secrets.json'), 'utf8')) as {
       token: string;

@@ -257,6 +257,9 @@ async function operate(
     }
     case 'restart':
     case 'upgrade':
+    case 'major-upgrade':
+    case 'confirm-upgrade':
+    case 'rollback-upgrade':
     case 'move':
     case 'shutdown':
     case 'rebuild-replica':

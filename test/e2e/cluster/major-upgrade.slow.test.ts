@@ -235,7 +235,7 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     while (!hasEnded && readStep() !== moment && !existsSync(join(cluster.memberDirectory(primary!), moment)))
       await nextTurn();
     process.kill(supervisorPid, 'SIGKILL');
-    expect((await running).code, moment).toBe(1);
+    expect([1, 4], moment).toContain((await running).code);
     await cluster.waitForStatus('another supervisor', s => s.supervisorPid !== supervisorPid && s.ready);
   }
 

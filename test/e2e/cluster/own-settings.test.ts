@@ -2,6 +2,7 @@ import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import {
   getSettingScope,
+  isServiceSetting,
   SETTING_KEYS,
   SETTINGS,
   type SettingKey,
@@ -80,8 +81,13 @@ async function expectInForceOrRefused(keys: readonly SettingKey[]): Promise<void
       await expect(change(key, value), key).rejects.toThrow(/configuration file|is created|replica add/);
       continue;
     }
+    if (key === 'acksFrom') {
+      await expect(change(key, value)).rejects.toThrow('two zones');
+      continue;
+    }
     await change(key, value);
-    expect(await read(key), key).toEqual({ value, source: 'config set' });
+    if (getSettingScope(key).applies === 'after-restart') expect((await read(key)).awaitsRestart, key).toBe(true);
+    else expect(await read(key), key).toEqual({ value, source: 'config set' });
     await PROBES[key]?.();
     await change(key, null);
   }
@@ -98,7 +104,7 @@ test('G19: `config set` puts each other setting in force', () =>
   expectInForceOrRefused(SETTING_KEYS.filter(key => !hasVisibleOutcome(key))));
 
 test('G19: an edit of the file puts each setting in force, or is reported', { tags: 'slow' }, async () => {
-  for (const key of SETTING_KEYS) {
+  for (const key of SETTING_KEYS.filter(each => !isServiceSetting(each))) {
     const before = await read(key);
     // These override the file, and `config get` names them as the source.
     if (before.source === 'flag' || before.source === 'environment') continue;

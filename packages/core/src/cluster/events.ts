@@ -68,6 +68,7 @@ export const EVENT_KINDS = {
   'work-interrupted': 'The outcomes of the transactions and statements that a change of the primary interrupted.',
   'indexes-rebuilt': 'The primary has rebuilt the indexes that depend on its new C library or ICU.',
   'backup-taken': 'A base backup was added to the archive, and all its files were checked.',
+  'backup-deleted': 'A base backup was deleted from the archive, because `backups.keep` no longer needs it.',
   'backup-failed': 'A base backup for the archive failed. It is retried every minute.',
   'backup-proven': 'A test restore of the newest state in the archive succeeded.',
   'backup-unproven': 'A test restore of the newest state in the archive failed.',

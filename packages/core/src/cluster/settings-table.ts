@@ -333,13 +333,13 @@ export const SETTINGS_TABLE = {
   'backups.every': {
     type: 'interval',
     default: '1d',
-    scope: 'memberStart',
+    scope: 'members',
     description: 'How often a base backup is added to the archive.',
   },
   'backups.testRestoreEvery': {
     type: 'longInterval',
     default: '7d',
-    scope: 'memberStart',
+    scope: 'members',
     description: 'How often a test restore checks the archive. It temporarily needs disk space for a copy.',
   },
   'backups.testRestoreIn': {
@@ -351,7 +351,7 @@ export const SETTINGS_TABLE = {
   'backups.keep': {
     type: 'longInterval',
     default: '7d',
-    scope: 'memberStart',
+    scope: 'members',
     description: 'How far back you can go. Older data is removed from the archive.',
   },
   'repository.fetchBackup': {
@@ -517,67 +517,67 @@ export const SETTINGS_TABLE = {
   'failover.profile': {
     type: ['auto', 'fast', 'tolerant'],
     default: 'auto',
-    scope: 'start',
+    scope: 'clusterStart',
     description:
       'fast replaces an unreachable primary within about a second. tolerant rides out network interruptions of a few seconds, with leaseMs 8000, streamVetoMs 4000 and replicaTimeoutMs 10000. auto: fast for `up`, tolerant on several machines.',
   },
   'failover.heartbeatMs': {
     type: { min: 1, max: 86_400_000 },
     default: 250,
-    scope: 'start',
+    scope: 'clusterStart',
     description:
       'How often a member reports that it is alive. An idle cluster on one machine waits a second longer, its replicas four.',
   },
   'failover.leaseMs': {
     type: { min: 1, max: 86_400_000 },
     default: 1000,
-    scope: 'start',
+    scope: 'clusterStart',
     description:
       'A member that has not reported for this long may be dead. A primary that no replica can connect to is replaced sooner, after about two thirds of this time. Raise it to ride out longer network outages.',
   },
   'failover.hangTimeoutMs': {
     type: { min: 1, max: 86_400_000 },
     default: 1500,
-    scope: 'start',
+    scope: 'clusterStart',
     description:
       'A server that has not answered new connections for this long counts as hanging. If a signal has stopped it, an eighth of this time is enough.',
   },
   'failover.streamVetoMs': {
     type: { min: 1, max: 86_400_000 },
     default: 1500,
-    scope: 'start',
+    scope: 'clusterStart',
     description:
       'If a replica has received a message from the primary within this time, the primary counts as alive, as long as connections to it succeed.',
   },
   'failover.replicaTimeoutMs': {
     type: { min: 1, max: 86_400_000 },
     default: 5000,
-    scope: 'start',
+    scope: 'clusterStart',
     description: 'The acknowledgement of a replica that has been away for longer than this no longer counts.',
   },
   'failover.electionTimeoutMs': {
     type: { min: 1, max: 86_400_000 },
     default: 3000,
-    scope: 'start',
+    scope: 'clusterStart',
     description:
       'How long the replicas wait for a failed primary to step down. A start or promotion is given up after ten times as long without progress.',
   },
   'failover.drainTimeoutMs': {
     type: { min: 1, max: 86_400_000 },
     default: 5000,
-    scope: 'start',
+    scope: 'clusterStart',
     description: 'How long a switchover waits for open transactions to end.',
   },
   'failover.flapBlockMs': {
     type: { min: 1, max: 86_400_000 },
     default: 60_000,
-    scope: 'start',
+    scope: 'clusterStart',
     description: 'After an automatic failover, there is no second one for this long while the primary still answers.',
   },
   'failover.repairAttempts': {
     type: { min: 1, max: 86_400_000 },
     default: 5,
-    scope: 'start',
+    scope: 'clusterStart',
     description: 'How often a repair is tried before it raises an alarm.',
   },
   logLevel: { type: 'logLevel', default: 'info', scope: 'start', description: 'How much the log says.' },

@@ -3,9 +3,10 @@
 import type { LogLevel } from './event-levels.ts';
 import type { ExtensionFunctions } from './extensions.ts';
 import type { PostgresSettings } from './postgres-settings.ts';
+import { SERVICE_SETTINGS_TABLE } from './service-settings-table.ts';
 import { SETTINGS_TABLE } from './settings-table.ts';
 
-type Table = typeof SETTINGS_TABLE;
+type Table = typeof SETTINGS_TABLE & typeof SERVICE_SETTINGS_TABLE;
 /** A name such as `port` or `proxy.poolSize`. Settings have one level of groups. */
 export type SettingKey = keyof Table;
 
@@ -22,17 +23,21 @@ export type PostgresLogFormat = Settings['postgresLogFormat'];
 
 /**
  * Says which processes use a setting, and when a change in their file applies. If `isShared`, the cluster can hold one
- * value for all of them, which `understudy config set` changes at once, and which overrides the files.
+ * value for all of them, which `understudy config set` changes, and which overrides the files.
  */
 export const SETTING_SCOPES = {
   cluster: { users: 'members', applies: 'by-command', isShared: true },
   routers: { users: 'routers', applies: 'at-once', isShared: true },
+  members: { users: 'members', applies: 'at-once', isShared: true },
+  clusterStart: { users: 'all', applies: 'after-restart', isShared: true },
   router: { users: 'routers', applies: 'at-once', isShared: false },
   member: { users: 'members', applies: 'at-once', isShared: false },
   start: { users: 'all', applies: 'after-restart', isShared: false },
   routerStart: { users: 'routers', applies: 'after-restart', isShared: false },
   memberStart: { users: 'members', applies: 'after-restart', isShared: false },
   creation: { users: 'members', applies: 'at-creation', isShared: false },
+  /** Like `creation`, but the operator may remove the setting afterwards. */
+  bootstrap: { users: 'members', applies: 'at-creation', isShared: false },
 } as const;
 
 type TextType = 'clusterName' | 'objectName' | 'password' | 'host' | 'locale' | 'zone' | 'conninfo' | 'shellCommand';
@@ -41,10 +46,12 @@ type ByName<Value> = Readonly<Record<string, Value>>;
 
 /** The values of the named types. `schemas/settings-schema.ts` validates each. */
 export interface SettingTypes
-  extends Record<TextType | PathType | 'interval' | 'longInterval', string>,
-    Record<'names' | 'addresses' | 'networks', readonly string[]>,
+  extends Record<TextType | PathType | 'interval' | 'longInterval' | 'memberId' | 'sqlName' | 'text', string>,
+    Record<'names' | 'addresses' | 'networks' | 'urls' | 'extensions', readonly string[]>,
     Record<'countsByName' | 'timeoutsByName', ByName<number>>,
-    Record<'size' | 'memory', number> {
+    Record<'size' | 'memory' | 'delay' | 'weight', number> {
+  readonly boolean: boolean;
+  readonly accessRules: string | false;
   readonly logLevel: LogLevel;
   readonly postgres: PostgresSettings;
   readonly extensionFunctions: ExtensionFunctions;
@@ -56,12 +63,16 @@ export interface SettingDeclaration {
   /** A named type, a list of choices, or a range of whole numbers. */
   readonly type: keyof SettingTypes | readonly string[] | { readonly min: number; readonly max: number };
   /** Null is a valid value if it is the default. */
-  readonly default: string | number | object | null;
+  readonly default: string | number | boolean | object | null;
   readonly scope: keyof typeof SETTING_SCOPES;
   readonly description: string;
 }
 
-export const SETTINGS: Readonly<Record<SettingKey, SettingDeclaration>> = SETTINGS_TABLE;
+export const SETTINGS: Readonly<Record<SettingKey, SettingDeclaration>> = {
+  ...SETTINGS_TABLE,
+  ...SERVICE_SETTINGS_TABLE,
+};
+export const isServiceSetting = (key: string): boolean => Object.hasOwn(SERVICE_SETTINGS_TABLE, key);
 export const SETTING_KEYS = Object.keys(SETTINGS) as readonly SettingKey[];
 
 type ValueOfType<T> = T extends keyof SettingTypes

@@ -168,8 +168,7 @@ export interface ClusterState {
   readonly access?: ClusterAccess | undefined;
   /** A SCRAM verifier of the password that was last taken from a member's `application.passwordFile`. */
   readonly applicationVerifier?: string | undefined;
-  /** Understudy's own settings that `config set` has made, as text by key. The version increases with each change. */
-  readonly settings?: { readonly version: number; readonly values: Readonly<Record<string, string>> } | undefined;
+  readonly settings?: SharedSettings | undefined;
   /** The proxies that should be running. Absent until the first has started. See proxy-roster.ts. */
   readonly proxies?: readonly string[] | undefined;
   /** A member or proxy that lacks one of these features refuses to start. See software.ts. */
@@ -210,6 +209,16 @@ export type CollationVersions = { readonly [Name in CollationLibrary]?: string |
 export interface IndexCollations extends CollationVersions {
   /** The end of the last rebuild. */
   readonly rebuilt?: { readonly term: number; readonly lsn: string } | undefined;
+}
+
+/** Understudy's own settings that hold for the whole cluster, as text by key. */
+export interface SharedSettings {
+  /** Increases with each change. */
+  readonly version: number;
+  /** The values of `config set`, which take precedence. */
+  readonly values: Readonly<Record<string, string>>;
+  /** The values that were taken from configuration files. They outlast those files. */
+  readonly adopted?: Readonly<Record<string, string>> | undefined;
 }
 
 export interface PendingCreation {

@@ -7,6 +7,7 @@ import { parseDuration } from '../cluster/duration.ts';
 import { LOG_LEVELS } from '../cluster/event-levels.ts';
 import { EXTENSION_FUNCTION_KEY, FUNCTION_BEHAVIORS } from '../cluster/extensions.ts';
 import { FAILOVER_PROFILES, type FailoverProfile } from '../cluster/failover-config.ts';
+import { isMemberId, MAX_APPLY_DELAY_MS } from '../cluster/member.ts';
 import {
   MAX_POSTGRES_SETTING_COUNT,
   normalizePostgresSettings,
@@ -148,6 +149,19 @@ const NAMED_TYPES: { readonly [Name in keyof SettingTypes]: z.ZodType<SettingTyp
   }),
   shellCommand: text('a shell command'),
   path: text('a path'),
+  text: text('a text'),
+  boolean: z.union([z.boolean(), z.stringbool()], 'must be true or false'),
+  memberId: z
+    .string('must be a name')
+    .refine(isMemberId, 'must be the name of a member: a lower-case letter, then letters and digits'),
+  sqlName: z
+    .string('must be a name')
+    .regex(/^[a-z_][a-z0-9_]{0,62}$/, 'must be lower-case letters, digits and underscores'),
+  urls: listOf(z.url({ protocol: /^https?$/, error: 'must be a URL such as https://10.0.0.1:2379' }), 'URLs', 15),
+  extensions: listOf(z.string().regex(/^[A-Za-z][\w-]{0,62}$/, 'is not the name of an extension'), 'names', 100),
+  accessRules: z.union([z.string(), z.literal(false)], 'must be a text or false'),
+  delay: integerBetween(0, MAX_APPLY_DELAY_MS),
+  weight: z.coerce.number('must be a number').min(0, 'must not be negative').max(1000, 'must be at most 1000'),
   absolutePath: z.string('must be a directory').startsWith('/', 'must be an absolute path'),
   archive: text('a directory or s3://bucket/prefix'),
   interval: duration('10min'),
@@ -192,7 +206,7 @@ const schema = z.strictObject(
   Object.fromEntries(
     Object.entries(shape).map(([name, each]) => [
       name,
-      each instanceof z.ZodType ? each : z.strictObject(each).prefault({}),
+      each instanceof z.ZodType ? each : z.preprocess(group => group ?? {}, z.strictObject(each)).prefault({}),
     ]),
   ),
 );

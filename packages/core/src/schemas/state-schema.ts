@@ -169,7 +169,13 @@ const schema = z.looseObject({
     })
     .optional(),
   crashRestart: z.looseObject({ timeline: term, checkpointLsn: lsnText }).optional(),
-  settings: z.looseObject({ version: z.number().int(), values: z.record(z.string(), z.string()) }).optional(),
+  settings: z
+    .looseObject({
+      version: z.number().int(),
+      values: z.record(z.string(), z.string()),
+      adopted: z.record(z.string(), z.string()).optional(),
+    })
+    .optional(),
   proxies: z.array(z.string()).optional(),
   requiredFeatures: z.array(z.string()).optional(),
   upgrade: z

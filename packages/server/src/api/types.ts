@@ -417,13 +417,15 @@ export interface ProcessSettings {
   readonly version: number;
   /** A setting that is absent has its default. */
   readonly values: Readonly<Record<string, ProcessSetting>>;
-  /** The changed keys that only a member's or proxy's file has, such as `priority`. They await a restart. */
-  readonly changedStartKeys: readonly string[];
+  /** The settings that must agree, as far as the process's own configuration names them. */
+  readonly named: Readonly<Record<string, string>>;
   /** Why the process keeps its previous settings, or null. */
   readonly problem: string | null;
 }
 
 export interface ProcessSetting {
+  /** Set if a restart of the process would change the value. */
+  readonly awaitsRestart?: true | undefined;
   /** The value in force, or null if this kind of process does not use the setting. */
   readonly value: string | null;
   /**

@@ -14,6 +14,7 @@ import {
   type CopyProgress,
   type EventKind,
   formatBytes,
+  formatDuration,
   formatErrorWithDetail,
   type MemberId,
   maxLsn,
@@ -364,11 +365,15 @@ export class BackupScheduler {
       this.#options,
       Date.now(),
     );
-    for (const { id } of expired.backups) await archive.removeBackup(id);
     // A backup whose record cannot be read goes with the first later backup that expires.
-    for (const id of damagedIds)
-      if (!backups.some(backup => backup.id === id) && expired.backups.some(backup => backup.id > id))
-        await archive.removeBackup(id);
+    const unreadable = damagedIds.filter(
+      id => !backups.some(backup => backup.id === id) && expired.backups.some(backup => backup.id > id),
+    );
+    const keep = formatDuration(this.#options.retentionMs);
+    for (const id of [...expired.backups.map(backup => backup.id), ...unreadable]) {
+      await archive.removeBackup(id);
+      this.#options.emit('backup-deleted', null, `The base backup ${id} was deleted, because backups.keep is ${keep}.`);
+    }
     for (const { name } of expired.wal) await archive.storage.remove(name);
     for (const id of await archive.listUnfinishedBackups())
       if (!mayBeRunningElsewhere(id, Date.now())) await archive.removeBackup(id);

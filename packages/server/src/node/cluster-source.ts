@@ -10,6 +10,7 @@ import { readProxySecretGenerations } from '../cluster-dir/secrets.ts';
 import { mirrorRouterViewToDisk, readRouterView } from '../cluster-dir/state-copy.ts';
 import { etcdOptionsWithCurrentCertificates, watchEtcdCertificate } from '../provision/etcd-certificate.ts';
 import { formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
+import { withClusterTimings } from '../settings/policy.ts';
 import { readTlsFiles, type ServiceSettings } from '../settings/service.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
 import { findReachableHost } from './listen-address.ts';
@@ -28,10 +29,12 @@ const REPORT_INTERVAL_MS = 250;
 
 /** Resolves to null if the proxy is stopped while it waits for etcd. Throws UnderstudyError. */
 export async function openClusterSource(config: ServiceSettings, context: ProxyContext): Promise<ProxySource | null> {
-  const { name, settings, viewTtlMs, machineTls, advertiseHost, etcd } = config;
+  const { name, machineTls, etcd } = config;
   const { log, defer, version, stopSignal } = context;
   const store = await openStore(config, context);
   if (store === null) return null;
+  const { settings } = withClusterTimings(config, store.current.state);
+  const { viewTtlMs, advertiseHost } = settings;
   const secrets = await MachineSecrets.open(config.secretsPath, store, readProxySecretGenerations);
   const software = { version, features: FEATURES };
   const requireKnownFeatures = (): void =>

@@ -17,6 +17,7 @@ import { etcdOptionsWithCurrentCertificates } from '../provision/etcd-certificat
 import { joinCluster } from '../provision/membership.ts';
 import { buildServerDefaults } from '../provision/server-defaults.ts';
 import { initialStandbyClusterState } from '../provision/standby-source.ts';
+import { withClusterTimings } from '../settings/policy.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { EventLog } from '../status/event-log.ts';
@@ -65,25 +66,32 @@ export interface MemberResources extends PostgresInstallation {
 
 /** Joins the cluster, and runs the member until it is stopped, removed or released. Throws UnderstudyError. */
 export async function superviseMember(
-  config: ServiceSettings,
+  configured: ServiceSettings,
   context: ServiceContext,
   resources: MemberResources,
 ): Promise<void> {
-  const { name, settings, machineTls } = config;
+  const { name, machineTls } = configured;
   const { store, paths, secrets } = resources;
   const { stopSignal, log, info, version } = context;
   const warn = (message: string): void => log.warn(message);
   const events = new EventLog(paths.events, event => store.broadcast(name, event));
   events.subscribe(event => log.event(event));
-  await join(config, context, resources, events);
+  const remoteSettings = new Map<string, ProcessSettings>();
+  const stopWatchingSettings = store.watchTopicMessages(({ topic, from, content }) => {
+    if (topic !== SETTINGS_TOPIC) return;
+    if (content === null) remoteSettings.delete(from);
+    else remoteSettings.set(from, { named: {}, ...(content as Omit<ProcessSettings, 'named'>) });
+  });
+  await join(configured, context, resources, events, remoteSettings);
+  const config = withClusterTimings(configured, store.current.state);
+  const { settings } = config;
   if (stopSignal.aborted) return;
   const roleCheck = new LocalRoleCheck();
   const routers = new RouterRegistry();
-  const partsMonitor = new PartsMonitor(store, routers, config.expectsProxy);
-  const remoteSettings = new Map<string, ProcessSettings>();
+  const partsMonitor = new PartsMonitor(store, routers, settings.expectsProxy);
   const supervisor: Supervisor = new Supervisor({
     ...resources,
-    ...config,
+    ...configured,
     version,
     events,
     ports: { router: settings.port, http: settings.httpPort },
@@ -101,7 +109,7 @@ export async function superviseMember(
           .filter(file => file !== null),
       etcd: async () => fetchEtcdNodeStatus(config.etcd.endpoints, await etcdOptionsWithCurrentCertificates(config)),
     },
-    apiTls: config.httpTls === 'machine' && machineTls ? { files: machineTls, warn } : null,
+    apiTls: settings.httpTls === 'machine' && machineTls ? { files: machineTls, warn } : null,
     storeContact: () => ({
       member: name,
       ...store.contact,
@@ -138,22 +146,21 @@ export async function superviseMember(
   };
   // Comparing with what etcd holds also repairs a failed write and an expired lease.
   const settingsTimer = setInterval(() => {
+    void supervisor.adoptPolicy();
     const report = supervisor.settingsReport;
     if (!isDeepStrictEqual(report, remoteSettings.get(name)))
       store.publishTopicMessage(SETTINGS_TOPIC, name, report).catch(() => undefined);
   }, SETTINGS_REPORT_INTERVAL_MS);
   const stopWatchers = [
     () => clearInterval(settingsTimer),
+    stopWatchingSettings,
     // The routers' reports are read first, because a registry without routers counts as drained.
     store.watchTopicMessages(message => {
       if (message.topic === ROUTERS_TOPIC) {
         routers.onTopicMessage(message);
         notifyIfDrained();
       } else if (message.topic === HEARTBEATS_TOPIC) routers.onHeartbeat(message);
-      else if (message.topic === SETTINGS_TOPIC) {
-        if (message.content === null) remoteSettings.delete(message.from);
-        else remoteSettings.set(message.from, message.content as ProcessSettings);
-      } else if (message.topic === EVENTS_TOPIC && message.from !== name)
+      else if (message.topic === EVENTS_TOPIC && message.from !== name)
         events.appendWithoutBroadcast(parseRemoteEvent(message.content));
     }),
     store.watch({
@@ -206,10 +213,12 @@ export async function superviseMember(
   if (stopSignal.aborted) void supervisor.stop();
   else stopSignal.addEventListener('abort', () => void supervisor.stop(), { signal: ended.signal });
   // A member that cannot store its rules must fail, or the operator would take the rules to be in force.
-  const rulesError = await supervisor.operator.access.applyConfigured(config.accessRules, ACCESS_RULES_TIMEOUT_MS).then(
-    () => null,
-    (error: Error) => error,
-  );
+  const rulesError = await supervisor.operator.access
+    .applyConfigured(settings.accessRules, ACCESS_RULES_TIMEOUT_MS)
+    .then(
+      () => null,
+      (error: Error) => error,
+    );
   if (rulesError !== null) void supervisor.stop();
   const exitCode = await supervisor.whenStopped;
   ended.abort();
@@ -224,6 +233,7 @@ async function join(
   { stopSignal, info, version }: ServiceContext,
   { store, paths }: MemberResources,
   events: EventLog,
+  others: ReadonlyMap<string, ProcessSettings>,
 ): Promise<void> {
   const { name } = config;
   const source = initialStandbyClusterState(config.settings).standby?.source ?? null;
@@ -233,6 +243,7 @@ async function join(
     { version, features: FEATURES },
     source,
     readPersistedMemberState(paths, name),
+    others,
     stopSignal,
   );
   const { standby, rule } = store.current.state;

@@ -109,8 +109,16 @@ const addressSchema = z
 const settingsSchema = z.object({
   role: z.literal('routers'),
   version: count,
-  values: z.record(text, z.object({ value: text.nullable(), source: text, configured: text.optional() })),
-  changedStartKeys: z.array(text),
+  values: z.record(
+    text,
+    z.object({
+      value: text.nullable(),
+      source: text,
+      configured: text.optional(),
+      awaitsRestart: z.literal(true).optional(),
+    }),
+  ),
+  named: z.record(text, text),
   problem: text.nullable(),
 });
 

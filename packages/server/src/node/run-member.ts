@@ -45,7 +45,7 @@ export async function runMemberService(
   const paths = clusterPaths(config.settings.data);
   const secrets = await readSecrets(config.secretsPath);
   // Validate the API's certificate before changing anything, so that a misconfigured member does not join the cluster.
-  if (config.httpTls === 'machine' && config.machineTls) await loadApiTls(config.machineTls);
+  if (config.settings.httpTls === 'machine' && config.machineTls) await loadApiTls(config.machineTls);
   const marker = (await isAccessible(paths.marker)) ? await inspectClusterDirectory(paths) : null;
   const installation = await findOrInstallPostgres(
     marker?.kind === 'ours' ? withRecordedBinaries(config, marker.marker) : config.settings,

@@ -10,6 +10,7 @@ import { choosePort } from '../cluster-dir/ports.ts';
 import { UNKNOWN_CLIENTS } from '../proxy/messages.ts';
 import { describeUnappliedSettings } from '../settings/changes.ts';
 import type { SourcedSettings } from '../settings/load.ts';
+import { withClusterTimings } from '../settings/policy.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
@@ -76,7 +77,7 @@ export async function runProxy(
     if (source === null) return;
     const started = (router = await RouterService.start({
       source,
-      started: { ...config, settings },
+      started: withClusterTimings({ ...config, settings }, source.store?.current.state),
       readSettings: async () => {
         const next = await config.readSettings();
         return { ...next, settings: withActivatedSocketAddress(next.settings, socket) };

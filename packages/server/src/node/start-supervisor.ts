@@ -55,7 +55,7 @@ export async function startSupervisor(
     localMember: null,
     agentOptions: ({ id, host, port, applyDelayMs }, provider) => ({
       ...buildAgentOptions(
-        { name: id, settings, applyDelayMs, machineTls: null },
+        { name: id, settings, machineTls: null },
         {
           ...cluster,
           provider,
@@ -65,6 +65,7 @@ export async function startSupervisor(
         },
       ),
       port,
+      applyDelayMs,
       hasLocalStore: true,
       extraIdleIntervalMs: EXTRA_IDLE_INTERVAL_MS,
     }),

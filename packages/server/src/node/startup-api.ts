@@ -32,7 +32,7 @@ const PASSED_CHECKS: Readonly<Record<LocalRole, readonly string[]>> = {
  * restarting the member while etcd is down. Throws `port-taken`.
  */
 export async function serveStartupApi(config: ServiceSettings): Promise<StartupApi> {
-  const { name, settings, httpTls, machineTls, etcd } = config;
+  const { name, settings, machineTls, etcd } = config;
   const state = readStateCopy(clusterPaths(settings.data));
   const target = state && {
     endpoint: localEndpoint(settings, selectActiveSecrets(await readSecretGenerations(config.secretsPath), state)),
@@ -57,14 +57,14 @@ export async function serveStartupApi(config: ServiceSettings): Promise<StartupA
         role => roleCheck.msSinceProven(role) <= storeContactTimeoutMs(unreachableAfterMs(settings)),
       );
       const mayLag =
-        role === 'replica' && kind !== 'health' && (config.applyDelayMs > 0 || c.req.query('lag') !== undefined);
+        role === 'replica' && kind !== 'health' && (settings.applyDelayMs > 0 || c.req.query('lag') !== undefined);
       if (!role || !PASSED_CHECKS[role].includes(kind) || mayLag || (c.req.query('member') ?? name) !== name)
         return await next();
       const message = `${name} is ${role}, and is waiting for etcd`;
       return c.json({ member: name, role, state: 'running', timeline: null, lagBytes: null, message });
     });
   app.all('*', c => c.json(toErrorResponse(new UnderstudyError('store-unreachable', { why: waitReason })), 503));
-  const tls = httpTls === 'machine' && machineTls ? await loadApiTls(machineTls) : null;
+  const tls = settings.httpTls === 'machine' && machineTls ? await loadApiTls(machineTls) : null;
   const api: ApiServer = await serveApi(
     app,
     { host: await resolveListenAddress(settings.httpHost), port: settings.httpPort },

@@ -37,8 +37,9 @@ import { claimMemberPort } from '../provision/cluster-ports.ts';
 import { restorePaths, setMemberDataAside, swapInMemberData } from '../provision/member-data.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import { type AskRouters, UNKNOWN_CLIENTS } from '../proxy/messages.ts';
-import { describeUnappliedSettings, reportProcessSettings } from '../settings/changes.ts';
+import { describeUnappliedSettings, reportProcessSettings, resolveSettings } from '../settings/changes.ts';
 import type { SourcedSettings } from '../settings/load.ts';
+import { adoptPolicy, listNamedPolicy, withClusterTimings } from '../settings/policy.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import { ClusterView } from '../status/cluster-view.ts';
@@ -129,8 +130,9 @@ export class Supervisor {
   #router: RouterService | null = null;
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
+  #archiveSettings: SourcedSettings['settings'];
   /** The reader of the latest reload. */
-  #readSettings = async (): Promise<SourcedSettings> => this.#options;
+  #readSettings = async (): Promise<SourcedSettings> => this.#configured;
   /** The last valid result of that reader. */
   #configured: SourcedSettings;
   readonly #postgresReloader: PostgresSettingsReloader;
@@ -146,10 +148,11 @@ export class Supervisor {
 
   constructor(given: SupervisorOptions) {
     // A major upgrade replaces `provider`.
-    const options = { ...given };
+    const options = { ...withClusterTimings(given, given.store.current.state) };
     const { settings, paths, ports, store, remoteRouters } = options;
     this.#options = options;
-    this.#configured = options;
+    this.#configured = given;
+    this.#archiveSettings = settings;
     this.#adoptedServer = readAdoptedServerFile(paths);
     this.#view = new ClusterView(store, settings);
     this.#stopWatchers.push(options.events.subscribe(event => this.#view.recordEvent(event)));
@@ -211,6 +214,7 @@ export class Supervisor {
     const { store, remoteRouters, ports } = this.#options;
     try {
       await this.#startApi();
+      await this.adoptPolicy();
       this.#stopWatchers.push(store.watch(this.#createStoreListener()));
       await this.#runtimeFileWrites.put();
       if (remoteRouters === null) await this.#startRouter();
@@ -267,6 +271,7 @@ export class Supervisor {
       httpPort: ports.http,
       replicas: Object.keys(state.members).length - 1,
       postgresMajor: provider.version.major,
+      binDir: this.#options.settings.binDir && provider.binDirectory,
       'backups.to': state.archive?.to,
     };
     const inputs = {
@@ -294,6 +299,30 @@ export class Supervisor {
       ...remoteSettings,
       [localMember ?? 'all', this.settingsReport],
     ]);
+  }
+
+  /** Stores the policy on which the files agree. Never rejects; the next call repeats a failed attempt. */
+  async adoptPolicy(): Promise<void> {
+    const { store, localMember } = this.#options;
+    const { revision, state } = store.current;
+    const next = adoptPolicy(
+      state,
+      localMember ? this.#listProcessSettings() : { all: listNamedPolicy('all', this.#configured) },
+    );
+    if (next === state) return;
+    const result = await store.compareAndSwap(revision, next).catch(() => null);
+    if (result?.kind === 'conflict') await this.adoptPolicy();
+    if (result?.kind !== 'done') return;
+    const changes = Object.entries(next.settings!.adopted!).filter(
+      ([key, text]) => state.settings?.adopted?.[key] !== text,
+    );
+    this.#emit(
+      createUnsavedEvent(
+        'decision',
+        null,
+        `The cluster keeps the configured ${changes.map(each => each.join(' ')).join(', ')}.`,
+      ),
+    );
   }
 
   /** Lists the services that are installed separately. A cluster on one machine has none. */
@@ -341,6 +370,7 @@ export class Supervisor {
       return this.#configured.settings;
     });
     this.#readSettings = readSettings;
+    await this.adoptPolicy();
     await this.#router?.reload(cause);
   }
 
@@ -450,6 +480,10 @@ export class Supervisor {
     return {
       onState: ({ state }) => {
         this.#upgrade.onState(state);
+        this.#archiveSettings = {
+          ...resolveSettings(this.#options.settings, this.#configured.settings, state),
+          postgres: this.#options.settings.postgres,
+        };
         this.#reconcileMembers(state);
         this.#reconcileArchiver();
       },
@@ -507,7 +541,11 @@ export class Supervisor {
         store,
         logDirectory: paths.log,
         inheritedSettings: spec.id === this.#adoptedServer?.member ? undefined : this.#adoptedServer?.settings,
-        agent: { ...agentOptions(spec, this.#options.provider), postgres: this.#postgresReloader.current },
+        agent: {
+          ...agentOptions(spec, this.#options.provider),
+          failover: this.#options.settings.failover,
+          postgres: this.#postgresReloader.current,
+        },
         onEvent: event => this.#emit(event),
         onReport: report => this.#view.recordReport(report),
         onReleased: () => void this.#stopAfterRelease(),
@@ -613,10 +651,16 @@ export class Supervisor {
    * several machines, any member may add an archive to the state at any time.
    */
   #reconcileArchiver(): void {
-    const { store, paths, settings, secrets, provider, machineTls: tls, localMember } = this.#options;
+    const { store, paths, secrets, provider, machineTls: tls, localMember } = this.#options;
     const { state } = store.current;
     const sequenceFile = localMember === null ? paths.archiveSequence : null;
-    const archiver = buildArchiverOptions(state, settings, { paths, provider, secrets: secrets(), tls, sequenceFile });
+    const archiver = buildArchiverOptions(state, this.#archiveSettings, {
+      paths,
+      provider,
+      secrets: secrets(),
+      tls,
+      sequenceFile,
+    });
     if (archiver && !this.#stopping) {
       const onEvent = (event: UnsavedEvent): void => this.#emit(event);
       this.#archiver ??= new ArchiverProcess({ archiver, store, logDirectory: paths.log, onEvent });

@@ -23,13 +23,16 @@ import { affectsResults, findMissingLibraries, readCurrentSettings } from '@unde
 import pg from 'pg';
 import type { OperationResult, SettingsController } from '../api/facade.ts';
 import type { MemberStatus, SettingsResponse } from '../api/types.ts';
+import { adoptPolicy } from '../settings/policy.ts';
 import {
+  checkAgainstCluster,
   checkDurabilityChange,
   findSettingKey,
   isDurabilityApplied,
   rejectMisspelledSetting,
   suggestSetting,
   withSharedChanges,
+  withSharedSettings,
 } from '../settings/shared.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
@@ -78,7 +81,7 @@ export class ClusterSettingsController implements SettingsController {
       };
     });
     const { postgres, settings } = this.#context.state;
-    const cluster = withoutResets({ ...postgres?.values, ...settings?.values });
+    const cluster = withoutResets({ ...postgres?.values, ...settings?.adopted, ...settings?.values });
     return { cluster, members: await Promise.all(members), processes: this.#own.processSettings() };
   }
 
@@ -113,7 +116,10 @@ export class ClusterSettingsController implements SettingsController {
     const changesDurability = keys.some(key => getSettingScope(key).applies === 'by-command');
     const running = (): readonly MemberId[] => this.#runningMembers.map(({ id }) => id);
     const update = (state: ClusterState): ClusterState => {
-      const next = withSharedChanges(state, changes, configuredSettings());
+      const next = adoptPolicy(withSharedChanges(state, changes, configuredSettings()), processSettings());
+      const limits = this.#runningMembers.flatMap(({ limits }) => limits?.running['max_connections'] ?? []);
+      const settings = withSharedSettings(configuredSettings(), next.settings);
+      checkAgainstCluster(Object.keys(withoutResets(changes)), settings, next, Math.min(...limits));
       requireFeatures(next.requiredFeatures ?? [], software());
       if (changesDurability) checkDurabilityChange(state.durability, next, running());
       return next;
@@ -132,7 +138,10 @@ export class ClusterSettingsController implements SettingsController {
     const absent = (context.state.proxies ?? []).filter(name => !changesDurability && !(name in processSettings()));
     return context.buildResult(
       [
-        `Changed ${names} for ${changesDurability ? 'the cluster' : 'every router'}.`,
+        `Changed ${names} for ${keys.every(key => getSettingScope(key).users === 'routers') ? 'every router' : 'the cluster'}.`,
+        ...(keys.some(key => getSettingScope(key).applies === 'after-restart')
+          ? ['The change waits for a restart of Understudy on each machine.']
+          : []),
         ...(changesDurability && context.state.rule?.acks === 0
           ? ['Commits wait for no replica now, so a failover can lose the last writes.']
           : []),
@@ -173,6 +182,17 @@ export class ClusterSettingsController implements SettingsController {
     }
     const values = withoutResets(changes);
     refuse(withOwnNameHint(await this.#validate(values)));
+    const { state } = this.#context;
+    if (values['max_connections'] !== undefined) {
+      const settings = withSharedSettings(this.#own.configuredSettings(), state.settings);
+      const keys = Object.keys({ ...state.settings?.adopted, ...state.settings?.values });
+      checkAgainstCluster(
+        keys.filter(key => key === 'proxy.maxServerConnections'),
+        settings,
+        state,
+        Number(values['max_connections']),
+      );
+    }
     const libraries = listPreloadedLibraries(Object.entries(values).map(([name, value]) => ({ name, value })));
     const stored = this.#context.state.postgres?.values ?? {};
     const newResets = Object.keys(changes).filter(name => changes[name] === null && !Object.hasOwn(stored, name));

@@ -60,7 +60,7 @@ export async function adoptAsSingleMachineCluster(
       if (!isResumed && existsSync(`${dataDirectory}/understudy.conf`))
         throw adoptionRefusedError('it already belongs to an Understudy cluster. Release it there first');
       const settings = await adaptSettingsToServer(loadedSettings.settings, dataDirectory);
-      return { name: ADOPTED_MEMBER_ID, settings, applyDelayMs: 0, machineTls: null };
+      return { name: ADOPTED_MEMBER_ID, settings, machineTls: null };
     },
     readState: async () => null,
     plan: inputs => planSingleMachineCluster(loadedSettings, paths, inputs),

@@ -186,7 +186,7 @@ async function applyPlan(
 
 /** Describes how Understudy would run the server, for comparison with how it runs now. */
 async function buildPlannedServerSetup(
-  { name, settings, machineTls, applyDelayMs }: MemberServerConfig,
+  { name, settings, machineTls }: MemberServerConfig,
   { provider, account }: PostgresInstallation,
   { secrets, paths }: AdoptionStore,
 ): Promise<PlannedServerSetup> {
@@ -206,7 +206,7 @@ async function buildPlannedServerSetup(
     // The member's directory will be owned by PostgreSQL's account, so only the directories above it need checking.
     canEnterDirectory: await canAccessDirectory(account, paths.members, 'enter'),
     hasTls: machineTls !== null,
-    isDelayedReplica: applyDelayMs > 0,
+    isDelayedReplica: settings.applyDelayMs > 0,
     promisedTerm: new PromisedTermFile(directory).term,
   };
 }

@@ -9,10 +9,7 @@ import type { ServiceSettings } from '../settings/service.ts';
 import { buildServerDefaults } from './server-defaults.ts';
 
 /** The part of a member's configuration that concerns its PostgreSQL server. */
-export type MemberServerConfig = Pick<
-  ServiceSettings,
-  'name' | 'settings' | 'applyDelayMs' | 'machineTls' | 'application'
->;
+export type MemberServerConfig = Pick<ServiceSettings, 'name' | 'settings' | 'machineTls' | 'application'>;
 
 interface MachineResources {
   readonly paths: ClusterPaths;
@@ -28,7 +25,7 @@ interface MachineResources {
 
 /** Combines the member's configuration file and secrets into the agent's options. */
 export function buildAgentOptions(
-  { name, settings, applyDelayMs, machineTls, application }: MemberServerConfig,
+  { name, settings, machineTls, application }: MemberServerConfig,
   { paths, secrets, sourcePassword, provider, listenHost, membersOnMachine = 1 }: MachineResources,
 ): AgentOptions {
   const { superuser, superuserRole, replication, router } = secrets;
@@ -54,7 +51,7 @@ export function buildAgentOptions(
     server: buildServerDefaults(settings, membersOnMachine),
     repository: settings.repository,
     rebuildsIndexes: settings.binaryCheck === 'on',
-    applyDelayMs,
+    applyDelayMs: settings.applyDelayMs,
     tls: machineTls,
   };
 }

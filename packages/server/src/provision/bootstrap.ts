@@ -39,7 +39,8 @@ export async function planBootstrap(
   onProgress: (activity: string) => void,
   signal: AbortSignal,
 ): Promise<BootstrapPlan> {
-  const { name, initialMembers, restore, settings } = config;
+  const { name, restore, settings } = config;
+  const { initialMembers } = settings;
   // A member belonged to a cluster before if it has voted in an election (`promisedTerm` > 0), or if it still has both
   // its directory and a saved cluster state that names a primary. Such a member must not create a new cluster, because
   // that would lose data that only the other members have.

@@ -6,7 +6,6 @@ import {
   MAX_REPLICAS,
   type MemberSpec,
   requireFeatures,
-  type Settings,
   type Software,
   type SourceConnectionSpec,
   UnderstudyError,
@@ -18,6 +17,7 @@ import {
 } from '@understudy/core/failover';
 import { sleep } from '@understudy/os';
 import { createMemberSpec } from '../cluster-dir/members.ts';
+import { adoptPolicy, listNamedPolicy, type NamedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { configureDurability } from '../settings/shared.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
@@ -27,17 +27,8 @@ import { resolveArchiveSpec } from './archive-config.ts';
 const RETRY_MS = 200;
 
 /** Builds the member's spec from its configuration file. */
-export function buildMemberSpec({
-  name,
-  settings,
-  priority,
-  nofailover,
-  nosync,
-  applyDelayMs,
-  follows,
-  zone,
-  readWeight,
-}: ServiceSettings): MemberSpec {
+export function buildMemberSpec({ name, settings, readWeight }: ServiceSettings): MemberSpec {
+  const { priority, nofailover, nosync, applyDelayMs, follows, zone } = settings;
   return {
     ...createMemberSpec(name, settings.host, settings.memberPort),
     priority,
@@ -74,22 +65,30 @@ export function withSourceConnectionSpec(state: ClusterState, source: SourceConn
   return { ...state, standby: { ...standby, source } };
 }
 
-/** Returns the state with the archive location from the settings, or the same object if nothing changes. */
-export function withArchiveLocation(state: ClusterState, settings: Settings): ClusterState {
-  const archive = resolveArchiveSpec(state.archive, settings);
-  return archive === undefined || archive.to === state.archive?.to ? state : { ...state, archive };
-}
-
 /**
- * On Kubernetes all members have the same settings, so a starting member applies their durability to the cluster. The
- * files of separate machines may disagree, and an outdated one must not weaken the durability.
+ * Applies a starting member's policy. On Kubernetes all members have the same settings, so one speaks for all. The
+ * files of separate machines may disagree, and an outdated one must not weaken the durability or move the archive.
  */
-function withChartDurability(state: ClusterState, { statefulSets, settings }: ServiceSettings): ClusterState {
-  return statefulSets ? { ...state, durability: configureDurability(state, settings, Object.keys(settings)) } : state;
+function withMemberPolicy(
+  state: ClusterState,
+  config: ServiceSettings,
+  others: ReadonlyMap<string, NamedPolicy>,
+): ClusterState {
+  const { name, statefulSets, settings } = config;
+  const own = listNamedPolicy('members', config);
+  const members = statefulSets ? { all: own } : { ...Object.fromEntries(others), [name]: own };
+  const isArchiveNamed = Object.values(members).some(
+    ({ named }) => named['backups.to'] === (state.archive?.to ?? null),
+  );
+  return {
+    ...adoptPolicy(state, members),
+    archive: isArchiveNamed ? state.archive : resolveArchiveSpec(state.archive, settings),
+    ...(statefulSets && { durability: configureDurability(state, settings, Object.keys(settings)) }),
+  };
 }
 
 /**
- * Adds or updates this member in the store, retrying while the store is unreachable. Also stores the archive location
+ * Adds or updates this member in the store, retrying while the store is unreachable. Also stores its policy
  * and, for a standby cluster, the source's connection settings.
  *
  * `persistedState` is the state saved on this member's disk. If the cluster state was recovered from a saved copy,
@@ -104,6 +103,7 @@ export async function joinCluster(
   software: Software,
   source: SourceConnectionSpec | null,
   persistedState: PersistedMemberState,
+  others: ReadonlyMap<string, NamedPolicy>,
   signal: AbortSignal,
 ): Promise<{ readonly before: ClusterState; readonly after: ClusterState } | null> {
   while (!signal.aborted) {
@@ -113,13 +113,10 @@ export async function joinCluster(
       const withoutReads = state.rule && state.rule.primary !== config.name ? 'warming' : undefined;
       const spec: MemberSpec = { ...buildMemberSpec(config), software, withoutReads };
       const joined = withMemberUpserted(mergeIntoRecoveredState(state, persistedState), spec);
-      const nextState = withArchiveLocation(
-        withSourceConnectionSpec(withChartDurability(joined, config), source),
-        config.settings,
-      );
+      const nextState = withSourceConnectionSpec(withMemberPolicy(joined, config, others), source);
       const contradiction = findConflictWithPersistedState(nextState, persistedState, revision);
       if (contradiction !== null) throw new UnderstudyError('store-behind', { name: config.name, why: contradiction });
-      if (nextState === state) return null;
+      if (JSON.stringify(nextState) === JSON.stringify(state)) return null;
       if ((await store.compareAndSwap(revision, nextState)).kind === 'done') return { before: state, after: nextState };
     } catch (error) {
       if (!(error instanceof EtcdError)) throw error;

@@ -15,10 +15,11 @@ import {
 } from '@understudy/core/cluster';
 import type { ProcessSetting, ProcessSettings } from '../api/types.ts';
 import type { SourcedSettings } from './load.ts';
+import { listNamedPolicy, POLICY_KEYS } from './policy.ts';
 import { toDurabilityKeys, withSharedSettings } from './shared.ts';
 
 /** These values may hold a password, and reports pass through etcd. */
-const HIDDEN_TYPES = new Set<unknown>(['password', 'conninfo', 'shellCommand', 'postgres']);
+const HIDDEN_TYPES = new Set<unknown>(['password', 'conninfo', 'shellCommand', 'postgres', 'accessRules']);
 
 const differs = (key: string, a: object, b: object): boolean =>
   !isDeepStrictEqual(getSetting(a, key), getSetting(b, key));
@@ -33,7 +34,8 @@ export function resolveSettings(started: Settings, current: Settings, state: Clu
     started,
     reloaded.map(key => [key, getSetting(current, key)]),
   );
-  return { ...withSharedSettings(local, state?.settings), ...(state && toDurabilityKeys(state.durability)) };
+  const { failover } = started;
+  return { ...withSharedSettings(local, state?.settings), failover, ...(state && toDurabilityKeys(state.durability)) };
 }
 
 export interface ProcessSettingsInputs extends Pick<ProcessSettings, 'role' | 'problem'> {
@@ -48,10 +50,12 @@ export interface ProcessSettingsInputs extends Pick<ProcessSettings, 'role' | 'p
 export function reportProcessSettings(inputs: ProcessSettingsInputs): ProcessSettings {
   const { role, problem, started, current, state, actual = {} } = inputs;
   const inForce = resolveSettings(started.settings, current.settings, state);
+  const wanted = withSharedSettings(current.settings, state?.settings);
   const values: Record<string, ProcessSetting> = {};
   for (const key of SETTING_KEYS) {
     const format = (value: unknown): string =>
       HIDDEN_TYPES.has(SETTINGS[key].type) && value !== null ? '(hidden)' : formatSettingValue(value);
+    if (SETTINGS[key].scope === 'bootstrap') continue;
     const configured = format(getSetting(current.settings, key));
     if (!usesSetting(role, key)) {
       if (current.sources.get(key) === 'file') values[key] = { value: null, source: 'file', configured };
@@ -59,19 +63,20 @@ export function reportProcessSettings(inputs: ProcessSettingsInputs): ProcessSet
     }
     const { applies, isShared } = getSettingScope(key);
     const ownSource = (applies === 'at-once' ? current : started).sources.get(key) ?? 'default';
-    const source =
-      key in (state?.settings?.values ?? {}) ? 'config set' : applies === 'by-command' ? 'cluster' : ownSource;
-    const disagrees = differs(key, inForce, current.settings) && (!isShared || current.sources.has(key));
+    const isOfCluster = applies === 'by-command' || key in (state?.settings?.adopted ?? {});
+    const source = key in (state?.settings?.values ?? {}) ? 'config set' : isOfCluster ? 'cluster' : ownSource;
+    const awaitsRestart = applies === 'after-restart' && differs(key, inForce, wanted);
+    const disagrees =
+      awaitsRestart || (differs(key, inForce, current.settings) && (!isShared || current.sources.has(key)));
     if (source !== 'default' || disagrees || key in actual || differs(key, inForce, DEFAULT_SETTINGS))
       values[key] = {
         value: format(actual[key] ?? getSetting(inForce, key)),
         source,
         ...(disagrees && { configured }),
+        ...(awaitsRestart && { awaitsRestart }),
       };
   }
-  const [before, after] = [started.startKeys ?? {}, current.startKeys ?? {}];
-  const changedStartKeys = Object.keys({ ...before, ...after }).filter(key => differs(key, before, after));
-  return { role, version: state?.settings?.version ?? 0, values, changedStartKeys, problem };
+  return { ...listNamedPolicy(role, current), version: state?.settings?.version ?? 0, values, problem };
 }
 
 /** Returns the setting as the process uses it, or null if it does not. */
@@ -95,9 +100,21 @@ export function describeUnappliedSettings(processes: Readonly<Record<string, Pro
 
 function listUnapplied(report: ProcessSettings, all: readonly ProcessSettings[]): readonly string[] {
   const texts = report.problem ? [report.problem] : [];
-  const awaitRestart = [...report.changedStartKeys];
+  const awaitRestart: string[] = [];
+  const isUneven = (key: SettingKey): boolean =>
+    new Set(all.flatMap(each => findProcessSetting(each, key)?.value ?? [])).size > 1;
+  const uneven = POLICY_KEYS.filter(key => key in report.named && usesSetting(report.role, key) && isUneven(key));
+  if (uneven.length > 0)
+    texts.push(
+      `Other processes have another value of ${uneven.join(', ')}. \`understudy config set\` gives all the same.`,
+    );
+  const [archive, namedArchive] = [report.values['backups.to']?.value, report.named['backups.to']];
+  if (archive && namedArchive && archive !== namedArchive && !report.values['backups.to']?.awaitsRestart)
+    texts.push(
+      `The archive is ${archive}, because other members name it. To move it, change backups.to in all files, and restart one member.`,
+    );
   for (const key of SETTING_KEYS) {
-    const { value, configured } = report.values[key] ?? {};
+    const { value, configured, source, awaitsRestart } = report.values[key] ?? {};
     if (configured === undefined) continue;
     const { applies, users } = getSettingScope(key);
     if (value === null) {
@@ -106,9 +123,9 @@ function listUnapplied(report: ProcessSettings, all: readonly ProcessSettings[])
       const isUsed = elsewhere.some(each => each.source === 'file' || (each.configured ?? each.value) === configured);
       if (!isUsed && (elsewhere.length > 0 || users === 'members'))
         texts.push(`The file sets ${key}, which only a ${users === 'members' ? 'member' : 'proxy'} reads.`);
-    } else if (applies === 'after-restart') awaitRestart.push(key);
+    } else if (awaitsRestart) awaitRestart.push(key);
     else if (applies === 'at-creation') texts.push(`The change of ${key} applies only to a new cluster.`);
-    else if (applies === 'by-command')
+    else if (applies === 'by-command' || source === 'cluster')
       texts.push(
         `${key} is configured as ${configured}, but the cluster has ${value}. Run \`understudy config set ${key} ${configured}\`, or correct the configuration.`,
       );
@@ -124,7 +141,7 @@ function listUnapplied(report: ProcessSettings, all: readonly ProcessSettings[])
 
 /** Describes a reload of the router for the operator. Returns null if nothing changed that concerns it. */
 export function describeSettingsChange(before: Settings, after: Settings): string | null {
-  const changed = SETTING_KEYS.filter(key => key !== 'postgres' && differs(key, before, after));
+  const changed = SETTING_KEYS.filter(key => !SETTINGS[key].scope.match(/^members?$/) && differs(key, before, after));
   const sentences = {
     'at-once': 'The router applies the change of % now.',
     'after-restart':

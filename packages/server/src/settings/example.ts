@@ -1,12 +1,13 @@
 // Generates the commented configuration files that `understudy config example` prints.
 
-import { FAILOVER_PROFILES, getSettingScope } from '@understudy/core/cluster';
+import { FAILOVER_PROFILES, getSettingScope, isServiceSetting } from '@understudy/core/cluster';
 import { describeSettings, type SettingDescription } from '@understudy/core/schemas';
 
 type ConfigKind = 'up' | 'member' | 'proxy';
 
 /** The settings that the examples for services show above the others, or that they cannot use. */
-const NOT_LISTED = /^(cluster|data|host|replicas|user|password|database|init|standby\.secrets)$/;
+const NOT_LISTED =
+  /^(cluster|data|host|replicas|user|password|database|init|standby\.secrets|name|secrets|(etcd|machineTls)\..*|httpTls|initialMembers|statefulSets)$/;
 
 const API_TLS_EXAMPLE = `# The API as HTTPS, with the certificate of machineTls; off: plain HTTP.
 httpTls: machine
@@ -43,35 +44,9 @@ ${kind === 'member' ? '  # Turns it on, with a restricted user for the proxies. 
 
 const MEMBER_EXAMPLE = `# A new cluster is created when so many members have started, and none has data. Without it, no empty cluster is created.
 initialMembers: 3
-# Preference among equally advanced replicas in a failover, higher first.
-# priority: 100
-# Whether the lack of any proxy is an alarm. With null, it is once the cluster has had a proxy.
-# expectsProxy: null
-# Never promoted.
-# nofailover: false
-# Never counted among those that must hold a commit: a far replica.
-# nosync: false
-# A delayed replica: shows each change so much later. Never counted, never promoted, and read only at level eventual.
-# applyDelayMs: 0
-# A cascading replica: streams from this member instead of the primary, and is never counted.
-# follows: null
-# Where it stands.
-# zone: null
-# Share of reads; 0 is none, and what a delayed replica has unless this says otherwise.
-# readWeight: 100
-# A new cluster starts with the data of an archive, which one member fetches: { from: /mnt/backups/shop, at: latest, by: n1 }. The same for all members.
-# restore: null
-# A new cluster gets this role, which is no superuser, and a database that it owns: { user: app, database: app, passwordFile: app-password, extensions: [] }. A changed password and further extensions take effect later too.
-# application: null
-# The text of the access rules that the member gives to the cluster whenever it starts; "" removes them, and false restores those from before the first such text. The same for all members.
-# accessRules: null
 `;
 
-const PROXY_EXAMPLE = `# A view of the cluster that nobody has confirmed for this long serves no \`strong\` reads any more.
-# viewTtlMs: 2000
-# Health checks and metrics are on port 8018, or the next free one, unless httpPort is set.
-# The host in the URLs that Understudy shows, such as that of a load balancer.
-# advertiseHost: null
+const PROXY_EXAMPLE = `# Health checks and metrics are on port 8018, or the next free one, unless httpPort is set.
 `;
 
 /**
@@ -85,7 +60,8 @@ export function formatExampleConfig(kind: ConfigKind): string {
     ]),
   );
   const all = describeSettings().map(setting => ({ ...setting, default: timings.get(setting.key) ?? setting.default }));
-  if (kind === 'up') return `# Settings of \`understudy up\`, with their defaults.\n${formatAsComments(all)}`;
+  if (kind === 'up')
+    return `# Settings of \`understudy up\`, with their defaults.\n${formatAsComments(all.filter(({ key }) => !isServiceSetting(key)))}`;
   const isListed = ({ key }: SettingDescription): boolean => {
     const { users } = getSettingScope(key);
     if (NOT_LISTED.test(key)) return false;

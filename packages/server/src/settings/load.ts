@@ -1,10 +1,11 @@
 // Merges flags, environment variables, the configuration file and defaults into validated settings, and records where
 // each value came from.
 
-import { resolve } from 'node:path';
+import { dirname, resolve } from 'node:path';
 import {
   didYouMean,
   getSetting,
+  isServiceSetting,
   SETTING_KEYS,
   SETTINGS,
   type SettingKey,
@@ -41,13 +42,11 @@ export interface SourcedSettings {
    * free one.
    */
   readonly sources: ReadonlyMap<string, SettingSource>;
-  /** The further keys of a member's or proxy's file that only its start reads. */
-  readonly startKeys?: Readonly<Record<string, unknown>>;
 }
 
 export interface LoadedSettings extends SourcedSettings {
   readonly configPath: string | null;
-  /** The directory to which the file's paths and the default `data` are relative. */
+  /** The directory to which the default `data` is relative. */
   readonly projectDirectory: string;
 }
 
@@ -57,16 +56,22 @@ export interface LoadedSettings extends SourcedSettings {
  */
 export async function loadSettings(input: SettingsInput, givenFile?: ConfigFile | null): Promise<LoadedSettings> {
   const file = givenFile === undefined ? await readSettingsFile(input) : givenFile;
-  const merged: Record<string, unknown> = structuredClone(file?.content ?? {});
+  const merged: Record<string, unknown> = file === null ? {} : resolveFilePaths(file, input.cwd);
   const sources = new Map<string, SettingSource>();
   const projectDirectory = await findBaseDirectory(input);
   const toProjectPath = (path: string): string =>
     projectDirectory === input.cwd ? path : resolve(projectDirectory, path);
-  for (const [key, value] of listFileEntries(merged)) {
-    if (isPath(key, value)) setKey(merged, sources, key, toProjectPath(value), 'file');
-    else sources.set(key, 'file');
+  for (const [key] of listFileEntries(merged)) {
+    if (isServiceSetting(key))
+      throw new UnderstudyError('bad-config', {
+        path: file!.path,
+        why: `${key} is a setting of a cluster on several machines`,
+      });
+    sources.set(key, 'file');
   }
-  for (const [key, value] of settingsFromEnvironment(input.env)) setKey(merged, sources, key, value, 'environment');
+  // A command that runs beside a service may inherit its variables.
+  for (const [key, value] of settingsFromEnvironment(input.env))
+    if (!isServiceSetting(key)) setKey(merged, sources, key, value, 'environment');
   for (const [key, value] of Object.entries(input.flags)) {
     if (value !== undefined) setKey(merged, sources, key, value, 'flag');
   }
@@ -96,9 +101,19 @@ export function listFileEntries(content: object): (readonly [string, unknown])[]
   return SETTING_KEYS.map(key => [key, getSetting(content, key)] as const).filter(([, value]) => value !== undefined);
 }
 
+/** Returns the file's content with its paths resolved against its directory, or against `cwd` if it is a pipe. */
+export function resolveFilePaths({ path, content }: ConfigFile, cwd: string): Record<string, unknown> {
+  const directory = /^\/(dev\/(fd\/|stdin)|proc\/)/.test(path) ? cwd : dirname(path);
+  const paths = listFileEntries(content).flatMap(([key, value]) =>
+    isPath(key, value) ? [[key, resolve(directory, value)] as const] : [],
+  );
+  return withSettings(content, paths);
+}
+
 function isPath(key: string, value: unknown): value is string {
   if (typeof value !== 'string' || value === '') return false;
-  return PATH_TYPES.has(SETTINGS[key as SettingKey]?.type) && !(key === 'backups.to' && /^none$|^\w+:\/\//.test(value));
+  const { type } = SETTINGS[key as SettingKey];
+  return PATH_TYPES.has(type) && !(type === 'archive' && /^none$|^\w+:\/\//.test(value));
 }
 
 function setKey(
@@ -134,7 +149,7 @@ function toSettingsError(
 }
 
 /** The keys of all settings, and the names of their groups. */
-function knownKeys(): ReadonlySet<string> {
+export function knownKeys(): ReadonlySet<string> {
   return new Set(SETTING_KEYS.flatMap(key => (key.includes('.') ? [key, key.split('.')[0]!] : [key])));
 }
 
@@ -143,6 +158,9 @@ export function pickSettingFlags(options: object): SettingsInput['flags'] {
   const byFlag = new Map(Object.entries(options).map(([name, value]) => [toFlagName(name), value]));
   // --postgres is the flag of `postgresMajor`.
   return Object.fromEntries(
-    SETTING_KEYS.filter(key => key !== 'postgres').map(key => [key, byFlag.get(toFlagName(key))]),
+    SETTING_KEYS.filter(key => key !== 'postgres' && !isServiceSetting(key)).map(key => [
+      key,
+      byFlag.get(toFlagName(key)),
+    ]),
   );
 }

@@ -2,11 +2,14 @@
 
 import {
   type ClusterState,
+  DEFAULT_FAILOVER_CONFIG,
   type DurabilitySettings,
+  FAILOVER_PROFILES,
   findClosestName,
   formatSettingValue,
   getSetting,
   getSettingScope,
+  isServiceSetting,
   type MemberId,
   pluralize,
   SETTING_KEYS,
@@ -24,7 +27,7 @@ import { parseSetting } from '@understudy/core/schemas';
 import { durabilityFromSettings } from '../cluster-dir/members.ts';
 
 /** Each write of the cluster state carries these values. */
-const MAX_VALUE_LENGTH = 4000;
+export const MAX_VALUE_LENGTH = 4000;
 
 function refuse(why: string): never {
   throw new UnderstudyError('bad-setting', { why });
@@ -41,8 +44,10 @@ export const findSettingKey = (name: string): SettingKey | undefined =>
 export function rejectMisspelledSetting(name: string): void {
   const [group = '', leaf] = name.split('.');
   if (leaf === undefined) return;
-  const closest = findClosestName(name, SETTING_KEYS);
-  const isInOwnGroup = SETTING_KEYS.some(key => key.startsWith(`${group}.`));
+  // An application may well have a group such as `application`.
+  const keys = SETTING_KEYS.filter(key => !isServiceSetting(key));
+  const closest = findClosestName(name, keys);
+  const isInOwnGroup = keys.some(key => key.startsWith(`${group}.`));
   if (isInOwnGroup || (closest !== null && findClosestName(group, [closest.split('.')[0]!]) !== null))
     refuse(`Understudy has no setting ${name}${suggestSetting(name)}`);
 }
@@ -65,11 +70,18 @@ export const toDurabilityKeys = ({
 
 /** Overrides the settings with the stored ones. A name or value that only a newer release knows is left out. */
 export function withSharedSettings(settings: Settings, shared: ClusterState['settings']): Settings {
-  const values = Object.entries(shared?.values ?? {}).flatMap(([key, text]) => {
+  const stored = { ...shared?.adopted, ...shared?.values };
+  const values = Object.entries(stored).flatMap(([key, text]) => {
     const value = Object.hasOwn(SETTINGS, key) ? parseSetting(key as SettingKey, text).value : undefined;
     return value === undefined ? [] : [[key, value] as const];
   });
-  return withSettings(settings, values);
+  const profile = stored['failover.profile'];
+  if (profile !== 'fast' && profile !== 'tolerant') return withSettings(settings, values);
+  const { leaseMs, streamVetoMs, replicaTimeoutMs } = { ...DEFAULT_FAILOVER_CONFIG, ...FAILOVER_PROFILES[profile] };
+  return withSettings(
+    { ...settings, failover: { ...settings.failover, leaseMs, streamVetoMs, replicaTimeoutMs } },
+    values,
+  );
 }
 
 /** Returns the state's durability with the configured values of `keys`, except for those that `config set` has made. */
@@ -85,7 +97,9 @@ export function configureDurability(
 
 /** Stores the changes, whose names must be keys. A reset returns to the value of `configured`. Throws `bad-setting`. */
 export function withSharedChanges(state: ClusterState, changes: SettingChanges, configured: Settings): ClusterState {
-  const { version = 0, values: before = {} } = state.settings ?? {};
+  const { version = 0, values: before = {}, adopted: kept = {} } = state.settings ?? {};
+  // A reset ends the value of `config set`, or else the one that was adopted from the files.
+  const adopted = Object.fromEntries(Object.entries(kept).filter(([key]) => changes[key] !== null || key in before));
   const checked = Object.entries(changes).map(([key, text]) => [key, checkChange(key as SettingKey, text, before)]);
   const values = withoutResets({ ...before, ...Object.fromEntries(checked) });
   const requiredFeatures = updateRequiredFeatures(
@@ -93,7 +107,7 @@ export function withSharedChanges(state: ClusterState, changes: SettingChanges, 
     'shared-settings',
     Object.keys(values).length > 0,
   );
-  const next = { ...state, requiredFeatures, settings: { version: version + 1, values } };
+  const next = { ...state, requiredFeatures, settings: { version: version + 1, values, adopted } };
   return { ...next, durability: configureDurability(next, configured, Object.keys(changes)) };
 }
 
@@ -131,6 +145,9 @@ export function checkDurabilityChange(
 ): void {
   const { durability: after, rule } = state;
   if (state.paused) refuse('the cluster is paused, so nothing would apply the change. Run `understudy cluster resume`');
+  const zones = new Set(Object.values(state.members).flatMap(({ zone }) => zone ?? []));
+  if (after.acksFrom === 'other-zones' && before.acksFrom !== after.acksFrom && zones.size < 2)
+    refuse("other-zones needs members in at least two zones. Set `zone` in the members' files");
   if (state.standby) return;
   // The durability also decides which losses an election accepts.
   if (rule === null || !running.includes(rule.primary)) refuse('the durability can change only while a primary runs');
@@ -146,6 +163,35 @@ export function checkDurabilityChange(
     refuse(
       `it needs ${pluralize(needed, 'running replica')} that can acknowledge commits, and the cluster has ${available}`,
     );
+}
+
+/** PostgreSQL's default of superuser_reserved_connections. */
+const RESERVED_CONNECTIONS = 3;
+
+/**
+ * Throws `bad-setting` if the new value of one of `keys` cannot work in this cluster.
+ *
+ * @param maxConnections The lowest max_connections of the running servers.
+ */
+export function checkAgainstCluster(
+  keys: readonly string[],
+  { proxy, routing, failover }: Settings,
+  { members }: ClusterState,
+  maxConnections: number,
+): void {
+  const available = maxConnections - RESERVED_CONNECTIONS;
+  for (const name of ['maxServerConnections', 'poolSize', 'roleConnections', 'databaseConnections'] as const) {
+    const value = proxy[name];
+    const wanted = typeof value === 'number' ? value : Math.max(...Object.values(value));
+    if (keys.includes(`proxy.${name}`) && wanted > available)
+      refuse(
+        `proxy.${name} is ${wanted}, but with max_connections ${maxConnections} a server takes ${available} clients`,
+      );
+  }
+  const unknown = Object.values(routing.roleReplicas).find(id => !members[id]);
+  if (keys.includes('routing.roleReplicas') && unknown !== undefined) refuse(`there is no member ${unknown}`);
+  if (keys.some(key => key.startsWith('failover.')) && failover.leaseMs < 2 * failover.heartbeatMs)
+    refuse('failover.leaseMs must be at least twice failover.heartbeatMs');
 }
 
 /** True once the primary's agent has made commits wait as the durability says. */

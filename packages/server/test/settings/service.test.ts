@@ -33,8 +33,7 @@ describe("a service's configuration file", () => {
       name: 'n1',
       secretsPath: join(directory, 'secrets.json'),
       machineTls: null,
-      viewTtlMs: 2000,
-      priority: 100,
+      settings: { viewTtlMs: 2000, priority: 100 },
     });
     expect(settings.settings).toMatchObject({
       cluster: 'main',
@@ -48,6 +47,14 @@ describe("a service's configuration file", () => {
       tls: null,
       login: null,
     });
+  });
+
+  test('resolves every kind of path against the file', async () => {
+    const { directory, settings } = await load(
+      `${MINIMAL}backups: { to: a }\nbinDir: a\nrestore: { from: a, by: n1 }\n`,
+    );
+    const { backups, binDir, restore } = settings.settings;
+    expect([backups.to, binDir, restore.from]).toEqual(Array(3).fill(join(directory, 'a')));
   });
 
   test('is overridden by the environment', async () => {

@@ -2,7 +2,14 @@ import { type ClusterState, DEFAULT_SETTINGS, type SettingChanges, withSettings 
 import { expect, test } from 'vitest';
 import { DEFAULT_RULE } from '../../../core/test/failover/view-builder.ts';
 import { describeUnappliedSettings, reportProcessSettings } from '../../src/settings/changes.ts';
-import { checkDurabilityChange, rejectMisspelledSetting, withSharedChanges } from '../../src/settings/shared.ts';
+import { adoptPolicy } from '../../src/settings/policy.ts';
+import {
+  checkAgainstCluster,
+  checkDurabilityChange,
+  rejectMisspelledSetting,
+  withSharedChanges,
+  withSharedSettings,
+} from '../../src/settings/shared.ts';
 import { threeMembers } from '../store/fixture.ts';
 
 const STATE: ClusterState = { ...threeMembers(), rule: DEFAULT_RULE };
@@ -33,10 +40,10 @@ test.each(['app.poolsize', 'app.zone', 'cron.timezone', 'pgrst.db_pool', 'jwt.ke
   },
 );
 
-function report(role: 'members' | 'routers', file: object) {
+function report(role: 'members' | 'routers', file: object, state = STATE) {
   const settings = withSettings(DEFAULT_SETTINGS, Object.entries(file));
   const started = { settings, sources: new Map(Object.keys(file).map(key => [key, 'file'] as const)) };
-  return reportProcessSettings({ role, started, current: started, state: STATE, problem: null });
+  return reportProcessSettings({ role, started, current: started, state, problem: null });
 }
 
 test("a proxy's setting in a member's file is reported, unless the proxies have it too", () => {
@@ -51,4 +58,41 @@ test("a proxy's setting in a member's file is reported, unless the proxies have 
 test('a report holds no password', () => {
   const file = { password: 'hunter2', 'standby.of': 'password=hunter2', postgres: { 'app.key': 'hunter2' } };
   expect(JSON.stringify([report('members', file), report('routers', file)])).not.toContain('hunter2');
+});
+
+const keep = (text?: string, state = STATE) => report('members', text ? { 'backups.keep': text } : {}, state);
+const KEPT = adoptPolicy(STATE, { n2: keep('90d') });
+
+test.each([
+  [[undefined, undefined, undefined], '90d'],
+  [['2d', undefined, undefined], '90d'],
+  [['2d', '2d', '90d'], '90d'],
+  [['2d', '2d', '2d'], '2d'],
+])('G12: a retention of 90d and files with %j give %s', ([a, b, c], expected) => {
+  const { settings } = adoptPolicy(KEPT, { n1: keep(a), n2: keep(b), n3: keep(c) });
+  expect(withSharedSettings(DEFAULT_SETTINGS, settings).backups.keep).toBe(expected);
+});
+
+test("a file that disagrees with the cluster's policy is reported", () => {
+  expect(describeUnappliedSettings({ n1: keep('2d', KEPT), n2: keep(undefined, KEPT) })).toMatch(
+    /^On n1: backups.keep is configured as 2d, but the cluster has 90d/,
+  );
+});
+
+test("the proxies' settings are kept once all agree, and a proxy cannot set the members'", () => {
+  const state = { ...STATE, proxies: ['p1', 'p2'] };
+  const [p1, p2] = [report('routers', { consistency: 'session' }), report('routers', {})];
+  expect(adoptPolicy(state, { p1, p2, n1: report('routers', { 'backups.keep': '1h' }) })).toBe(state);
+  expect(describeUnappliedSettings({ p1, p2 })).toContain('another value of consistency');
+  expect(adoptPolicy(state, { p1, p2: p1 }).settings?.adopted).toEqual({ consistency: 'session' });
+});
+
+test('a value that cannot work in this cluster is refused', () => {
+  const set = (key: string, value: unknown) => () =>
+    checkAgainstCluster([key], withSettings(DEFAULT_SETTINGS, [[key, value]]), STATE, 200);
+  expect(set('proxy.maxServerConnections', 197)).not.toThrow();
+  expect(set('proxy.maxServerConnections', 198)).toThrow('max_connections');
+  expect(set('routing.roleReplicas', { reports: 'n9' })).toThrow('no member n9');
+  expect(set('failover.leaseMs', 499)).toThrow('twice');
+  expect(() => check({ acksFrom: 'other-zones' }, 'n1 n2 n3')).toThrow('two zones');
 });

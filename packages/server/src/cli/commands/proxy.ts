@@ -56,7 +56,7 @@ export async function run(context: CommandContext, options: ProxyCommandOptions)
     ...config,
     readSettings: () => loadServiceConfig(context, options, 'proxy'),
     token: chooseToken(context),
-    apiTls: config.httpTls === 'machine' ? config.machineTls : null,
+    apiTls: config.settings.httpTls === 'machine' ? config.machineTls : null,
     socket,
   };
   const settings = withActivatedSocketAddress(config.settings, socket);

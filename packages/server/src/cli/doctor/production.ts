@@ -106,6 +106,8 @@ const checkDashboard: Check = ({ status, isReadableWithoutToken }) =>
     : passedResult('dashboard', 'reading needs the token, or a login on this machine');
 
 const checkSettings: Check = ({ status, settings }) => {
+  if (status.settingsWarning)
+    return warningResult('settings', status.settingsWarning, 'See `understudy config get NAME`.');
   const all = settings.members.flatMap(member => member.settings ?? []);
   const matters = (name: string): boolean =>
     all.some(each => each.name === name && (each.isPendingRestart || each.affectsResults));

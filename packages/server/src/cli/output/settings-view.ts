@@ -57,7 +57,7 @@ export function listOwnSettingRows({ processes }: SettingsResponse, name: Settin
       const setting = findProcessSetting(processes[member]!, name);
       if (setting === null) return [];
       const source = applies === 'at-creation' ? `${setting.source} (read only for a new cluster)` : setting.source;
-      const isPendingRestart = applies === 'after-restart' && setting.configured !== undefined;
+      const isPendingRestart = setting.awaitsRestart ?? false;
       return { name, member, value: setting.value, source, isPendingRestart, affectsResults: false };
     });
 }

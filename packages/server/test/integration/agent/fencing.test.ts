@@ -58,6 +58,7 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
       server: DEFAULT_SETTINGS,
       repository: { fetchBackup: null, fetchWal: null },
       applyDelayMs: 0,
+      rebuildsIndexes: true,
       extraIdleIntervalMs: { primary: 0, replica: 0 },
       tls: null,
     },

@@ -14,7 +14,6 @@ import { choosePostgresOsAccount, findAccount } from '@understudy/os';
 import { describe, expect, test } from 'vitest';
 import { expectSuccess, run } from '../../../../../test/support/program.ts';
 import { has } from '../../../../../test/support/requirements.ts';
-import { clusterPaths } from '../../../src/cluster-dir/paths.ts';
 import { testDirectory } from '../../store/fixture.ts';
 
 const compiled = (name: string): string => new URL(`../../../../${name}.js`, import.meta.url).href;

@@ -38,15 +38,11 @@ async function planMemberRemoval(
   { directory, components, credentials }: MachineConfig,
 ): Promise<RemoveMemberCallback | null> {
   if (!components.includes('member')) return null;
-  const { name, httpTls, secretsPath, settings } = await loadServiceSettings(
-    directory,
-    join(directory, 'member.yaml'),
-    env,
-  );
+  const { name, secretsPath, settings } = await loadServiceSettings(directory, join(directory, 'member.yaml'), env);
   const { token } = await readSecrets(secretsPath);
   const apiAt = (host: string): ApiClient =>
     new ApiClient(
-      `${httpTls === 'machine' ? 'https' : 'http'}://${formatHostPort(host, settings.httpPort)}`,
+      `${settings.httpTls === 'machine' ? 'https' : 'http'}://${formatHostPort(host, settings.httpPort)}`,
       token,
       credentials.tls!.ca,
     );

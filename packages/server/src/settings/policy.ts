@@ -1,0 +1,70 @@
+// Takes the settings that must agree from the machines' files into the cluster state. The cluster then keeps its policy
+// when a machine is replaced, and one outdated file cannot change it.
+
+import { isDeepStrictEqual } from 'node:util';
+import {
+  type ClusterState,
+  formatSettingValue,
+  getSetting,
+  getSettingScope,
+  SETTING_KEYS,
+  SETTINGS,
+  type SettingKey,
+} from '@understudy/core/cluster';
+import { parseSetting } from '@understudy/core/schemas';
+import type { ProcessSettings } from '../api/types.ts';
+import type { SourcedSettings } from './load.ts';
+import { MAX_VALUE_LENGTH, withSharedSettings } from './shared.ts';
+
+/** These describe the network around a proxy, which may differ from one site to the next. */
+const SITE_KEYS: readonly SettingKey[] = ['proxy.peers', 'proxy.trustedProxies'];
+
+/** The durability is missing, because it has a place of its own in the state. */
+export const POLICY_KEYS: readonly SettingKey[] = SETTING_KEYS.filter(
+  key => getSettingScope(key).isShared && SETTINGS[key].scope !== 'cluster' && !SITE_KEYS.includes(key),
+);
+
+export type NamedPolicy = Pick<ProcessSettings, 'role' | 'named'>;
+
+/**
+ * Returns the policy that a process's configuration names explicitly, and a member's archive. A cluster on one machine
+ * has one configuration, and keeps only the settings of its backups when a later start does not repeat them.
+ */
+export function listNamedPolicy(role: ProcessSettings['role'], { settings, sources }: SourcedSettings): NamedPolicy {
+  const keys = [...POLICY_KEYS, 'backups.to' as const].filter(
+    key => sources.has(key) && (role !== 'all' || SETTINGS[key].scope === 'members'),
+  );
+  return { role, named: Object.fromEntries(keys.map(key => [key, formatSettingValue(getSetting(settings, key))])) };
+}
+
+/**
+ * Returns the state with the values that the files agree on, or the same object. A value is taken if every member, or
+ * for a router's setting every proxy, names it. The first value of a member's setting needs only one member.
+ *
+ * @param processes By name. The name `all` stands for every member.
+ */
+export function adoptPolicy(state: ClusterState, processes: Readonly<Record<string, NamedPolicy>>): ClusterState {
+  const { version = 0, values = {}, adopted: before = {} } = state.settings ?? {};
+  const adopted = { ...before };
+  for (const key of POLICY_KEYS) {
+    const isForRouters = SETTINGS[key].scope === 'routers';
+    const texts = (isForRouters ? (state.proxies ?? []) : Object.keys(state.members)).map(name => {
+      const process = processes[name] ?? processes['all'];
+      // A proxy is not trusted, and may report under any name.
+      return (process?.role === 'routers') === isForRouters ? process?.named[key] : undefined;
+    });
+    const [text, ...others] = isForRouters || key in before ? texts : texts.filter(each => each !== undefined);
+    if (text === undefined || text === before[key] || others.some(other => other !== text)) continue;
+    if (text.length <= MAX_VALUE_LENGTH && parseSetting(key, text).problem === undefined) adopted[key] = text;
+  }
+  return isDeepStrictEqual(adopted, before) ? state : { ...state, settings: { version: version + 1, values, adopted } };
+}
+
+/** Returns the configuration with which a process starts: its own, with the cluster's failover timings. */
+export function withClusterTimings<Config extends SourcedSettings>(
+  config: Config,
+  state: ClusterState | undefined,
+): Config {
+  const { failover } = withSharedSettings(config.settings, state?.settings);
+  return { ...config, settings: { ...config.settings, failover } };
+}
