@@ -2,8 +2,10 @@
 
 import { appendFileSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { type SettingKey } from '@understudy/core/cluster';
 import pg from 'pg';
 import { expect, onTestFailed, onTestFinished, test } from 'vitest';
+import { findProcessSetting } from '../../packages/server/src/settings/changes.ts';
 import { Machines } from '../machines/machines.ts';
 import { TestInstallation } from '../support/installation.ts';
 import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../support/ledger.ts';
@@ -16,7 +18,6 @@ const SETTINGS = {
   'failover.hangTimeoutMs': '20000',
   'proxy.holdTimeoutMs': '200000',
   'proxy.poolSize': '17',
-  work_mem: '7MB',
 };
 
 test.runIf(has('root', 'etcd', 'nft', 'ip', 'micromamba', 'cc', 'as', 'ld'))(
@@ -87,10 +88,15 @@ test.runIf(has('root', 'etcd', 'nft', 'ip', 'micromamba', 'cc', 'as', 'ld'))(
       expectSuccess(
         await run(join(installations[0]!.binDirectory, 'pg_amcheck'), args, { env: { PGPASSWORD: machines.password } }),
       );
+      const processes = await until('reports of all services', async () => {
+        const reports = Object.values((await machines.settings(0)).processes);
+        return reports.length === 5 && reports;
+      });
       for (const [name, value] of Object.entries(SETTINGS)) {
-        const rows = (await operate('config', 'get', name)).stdout.trim().split('\n').slice(1);
-        expect(new Set(rows.map(row => row.trim().split(/ +/)[2])), name).toEqual(new Set([value]));
+        const values = processes.flatMap(report => findProcessSetting(report, name as SettingKey)?.value ?? []);
+        expect(new Set(values), name).toEqual(new Set([value]));
       }
+      expect((await admin.query('show work_mem')).rows).toEqual([{ work_mem: '7MB' }]);
     };
     const reboot = async (member: number): Promise<void> => {
       await machines.stopService(machines.members[member]!);
@@ -117,15 +123,16 @@ test.runIf(has('root', 'etcd', 'nft', 'ip', 'micromamba', 'cc', 'as', 'ld'))(
       await reboot(member);
       await machines.whenStatus(
         'an alarm',
-        ({ ready, alarms }) =>
-          ready && alarms.filter(({ message }) => message.includes('ledger_word_key')).length === member + 1,
+        ({ ready, alarms, durability }) =>
+          ready &&
+          durability.protected &&
+          alarms.filter(({ message }) => message.includes('ledger_word_key')).length === member + 1,
         undefined,
         [member],
       );
     }
     await admin.query('select count(*) from ledger');
     expect(JSON.stringify((await admin.query('show understudy.last_route')).rows)).toContain('n3');
-    expect((await machines.status(2))?.durability.protected).toBe(true);
     expect((await operate('switchover')).stderr).toContain('rebuilds the indexes');
     await reboot(2);
     await expectIntact();

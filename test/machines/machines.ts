@@ -4,7 +4,7 @@ import type { ChildProcess } from 'node:child_process';
 import { mkdirSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
-import type { StatusDocument, TermHistoryResponse } from '../../packages/server/src/api/types.ts';
+import type { SettingsResponse, StatusDocument, TermHistoryResponse } from '../../packages/server/src/api/types.ts';
 import { createFetchWithCa } from '../../packages/server/src/cli/client/https-fetch.ts';
 import { UNDERSTUDY_BIN } from '../support/cluster.ts';
 import { type ProcessResult, run, waitForExit } from '../support/program.ts';
@@ -104,6 +104,10 @@ export class Machines {
   async status(member: number): Promise<StatusDocument | null> {
     const response = await this.#get(member, '/status', 1000);
     return response.ok ? ((await response.json()) as StatusDocument) : null;
+  }
+
+  async settings(member: number): Promise<SettingsResponse> {
+    return (await (await this.#get(member, '/settings', 60_000)).json()) as SettingsResponse;
   }
 
   /** Returns the events in this member's log. */

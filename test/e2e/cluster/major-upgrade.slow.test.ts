@@ -3,7 +3,6 @@
 
 import { existsSync, readFileSync, realpathSync, renameSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { setTimeout as nextTurn } from 'node:timers/promises';
 import { type UpgradeStep } from '@understudy/core/cluster';
 import pg from 'pg';
 import { afterEach, describe, expect, it } from 'vitest';
@@ -232,10 +231,13 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     const running = cluster.command(...command).finally(() => {
       hasEnded = true;
     });
-    while (!hasEnded && readStep() !== moment && !existsSync(join(cluster.memberDirectory(primary!), moment)))
-      await nextTurn();
+    await until(
+      moment,
+      () => hasEnded || readStep() === moment || existsSync(join(cluster.memberDirectory(primary!), moment)),
+    );
+    expect(hasEnded, moment).toBe(false);
     process.kill(supervisorPid, 'SIGKILL');
-    expect([1, 4], moment).toContain((await running).code);
+    await running;
     await cluster.waitForStatus('another supervisor', s => s.supervisorPid !== supervisorPid && s.ready);
   }
 

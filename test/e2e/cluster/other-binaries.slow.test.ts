@@ -31,9 +31,7 @@ describe.runIf(has('micromamba', 'cc', 'as', 'ld'))('another C library', () => {
   beforeEach(async () => {
     cluster = await TestCluster.prepare();
     installation = await TestInstallation.create(join(cluster.parent, 'postgres'), 18);
-    expectSuccess(
-      await cluster.up('--bin-dir', installation.binDirectory, '--locale', 'en_US.UTF-8', '--replicas', '1'),
-    );
+    expectSuccess(await cluster.up('--bin-dir', installation.binDirectory, '--locale', 'en_US.UTF-8'));
     await run('postgres', 'create database shop');
     await run(
       'shop',
@@ -84,7 +82,7 @@ describe.runIf(has('micromamba', 'cc', 'as', 'ld'))('another C library', () => {
     installation.replaceLibrary();
     expect((await cluster.command('cluster', 'restart', '--all', '--yes')).stderr).toContain('sorts text differently');
     await awaitAlarm(/n2.*people_pkey/);
-    await cluster.killPrimary();
+    expectSuccess(await cluster.command('failover', '--to', 'n2', '--yes'));
     await checkIndexes();
   });
 });

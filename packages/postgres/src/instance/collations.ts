@@ -130,7 +130,9 @@ export async function rebuildCollationDependents(
   done: Set<string>,
 ): Promise<void> {
   await withConnection({ ...endpoint, protocol: 'sql' }, { timeoutMs: REBUILD_TIMEOUT_MS }, async ({ client }) => {
-    await client.query(`SET lock_timeout = ${INSPECTION_TIMEOUT_MS}; SET constraint_exclusion = off`);
+    await client.query(
+      `SET lock_timeout = ${INSPECTION_TIMEOUT_MS}; SET constraint_exclusion = off; SET synchronous_commit = local`,
+    );
     for (const { statement } of (await client.query(REBUILD_STATEMENTS_SQL, [dependents])).rows) {
       const name = `${statement} in database ${endpoint.database}`;
       if (done.has(name)) continue;

@@ -11,7 +11,7 @@ import { mirrorRouterViewToDisk, readRouterView } from '../cluster-dir/state-cop
 import { etcdOptionsWithCurrentCertificates, watchEtcdCertificate } from '../provision/etcd-certificate.ts';
 import { formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
 import { withClusterTimings } from '../settings/policy.ts';
-import { readTlsFiles, type ServiceSettings } from '../settings/service.ts';
+import { getEtcdAttemptTimeoutMs, readTlsFiles, type ServiceSettings } from '../settings/service.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
 import { findReachableHost } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';
@@ -35,6 +35,7 @@ export async function openClusterSource(config: ServiceSettings, context: ProxyC
   if (store === null) return null;
   const { settings } = withClusterTimings(config, store.current.state);
   const { viewTtlMs, advertiseHost } = settings;
+  store.useAttemptTimeout(getEtcdAttemptTimeoutMs(settings));
   const secrets = await MachineSecrets.open(config.secretsPath, store, readProxySecretGenerations);
   const software = { version, features: FEATURES };
   const requireKnownFeatures = (): void =>

@@ -120,7 +120,8 @@ export class MajorUpgradeRunner {
     this.#current = { key, ended: new AbortController() };
     const ids = local.toSorted((a, b) => Number(b === primary) - Number(a === primary));
     const step = { upgrade, primary, ids, signal: this.#current.ended.signal };
-    if (upgrade.step !== 'check') for (const id of ids) this.#held.add(id);
+    for (const id of ids)
+      if (!isCancellable(upgrade.step) || (upgrade.step === 'convert' && id === primary)) this.#held.add(id);
     if (isCancellable(upgrade.step) || upgrade.step === 'roll-back') void this.#supervise(step);
     void this.#steps.run(() => this.#runUntilDone(step));
   }

@@ -19,7 +19,7 @@ import { buildServerDefaults } from '../provision/server-defaults.ts';
 import { initialStandbyClusterState } from '../provision/standby-source.ts';
 import { withClusterTimings } from '../settings/policy.ts';
 import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
-import type { ServiceSettings } from '../settings/service.ts';
+import { getEtcdAttemptTimeoutMs, type ServiceSettings } from '../settings/service.ts';
 import { EventLog } from '../status/event-log.ts';
 import { LocalRoleCheck, localEndpoint } from '../status/local-role-check.ts';
 import { fetchEtcdNodeStatus } from '../store/etcd/nodes.ts';
@@ -85,6 +85,7 @@ export async function superviseMember(
   await join(configured, context, resources, events, remoteSettings);
   const config = withClusterTimings(configured, store.current.state);
   const { settings } = config;
+  store.useAttemptTimeout(getEtcdAttemptTimeoutMs(settings));
   if (stopSignal.aborted) return;
   const roleCheck = new LocalRoleCheck();
   const routers = new RouterRegistry();

@@ -15,6 +15,7 @@ import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { readSecretGenerations } from '../cluster-dir/secrets.ts';
 import { readPersistedMemberState } from '../cluster-dir/state-copy.ts';
+import { adoptPolicy, listNamedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
@@ -67,7 +68,7 @@ export async function planBootstrap(
       ...initialStandbyClusterState(settings),
     };
     const systemId = restore && (await restoreData(config, restore, resources, onProgress, signal));
-    return withMemberUpserted(
+    const state = withMemberUpserted(
       {
         ...empty,
         id: randomUUID(),
@@ -78,6 +79,8 @@ export async function planBootstrap(
       },
       buildMemberSpec(config),
     );
+    // A waiting proxy starts with the timings of this first state.
+    return adoptPolicy(state, { [name]: listNamedPolicy('members', config) });
   };
   return { kind: 'create', createState: buildInitialState };
 }

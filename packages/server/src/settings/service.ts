@@ -15,11 +15,8 @@ import { settingsFromEnvironment } from './environment.ts';
 import { readConfigFile, readReferencedFile } from './file.ts';
 import { knownKeys, listFileEntries, resolveFilePaths, type SettingSource, type SourcedSettings } from './load.ts';
 
-/**
- * The timeout of a request to one etcd node is `failover.leaseMs` divided by this number. After that time the next node
- * is tried.
- */
-const ATTEMPTS_PER_LEASE = 2;
+/** Returns how long a request waits for one etcd node. A second node can then be tried within the lease. */
+export const getEtcdAttemptTimeoutMs = ({ failover }: Settings): number => Math.ceil(failover.leaseMs / 2);
 
 /** `extensions` are created in the application's database if they are missing. */
 export type ApplicationSettings = ApplicationLogin & { readonly extensions: readonly string[] };
@@ -103,7 +100,7 @@ export async function loadServiceSettings(
           ? { user: etcd.user, password: (await readReferencedFile(etcd.passwordFile)).trim() }
           : null,
       manageRoles: etcd.manageRoles,
-      attemptTimeoutMs: Math.ceil(settings.failover.leaseMs / ATTEMPTS_PER_LEASE),
+      attemptTimeoutMs: getEtcdAttemptTimeoutMs(settings),
     },
     etcdTls,
     machineTls: machineTls.ca === null ? null : (machineTls as TlsFiles),

@@ -594,6 +594,7 @@ describe('the OpenAPI document', () => {
           .replace('/plan', '/plan?kind=switchover');
         const content: Record<string, object> = {
           '/move': { from: 'n2', to: 'n4' },
+          '/major-upgrade': { to: 18 },
           '/demote': { standbyOf: 'host=a' },
           '/extensions': { name: 'vector' },
           '/activity': { action: 'cancel', id: 'n1/1' },

@@ -52,7 +52,7 @@ test('the services accept the generated files and agree on the cluster', async (
   const member = await loadServiceSettings(join(directory, 'db3.example'), 'member.yaml', {});
   const proxy = await loadServiceSettings(join(directory, '10.0.0.2'), 'proxy.yaml', {});
   expect(member).toMatchObject({
-    httpTls: 'machine',
+    settings: { httpTls: 'machine' },
     machineTls: { cert: join(directory, 'db3.example', 'machine.crt') },
   });
   expect(member).toMatchObject({ name: 'n3', settings: { host: 'db3.example', memberPort: 5433, provider: 'system' } });

@@ -101,7 +101,7 @@ export class CollationCheck {
     const changed = listChangedLibraries(state, report, primary);
     const isLeader = rule.primary === self;
     const mayWrite = isLeader && report.server.kind === 'primary' && !standby && !paused;
-    const situation = JSON.stringify([own, changed, mayWrite && rule.term]);
+    const situation = JSON.stringify([report.postmasterPid, own, changed, mayWrite && rule.term]);
     if (situation !== this.#situation) {
       [this.#situation, this.#used, this.#done] = [situation, undefined, new Set()];
       if (changed.length > 0) this.#nextVisitAtMs = 0;

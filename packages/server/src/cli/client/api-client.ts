@@ -97,7 +97,7 @@ export class ApiClient {
   }
 
   async settings(): Promise<SettingsResponse> {
-    return (await this.#getJson('/settings')) as SettingsResponse;
+    return (await this.#getJson('/settings', PLAN_TIMEOUT_MS)) as SettingsResponse;
   }
 
   async activity(): Promise<ActivityResponse> {

@@ -79,7 +79,8 @@ interface TxnResponse {
 
 /** Implements `Store` on etcd. Also lets the cluster's processes exchange topic messages and broadcasts. */
 export class EtcdStore implements Store {
-  readonly #options: EtcdStoreOptions;
+  /** Shared with the gateway. */
+  readonly #options: EtcdStoreOptions & { attemptTimeoutMs: number };
   readonly #gateway: EtcdGateway;
   readonly #lease: EtcdLease;
   readonly #keyCache: EtcdKeyCache;
@@ -100,8 +101,8 @@ export class EtcdStore implements Store {
   #closed = false;
 
   private constructor(options: EtcdStoreOptions) {
-    this.#options = options;
-    this.#gateway = new EtcdGateway(options);
+    this.#options = { ...options };
+    this.#gateway = new EtcdGateway(this.#options);
     this.#keyCache = new EtcdKeyCache(options.prefix);
     this.#lease = new EtcdLease(this.#gateway, LEASE_TTL_SECONDS, monotonicMs);
   }
@@ -183,6 +184,11 @@ export class EtcdStore implements Store {
       sinceContactMs: monotonicMs() - Math.min(this.#receivedAtMs, this.#unconfirmedSinceMs),
       problem: this.#isRolledBack ? 'rolled-back' : this.#writeProblem,
     };
+  }
+
+  /** The timeout follows the cluster's timings, which are known only once the store is open. */
+  useAttemptTimeout(timeoutMs: number): void {
+    this.#options.attemptTimeoutMs = timeoutMs;
   }
 
   /** Switches to new TLS certificates; see `EtcdGateway.useTls`. */

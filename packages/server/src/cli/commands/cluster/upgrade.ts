@@ -4,7 +4,7 @@
 import { resolve } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { isCancellable } from '@understudy/core/failover';
-import { sleep } from '@understudy/os';
+import { pollUntil, sleep } from '@understudy/os';
 import type { MajorUpgradeStatus, MemberStatus, StatusDocument } from '../../../api/types.ts';
 import { StallTimeout } from '../../../node/stall-timeout.ts';
 import type { ApiClient } from '../../client/api-client.ts';
@@ -87,7 +87,10 @@ async function awaitOutcome(client: ApiClient, print: (text: string) => void): P
   };
   let stallTimeout = new StallTimeout(performance.now());
   for (let shown = ''; ; await sleep(POLL_MS)) {
-    const status = await client.status().catch((error: Error) => giveUp(error.message));
+    // A supervisor that was killed is restarted, and continues the step.
+    const retries = { timeoutMs: REQUEST_TIMEOUT_MS, intervalMs: POLL_MS };
+    const status =
+      (await pollUntil(() => client.status().catch(() => null), retries)) ?? giveUp(`${client.url} does not answer`);
     const upgrade = status.majorUpgrade!;
     const { step, pending } = upgrade;
     if (step !== shown && PROGRESS[step]) print(PROGRESS[step]);
