@@ -2,9 +2,10 @@
 // a bare stop, `pg_upgrade --link` and start of a copy of the same data. Both sides have run initdb and a checkpoint
 // beforehand, and use the same programs and number of jobs.
 //
-//     npm run bench -- upgrade [--scale 200] [--rounds 1] [--out DIR]
+//     npm run bench -- upgrade [--scale 200] [--fillfactor 100] [--rounds 1] [--out DIR]
 //
 // Requires root, etcd, iproute2, nftables, micromamba, and ten times the data on disk. pgbench scale 200 is 3 GB.
+// `--scale 23 --fillfactor 10` gives files of that size in a fraction of the time.
 
 import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -18,6 +19,7 @@ import { markdownTable, publishResults } from './lib/publish.ts';
 const { values } = parseArgs({
   options: {
     scale: { type: 'string', default: '200' },
+    fillfactor: { type: 'string', default: '100' },
     rounds: { type: 'string', default: '1' },
     out: { type: 'string', default: 'bench-results' },
   },
@@ -49,7 +51,8 @@ async function measureBare(machines: Machines): Promise<number> {
   const psql = `${newBin}/psql -h ${directory} -U postgres -c`;
   try {
     await shell(
-      `cd ${directory}; ${newBin}/initdb -U postgres new; ${oldBin}/pg_ctl -D old ${start}; ${psql} checkpoint; sync`,
+      `cd ${directory}; ${oldBin}/pg_ctl -D old ${start}; ${psql} checkpoint
+      ${newBin}/initdb -U postgres --wal-segsize $(${psql} 'show wal_segment_size' -At | tr -d MB) new; sync`,
     );
     await machines.whenHealthy(TIMEOUT_MS);
     return await shell(`cd ${directory}; ${oldBin}/pg_ctl -D old stop
@@ -92,7 +95,9 @@ while (rounds.length < Number(values.rounds)) {
   });
   machines.commandTimeoutMs = TIMEOUT_MS;
   try {
-    await shell(`${oldBin}/pgbench -i -I dtGvp -s ${Number(values.scale)} ${machines.url()}`);
+    await shell(
+      `${oldBin}/pgbench -i -I dtGvp -F ${Number(values.fillfactor)} -s ${Number(values.scale)} ${machines.url()}`,
+    );
     await machines.whenStatus('replay', ({ members }) => members.every(({ lagBytes }) => !lagBytes), TIMEOUT_MS);
     rounds.push({ bare: await measureBare(machines), cluster: await measureCluster(machines) });
   } finally {
@@ -102,4 +107,4 @@ while (rounds.length < Number(values.rounds)) {
 const rows = rounds.map(({ bare, cluster }) => [bare, cluster, cluster / bare].map(value => value.toFixed(2)));
 const table = markdownTable([['bare s', 'Understudy s', 'ratio'], ...rows]);
 process.stdout.write(table);
-publishResults(values.out, 'upgrade', { scale: Number(values.scale), rounds }, table);
+publishResults(values.out, 'upgrade', { ...values, rounds }, table);
