@@ -1,4 +1,4 @@
-// Measures how long a writer pauses in an upgrade from PostgreSQL 17 to 18 on three machines (network namespaces), beside
+// Measures how long a writer pauses in an upgrade from PostgreSQL 17 to 18 on three machines (namespaces), beside
 // a bare stop, `pg_upgrade --link` and start of a copy of the same data. Both sides have run initdb and a checkpoint
 // beforehand, and use the same programs and number of jobs.
 //

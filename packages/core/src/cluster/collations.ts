@@ -8,7 +8,7 @@ import { parseLsn } from './lsn.ts';
 import type { ClusterState, CollationLibrary, CollationVersions, MemberReport } from './state.ts';
 
 export const COLLATION_LIBRARIES: readonly CollationLibrary[] = ['libc', 'icu'];
-/** The state's version of a library during a rebuild. It differs from every server's, so the next primary starts over. */
+/** The state's version of a library during a rebuild. No server has it, so the next primary starts over. */
 export const MIXED_VERSIONS = 'mixed';
 
 type State = Pick<ClusterState, 'collations' | 'standby' | 'rule'>;

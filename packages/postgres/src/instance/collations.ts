@@ -55,7 +55,7 @@ export const COLLATIONS_SQL = `WITH uses (coll, dependent) AS (
     FROM uses GROUP BY coll) u ON coll = c.oid, to_jsonb(c) j ORDER BY c.oid`;
 
 /**
- * Returns the versions of the server's libraries, without a visit to each database. Any locale of the C library has that
+ * Returns the versions of the server's libraries, without visiting databases. Any locale of the C library has that
  * library's version. ICU adds the version of its data only for a language with rules of its own, such as Swedish.
  */
 export async function readCollationVersions(connection: Connection, major: number): Promise<CollationVersions> {
@@ -92,7 +92,7 @@ export function toUsedCollations(database: QueryRow, used: readonly QueryRow[]):
 }
 
 /**
- * Returns the collations with a version that the database of a row of {@link listDatabases} uses. Unless `connects`, only
+ * Returns the versioned collations that the database of a row of {@link listDatabases} uses. Unless `connects`, only
  * its default is known. Throws connection errors and `query-failed`.
  */
 export async function inspectCollations(
@@ -110,7 +110,7 @@ export async function inspectCollations(
   return toUsedCollations(database, used).filter(each => each.actualVersion ?? each.recordedVersion);
 }
 
-/** Yields a statement for each index, and for each partition a query that returns a row if one no longer belongs there. */
+/** Yields a statement for each index, and for each partition a query for a row that no longer belongs there. */
 const REBUILD_STATEMENTS_SQL = `SELECT format('REINDEX INDEX %s', oid::regclass) AS statement
     FROM pg_class JOIN pg_index ON indexrelid = oid
     WHERE oid::regclass::text = ANY ($1) AND relkind = 'i' AND relpersistence <> 't' AND indisvalid
@@ -119,7 +119,7 @@ const REBUILD_STATEMENTS_SQL = `SELECT format('REINDEX INDEX %s', oid::regclass)
     WHERE parent.oid::regclass::text = ANY ($1) AND parent.relkind = 'p' AND leaf.relkind = 'r' AND leaf.relpersistence <> 't'`;
 
 /**
- * Rebuilds the `dependents` in the endpoint's database, and records the current versions of the libraries in its catalog.
+ * Rebuilds the `dependents` in the endpoint's database, and records the libraries' current versions in its catalog.
  * Skips the statements in `done`, and adds those that succeed. Throws an Error that names the statement.
  */
 export async function rebuildCollationDependents(

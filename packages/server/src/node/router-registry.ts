@@ -41,7 +41,7 @@ export interface RouterReport {
 /** etcd keeps every write until its next compaction, so a router's statistics may cost only this much. */
 export const STATISTICS_BYTES_PER_SECOND = 1500;
 
-/** A change of the router's state is due at once. A change of its statistics waits the longer, the larger the report is. */
+/** A change of the router's state is due at once. A change of its statistics waits until the budget allows it. */
 export function isReportDue(report: RouterReport, stored: RouterReport | null, storedAgoMs: number): boolean {
   if (stored === null) return true;
   const toState = ({ status, ...rest }: RouterReport) => [

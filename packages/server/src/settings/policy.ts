@@ -17,11 +17,11 @@ import type { SourcedSettings } from './load.ts';
 import { MAX_VALUE_LENGTH, withSharedSettings } from './shared.ts';
 
 /** These describe the network around a proxy, which may differ from one site to the next. */
-const SITE_KEYS: readonly SettingKey[] = ['proxy.peers', 'proxy.trustedProxies'];
+const SITE_KEYS: ReadonlySet<SettingKey> = new Set(['proxy.peers', 'proxy.trustedProxies']);
 
 /** The durability is missing, because it has a place of its own in the state. */
 export const POLICY_KEYS: readonly SettingKey[] = SETTING_KEYS.filter(
-  key => getSettingScope(key).isShared && SETTINGS[key].scope !== 'cluster' && !SITE_KEYS.includes(key),
+  key => getSettingScope(key).isShared && SETTINGS[key].scope !== 'cluster' && !SITE_KEYS.has(key),
 );
 
 export type NamedPolicy = Pick<ProcessSettings, 'role' | 'named'>;
