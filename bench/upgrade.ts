@@ -47,7 +47,7 @@ async function measureBare(machines: Machines): Promise<number> {
   machines.startService(machines.addressOf(id));
   writeFileSync(join(directory, 'old/postgresql.conf'), '');
   writeFileSync(join(directory, 'old/pg_hba.conf'), 'local all all trust\n');
-  const start = `start -l log -o "-h '' -k ${directory}"`;
+  const start = `start -t ${TIMEOUT_MS / 1000} -l log -o "-h '' -k ${directory}"`;
   const psql = `${newBin}/psql -h ${directory} -U postgres -c`;
   try {
     await shell(
@@ -98,6 +98,8 @@ while (rounds.length < Number(values.rounds)) {
     await shell(
       `${oldBin}/pgbench -i -I dtGvp -F ${Number(values.fillfactor)} -s ${Number(values.scale)} ${machines.url()}`,
     );
+    // The copy of a replica then needs little recovery.
+    await shell(`${oldBin}/psql -c checkpoint ${machines.url()}`);
     await machines.whenStatus('replay', ({ members }) => members.every(({ lagBytes }) => !lagBytes), TIMEOUT_MS);
     rounds.push({ bare: await measureBare(machines), cluster: await measureCluster(machines) });
   } finally {
