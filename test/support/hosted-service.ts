@@ -18,14 +18,18 @@ import { until } from './wait.ts';
 export const CUSTOMER = { user: 'app', password: 'p@ss:w/rd,', database: 'postgres' } as const;
 
 /** An address that gives each new connection to the next of its targets. Open connections stay where they are. */
-class Endpoint {
-  targets: readonly TestMember[] = [];
+export class Endpoint {
+  targets: readonly TestMember[];
   readonly #sockets = new Set<Socket>();
   readonly #server: Server = createServer({ noDelay: true }, client => this.#relay(client));
   #count = 0;
 
-  async listen(): Promise<this> {
-    await new Promise<void>(resolve => this.#server.listen(0, '127.0.0.1', resolve));
+  constructor(targets: readonly TestMember[] = []) {
+    this.targets = targets;
+  }
+
+  async listen(port = 0): Promise<this> {
+    await new Promise<void>(resolve => this.#server.listen(port, '127.0.0.1', resolve));
     return this;
   }
 

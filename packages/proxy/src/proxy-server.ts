@@ -15,6 +15,7 @@ import {
   Router,
   RouterCounters,
   StatementSampler,
+  serversReplacedError,
   shutdownDuringRequestError,
   shutdownError,
   toStartupFailure,
@@ -38,6 +39,9 @@ import { listenOnUnixSocket } from './unix-listener.ts';
 import { WorkerPeerHandler } from './workers/peer-handler.ts';
 import { createSingleWorkerContext, type WorkerContext } from './workers/worker-context.ts';
 
+const SERVERS_REPLACED =
+  'The new primary does not continue the WAL of the previous one, as after an upgrade or a restore. All clients must connect again.';
+
 /** Accepts clients on one port and serves them from the primary and the replicas. */
 export class ProxyServer {
   /**
@@ -60,9 +64,10 @@ export class ProxyServer {
   readonly #failedLogins: FailedLoginLog;
   readonly #log: (line: string) => void;
   #unixServer: Server | null = null;
+  #unsubscribe = (): void => undefined;
   #components: {
     readonly server: Server;
-    readonly router: Router;
+    router: Router;
     readonly verifiers: ScramVerifierStore;
     readonly acceptor: ClientAcceptor;
   } | null = null;
@@ -89,30 +94,46 @@ export class ProxyServer {
    * Starts listening and resolves with the bound address. Rejects if the port is in use or the certificate is invalid.
    */
   async start(): Promise<{ readonly host: string; readonly port: number }> {
+    const parser = await loadSqlParser(message => this.#onEvent({ kind: 'warning', message }));
+    const tls = await createClientTls(this.#options);
     const adminConsole: AdminConsole = new AdminConsole(
       this.#createAdminRowProviders(() => router.context),
       this.#worker,
       role => verifiers.lookupInheritedRoles(role),
     );
-    const router: Router = new Router({
-      options: this.#options,
-      topologySource: this.#topologySource,
-      parser: await loadSqlParser(message => this.#onEvent({ kind: 'warning', message })),
-      onEvent: this.#onEvent,
-      onTopology: () => verifiers.onTermChange(router.context.topologyTracker.topology.term),
-      stats: this.#stats,
-      statements: this.statements,
-      worker: this.#worker,
-      signalClient: async (processId, signal) =>
-        (await this.#clients.signal(processId, signal)) ?? this.#peers.ask({ kind: 'signal', processId, signal }),
-      tables: {
-        show: (table, role) => adminConsole.show(table, role),
-        explain: request =>
-          explainForRole(router.context, this.#options, verifiers, request).catch((error: Error) =>
-            noServerAvailableError(error.message),
-          ),
-      },
+    const createRouter = (): Router =>
+      new Router({
+        options: this.#options,
+        topologySource: this.#topologySource,
+        parser,
+        onEvent: this.#onEvent,
+        onTopology: () => verifiers.onTermChange(router.context.topologyTracker.topology.term),
+        stats: this.#stats,
+        statements: this.statements,
+        worker: this.#worker,
+        signalClient: async (processId, signal) =>
+          (await this.#clients.signal(processId, signal)) ?? this.#peers.ask({ kind: 'signal', processId, signal }),
+        tables: {
+          show: (table, role) => adminConsole.show(table, role),
+          explain: request =>
+            explainForRole(router.context, this.#options, verifiers, request).catch((error: Error) =>
+              noServerAvailableError(error.message),
+            ),
+        },
+      });
+    let { generation } = this.#topologySource.current();
+    // This listener precedes the router's, which would send the waiting requests to the other data.
+    this.#unsubscribe = this.#topologySource.subscribe(topology => {
+      if (topology.generation === generation) return;
+      generation = topology.generation;
+      this.#onEvent({ kind: 'warning', message: SERVERS_REPLACED });
+      for (const { session, end } of this.#clients.all()) end(serversReplacedError(session?.mayHaveCommitted === true));
+      router.stop();
+      router = this.#components!.router = createRouter();
+      verifiers.forgetRoles();
+      void router.start();
     });
+    let router = createRouter();
     const verifiers: ScramVerifierStore = new ScramVerifierStore(
       this.#options,
       () => router.serverAddresses,
@@ -120,7 +141,7 @@ export class ProxyServer {
     );
     const acceptor = new ClientAcceptor({
       options: this.#options,
-      tls: await createClientTls(this.#options),
+      tls,
       verifiers,
       accessRules: () => this.#topologySource.accessRules?.() ?? null,
       clients: this.#clients,
@@ -135,7 +156,7 @@ export class ProxyServer {
     );
     this.#components = { server, router, verifiers, acceptor };
     this.#worker.setPeerHandler(
-      new WorkerPeerHandler(this.#clients, router.context, adminConsole, acceptor, this.#peers),
+      new WorkerPeerHandler(this.#clients, () => router.context, adminConsole, acceptor, this.#peers),
     );
     const { listenFd } = this.#worker;
     const listenTarget = listenFd === null ? { host: this.#options.host, port: this.#options.port } : { fd: listenFd };
@@ -192,6 +213,7 @@ export class ProxyServer {
     const components = this.#components;
     if (components === null) return;
     this.#components = null;
+    this.#unsubscribe();
     this.#unixServer?.close();
     const closed = new Promise<void>(resolve => components.server.close(() => resolve()));
     this.#clients.endIdle(shutdownError());

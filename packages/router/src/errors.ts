@@ -65,6 +65,11 @@ export const shutdownDuringRequestError = (): RouterFailure =>
     '08007',
     'terminating connection because the router is shutting down: the outcome of the transaction is unknown',
   );
+export const serversReplacedError = (mayHaveCommitted: boolean): RouterFailure =>
+  fatal(
+    mayHaveCommitted ? '08007' : '57P01',
+    `terminating connection because the database server was replaced${mayHaveCommitted ? ': the outcome of the transaction is unknown' : ''}`,
+  );
 export const terminatedError = (): RouterFailure =>
   fatal('57P01', 'terminating connection due to administrator command');
 export const terminatedDuringRequestError = (): RouterFailure =>

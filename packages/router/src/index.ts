@@ -27,6 +27,7 @@ export {
   protocolViolationError,
   RouterFailure,
   roleConnectionLimitError,
+  serversReplacedError,
   shutdownDuringRequestError,
   shutdownError,
   terminatedDuringRequestError,

@@ -1,6 +1,7 @@
 // The router's top-level object. It creates the components that sessions share, and forwards topology changes to them.
 // The shared components are the connection pools, the lanes (connections on which reads of many clients are
-// multiplexed), the tracker of replica freshness, and the catalog caches.
+// multiplexed), the tracker of replica freshness, and the catalog caches. The router owns all knowledge about the
+// servers' data, so the proxy replaces it as a whole when the topology's `generation` changes.
 
 import { createSessionConsistencyState } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';

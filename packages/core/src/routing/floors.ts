@@ -49,7 +49,7 @@ function newestReplicaTimeline(topology: Topology): number {
  * 1. The timeline was ended by a failover. The WAL past the fork point is lost, so the floor is capped at the fork
  *    point.
  * 2. The timeline is missing from the history, because it never belonged to this cluster or is too old to be listed. To
- *    be safe, the floor becomes the newest fork point. If the history is empty, the floor keeps its LSN.
+ *    be safe, the floor becomes the newest fork point. If the history is empty, it is capped at `maxForkLsn`.
  * 3. The timeline is newer than the primary's. The floor is returned unchanged, so only a server on that newer timeline
  *    satisfies the floor.
  */
@@ -61,7 +61,7 @@ export function mapLsnFloorToCurrentTimeline(floor: LsnFloor, topology: Topology
   const fork = findForkPoint(floor.timeline, topology);
   if (fork !== null) return { timeline: current, lsn: minLsn(floor.lsn, fork) };
   const newestFork = topology.history[topology.history.length - 1];
-  return newestFork ? { timeline: current, lsn: newestFork.endLsn } : { timeline: current, lsn: floor.lsn };
+  return { timeline: current, lsn: newestFork?.endLsn ?? minLsn(floor.lsn, topology.maxForkLsn ?? floor.lsn) };
 }
 
 /** Returns the LSN at which a timeline ended, or null if the history does not list it. */

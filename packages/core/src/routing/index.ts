@@ -19,6 +19,7 @@ export * from './consistency-token.ts';
 export * from './cost-comparison.ts';
 export * from './discovery/choose-roles.ts';
 export * from './discovery/external-restart.ts';
+export type * from './discovery/external-status.ts';
 export * from './discovery/patroni.ts';
 export * from './discovery/role-query.ts';
 export * from './discovery/settings-query.ts';

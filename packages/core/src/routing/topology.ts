@@ -80,6 +80,8 @@ export interface Topology {
    * be used again.
    */
   readonly term: number;
+  /** Counts how often an external cluster was replaced by other data. A router serves only one generation. */
+  readonly generation?: number;
   readonly primary: PrimaryState;
   /** The replicas that stream from this term's primary and may serve reads if they are fresh enough. */
   readonly replicas: readonly RoutableServer[];
@@ -134,6 +136,8 @@ export interface Topology {
    * replay cannot wait, or because VACUUM does not keep the rows that the export needs.
    */
   readonly exportObstacle?: 'no-spare-replica' | 'no-standby-feedback';
+  /** For an external primary, whose `history` is unknown: no older timeline ended after this position. */
+  readonly maxForkLsn?: Lsn;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: Lsn }[];
 }

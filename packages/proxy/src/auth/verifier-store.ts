@@ -247,6 +247,10 @@ export class ScramVerifierStore {
     this.#connection = null;
   }
 
+  forgetRoles(): void {
+    for (const cache of [this.#cache, this.#derivedVerifiers, this.#rejections]) cache.clear();
+  }
+
   end(): void {
     this.#hasEnded = true;
     this.#term.end.abort();

@@ -15,14 +15,14 @@ import type {
 /** Applies messages from other workers to this worker's clients, pools, caches and login throttle. */
 export class WorkerPeerHandler implements PeerMessageHandler {
   readonly #clients: ClientRegistry;
-  readonly #context: Pick<SessionContext, 'databases' | 'pools'>;
+  readonly #context: () => Pick<SessionContext, 'databases' | 'pools'>;
   readonly #adminConsole: AdminConsole;
   readonly #acceptor: ClientAcceptor;
   readonly #peers: ProxyPeers;
 
   constructor(
     clients: ClientRegistry,
-    context: Pick<SessionContext, 'databases' | 'pools'>,
+    context: () => Pick<SessionContext, 'databases' | 'pools'>,
     adminConsole: AdminConsole,
     acceptor: ClientAcceptor,
     peers: ProxyPeers,
@@ -58,17 +58,17 @@ export class WorkerPeerHandler implements PeerMessageHandler {
   handleNotification(notification: WorkerPeerNotification): void {
     switch (notification.kind) {
       case 'definition-changed':
-        this.#context.databases.onSchemaChange(notification.database, notification.change);
+        this.#context().databases.onSchemaChange(notification.database, notification.change);
         return;
       case 'catalog-polled':
-        this.#context.databases.onPeerPoll(notification.database, notification.digest);
+        this.#context().databases.onPeerPoll(notification.database, notification.digest);
         return;
       case 'prepared':
-        this.#context.databases.recordPreparedTransaction(notification.name, notification.hasChangedCatalog);
+        this.#context().databases.recordPreparedTransaction(notification.name, notification.hasChangedCatalog);
         return;
       case 'close-idle':
-        this.#context.pools.invalidateConnectionsTo(notification.database);
-        this.#context.databases.closeCatalogConnection(notification.database);
+        this.#context().pools.invalidateConnectionsTo(notification.database);
+        this.#context().databases.closeCatalogConnection(notification.database);
         return;
       case 'login-failed':
         this.#acceptor.recordLoginFailureFromOtherWorker(notification.address, notification.user);

@@ -1,6 +1,6 @@
 import type pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
-import { configure } from '../../../../test/support/hosted-service.ts';
+import { configure, Endpoint } from '../../../../test/support/hosted-service.ts';
 import { tryQuery } from '../../../../test/support/logins.ts';
 import { promoteExternally, waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
 import { sql } from '../../../../test/support/postgres-fixture.ts';
@@ -99,6 +99,46 @@ it('G6, G18: after a restart of the primary, no session waits for a report of it
   expect(await commit).toMatchObject({ code: '08007' });
   await closed;
   await until('a read on the replica', () => readsOnReplica(writer));
+});
+
+it.each(['a restored snapshot', 'a failover that lost WAL'])('G18: the replica serves reads after %s', async event => {
+  const servers = await open(2);
+  const [next, other] = [servers.replica, servers.replicas[1]!];
+  const port = await servers.proxy({ freshWaitMs: 50 });
+  const client = await servers.client(port);
+  for (const { server } of [other, next]) await server.stopReceivingWal(20_000);
+  await sql(servers.primary, 'create table lost (); select pg_switch_wal(); update t set i = 2');
+  expect(await readsOnReplica(client)).toBe(false);
+  await until('the discovery has seen that WAL', () =>
+    servers.describe().servers.some(each => each.role === 'replica' && (each.lagBytes ?? Infinity) > 1e6),
+  );
+  await servers.primary.server.fence();
+  await waitForAlarm(servers, /no-primary/);
+  const write = client.query('update t set i = 3').then(
+    () => 'done',
+    ({ code }) => code,
+  );
+  if (event === 'a restored snapshot') {
+    const copy = await open();
+    for (const [from, to] of [
+      [copy.primary, servers.primary],
+      [copy.replica, other],
+    ] as const) {
+      await to.server.fence();
+      const endpoint = await new Endpoint([from]).listen(addressOf(to).port);
+      onTestFinished(() => endpoint.close());
+    }
+    await next.server.fence();
+    expect(await write).toBe('57P01');
+    const later = await servers.client(port);
+    await until('a read on the replica', () => readsOnReplica(later));
+  } else {
+    await promoteExternally(next);
+    await next.server.ensureSlot('other', 20_000);
+    await other.server.streamFrom({ ...addressOf(next), slotName: 'other', applicationName: 'n3_t2' }, 20_000);
+    expect(await write).toBe('done');
+    await until('a read on the replica', () => readsOnReplica(client));
+  }
 });
 
 it('G6: a switchover closes no session whose last commit no standby had confirmed, unless it is lost', async () => {

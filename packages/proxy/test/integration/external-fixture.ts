@@ -1,5 +1,6 @@
 // Servers that Understudy does not manage, with proxies that discover their roles.
 
+import { type ExternalClusterStatus } from '@understudy/core/routing';
 import { createPolledTopology, type ServerDiscoveryConfig } from '@understudy/router';
 import pg from 'pg';
 import { CREDENTIALS, type Sandbox, type TestMember } from '../../../../test/support/postgres-fixture.ts';
@@ -19,8 +20,13 @@ export class ExternalServers {
   readonly primary: TestMember;
   readonly replica: TestMember;
   readonly replicas: readonly TestMember[];
-  /** Returns the alarms of the latest proxy, one on each line. */
-  alarms = (): string => '';
+  /** Returns the status of the latest proxy. */
+  describe!: () => ExternalClusterStatus;
+  /** Returns its alarms, one on each line. */
+  alarms = (): string =>
+    this.describe()
+      .alarms.map(({ code, message }) => `${code}: ${message}`)
+      .join('\n');
   /** Changes the options of the latest proxy. */
   reload = (_change: Partial<ProxyOptions>): Promise<void> => Promise.resolve();
   readonly #cleanups: (() => Promise<unknown>)[] = [];
@@ -47,11 +53,7 @@ export class ExternalServers {
     const addresses = [...this.replicas, this.primary].map(addressOf);
     const topology = createPolledTopology(options, source ?? { kind: 'addresses', addresses });
     await topology.start();
-    this.alarms = () =>
-      topology
-        .describeServers()
-        .alarms.map(({ code, message }) => `${code}: ${message}`)
-        .join('\n');
+    this.describe = () => topology.describeServers();
     const proxy = new ProxyServer(options, topology);
     this.reload = next => proxy.reload(Object.assign(options, next));
     const { port } = await proxy.start();

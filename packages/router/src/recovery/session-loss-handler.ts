@@ -119,27 +119,33 @@ export class SessionLossHandler {
     this.#loop.resume();
   }
 
+  #listUnanswered(): readonly ClientRequest[] {
+    const { queue, inFlight } = this.#components;
+    return [...[...inFlight].map(({ request }) => request), ...queue].filter(({ progress }) => progress.attempts > 0);
+  }
+
+  get mayHaveCommitted(): boolean {
+    let { status } = this.#components.state;
+    return this.#listUnanswered().some(request => {
+      const statusBefore = status;
+      status = describeRequest(request).statusAfter[statusBefore];
+      return (
+        mayCommit(request, statusBefore, statusBefore !== 'I') ||
+        (status === 'I' && describeRequest(request).mayWriteDespiteClassification)
+      );
+    });
+  }
+
   #gatherFacts(loss: SessionLoss): LostSessionFacts {
-    const { state, queue, inFlight } = this.#components;
-    const unanswered = [...[...inFlight].map(({ request }) => request), ...queue].filter(
-      ({ progress }) => progress.attempts > 0,
-    );
-    const canRepeatSettings = loss.settingRequests !== null && state.status === 'I' && unanswered.length === 0;
-    let { status } = state;
+    const canRepeatSettings =
+      loss.settingRequests !== null && this.#components.state.status === 'I' && this.#listUnanswered().length === 0;
     return {
       pins: [...loss.pins],
       wasListening: loss.wasListening,
       usedUnloggedData: loss.unloggedDataFinding,
       ranStatefulCode: loss.statefulCodeFinding,
       unreadSettings: loss.settingRequests?.length === 0 ? 'none' : canRepeatSettings ? 'repeatable' : 'unrepeatable',
-      hasCommitInDoubt: unanswered.some(request => {
-        const statusBefore = status;
-        status = describeRequest(request).statusAfter[statusBefore];
-        return (
-          mayCommit(request, statusBefore, statusBefore !== 'I') ||
-          (status === 'I' && describeRequest(request).mayWriteDespiteClassification)
-        );
-      }),
+      hasCommitInDoubt: this.mayHaveCommitted,
     };
   }
 

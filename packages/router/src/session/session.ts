@@ -374,6 +374,11 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     );
   }
 
+  /** False if no unanswered request can have committed. */
+  get mayHaveCommitted(): boolean {
+    return this.#lossHandler.mayHaveCommitted;
+  }
+
   /** True in an idle transaction, and while the client is to send or to fetch more rows. */
   get waitsForClient(): boolean {
     const pending = this.#components.inFlight.head?.connection.pendingResponses;

@@ -36,7 +36,8 @@ export class AddressSurveyor {
   /** Null during a survey. */
   #timer: NodeJS.Timeout | null = null;
   #isRequested = false;
-  #hasFailed = false;
+  /** True if the last survey has failed, or has not reached every known server. */
+  #isIncomplete = false;
   #endedAtMs = 0;
 
   constructor(address: Address, options: RouterOptions, owner: AddressSurveyorOwner) {
@@ -49,12 +50,13 @@ export class AddressSurveyor {
   /** Surveys now and schedules the next survey. Resolves when this one has completed or failed. */
   async survey(): Promise<void> {
     this.#timer = null;
-    this.#isRequested = this.#hasFailed = false;
+    this.#isRequested = this.#isIncomplete = false;
     try {
       const reached = await this.#sample();
       if (!this.#abort.signal.aborted) this.#owner.onSurvey(this.#key, reached);
+      this.#isIncomplete = this.#owner.discovery.listRunsAt(this.#key).length > reached.size;
     } catch (error) {
-      this.#hasFailed = true;
+      this.#isIncomplete = true;
       if (!this.#abort.signal.aborted) this.#owner.onSurveyFailed(this.#key, error as Error);
     }
     this.#endedAtMs = performance.now();
@@ -84,7 +86,7 @@ export class AddressSurveyor {
     if (discovery.listRunsAt(this.#key).length === 0)
       return isPrimaryMissing ? NO_PRIMARY_POLL_INTERVAL_MS : POLL_INTERVAL_MS;
     if (this.#isRequested) return POLL_INTERVAL_MS;
-    return isPrimaryMissing || this.#hasFailed || performance.now() - unsettledAtMs < UNSETTLED_MS
+    return isPrimaryMissing || this.#isIncomplete || performance.now() - unsettledAtMs < UNSETTLED_MS
       ? UNSETTLED_INTERVAL_MS
       : SURVEY_INTERVAL_MS;
   }

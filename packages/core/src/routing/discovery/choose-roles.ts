@@ -31,14 +31,16 @@ export interface Incumbent {
   readonly id: string;
   readonly report: ServerRoleReport;
   readonly writerAddresses: ReadonlySet<string>;
+  /** The last addresses of the server, except load balancers. */
+  readonly ownAddresses: readonly string[];
 }
 
 /** The replicas' evidence that another server has replaced the current primary. */
 export interface Succession {
   /** The result of {@link findDeposingTimeline}. */
   readonly timeline: number | null;
-  /** False if several addresses are unreachable. The current primary may then still have replicas behind them. */
-  readonly isComplete: boolean;
+  /** The number of unreachable addresses. With several, the current primary may still have replicas behind them. */
+  readonly silentCount: number;
 }
 
 /** The primary, or why there is none. */
@@ -114,7 +116,7 @@ export function choosePrimary(
       reason: `the replicas have left ${listIds(deposed)} for a newer primary, but it still accepts writes`,
     };
   const isJoined = ({ timeline }: ServerRoleReport): boolean =>
-    succession.isComplete && timeline === succession.timeline;
+    succession.silentCount <= 1 && timeline === succession.timeline;
   const current = writable.find(({ run }) => run === incumbent.run);
   const others = writable.filter(server => server !== current && !isFromThePast(server, incumbent));
   const movedAddresses = [...incumbent.writerAddresses].filter(address => !current?.addresses.includes(address));
@@ -139,6 +141,31 @@ export function choosePrimary(
       ? `${writable[0]!.id} accepts writes, but is a former primary`
       : `${other.id} accepts writes, but may be a separate database`;
   return { server: null, reason: `${incumbent.id} is gone; ${why}` };
+}
+
+/**
+ * Returns the only writable server, which a router without any memory would choose, unless a better primary may still
+ * exist: behind an address that is silent, or as the source of a replica.
+ */
+export function findSettledPrimary(
+  servers: readonly DiscoveredServer[],
+  incumbent: Incumbent | null,
+  { timeline: deposingTimeline, silentCount }: Succession,
+): DiscoveredServer | null {
+  const [server, second] = servers.filter(isWritable);
+  if (server === undefined || second !== undefined) return null;
+  const { timeline } = server.report;
+  const replicas = servers.filter(each => each !== server).map(({ report }) => report);
+  const own = replicas.filter(report => isSameCluster(report, server.report));
+  const mayBeDeposed =
+    incumbent !== null && timeline < (deposingTimeline ?? 0) && isSameCluster(server.report, incumbent.report);
+  const isNamed = server.isLeader || server.addresses.some(address => incumbent?.ownAddresses.includes(address));
+  if (isNamed && !mayBeDeposed)
+    return own.some(report => report.timeline > timeline && report.receiverPid !== null) ? null : server;
+  if (replicas.some(report => !own.includes(report) || report.timeline !== timeline)) return null;
+  // A load balancer answers also while the incumbent restarts.
+  if (silentCount === 0) return replicas.length > 0 || incumbent?.ownAddresses.length !== 0 ? server : null;
+  return incumbent === null || mayBeDeposed || server.isRival || isFromThePast(server, incumbent) ? null : server;
 }
 
 function chooseFirstPrimary(

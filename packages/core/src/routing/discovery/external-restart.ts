@@ -23,6 +23,20 @@ export function detectExternalRestart(
   return { term, nextXid: after.nextXid, completeUntilMs: hasAllXids ? last.askedAtMs : 0 };
 }
 
+/**
+ * Returns true if the next primary is the last one after a restart, or its promoted replica. Otherwise it has other
+ * data, as after a major upgrade, a blue/green switch or a restore, and its positions and IDs mean something else.
+ *
+ * @param wasReplica True if the router has seen the next primary as a replica. Only then may it lack WAL.
+ */
+export function continuesHistory(last: TimedReport, first: TimedReport, wasReplica: boolean): boolean {
+  const [before, after] = [last.report, first.report];
+  if (!isSameCluster(before, after)) return false;
+  if (!before.timeline || !after.timeline || before.flushedLsn === null || after.flushedLsn === null) return true;
+  if (after.timeline > before.timeline) return wasReplica || after.flushedLsn >= before.flushedLsn;
+  return detectExternalRestart(0, last, first) !== undefined;
+}
+
 interface AcknowledgedCommit {
   readonly transaction: { readonly xid: string } | null;
   readonly term: number;

@@ -1,19 +1,21 @@
 // Maintains the topology of an externally managed cluster as reports from its servers arrive. A server is known by its
 // run (`SERVER_RUN_QUERY`), because an address may lead to several servers, or to another one than a moment ago.
 
-import { endOfLastRecord, lagBytes } from '../../cluster/lsn.ts';
+import type { Lsn } from '../../cluster/lsn.ts';
 import { type Address, formatAddress } from '../address.ts';
 import type { PrimaryState, RoutableServer, Topology } from '../topology.ts';
 import {
   choosePrimary,
   type DiscoveredServer,
-  describeOlderTimeline,
   findDeposingTimeline,
   findReplicaObstacle,
+  findSettledPrimary,
   type Incumbent,
+  isSameCluster,
   type PrimaryChoice,
 } from './choose-roles.ts';
-import { detectExternalRestart } from './external-restart.ts';
+import { continuesHistory, detectExternalRestart } from './external-restart.ts';
+import { describeExternalCluster, type ExternalClusterStatus } from './external-status.ts';
 import type { MemberAddress } from './patroni.ts';
 import { listMissingFunctions, type ServerRoleReport, type TimedReport } from './role-query.ts';
 import { beginUpstreamCheck, reviseTimelineCheck, reviseUpstreamCheck, type UpstreamCheck } from './upstream-check.ts';
@@ -21,39 +23,9 @@ import { beginUpstreamCheck, reviseTimelineCheck, reviseUpstreamCheck, type Upst
 /** The runs that new connections to an address have reached, each with the IP address that the name resolved to. */
 export type ReachedServers = ReadonlyMap<string, string | null>;
 
-/** The router's view of the servers, as plain JSON for `status`. */
-export interface ExternalClusterStatus {
-  readonly term: number;
-  /** The ID of the server that gets the writes, or null. */
-  readonly primary: string | null;
-  readonly servers: readonly ExternalServerStatus[];
-  /** Sentences about what an operator must look at. */
-  readonly alarms: readonly { readonly code: ExternalAlarmCode; readonly member: string; readonly message: string }[];
-}
-
-export type ExternalAlarmCode =
-  | 'connections-exhausted'
-  | 'no-primary'
-  | 'several-primaries'
-  | 'address-unreachable'
-  | 'login-refused'
-  | 'replica-unused';
-
-export interface ExternalServerStatus {
-  readonly id: string;
-  readonly addresses: readonly string[];
-  /** `none` for a server that accepts writes, but gets none from the router. */
-  readonly role: 'primary' | 'replica' | 'none';
-  readonly timeline: number;
-  /** Null unless the server is a replica whose position can be compared with the primary's. */
-  readonly lagBytes: number | null;
-  readonly servesReads: boolean;
-  readonly hasFeedback: boolean;
-}
-
 interface KnownServer extends TimedReport {
   report: ServerRoleReport;
-  readonly id: string;
+  id: string;
   /** By configured address, the IP address at which the server was reached. */
   readonly routes: Map<string, string | null>;
   upstream: UpstreamCheck;
@@ -69,6 +41,8 @@ interface KnownAddress {
   readonly address: Address;
   /** The most servers that the address has led to at once. */
   maxServers: number;
+  /** The IP addresses that the last survey has reached, and since when all surveys have reached the same. */
+  resolution?: { readonly ips: string; readonly sinceMs: number };
   /** The timeline of the last rival at the address. A rival that restarts is recognized by this. */
   rivalTimeline: number | null;
   /** Why the last connection has failed, or null. */
@@ -87,6 +61,10 @@ export const TOPOLOGY_BEFORE_DISCOVERY: Topology = {
 
 /** The number of runs that are remembered as rivals or as former primaries. */
 const MAX_REMEMBERED_RUNS = 100;
+/** The result of `findSettledPrimary` counts after this time, because a name may alternate while it moves. */
+const SETTLE_MS = 5_000;
+/** A name that resolves to the same IP addresses for this long has left the replicas at others. */
+const STEADY_NAME_MS = 20_000;
 
 /**
  * Holds what is known about the servers and addresses, and the topology inferred from that. The caller polls the
@@ -99,10 +77,20 @@ export class TopologyDiscovery {
   readonly #rivalRuns: Set<string> = new Set();
   readonly #retiredRuns: Set<string> = new Set();
   #incumbent:
-    | (Incumbent & TimedReport & { readonly writerAddresses: Set<string>; readonly server: RoutableServer })
+    | (Incumbent &
+        TimedReport & {
+          readonly writerAddresses: Set<string>;
+          readonly server: RoutableServer;
+          readonly firstLsn: Lsn | null;
+        })
     | null = null;
   #deposingTimeline: number | null = null;
   #leaderAddresses: readonly string[] = [];
+  /** True if the incumbent still answers on an open connection, but its last address leads to a deposed primary. */
+  #isIncumbentDisplaced = false;
+  #settling: { readonly run: string; readonly sinceMs: number } | null = null;
+  /** The time of the latest report. */
+  #nowMs = 0;
   #isStarting = true;
   #topology: Topology = TOPOLOGY_BEFORE_DISCOVERY;
 
@@ -174,6 +162,7 @@ export class TopologyDiscovery {
     const known = this.#addresses.get(address);
     if (known === undefined) return;
     known.failure = null;
+    if (run === this.#incumbent?.run) this.#isIncumbentDisplaced = false;
     const server = this.#servers.get(run) ?? {
       ...timed,
       id: this.#chooseId(address, run),
@@ -198,16 +187,35 @@ export class TopologyDiscovery {
   recordSurvey(address: string, reached: ReachedServers): void {
     const known = this.#addresses.get(address);
     if (known === undefined) return;
-    for (const run of this.listUnreached(address, reached)) this.#removeRoute(run, address);
+    const ips = [...new Set(reached.values())].sort().join();
+    if (known.resolution?.ips !== ips) known.resolution = { ips, sinceMs: this.#nowMs };
+    const isSteady = this.#nowMs - known.resolution.sinceMs >= STEADY_NAME_MS;
+    for (const run of isSteady ? this.listRunsAt(address) : this.listUnreached(address, reached)) {
+      if (reached.has(run)) continue;
+      if (this.#isDisplacedBy(run, reached)) this.#isIncumbentDisplaced = true;
+      else this.#removeRoute(run, address);
+    }
     known.maxServers = Math.max(known.maxServers, reached.size);
     const runs = this.listRunsAt(address);
     if (runs.length > 0 && runs.every(run => this.#servers.get(run)!.report.role === 'replica'))
       known.rivalTimeline = null;
+    // `routing.roleReplicas` names a replica by its address.
+    const only = runs.length === 1 && known.maxServers === 1 ? this.#servers.get(runs[0]!) : undefined;
+    if (only?.report.role === 'replica' && only.id.startsWith(`${address}#`) && this.#chooseId(address, '') === address)
+      only.id = address;
     if (this.#incumbent !== null && reached.has(this.#incumbent.run)) {
       if (this.#isWriterAddress(address, this.#incumbent.run)) this.#incumbent.writerAddresses.add(address);
       else this.#incumbent.writerAddresses.delete(address);
     }
     this.#update();
+  }
+
+  #isDisplacedBy(run: string, reached: ReachedServers): boolean {
+    const { routes, report } = this.#servers.get(run)!;
+    const isDeposed = (other?: ServerRoleReport): boolean =>
+      other?.role === 'primary' && other.timeline < report.timeline && isSameCluster(other, report);
+    const isLastRoute = run === this.#incumbent?.run && routes.size === 1;
+    return isLastRoute && [...reached.keys()].some(each => isDeposed(this.#servers.get(each)?.report));
   }
 
   /** Records a known server's report, or null if the server is unreachable. */
@@ -216,6 +224,7 @@ export class TopologyDiscovery {
     if (server === undefined || (timed !== null && timed.askedAtMs < server.askedAtMs)) return;
     if (timed === null) this.#servers.delete(run);
     else {
+      this.#nowMs = Math.max(this.#nowMs, timed.answeredAtMs);
       // A running server only moves to newer timelines, but a replica that is not streaming may report an older one.
       const report = {
         ...server.report,
@@ -313,23 +322,55 @@ export class TopologyDiscovery {
     };
   }
 
-  #update(): void {
-    const wasDeposed = this.#deposingTimeline !== null;
-    this.#deposingTimeline =
-      this.#incumbent && findDeposingTimeline(this.#listServers(), this.#incumbent, this.#deposingTimeline);
-    const silent = [...this.#addresses.keys()].filter(address => this.listRunsAt(address).length === 0);
-    const succession = { timeline: this.#deposingTimeline, isComplete: silent.length <= 1 };
-    const choice: PrimaryChoice = this.#isStarting
-      ? { server: null, reason: NO_ANSWER_YET }
-      : choosePrimary(this.#listServers(), this.#incumbent, succession);
-    const isNewTerm = choice.server !== null && choice.server.run !== this.#incumbent?.run;
-    let { externalRestart } = this.#topology;
-    if (choice.server !== null) {
-      const { run } = choice.server;
-      if (isNewTerm && this.#incumbent !== null)
-        externalRestart = detectExternalRestart(this.#topology.term, this.#incumbent, this.#servers.get(run)!);
-      this.#makeIncumbent(choice.server);
+  #choosePrimary(): PrimaryChoice {
+    if (this.#isStarting) return { server: null, reason: NO_ANSWER_YET };
+    const [servers, incumbent] = [this.#listServers(), this.#incumbent];
+    if (this.#isIncumbentDisplaced && this.#servers.has(incumbent!.run))
+      return {
+        server: null,
+        reason: `the address of ${incumbent!.id} now leads to a former primary, but both accept writes`,
+      };
+    const silentCount = [...this.#addresses.keys()].filter(address => this.listRunsAt(address).length === 0).length;
+    const succession = { timeline: this.#deposingTimeline, silentCount };
+    const choice = choosePrimary(servers, incumbent, succession);
+    const server = choice.server === null ? findSettledPrimary(servers, incumbent, succession) : null;
+    if (server?.run !== this.#settling?.run) this.#settling = server && { run: server.run, sinceMs: this.#nowMs };
+    if (server === null || this.#nowMs - this.#settling!.sinceMs < SETTLE_MS) return choice;
+    this.#deposingTimeline = null;
+    return { server };
+  }
+
+  /** Discards every conclusion about the servers, and keeps only their reports and addresses. */
+  #forgetConclusions(): void {
+    this.#rivalRuns.clear();
+    for (const [key, { address, failure }] of this.#addresses) {
+      const maxServers = Math.max(1, this.listRunsAt(key).length);
+      this.#addresses.set(key, { address, failure, maxServers, rivalTimeline: null });
     }
+    for (const server of this.#servers.values()) {
+      server.upstream = beginUpstreamCheck(this.#nowMs);
+      server.id = '';
+    }
+    for (const { run, addresses } of this.#listServers())
+      this.#servers.get(run)!.id = this.#chooseId(addresses[0]!, '');
+  }
+
+  #update(): void {
+    const previous = this.#incumbent;
+    const wasDeposed = this.#deposingTimeline !== null;
+    this.#deposingTimeline = previous && findDeposingTimeline(this.#listServers(), previous, this.#deposingTimeline);
+    const choice = this.#choosePrimary();
+    const isNewTerm = choice.server !== null && choice.server.run !== previous?.run;
+    let { externalRestart, generation = 0 } = this.#topology;
+    if (isNewTerm && previous !== null) {
+      const next = this.#servers.get(choice.server.run)!;
+      externalRestart = detectExternalRestart(this.#topology.term, previous, next);
+      if (!continuesHistory(previous, next, next.nextXidAsReplica !== undefined)) {
+        generation += 1;
+        this.#forgetConclusions();
+      }
+    }
+    if (choice.server !== null) this.#makeIncumbent(choice.server);
     this.#reviseUpstreamChecks();
     const servers = this.#listServers();
     const replicas = servers.filter(
@@ -345,6 +386,8 @@ export class TopologyDiscovery {
       primary: this.#toPrimaryState(choice),
       replicas: replicas.map(({ run }) => this.#toRoutableServer(run)),
       history: [],
+      ...(generation > 0 && { generation }),
+      ...(this.#incumbent?.firstLsn ? { maxForkLsn: this.#incumbent.firstLsn } : {}),
       ...(externalRestart && { externalRestart }),
       ...(firstOpenXid === undefined ? {} : { firstOpenXid }),
       ...(replicas.some(({ report }) => !report.hasFeedback) ? { exportObstacle: 'no-standby-feedback' } : {}),
@@ -375,7 +418,8 @@ export class TopologyDiscovery {
     }
   }
 
-  #makeIncumbent({ run, id, report, addresses }: DiscoveredServer): void {
+  #makeIncumbent({ run, report, addresses }: DiscoveredServer): void {
+    this.#isIncumbentDisplaced = false;
     let writerAddresses = this.#incumbent?.writerAddresses;
     if (writerAddresses === undefined || run !== this.#incumbent?.run) {
       this.#deposingTimeline = null;
@@ -385,7 +429,7 @@ export class TopologyDiscovery {
       for (const address of addresses) this.#addresses.get(address)!.rivalTimeline = null;
       writerAddresses = new Set(addresses.filter(address => this.#isWriterAddress(address, run)));
     }
-    const { askedAtMs, answeredAtMs } = this.#servers.get(run)!;
+    const { id, askedAtMs, answeredAtMs } = this.#servers.get(run)!;
     this.#incumbent = {
       run,
       id,
@@ -393,6 +437,8 @@ export class TopologyDiscovery {
       askedAtMs,
       answeredAtMs,
       writerAddresses,
+      ownAddresses: addresses.filter(address => this.#addresses.get(address)!.maxServers === 1),
+      firstLsn: run === this.#incumbent?.run ? this.#incumbent.firstLsn : report.lsn,
       server: this.#toRoutableServer(run),
     };
   }
@@ -411,57 +457,16 @@ export class TopologyDiscovery {
   }
 
   describe(): ExternalClusterStatus {
-    const { term, primary } = this.#topology;
-    const incumbent = this.#incumbent;
-    const primaryRun = primary.kind === 'open' ? incumbent!.run : null;
-    const servers = this.#listServers();
-    const alarms: ExternalClusterStatus['alarms'][number][] = [];
-    if (primary.kind === 'absent')
-      alarms.push({ code: 'no-primary', member: '', message: `There is no primary: ${primary.reason}.` });
-    const writable = servers.filter(({ report }) => report.role === 'primary');
-    if (writable.length > 1) {
-      const ids = writable.map(({ id }) => id).join(' and ');
-      const outcome = primaryRun === null ? 'Writes wait' : `Writes stay on ${incumbent!.id}`;
-      const message = `${ids} accept writes at the same time. ${outcome}. Stop the wrong one, or restart the router without its address.`;
-      alarms.push({ code: 'several-primaries', member: '', message });
-    }
-    for (const [address, reason] of this.#listUnreachable())
-      alarms.push({
-        code: 'address-unreachable',
-        member: address,
-        message: `${address} cannot be reached: ${reason}.`,
-      });
-    for (const [member, { failure }] of this.#addresses) {
-      if (!failure?.isRefusal) continue;
-      const message = `The router cannot log in to ${member}: ${failure.reason}. Update its password or certificates, or the server's access rules.`;
-      alarms.push({ code: 'login-refused', member, message });
-    }
-    const statuses = servers.map((server): ExternalServerStatus => {
-      const { run, id, addresses, report } = server;
-      const isReplica = report.role === 'replica';
-      const obstacle = isReplica
-        ? (findReplicaObstacle(server, servers, incumbent) ??
-          (incumbent && describeOlderTimeline(report, incumbent.report)))
-        : null;
-      // The remedy would send the replicas back to a deposed primary.
-      if (obstacle !== null && this.#deposingTimeline === null)
-        alarms.push({ code: 'replica-unused', member: id, message: `${id} gets no reads: ${obstacle}` });
-      const servesReads = isReplica && obstacle === null && !this.#isPending(server);
-      const primaryLsn = primaryRun === null ? null : incumbent!.report.lsn;
-      return {
-        id,
-        addresses,
-        role: isReplica ? 'replica' : run === primaryRun ? 'primary' : 'none',
-        timeline: report.timeline,
-        lagBytes:
-          servesReads && primaryLsn !== null && report.lsn !== null
-            ? lagBytes(endOfLastRecord(primaryLsn), report.lsn)
-            : null,
-        servesReads,
-        hasFeedback: report.hasFeedback,
-      };
+    return describeExternalCluster({
+      topology: this.#topology,
+      incumbent: this.#incumbent,
+      servers: this.#listServers(),
+      isDeposed: this.#deposingTimeline !== null,
+      unreachable: this.#listUnreachable(),
+      refusals: [...this.#addresses].flatMap(([address, { failure }]) =>
+        failure?.isRefusal ? [[address, failure.reason] as const] : [],
+      ),
     });
-    return { term, primary: primaryRun === null ? null : incumbent!.id, servers: statuses, alarms };
   }
 }
 
