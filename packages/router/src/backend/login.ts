@@ -36,10 +36,10 @@ export const noChannelBindingError = (): LoginRefused =>
   });
 
 /**
- * SQLSTATEs for: wrong password, role or address not allowed to log in, database not accepting connections, and no
- * CONNECT privilege.
+ * SQLSTATEs for: wrong password, role or address not allowed to log in, database not accepting connections, no
+ * CONNECT privilege, and a database that was dropped or renamed.
  */
-const LOGIN_REVOKED_CODES: ReadonlySet<string> = new Set(['28P01', '28000', '55000', '42501']);
+const LOGIN_REVOKED_CODES: ReadonlySet<string> = new Set(['28P01', '28000', '55000', '42501', '3D000']);
 
 /** True if a working server does not admit this role with this credential. */
 export const isLoginRevoked = (error: unknown): boolean =>

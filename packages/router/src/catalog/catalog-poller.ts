@@ -21,6 +21,7 @@ import { FormerServerError } from '../backend/connection-registry.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import { NoRoomForCatalog } from '../pool/catalog-connections.ts';
+import { DATABASE_OID_SQL } from '../pool/login-defaults.ts';
 import { ResultTypeCheck } from './result-type-check.ts';
 
 /** Schema changes that bypass the router are detected within this interval. */
@@ -110,8 +111,8 @@ export class CatalogPoller {
   /** The start of the last successful poll. */
   #polledAtMs = Number.NEGATIVE_INFINITY;
   #connection: BackendConnection | null = null;
-  /** The major version of the last server that was polled. */
-  #major: number | null = null;
+  /** The major version and the database's OID at the last poll. */
+  #identity: string | null = null;
   #isPolling = false;
   #pollingSinceMs = 0;
   /** Number of changes to plain tables that this router has seen, and that no finished poll has covered. */
@@ -429,13 +430,14 @@ export class CatalogPoller {
     }
     this.#connection = opened;
     this.#lacksConnection = false;
-    // pg_upgrade gives functions and other objects new OIDs, so the copy is read again from the start.
+    // In another database of the same name, and after pg_upgrade, the copy's OIDs mean other objects.
     const major = Number.parseInt(opened.parameters.get('server_version') ?? '0', 10);
-    if (major !== (this.#major ?? major)) {
+    const identity = `${major} ${await this.#queryValue(opened, `SELECT ${DATABASE_OID_SQL}`)}`;
+    if (identity !== (this.#identity ?? identity)) {
       this.#index = new CatalogIndex();
       this.#invalidations += 1;
     }
-    this.#major = major;
+    this.#identity = identity;
     this.#lastActivity = null;
     await this.#queryValue(opened, PREPARE_CATALOG_POLLS_SQL);
     return opened;

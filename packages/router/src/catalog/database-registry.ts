@@ -63,6 +63,8 @@ interface Database {
    * connect to the database.
    */
   lastClient: ClientIdentity;
+  /** The OID that the name had at the last login. */
+  oid?: string;
 }
 
 /** Creates and keeps the {@link DatabaseCaches} of each database that clients use. */
@@ -152,6 +154,13 @@ export class DatabaseRegistry {
         `More than ${MAX_ROLES} roles are connected to the database ${name}. The statements of further roles are routed as if they could use every schema.`,
       );
     return cachesByRole.get(null) ?? this.#addCaches(database, null);
+  }
+
+  /** Records the OID that a login has found. The catalog of a former database with this name must not serve it. */
+  recordOid(name: string, oid: string): void {
+    const database = this.#databases.get(name)!;
+    if (oid !== (database.oid ?? oid)) this.onSchemaChange(name, 'any');
+    database.oid = oid;
   }
 
   #addDatabase(name: string, lastClient: ClientIdentity): Database {

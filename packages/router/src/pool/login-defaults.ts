@@ -7,7 +7,7 @@ import { LoginRefused } from '../backend/login.ts';
 import { decodeHexText, hexEncodeSqlExpression, SettingValueMap } from '../backend/settings-set.ts';
 import { ADDRESS_AND_SERVER_RUN_ID_COLUMNS, recordAddressAndServerRunId } from '../backend/transaction-id.ts';
 
-const DATABASE_OID_SQL =
+export const DATABASE_OID_SQL =
   '(SELECT d.oid FROM pg_catalog.pg_database AS d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database())';
 /** Selects the ALTER ROLE … SET and ALTER DATABASE … SET entries that apply to this login. */
 export const ROLE_SETTINGS_SQL: string = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
@@ -66,7 +66,7 @@ export class DefaultChangedError extends LoginRefused {
 }
 
 /** Thrown when the database name that a client logged in to now refers to a different database. */
-export class DatabaseReplacedError extends LoginRefused {
+class DatabaseReplacedError extends LoginRefused {
   constructor() {
     super({
       severity: 'FATAL',

@@ -1,4 +1,5 @@
-// Ends the clients whose login has been revoked, for example by a new password or by NOLOGIN.
+// Ends the clients whose login has been revoked, for example by a new password, by NOLOGIN, or because the name of
+// their database now belongs to another one.
 //
 // On one server, such a client stays until its backend is terminated. Here it stays while its login has a connection to
 // the primary. Connections to replicas do not count, because pg_terminate_backend on the primary does not reach them.

@@ -20,7 +20,6 @@ import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { SessionPreamble } from '../frontend/session-preamble.ts';
 import { isPermanentLoginError, RECONNECT_DELAY_MS, toStartupFailure } from '../frontend/session-startup.ts';
-import { DatabaseReplacedError } from '../pool/login-defaults.ts';
 import { CheckoutSuperseded } from '../pool/open-connection.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
@@ -228,7 +227,6 @@ export class PrimaryDispatcher {
       if (error instanceof CheckoutSuperseded) return;
       // The database name now refers to a different database. This session can never get a connection again, so end the
       // session and let the application reconnect.
-      if (error instanceof DatabaseReplacedError) return this.#loop.fail(new RouterFailure(error.fields));
       // The same holds for an old password, once the pool has no connection to wait for.
       if (isLoginRevoked(error)) return this.#loop.fail(toStartupFailure(error as Error));
       if (isPermanentLoginError(error))

@@ -86,6 +86,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { options, databases } = context;
     const { database } = user;
     const caches = databases.get(database, user.identity);
+    databases.recordOid(database, user.profile.databaseOid);
     const { classifier, queryTexts, catalog } = caches;
     const client = new ClientStream(socket);
     const state = createSessionState(
