@@ -273,6 +273,7 @@ export class ProxyServer {
       holds: this.#stats.holds,
       holdFailures: this.#stats.holdFailures,
       unreadableCatalogs: context?.databases.unreadableCount || undefined,
+      unusableReplicas: components?.router.checkReplicas(),
       stallingReplicas: context?.freshness.stallingReplicas,
       exhaustedServers: context?.pools.listExhaustedServers(),
       unreachableServers: context?.positions.unreachableServers,

@@ -3,7 +3,7 @@
 // multiplexed), the tracker of replica freshness, and the catalog caches. The router owns all knowledge about the
 // servers' data, so the proxy replaces it as a whole when the topology's `generation` changes.
 
-import { createSessionConsistencyState } from '@understudy/core/routing';
+import { createSessionConsistencyState, UnusableReplicas } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
 import { ConnectionRegistry } from './backend/connection-registry.ts';
 import type { ServerAddress } from './backend/socket.ts';
@@ -40,6 +40,8 @@ import { TopologyTracker } from './topology/topology-tracker.ts';
 
 /** Maximum time that startup waits for the servers to report their WAL positions. */
 const INITIAL_POSITIONS_TIMEOUT_MS = 500;
+/** A smaller lag cannot be measured by the polls, which are 200 ms apart. */
+const MIN_REPORTED_LAG_MS = 300;
 
 /** The state that a router shares with the routers in the proxy's other worker threads. */
 export interface RouterWorker {
@@ -83,6 +85,7 @@ export class Router {
   readonly #primaryStops: PrimaryStopDetector;
   readonly #sessions = new Set<Session>();
   readonly #onTopology: () => void;
+  readonly #unusableReplicas = new UnusableReplicas();
 
   constructor({
     signalClient,
@@ -184,6 +187,21 @@ export class Router {
   get serverAddresses(): readonly ServerAddress[] {
     const { primary, replicas } = this.context.topologyTracker.topology;
     return primary.kind === 'absent' ? replicas : [primary.server, ...replicas];
+  }
+
+  /** Returns `RouterTraffic.unusableReplicas`. Call this every second or so. */
+  checkReplicas(): Readonly<Record<string, string>> | undefined {
+    const { options, positions } = this.context;
+    const { topology, policy } = positions.view;
+    const allowedMs = { strong: 0, session: 0, bounded: options.maxLagMs, eventual: Infinity }[options.consistency];
+    const entries = topology.replicas.flatMap(({ id }) => {
+      const state = positions.serverStates.get(id)!;
+      const lagMs = topology.primary.kind === 'open' ? positions.lag.lagMs(state.position.lsn, state.observedAtMs) : 0;
+      const isBehind = lagMs > Math.max(allowedMs, options.freshWaitMs, MIN_REPORTED_LAG_MS);
+      const cause = this.#unusableReplicas.check(state, isBehind, policy.balance, performance.now());
+      return cause === null ? [] : [[id, cause]];
+    });
+    return entries.length === 0 ? undefined : Object.fromEntries(entries);
   }
 
   /** Creates a session for an authenticated client. The session starts serving when its `begin` method is called. */

@@ -45,5 +45,6 @@ export type * from './stats/statement-sample.ts';
 export * from './stats/traffic.ts';
 export * from './stats/unused-replicas.ts';
 export * from './topology.ts';
+export * from './unusable-replicas.ts';
 export * from './wait-queue.ts';
 export * from './xid-boundaries.ts';

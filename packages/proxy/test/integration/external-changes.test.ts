@@ -141,6 +141,32 @@ it.each(['a restored snapshot', 'a failover that lost WAL'])('G18: the replica s
   }
 });
 
+it('G14: a replica that cannot serve reads is an alarm until it can', { tags: 'slow' }, async () => {
+  const servers = await open(3);
+  const [cutOff, paused, delayed] = [servers.replica, servers.replicas[1]!, servers.replicas[2]!];
+  await servers.proxy({ ...AS_APP, freshWaitMs: 50 });
+  const waitForUsable = (count: number) =>
+    until(
+      `${count} usable replicas`,
+      () => servers.describe().servers.filter(each => each.servesReads).length === count,
+    );
+  await waitForUsable(3);
+  await cutOff.server.stopReceivingWal(20_000);
+  await sql(paused, 'select pg_wal_replay_pause()');
+  await configure(delayed, { recovery_min_apply_delay: '1h' });
+  await sql(servers.primary, 'update t set i = 2');
+  await waitForUsable(0);
+  expect(servers.alarms()).toMatch(/does not receive.*\n.*is paused.*\n.*stays behind/);
+  await cutOff.server.streamFrom(
+    { ...addressOf(servers.primary), slotName: 'slot_n2', applicationName: 'n2_t1' },
+    20_000,
+  );
+  await sql(paused, 'select pg_wal_replay_resume()');
+  await configure(delayed, { recovery_min_apply_delay: '0' });
+  await waitForUsable(3);
+  expect(servers.alarms()).toBe('');
+});
+
 it('G6: a switchover closes no session whose last commit no standby had confirmed, unless it is lost', async () => {
   const servers = await open();
   const port = await servers.proxy();

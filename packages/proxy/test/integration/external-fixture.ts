@@ -53,7 +53,7 @@ export class ExternalServers {
     const addresses = [...this.replicas, this.primary].map(addressOf);
     const topology = createPolledTopology(options, source ?? { kind: 'addresses', addresses });
     await topology.start();
-    this.describe = () => topology.describeServers();
+    this.describe = () => topology.describeServers(proxy.stats().unusableReplicas);
     const proxy = new ProxyServer(options, topology);
     this.reload = next => proxy.reload(Object.assign(options, next));
     const { port } = await proxy.start();

@@ -94,8 +94,8 @@ export class PolledTopology implements ProxyTopologySource, RolePollerListener, 
     return this.#topology;
   }
 
-  describeServers(): ExternalClusterStatus {
-    return this.discovery.describe();
+  describeServers(unusableReplicas?: Readonly<Record<string, string>>): ExternalClusterStatus {
+    return this.discovery.describe(unusableReplicas);
   }
 
   subscribe(listener: (topology: Topology) => void): () => void {

@@ -33,7 +33,7 @@ export interface ProxyTopologySource extends TopologySource {
   /** Records that all updates up to `atMs` (on this process's clock) have been received. */
   confirmUpToDate(atMs: number): void;
   /** Present only for servers that Understudy does not manage. */
-  describeServers?(): ExternalClusterStatus;
+  describeServers?(unusableReplicas?: Readonly<Record<string, string>>): ExternalClusterStatus;
   stop(): void;
 }
 

@@ -69,6 +69,7 @@ const trafficSchema = objectOf<RouterTraffic>({
   holds: histogram,
   holdFailures: counts,
   unreadableCatalogs: count.optional(),
+  unusableReplicas: z.record(text, text).optional(),
   stallingReplicas: z.array(text).optional(),
   exhaustedServers: z.array(text).optional(),
   unreachableServers: z.record(text, text).optional(),

@@ -65,6 +65,7 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
     ...routerAlarms(inputs),
     ...members.flatMap(member => [...unreadableDataAlarms(inputs, member), ...memberAlarms(inputs, member.id)]),
   ];
+  otherAlarms.push(...unusedReplicaAlarms(inputs, members, otherAlarms));
   const alarms = [...storeAlarms(inputs), ...archiveAlarms(inputs), ...otherAlarms];
   const { outages = [] } = inputs.router;
   const ready = verdict === 'healthy' && outages.length === 0;
@@ -231,6 +232,20 @@ function routerAlarms({ router, state }: StatusInputs): readonly Alarm[] {
     ...(why ? [{ member, code: 'certificate-expires' satisfies AlarmCode, details: { why } }] : []),
     ...stalls,
   ];
+}
+
+/** Names the replicas that should serve reads and cannot, unless another alarm has the cause. */
+function unusedReplicaAlarms(
+  { router, state }: StatusInputs,
+  members: readonly MemberStatus[],
+  others: readonly Alarm[],
+): readonly Alarm[] {
+  return members.flatMap(({ id, replayPaused }) => {
+    const { applyDelayMs, readWeight, withoutReads } = state.members[id]!;
+    if (applyDelayMs > 0 || readWeight === 0 || withoutReads || others.some(({ member }) => member === id)) return [];
+    const why = replayPaused ? 'its replay is paused' : router.traffic?.unusableReplicas?.[id];
+    return why === undefined ? [] : [{ member: id, code: 'replica-unused' satisfies AlarmCode, details: { why } }];
+  });
 }
 
 function describeArchiveAlarm({ archive }: StatusInputs): readonly string[] {

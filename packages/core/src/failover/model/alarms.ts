@@ -58,6 +58,7 @@ export type AlarmCode =
   | 'catalog-unreadable'
   | 'connections-exhausted'
   | 'reads-stall'
+  | 'replica-unused'
   | ServerProblemAlarmCode;
 
 /** Alarms for problems that an agent finds on its own server. None of them triggers a failover. */
@@ -499,6 +500,12 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     effect: `${NOT_AFFECTED} Without a majority of the etcd nodes there is no failover.`,
     remedy: 'Start the node, or replace its machine. `understudy machine status` shows all nodes.',
     cleared: 'The etcd node {member} works again.',
+  },
+  'replica-unused': {
+    problem: 'The replica {member} cannot serve reads.',
+    effect: 'Writes continue, and other servers take its reads.',
+    remedy: 'Check its replay, its long queries, its free connections and its log (`understudy logs {member}`).',
+    cleared: 'The replica {member} serves reads again.',
   },
   'reads-stall': {
     problem: 'Reads hang on {member}, although they are quick on other servers and {member} answers health checks.',

@@ -40,6 +40,8 @@ interface DiscoveryFacts {
   readonly servers: readonly DiscoveredServer[];
   /** True if the replicas have left the incumbent. */
   readonly isDeposed: boolean;
+  /** See `RouterTraffic.unusableReplicas`. */
+  readonly unusableReplicas: Readonly<Record<string, string>>;
   readonly unreachable: readonly (readonly [address: string, reason: string])[];
   readonly refusals: DiscoveryFacts['unreachable'];
 }
@@ -71,14 +73,17 @@ export function describeExternalCluster(facts: DiscoveryFacts): ExternalClusterS
   const statuses = servers.map((server): ExternalServerStatus => {
     const { run, id, addresses, report } = server;
     const isReplica = report.role === 'replica';
+    const failure = facts.unusableReplicas[id];
     const obstacle = isReplica
       ? (findReplicaObstacle(server, servers, incumbent) ??
-        (incumbent && describeOlderTimeline(report, incumbent.report)))
+        (incumbent && describeOlderTimeline(report, incumbent.report)) ??
+        (failure ? `${failure}. Check its replay, its long queries, its free connections and its log.` : null))
       : null;
     // The remedy would send the replicas back to a deposed primary.
     if (obstacle !== null && !facts.isDeposed)
       alarms.push({ code: 'replica-unused', member: id, message: `${id} gets no reads: ${obstacle}` });
-    const servesReads = obstacle === null && topology.replicas.some(each => each.id === id);
+    const routable = topology.replicas.find(each => each.id === id);
+    const servesReads = obstacle === null && (routable?.weight ?? 0) > 0;
     const primaryLsn = primaryRun === null ? null : incumbent!.report.lsn;
     return {
       id,
@@ -86,7 +91,7 @@ export function describeExternalCluster(facts: DiscoveryFacts): ExternalClusterS
       role: isReplica ? 'replica' : run === primaryRun ? 'primary' : 'none',
       timeline: report.timeline,
       lagBytes:
-        servesReads && primaryLsn !== null && report.lsn !== null
+        routable?.timeline === incumbent?.report.timeline && primaryLsn !== null && report.lsn !== null
           ? lagBytes(endOfLastRecord(primaryLsn), report.lsn)
           : null,
       servesReads,

@@ -456,8 +456,9 @@ export class TopologyDiscovery {
     );
   }
 
-  describe(): ExternalClusterStatus {
+  describe(unusableReplicas: Readonly<Record<string, string>> = {}): ExternalClusterStatus {
     return describeExternalCluster({
+      unusableReplicas,
       topology: this.#topology,
       incumbent: this.#incumbent,
       servers: this.#listServers(),

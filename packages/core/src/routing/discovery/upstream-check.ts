@@ -15,7 +15,7 @@ const CATCH_UP_TOLERANCE_MS = 1_000;
 const GRACE_MS = 5_000;
 
 export type UpstreamCheck =
-  /** `stall` is set while the replica streams, is behind, and receives nothing. */
+  /** `stall` is set while the replica is behind and receives nothing. */
   | { readonly kind: 'confirmed'; readonly stall?: TimedLsn }
   /** The replica had WAL that the primary had not written. This holds until either end of the stream changes. */
   | { readonly kind: 'ahead'; readonly stream: string }
@@ -62,7 +62,7 @@ export function reviseUpstreamCheck(
   if (check.kind === 'ahead')
     return check.stream === stream ? check : { kind: 'unconfirmed', sinceMs: atMs, catchUps: 0 };
   if (check.kind === 'confirmed') {
-    if (receiverPid === null || received >= flushed) return { kind: 'confirmed' };
+    if (received >= flushed) return { kind: 'confirmed' };
     if (check.stall?.lsn !== received) return { kind: 'confirmed', stall: { lsn: received, atMs } };
     return replica.askedAtMs - check.stall.atMs > GRACE_MS
       ? { kind: 'unconfirmed', sinceMs: atMs, catchUps: 0 }

@@ -108,6 +108,8 @@ export interface RouterTraffic extends Readonly<Record<RouterCounterName, number
   readonly unreadableCatalogs?: number | undefined;
   /** The replicas that are ejected, or were recently, because their reads stall. Absent if there are none. */
   readonly stallingReplicas?: readonly string[] | undefined;
+  /** The replicas that have long been unable to serve reads, each with the cause. Absent if there are none. */
+  readonly unusableReplicas?: Readonly<Record<string, string>> | undefined;
   /** The servers for which clients have recently waited in vain for a connection. Absent if there are none. */
   readonly exhaustedServers?: readonly string[] | undefined;
   /**
@@ -144,6 +146,7 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
     holds: addHistograms(a.holds, b.holds),
     holdFailures: sumCountsByName(a.holdFailures, b.holdFailures),
     unreadableCatalogs: (a.unreadableCatalogs ?? 0) + (b.unreadableCatalogs ?? 0) || undefined,
+    unusableReplicas: (a.unusableReplicas ?? b.unusableReplicas) && { ...a.unusableReplicas, ...b.unusableReplicas },
     stallingReplicas: mergeNames(a.stallingReplicas, b.stallingReplicas),
     exhaustedServers: mergeNames(a.exhaustedServers, b.exhaustedServers),
     unreachableServers: (a.unreachableServers ?? b.unreachableServers) && {
@@ -231,6 +234,7 @@ export function withTrafficGaugesCleared(traffic: RouterTraffic): RouterTraffic 
     ...traffic,
     unreadableCatalogs: undefined,
     stallingReplicas: undefined,
+    unusableReplicas: undefined,
     exhaustedServers: undefined,
     unreachableServers: undefined,
     load: undefined,

@@ -256,6 +256,11 @@ describe('the upstream of a replica', () => {
     ['but not by other WAL', () => pair(50n).advance(...steps(i => [50 + 20 * i, 200 + 90 * i])), 'A replica-unused'],
     ['stays confirmed under lag', () => pair(100n).advance(...steps(i => [100 + i, 900])), 'A B'],
     ['is in doubt if nothing arrives', stalled, 'A replica-unused'],
+    [
+      'also without a stream',
+      () => pair(100n).stay(8, { a: { A: primary(1, { lsn: 200n }) }, b: { B: replica(1, { receiverPid: null }) } }),
+      'A replica-unused',
+    ],
     ['until it catches up', () => stalled().advance([200, 200]), 'A B'],
     ['is another server once it was ahead', overtaken, 'A replica-unused'],
     [

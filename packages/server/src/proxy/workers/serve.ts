@@ -158,7 +158,7 @@ function startStatsReports(
     const stats = {
       ...counters,
       load,
-      ...(topology.describeServers && { externalCluster: topology.describeServers() }),
+      ...(topology.describeServers && { externalCluster: topology.describeServers(counters.unusableReplicas) }),
     };
     const text = JSON.stringify(stats);
     if (text !== lastSent) send({ kind: 'stats', stats });
