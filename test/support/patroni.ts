@@ -1,7 +1,7 @@
 // Runs a Patroni cluster on this machine, as the starting point of adoption tests.
 
 import { type ChildProcess, spawn } from 'node:child_process';
-import { chownSync, closeSync, mkdirSync, mkdtempSync, openSync, rmSync, writeFileSync } from 'node:fs';
+import { chownSync, closeSync, mkdirSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { choosePostgresOsAccount, listServerProcesses, type OsAccount } from '@understudy/os';
@@ -60,15 +60,23 @@ export class PatroniCluster {
     );
   }
 
+  /** Adds keys to sections of a node's configuration file, and has Patroni read it. */
+  reconfigure({ file, agent }: Node, sections: Readonly<Record<string, object>>): void {
+    const config = JSON.parse(readFileSync(file, 'utf8'));
+    for (const [name, keys] of Object.entries(sections)) config[name] = { ...config[name], ...keys };
+    writeFileSync(file, JSON.stringify(config));
+    agent.kill('SIGHUP');
+  }
+
   /** Runs patronictl with the configuration of the first node. */
   patronictl(...args: string[]): Promise<ProcessResult> {
     return run('patronictl', ['-c', this.nodes[0]!.file, ...args], { env: { LC_ALL: 'C.UTF-8' } });
   }
 
-  /** Stops Patroni on every node with SIGTERM, as `systemctl stop` does. */
-  async stopPatroni(): Promise<void> {
+  /** Stops Patroni on the nodes with SIGTERM, as `systemctl stop` does. */
+  async stopPatroni(nodes = this.nodes): Promise<void> {
     await Promise.all(
-      this.nodes.map(async ({ agent }) => {
+      nodes.map(async ({ agent }) => {
         if (agent.exitCode !== null || agent.signalCode !== null) return;
         const ended = new Promise(resolve => agent.once('exit', resolve));
         agent.kill('SIGTERM');

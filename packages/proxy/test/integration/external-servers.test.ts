@@ -78,10 +78,7 @@ describe('a proxy that discovers the roles of external servers', () => {
     const api: Server = createServer((_request, response) => response.end(JSON.stringify({ members })));
     await new Promise<void>(resolve => api.listen(0, '127.0.0.1', resolve));
     fixture.addCleanup(() => new Promise(resolve => api.close(resolve)));
-    const apis = [
-      { host: '127.0.0.1', port: 1 },
-      { host: '127.0.0.1', port: (api.address() as AddressInfo).port },
-    ];
+    const apis = [1, (api.address() as AddressInfo).port].map(port => `http://127.0.0.1:${port}/cluster`);
     const c = await fixture.client(await fixture.proxy({}, { kind: 'patroni', apis }));
     await c.query('create table named(i int)');
     members.push(addressOf(fixture.replica));

@@ -1,38 +1,48 @@
 // Discovers the members of a Patroni cluster through its REST API.
 
-import { type Address, formatAddress, parsePatroniMembers } from '@understudy/core/routing';
+import { once } from 'node:events';
+import type { IncomingMessage } from 'node:http';
+import { type MemberAddress, parsePatroniMembers } from '@understudy/core/routing';
+import { readFile } from '@understudy/os/fs';
 
 const POLL_INTERVAL_MS = 2_000;
 const RESPONSE_TIMEOUT_MS = 2_000;
 const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
+
+export interface PatroniConfig {
+  /** The result of `parsePatroniApis`. */
+  readonly apis: readonly string[];
+  /** The paths of PEM files for HTTPS. Each request reads them, so that they can be renewed. */
+  readonly tlsFiles?: Readonly<Record<'ca' | 'cert' | 'key', string | undefined>>;
+}
 
 /**
  * Polls Patroni for the addresses of the cluster's members. Its leader only decides between two writable servers:
  * polling the servers directly shows a promotion sooner.
  */
 export class PatroniPoller {
-  readonly #apiAddresses: readonly Address[];
-  #lastMembersKey = '';
+  /** Why no API has answered the last poll, or null. */
+  failure: string | null = null;
+  readonly #config: PatroniConfig;
+  #members: readonly MemberAddress[] = [];
   #timer: NodeJS.Timeout | null = null;
   #stopped = false;
 
-  constructor(apiAddresses: readonly Address[]) {
-    this.#apiAddresses = apiAddresses;
+  constructor(config: PatroniConfig) {
+    this.#config = config;
   }
 
   /** Calls `onMembers` with the addresses, and again whenever they change. Resolves after the first poll. */
-  async start(onMembers: (addresses: readonly Address[]) => void): Promise<void> {
-    const addresses = await fetchPatroniMembers(this.#apiAddresses).catch(() => null);
-    if (this.#stopped) return;
-    const membersKey =
-      addresses
-        ?.map(each => JSON.stringify(each))
-        .sort()
-        .join() ?? this.#lastMembersKey;
-    if (addresses !== null && membersKey !== this.#lastMembersKey) {
-      this.#lastMembersKey = membersKey;
-      onMembers(addresses);
+  async start(onMembers: (addresses: readonly MemberAddress[]) => void): Promise<void> {
+    const previous = this.#members;
+    try {
+      this.#members = await fetchPatroniMembers(this.#config, previous);
+      this.failure = null;
+    } catch (error) {
+      this.failure = (error as Error).message;
     }
+    if (this.#stopped) return;
+    if (JSON.stringify(this.#members) !== JSON.stringify(previous)) onMembers(this.#members);
     this.#timer = setTimeout(() => void this.start(onMembers), POLL_INTERVAL_MS).unref();
   }
 
@@ -43,35 +53,39 @@ export class PatroniPoller {
 }
 
 /**
- * Queries the given Patroni API addresses in order, and returns the first non-empty list of members. If there is none,
- * rejects with the error from the last address.
+ * Queries the APIs in order, and returns the first non-empty result of `parsePatroniMembers`. If there is none, rejects
+ * with the error from the last API.
  */
-export async function fetchPatroniMembers(apiAddresses: readonly Address[]): Promise<readonly Address[]> {
-  let failure: Error = new Error('no API is named');
-  for (const apiAddress of apiAddresses) {
+export async function fetchPatroniMembers(
+  { apis, tlsFiles }: PatroniConfig,
+  previous: readonly MemberAddress[] = [],
+): Promise<readonly MemberAddress[]> {
+  let failure = 'no API is named';
+  for (const url of apis) {
     try {
-      const addresses = parsePatroniMembers(await fetchCluster(apiAddress));
+      const addresses = parsePatroniMembers(await fetchCluster(url, tlsFiles), previous);
       if (addresses.length > 0) return addresses;
-      failure = new Error(`${formatAddress(apiAddress)} names no members`);
+      failure = `${url} names no members`;
     } catch (error) {
-      const { message, cause } = error as Error;
-      failure = new Error(`${formatAddress(apiAddress)}: ${cause instanceof Error ? cause.message : message}`);
+      const { message, cause, code } = error as NodeJS.ErrnoException;
+      failure = `${url}: ${cause instanceof Error ? cause.message : message.trim() || code}`;
     }
   }
-  throw failure;
+  throw new Error(failure);
 }
 
-async function fetchCluster(apiAddress: Address): Promise<unknown> {
-  const response = await fetch(`http://${formatAddress(apiAddress)}/cluster`, {
-    signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS),
-  });
-  if (response.status !== 200) throw new Error(`status ${response.status}`);
-  const chunks: Uint8Array[] = [];
-  let bytes = 0;
-  for await (const chunk of response.body ?? []) {
-    bytes += (chunk as Uint8Array).length;
-    if (bytes > MAX_RESPONSE_BYTES) throw new Error('the answer is too long');
-    chunks.push(chunk as Uint8Array);
-  }
-  return JSON.parse(Buffer.concat(chunks).toString('utf8')) as unknown;
+async function fetchCluster(url: string, tlsFiles: PatroniConfig['tlsFiles']): Promise<unknown> {
+  const usesTls = url.startsWith('https:');
+  const { get } = usesTls ? await import('node:https') : await import('node:http');
+  const paths = usesTls && tlsFiles ? [tlsFiles.ca, tlsFiles.cert, tlsFiles.key ?? tlsFiles.cert] : [];
+  const [ca, cert, key] = await Promise.all(paths.map(async path => path && (await readFile(path, 'utf8'))));
+  const options = { ca, cert, key, agent: false, signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS) };
+  // An error after the headers also ends the body.
+  const request = get(url, options).on('error', () => undefined);
+  const [response] = (await once(request, 'response')) as [IncomingMessage];
+  let body = '';
+  for await (const text of response.setEncoding('utf8'))
+    if ((body += text).length > MAX_RESPONSE_BYTES) throw new Error('the answer is too long');
+  if (response.statusCode !== 200) throw new Error(`status ${response.statusCode}`);
+  return JSON.parse(body) as unknown;
 }

@@ -17,7 +17,7 @@ import { isLoginRevoked } from '../backend/login.ts';
 import { TlsRefused } from '../backend/tls.ts';
 import type { RouterOptions } from '../options.ts';
 import { AddressSurveyor, type AddressSurveyorOwner } from './address-surveyor.ts';
-import { PatroniPoller } from './patroni-poller.ts';
+import { type PatroniConfig, PatroniPoller } from './patroni-poller.ts';
 import {
   fetchRoleReport,
   NO_PRIMARY_POLL_INTERVAL_MS,
@@ -29,7 +29,7 @@ import type { ProxyTopologySource } from './source.ts';
 /** Specifies how to find the servers of an unmanaged cluster: from a list of addresses, or from Patroni's REST API. */
 export type ServerDiscoveryConfig =
   | { readonly kind: 'addresses'; readonly addresses: readonly Address[] }
-  | { readonly kind: 'patroni'; readonly apis: readonly Address[] };
+  | ({ readonly kind: 'patroni' } & PatroniConfig);
 
 /** Maximum time that `start` waits for unresponsive servers. */
 const STARTUP_TIMEOUT_MS = 2_000;
@@ -49,7 +49,7 @@ export function createPolledTopology(
     case 'addresses':
       return new PolledTopology(options, discovery.addresses, null, onSeveralPrimaries);
     case 'patroni':
-      return new PolledTopology(options, [], new PatroniPoller(discovery.apis), onSeveralPrimaries);
+      return new PolledTopology(options, [], new PatroniPoller(discovery), onSeveralPrimaries);
     default:
       return discovery satisfies never;
   }
@@ -95,7 +95,10 @@ export class PolledTopology implements ProxyTopologySource, RolePollerListener, 
   }
 
   describeServers(unusableReplicas?: Readonly<Record<string, string>>): ExternalClusterStatus {
-    return this.discovery.describe(unusableReplicas);
+    const status = this.discovery.describe(unusableReplicas);
+    if (!this.#patroni?.failure) return status;
+    const message = `Patroni cannot be reached, so the proxy keeps its last list of members: ${this.#patroni.failure}.`;
+    return { ...status, alarms: [...status.alarms, { code: 'address-unreachable', member: 'Patroni', message }] };
   }
 
   subscribe(listener: (topology: Topology) => void): () => void {

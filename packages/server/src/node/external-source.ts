@@ -119,5 +119,5 @@ function logIfChanged(message: string, previousMessage: string, info: (message: 
 async function discoverServerAddresses(discovery: ServerDiscoveryConfig): Promise<readonly Address[] | string> {
   return discovery.kind === 'addresses'
     ? discovery.addresses
-    : await fetchPatroniMembers(discovery.apis).catch((error: Error) => error.message);
+    : await fetchPatroniMembers(discovery).catch((error: Error) => error.message);
 }

@@ -23,6 +23,7 @@ export interface DiscoveredServer {
   readonly isRetired: boolean;
   /** True if Patroni names the server as its leader. */
   readonly isLeader: boolean;
+  readonly withoutReads: boolean;
   readonly upstream: UpstreamCheck['kind'];
 }
 

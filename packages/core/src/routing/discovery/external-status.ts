@@ -80,10 +80,10 @@ export function describeExternalCluster(facts: DiscoveryFacts): ExternalClusterS
         (failure ? `${failure}. Check its replay, its long queries, its free connections and its log.` : null))
       : null;
     // The remedy would send the replicas back to a deposed primary.
-    if (obstacle !== null && !facts.isDeposed)
+    if (obstacle !== null && !facts.isDeposed && !server.withoutReads)
       alarms.push({ code: 'replica-unused', member: id, message: `${id} gets no reads: ${obstacle}` });
     const routable = topology.replicas.find(each => each.id === id);
-    const servesReads = obstacle === null && (routable?.weight ?? 0) > 0;
+    const servesReads = obstacle === null && routable !== undefined;
     const primaryLsn = primaryRun === null ? null : incumbent!.report.lsn;
     return {
       id,

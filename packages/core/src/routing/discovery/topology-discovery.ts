@@ -2,7 +2,7 @@
 // run (`SERVER_RUN_QUERY`), because an address may lead to several servers, or to another one than a moment ago.
 
 import type { Lsn } from '../../cluster/lsn.ts';
-import { type Address, formatAddress } from '../address.ts';
+import { formatAddress } from '../address.ts';
 import type { PrimaryState, RoutableServer, Topology } from '../topology.ts';
 import {
   choosePrimary,
@@ -38,7 +38,7 @@ interface KnownServer extends TimedReport {
 }
 
 interface KnownAddress {
-  readonly address: Address;
+  readonly address: MemberAddress;
   /** The most servers that the address has led to at once. */
   maxServers: number;
   /** The IP addresses that the last survey has reached, and since when all surveys have reached the same. */
@@ -85,7 +85,6 @@ export class TopologyDiscovery {
         })
     | null = null;
   #deposingTimeline: number | null = null;
-  #leaderAddresses: readonly string[] = [];
   /** True if the incumbent still answers on an open connection, but its last address leads to a deposed primary. */
   #isIncumbentDisplaced = false;
   #settling: { readonly run: string; readonly sinceMs: number } | null = null;
@@ -138,12 +137,11 @@ export class TopologyDiscovery {
 
   /** Replaces the list of addresses. */
   setAddresses(addresses: readonly MemberAddress[]): void {
-    this.#leaderAddresses = addresses.filter(({ isLeader }) => isLeader).map(formatAddress);
     const previous = this.#addresses;
     this.#addresses = new Map(
       addresses.map(address => {
         const key = formatAddress(address);
-        return [key, previous.get(key) ?? { address, maxServers: 1, rivalTimeline: null, failure: null }];
+        return [key, { maxServers: 1, rivalTimeline: null, failure: null, ...previous.get(key), address }];
       }),
     );
     for (const key of previous.keys())
@@ -289,12 +287,13 @@ export class TopologyDiscovery {
       const isRival =
         this.#rivalRuns.has(run) ||
         addresses.some(each => this.#addresses.get(each)!.rivalTimeline === report.timeline);
-      const isLeader = this.#leaderAddresses.some(address => routes.has(address));
+      const isLeader = addresses.some(each => this.#addresses.get(each)!.address.isLeader);
       return {
         run,
         id,
         addresses,
         isLeader,
+        withoutReads: addresses.some(each => this.#addresses.get(each)!.address.withoutReads),
         report,
         upstream: upstream.kind,
         isRival,
@@ -375,6 +374,7 @@ export class TopologyDiscovery {
     const servers = this.#listServers();
     const replicas = servers.filter(
       server =>
+        !server.withoutReads &&
         server.report.role === 'replica' &&
         findReplicaObstacle(server, servers, this.#incumbent) === null &&
         !this.#isPending(server),

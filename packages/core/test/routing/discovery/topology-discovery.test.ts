@@ -6,6 +6,7 @@ import {
   listMissingFunctions,
   parseAddress,
   parseAddresses,
+  parsePatroniApis,
   parsePatroniMembers,
   parseServerRole,
   type ServerRoleReport,
@@ -418,6 +419,21 @@ describe('addresses', () => {
   it('removes duplicates from a list', () => {
     expect(parseAddresses('db1, db2:5433,db1:5432').map(formatAddress)).toEqual(['db1:5432', 'db2:5433']);
     expect(() => parseAddresses('db1,,db2')).toThrow(/"" is not/);
+  });
+
+  it("parses the addresses of Patroni's API", () => {
+    expect(parsePatroniApis('a, https://b:1/')).toEqual(['http://a:8008/cluster', 'https://b:1/cluster']);
+    expect(() => parsePatroniApis('postgres://a')).toThrow(/http or https/);
+  });
+
+  it.each([
+    ['leader', true, 2],
+    ['replica', false, 2],
+    ['leader', false, 1],
+  ])('with a %s left and pause %s, Patroni has %i members', (role, pause, count) => {
+    expect(
+      parsePatroniMembers({ members: [{ host: 'b', port: 1, role }], pause }, [{ host: 'a', port: 1 }]),
+    ).toHaveLength(count);
   });
 
   it('parses the members in a Patroni response, and returns none for other bodies', () => {

@@ -3,7 +3,7 @@
 
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { formatAddress, PATRONI_PORT, parseAddresses } from '@understudy/core/routing';
+import { formatAddress, parsePatroniApis } from '@understudy/core/routing';
 import type { ServerDiscoveryConfig } from '@understudy/router';
 import type { ExternalCredentials } from '../../node/external-source.ts';
 import { type LoadedSettings, loadSettings, pickSettingFlags } from '../../settings/load.ts';
@@ -33,7 +33,10 @@ export interface ExternalServers {
  * Returns the external servers named by the flags or the environment, or null if there are none. Throws `bad-option` or
  * `bad-usage`.
  */
-export function parseExternalServers({ env }: CommandContext, options: ProxyCommandOptions): ExternalServers | null {
+export function parseExternalServers(
+  { env, cwd }: CommandContext,
+  options: ProxyCommandOptions,
+): ExternalServers | null {
   const { servers, patroni, config } = options;
   if (servers !== undefined && patroni !== undefined)
     throw new UnderstudyError('bad-usage', {
@@ -45,8 +48,19 @@ export function parseExternalServers({ env }: CommandContext, options: ProxyComm
   // Understudy manages.
   const list = servers ?? (config === undefined ? env['UNDERSTUDY_SERVERS'] || undefined : undefined);
   try {
-    if (patroni !== undefined)
-      return { option, source: { kind: 'patroni', apis: parseAddresses(patroni, PATRONI_PORT) }, entries: [] };
+    if (patroni !== undefined) {
+      // These are patronictl's variables. The router's process does not inherit that of Node.js.
+      const [ca, cert, key] = [
+        env['PATRONI_CTL_CACERT'] || env['NODE_EXTRA_CA_CERTS'],
+        env['PATRONI_CTL_CERTFILE'],
+        env['PATRONI_CTL_KEYFILE'],
+      ].map(path => (path ? resolve(cwd, path) : undefined));
+      return {
+        option,
+        source: { kind: 'patroni', apis: parsePatroniApis(patroni), tlsFiles: { ca, cert, key } },
+        entries: [],
+      };
+    }
     if (list === undefined) return null;
     const entries = parseServerList(list, env);
     const unique = new Map(entries.flatMap(({ addresses }) => addresses).map(each => [formatAddress(each), each]));

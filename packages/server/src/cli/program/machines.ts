@@ -45,7 +45,7 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
     )
     .option(
       '--patroni <addresses>',
-      'comma-separated addresses of the REST API of a Patroni cluster, instead of --servers',
+      'comma-separated addresses or https:// URLs of the REST API of a Patroni cluster, instead of --servers',
     )
     .option(
       '--router-user <role>',
