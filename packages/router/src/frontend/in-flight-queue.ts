@@ -31,6 +31,7 @@ import { RESULT_TYPE_CHANGED_FRAME } from '../requests/prepare.ts';
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
 import {
+  EXPORT_BYTES,
   hasFailedInParseAnalysis,
   type InFlightRequest,
   isPreResultMessage,
@@ -55,8 +56,6 @@ export const RESERVED_NAME_SQLSTATE = '42602';
 
 /** For a request that commits, up to this many bytes of the response are withheld until the commit is confirmed. */
 const MAX_WITHHELD_BYTES = 64 * 1024;
-/** A paged read with a longer response runs on the primary, where the response need not be withheld. */
-const MAX_PAGED_READ_BYTES = 1024 * 1024;
 /** A notice may report the progress of a long statement, so it is not withheld for longer than this. */
 const MAX_NOTICE_DELAY_MS = 1_000;
 
@@ -79,7 +78,7 @@ export interface InFlightObserver {
   onReadyForQueryForwarded(entry: InFlightRequest, status: TransactionStatus): void;
   /** A replica rejected a request that the primary may accept. Returns null if the client should get the error. */
   onReplicaRefusal(entry: InFlightRequest, cause: ErrorFields): AttemptOutcome | null;
-  /** A replica's response to a paged read is discarded for a retry; see `InFlightRequest.leadingPortal`. */
+  /** A replica's response is discarded for a retry; see `leadingPortal` and `withholdsRows` of `InFlightRequest`. */
   onRowLimitExceeded(entry: InFlightRequest): AttemptOutcome;
   /** A request failed because of state that earlier clients left on the connection. The request will be retried. */
   onDirtyConnection(entry: InFlightRequest): void;
@@ -200,13 +199,12 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     entry.bytes += end - start;
     if (type === BackendMessageType.dataRow && entry.request.description?.soleEffect)
       recordCallResult(entry, chunk, start, end);
-    const isPaged = entry.leadingPortal === 'paged';
-    if (isPaged && (entry.wasSuspended || entry.bytes > MAX_PAGED_READ_BYTES))
+    if (entry.withholdsRows && (entry.bytes > EXPORT_BYTES || (entry.wasSuspended && entry.leadingPortal === 'paged')))
       return this.markForRetry(this.#observer.onRowLimitExceeded(entry));
     if (entry.withheldMessages !== null) {
       if (
         isPreResultMessage(type) ||
-        isPaged ||
+        entry.withholdsRows ||
         ((entry.commit !== null || !entry.request.complete) && entry.bytes <= MAX_WITHHELD_BYTES)
       ) {
         entry.withheldMessages = append(entry.withheldMessages, { type, chunk, start, end });

@@ -8,6 +8,8 @@
 //   partitions, including those that its queries prune, so that replay waits.
 // - DROP INDEX waits for locks on the table before writers stop updating the index. The session makes its backend read
 //   the invalidation of its cached plans before each new snapshot.
+//
+// Without hot_standby_feedback, only a holder keeps VACUUM from removing the rows that a replica's snapshot needs.
 
 import { performance } from 'node:perf_hooks';
 import { mayUsePrimary, routeReason } from '@understudy/core/routing';
@@ -21,6 +23,7 @@ import type { SnapshotHolder } from '../pool/snapshot-holders.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { sendInternalExtendedCommand } from '../requests/internal-commands.ts';
+import { EXPORT_BYTES } from '../state/in-flight-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { InFlightQueue } from './in-flight-queue.ts';
 import type { SessionContext } from './session-context.ts';
@@ -29,8 +32,6 @@ import type { SessionContext } from './session-context.ts';
 const MAX_PARTITIONED_TABLES = 100;
 /** A read or a transaction counts as long from this duration on. */
 const LONG_READ_MS = 1_000;
-/** A long read with a response of this size has usually delivered rows before it ends, and cannot be retried then. */
-const EXPORT_BYTES = 1024 ** 2;
 /** Looking up any table by name reads the pending invalidations (relation_openrv_extended in relation.c). */
 const READ_INVALIDATIONS_SQL = 'SELECT FROM pg_catalog.pg_am WHERE false';
 /** Returns no rows, and is allowed on any server and in any transaction. */
@@ -43,7 +44,10 @@ const parsesItsOnlyQuery = ({ messages, statements, texts }: ClientRequest): boo
   texts.length === 1 &&
   texts[0]!.parsed.referencedNames.relations.length > 0;
 
-const isCopy = ({ kind }: ClientRequest['statements'][number]): boolean => kind === 'copy';
+/** Returns true for COPY, and for a portal that the client reads in parts before its Sync, as pg-cursor does. */
+const isStreamed = (request: ClientRequest): boolean =>
+  request.statements.some(({ kind }) => kind === 'copy') ||
+  (!request.complete && describeRequest(request).mayFetchFromPortalLater);
 
 interface Dependencies {
   readonly context: SessionContext;
@@ -75,6 +79,22 @@ export class SnapshotProtection {
     return this.#holder !== null;
   }
 
+  get #lacksFeedback(): boolean {
+    return this.#dependencies.context.topologyTracker.topology.exportObstacle === 'no-standby-feedback';
+  }
+
+  /** False if the user has asked for a replica. */
+  get #mayDivert(): boolean {
+    const { context, state, user } = this.#dependencies;
+    const { view } = context.positions;
+    return mayUsePrimary(view, state.routerSettings.route) && !view.policy.roleReplicas.has(user.identity.user);
+  }
+
+  /** See `SendFacts.expectsCancels`. */
+  get expectsCancels(): boolean {
+    return this.#lacksFeedback && this.#mayDivert;
+  }
+
   get awaitsHolder(): boolean {
     return this.#holder?.state === 'opening';
   }
@@ -95,19 +115,20 @@ export class SnapshotProtection {
       this.release();
     }
     this.#reader = reader;
-    // A switchover waits for the snapshots on replicas, so a new one waits for the next primary.
+    if (state.status === 'E') return null;
+    const needsRowsKept = this.#lacksFeedback && this.#keepsSnapshot(request);
+    // A switchover waits for the snapshots on replicas, so a new one waits for the next primary. A primary that the
+    // router cannot reach may still run VACUUM.
     if (
-      primary.kind === 'draining' &&
-      state.status !== 'E' &&
-      !state.hasSnapshotOnReplica &&
-      this.#hasTransactionSnapshot(request)
+      (primary.kind === 'draining' && !state.hasSnapshotOnReplica && this.#hasTransactionSnapshot(request)) ||
+      (primary.kind === 'absent' && needsRowsKept && this.#hasTransactionSnapshot(request))
     ) {
       if (inFlight.size > 0) return 'blocked';
       request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('snapshot-unprotected') });
       return Promise.resolve();
     }
     // Without a primary, no index is being built.
-    if (primary.kind !== 'open' || state.status === 'E' || !this.#plansUnderOldSnapshot(request)) return null;
+    if (primary.kind !== 'open' || !(needsRowsKept || this.#plansUnderOldSnapshot(request))) return null;
     const partitionedTables = this.#findPartitionedTables(request);
     const canLockPartitions =
       partitionedTables.length <= (describeRequest(request).mustRunBeforeFirstSnapshot ? 0 : MAX_PARTITIONED_TABLES);
@@ -128,8 +149,8 @@ export class SnapshotProtection {
   async #awaitHolder(request: ClientRequest, hasSnapshot: boolean, previous: SnapshotHolder | null): Promise<void> {
     const holder = this.#holder;
     await holder?.opened;
-    if (holder?.state === 'open' && (!hasSnapshot || (previous !== null && (await holder.canReplace(previous)))))
-      return;
+    const mayReplace = previous !== null && !this.#lacksFeedback;
+    if (holder?.state === 'open' && (!hasSnapshot || (mayReplace && (await holder.canReplace(previous))))) return;
     if (this.#holder === holder) this.release();
     request.progress.recordAttempt({ kind: 'needs-primary', reason: routeReason('snapshot-unprotected') });
   }
@@ -158,7 +179,7 @@ export class SnapshotProtection {
 
   /** Returns true if the request, or the transaction that it begins on a replica, will probably hold replay back. */
   isLong(request: ClientRequest): boolean {
-    if (request.statements.some(isCopy)) return true;
+    if (isStreamed(request)) return true;
     const outlivesStatement = this.#dependencies.state.transaction !== null && this.#outlivesStatement(request);
     return request.texts.some(
       ({ runStats }) =>
@@ -169,11 +190,14 @@ export class SnapshotProtection {
 
   /** Returns true for a long read that could not be retried if its replica cancelled it. */
   isExport(request: ClientRequest): boolean {
+    const isLarge = request.texts.some(({ runStats }) => runStats.meanResponseBytes >= EXPORT_BYTES);
+    // These responses cannot be withheld until they are complete.
+    if (this.#lacksFeedback && (isLarge || !request.complete)) return true;
     return (
       this.isLong(request) &&
-      (request.statements.some(isCopy) ||
-        (this.#dependencies.state.transaction !== null && this.#outlivesStatement(request)) ||
-        request.texts.some(({ runStats }) => runStats.meanResponseBytes >= EXPORT_BYTES))
+      (isLarge ||
+        isStreamed(request) ||
+        (this.#dependencies.state.transaction !== null && this.#outlivesStatement(request)))
     );
   }
 
@@ -182,15 +206,9 @@ export class SnapshotProtection {
    * has asked for a replica. Returns what `prepare` returns.
    */
   divertExport(request: ClientRequest): Promise<void> | 'blocked' | null {
-    const { context, state, inFlight, user } = this.#dependencies;
+    const { context, state, inFlight } = this.#dependencies;
     const transaction = this.#outlivesStatement(request) ? state.transaction : null;
-    const { view } = context.positions;
-    if (
-      !this.isExport(request) ||
-      !mayUsePrimary(view, state.routerSettings.route) ||
-      view.policy.roleReplicas.has(user.identity.user)
-    )
-      return null;
+    if (!this.isExport(request) || !this.#mayDivert) return null;
     if (inFlight.size > 0) return 'blocked';
     this.release();
     // The transaction is timed there too, so that the next one may use a replica if this one is short.
@@ -244,6 +262,14 @@ export class SnapshotProtection {
       request.effects.some(({ kind }) => kind === 'declare-cursor') ||
       (!this.#dependencies.state.isTransactionWritable && describeRequest(request).mayFetchFromPortalLater)
     );
+  }
+
+  /** Returns true if the request's queries use a snapshot that lasts for as long as the client likes. */
+  #keepsSnapshot(request: ClientRequest): boolean {
+    const { state } = this.#dependencies;
+    if (!this.#runsQueries(request)) return false;
+    if (this.#hasTransactionSnapshot(request) || isStreamed(request)) return true;
+    return state.transaction !== null && this.#outlivesStatement(request) && state.classifyRead(request) === null;
   }
 
   /** Returns true if a query may be planned long after its snapshot was taken. */

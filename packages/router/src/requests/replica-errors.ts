@@ -3,30 +3,14 @@
 import type { ErrorFields } from '@understudy/wire';
 
 /**
- * Errors that a replica may return where the primary would not. They include an attempted write (25006), a recovery
- * conflict (40001, 40P01), a server that is stopping or starting (57P01, 57P03), missing or corrupt files (58P01,
- * 58030, XX001, XX002), a function unavailable during recovery (55000), a full disk or too many open files (53100,
- * 53000), a cursor that the session holds on the primary (34000), an attempt to make the transaction writable (25001),
- * and the name of a setting whose prefix another client's library has reserved (42602).
+ * Errors that a replica may return where the primary would not. Whole classes concern the server and not the statement:
+ * recovery conflicts (40), a lack of resources (53), files (58), and internal errors (XX), as for an index that was
+ * dropped concurrently. The others are an attempted write (25006), an attempt to make the transaction writable (25001),
+ * a feature unavailable during recovery (0A000, 55000), a server that is stopping or starting (57P01, 57P03), a cursor
+ * that the session holds on the primary (34000), and a setting whose prefix another client's library has reserved
+ * (42602).
  */
-const REPLICA_ERROR_CODES: ReadonlySet<string> = new Set([
-  '25001',
-  '25006',
-  '34000',
-  '40001',
-  '40P01',
-  '42602',
-  '0A000',
-  '53000',
-  '53100',
-  '55000',
-  '57P01',
-  '57P03',
-  '58P01',
-  '58030',
-  'XX001',
-  'XX002',
-]);
+const REPLICA_ERROR_CODE = /^(?:40|53|58|XX|2500[16]|0A000|55000|57P0[13]|34000|42602)/;
 
 /**
  * A file permission error has the same SQLSTATE as a missing SQL privilege (errcode_for_file_access in elog.c). The
@@ -46,7 +30,7 @@ const STORAGE_SOURCE_FILES: ReadonlySet<string> = new Set([
 /** Returns true if a read that failed with this error on a replica should be retried on the primary. */
 export function isReplicaSpecificError({ code, others }: ErrorFields): boolean {
   return (
-    REPLICA_ERROR_CODES.has(code) ||
+    REPLICA_ERROR_CODE.test(code) ||
     (code === INSUFFICIENT_PRIVILEGE && STORAGE_SOURCE_FILES.has(others?.get(SOURCE_FILE_FIELD) ?? ''))
   );
 }

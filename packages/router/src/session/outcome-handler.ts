@@ -275,8 +275,13 @@ export class RequestOutcomeHandler implements InFlightObserver {
     return learnFromReplicaRefusal(this.#components, request, connection, cause);
   }
 
-  onRowLimitExceeded({ request }: InFlightRequest): AttemptOutcome {
-    this.#components.context.stats.countRetry('moved');
+  onRowLimitExceeded({ request, connection, leadingPortal }: InFlightRequest): AttemptOutcome {
+    const { context } = this.#components;
+    context.stats.countRetry('moved');
+    if (leadingPortal !== 'paged') {
+      void connection.cancel(context.options.connectTimeoutMs);
+      return { kind: 'needs-primary', reason: routeReason('no-standby-feedback') };
+    }
     for (const { runStats } of request.executedTexts) runStats.exceedsRowLimit = true;
     return { kind: 'needs-primary', reason: routeReason('transaction-portal') };
   }

@@ -93,6 +93,7 @@ export class RequestSender {
       awaitsValidation: pendingRead !== null && pendingRead !== speculativeRead,
       mustReplay: state.needsReplay && !this.#preamble.isAllowed(request, connection),
       topology: context.topologyTracker.topology,
+      expectsCancels: this.#components.snapshots.expectsCancels,
     });
     const newRead = pendingRead === null ? speculativeRead : null;
     if (step.kind === 'await') return 'blocked';

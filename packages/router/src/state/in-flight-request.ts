@@ -81,6 +81,11 @@ export interface InFlightRequest {
    * withheld, and discarded if rows are left, because the client will fetch those and may write in between.
    */
   readonly leadingPortal: OpenPortals | null;
+  /**
+   * True if the whole response is withheld, so that the request can be retried until it is complete. A response of more
+   * than `EXPORT_BYTES` is discarded, and the request runs on the primary.
+   */
+  readonly withholdsRows: boolean;
   /** True if the request follows statements of the router that may fail; see backend/preamble.ts. */
   readonly hasPreamble: boolean;
   /** True if the response contains PortalSuspended. */
@@ -92,17 +97,20 @@ export interface InFlightRequest {
   readonly commit: PendingCommit | null;
 }
 
+/** A response of this size is streamed to the client, and cannot be retried then. */
+export const EXPORT_BYTES = 1_048_576;
+
 /** The decisions of `planSend` about a request. */
 export type SendPlan = Pick<
   InFlightRequest,
-  'statusBefore' | 'statusAfter' | 'commit' | 'isStandalone' | 'leadingPortal'
+  'statusBefore' | 'statusAfter' | 'commit' | 'isStandalone' | 'leadingPortal' | 'withholdsRows'
 > & { readonly mayRetry: boolean };
 
 export function createInFlightRequest(
   request: ClientRequest,
   connection: BackendConnection,
   reason: RouteReason,
-  { statusBefore, statusAfter, commit, isStandalone, leadingPortal, mayRetry }: SendPlan,
+  { statusBefore, statusAfter, commit, isStandalone, withholdsRows, leadingPortal, mayRetry }: SendPlan,
   hasPreamble: boolean,
   sentAtMs: number,
 ): InFlightRequest {
@@ -115,7 +123,7 @@ export function createInFlightRequest(
     reason,
     statusBefore,
     statusAfter,
-    withheldMessages: mayRetry || leadingPortal === 'paged' || commit !== null ? EMPTY_LIST : null,
+    withheldMessages: mayRetry || withholdsRows || commit !== null ? EMPTY_LIST : null,
     replacementError: null,
     willRetry: false,
     responseStarted: false,
@@ -132,6 +140,7 @@ export function createInFlightRequest(
     withheldCommandComplete: null,
     abortedByFatal: false,
     isStandalone,
+    withholdsRows,
     leadingPortal,
     hasPreamble,
     wasSuspended: false,

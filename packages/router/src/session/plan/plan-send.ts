@@ -21,6 +21,8 @@ export interface SendFacts {
   /** True if the transaction is on no server, and no preamble can open it. */
   readonly mustReplay: boolean;
   readonly topology: Topology;
+  /** True if any VACUUM may cancel a read on a replica, and the primary may take it instead. */
+  readonly expectsCancels?: boolean;
 }
 
 /** After any step but `send`, the request is planned again. */
@@ -96,6 +98,13 @@ export function planSend(
   const isRetryable =
     statusBefore === 'I' ? isReplica || request.kind === 'extended' : transaction?.replayDisabledReason === null;
   const statusAfter = description.statusAfter[statusBefore];
+  const mayRetry = isRetryable && (plan.canResend || !isReplica);
+  const mayMove =
+    isReplica &&
+    mayRetry &&
+    request.complete &&
+    description.onlyReads &&
+    (statusBefore === 'I' || leadingRead !== null);
   return {
     kind: 'send',
     statusBefore,
@@ -103,7 +112,9 @@ export function planSend(
     commit,
     isStandalone,
     leadingPortal: mayLeavePortal ? description.openPortals : null,
-    mayRetry: isRetryable && (plan.canResend || !isReplica),
+    withholdsRows:
+      (mayLeavePortal && description.openPortals === 'paged') || (mayMove && facts.expectsCancels === true),
+    mayRetry,
     opening: mustBegin
       ? 'begin'
       : !previous && !isStandalone && lacksSkippedSnapshot(description, state)
