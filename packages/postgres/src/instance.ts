@@ -12,6 +12,7 @@ export {
   rebuildCollationDependents,
 } from './instance/collations.ts';
 export { CorruptionScan } from './instance/corruption.ts';
+export { readWrongCopyMark } from './instance/database-copies.ts';
 export {
   findDataFault,
   findExitCause,

@@ -21,7 +21,7 @@ export {
   findArchiveResumePoint,
 } from './position.ts';
 export type * from './recovery-plan.ts';
-export { findWalEnd, listSourcesThatReach, planRecovery } from './recovery-plan.ts';
+export { collectSegments, findWalEnd, listSourcesThatReach, planRecovery } from './recovery-plan.ts';
 export {
   formatRecoveryTarget,
   formatRecoveryTargetTime,

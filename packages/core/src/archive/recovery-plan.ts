@@ -211,7 +211,7 @@ export function isBackupOnTimelineHistory(
  * timeline has been archived, an older timeline's segment is no substitute, because it holds changes that were
  * abandoned.
  */
-function collectSegments(
+export function collectSegments(
   listing: ArchiveListing,
   backup: ArchivedBackup,
   timeline: number,

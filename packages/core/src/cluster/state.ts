@@ -373,6 +373,8 @@ export interface MemberReport {
    * copy.
    */
   readonly isDamaged?: true;
+  /** Set if a whole database may be silently wrong (`findWrongDatabaseCopy`). The member votes, but is not promoted. */
+  readonly wrongCopy?: string;
   /**
    * Set if the cluster was paused in the last cluster state that this agent received. While the cluster is paused, the
    * agent does not kill its primary after losing contact with the store for longer than `leaseMs`.

@@ -1,6 +1,7 @@
 // PostgreSQL's write-ahead log as bytes: file names, pages and records. The server package supplies the bytes.
 
 export { crc32c } from './crc32c.ts';
+export { findWrongDatabaseCopy, isDatabaseFileCopy } from './database-copies.ts';
 export {
   isTimelineHistoryFileName,
   isWalSegmentName,

@@ -16,6 +16,7 @@ import { freeBuffer } from '@understudy/os';
 import { BackendMessageType, FRAME_HEADER_BYTES, FrameScanner } from '@understudy/wire';
 import pg from 'pg';
 import type { Connection } from '../client/connection.ts';
+import { queryDatabasesVersion } from '../instance/database-copies.ts';
 import type { Tablespace } from '../instance/tablespaces.ts';
 import { type BackupStreamEvent, BackupStreamReader, baseBackupCommand } from './backup-stream.ts';
 
@@ -41,6 +42,13 @@ export interface BackupSink {
 export interface BackupStart {
   readonly timeline: number;
   readonly lsn: Lsn;
+}
+
+/** The WAL that a backup needs. If `haveDatabasesChanged`, the caller must check it with `findWrongDatabaseCopy`. */
+interface BackupRange {
+  readonly startLsn: Lsn;
+  readonly endLsn: Lsn;
+  readonly haveDatabasesChanged: boolean;
 }
 
 /** An error of a callback ends the backup. */
@@ -77,15 +85,16 @@ const EXPECTED_SILENCE_TIMEOUT_MS = 15 * 60_000;
 
 /**
  * Runs BASE_BACKUP on a walsender connection and streams the backup into the sink. The socket is paused while the sink
- * is full, so only a few socket reads are buffered, however slow the disk is. Returns the position up to which the
- * backup needs the WAL. Throws `clone-failed` and any error of the sink.
+ * is full, so only a few socket reads are buffered, however slow the disk is. Throws
+ * `clone-failed` and any error of the sink.
  */
 export async function streamBaseBackup(
   connection: Connection,
   major: number,
   sink: BackupSink,
   { priorManifest, onStart, onProgress }: BaseBackupOptions,
-): Promise<Lsn> {
+): Promise<BackupRange> {
+  const databases = await queryDatabasesVersion(connection);
   const maxRateKb = await readMaxRateKb(connection);
   if (priorManifest) await uploadManifest(connection, priorManifest);
   const { client, stream } = connection;
@@ -155,7 +164,8 @@ export async function streamBaseBackup(
     stream.resume().setTimeout(0);
   });
   batcher.endArchive();
-  return positions[1]!.lsn;
+  const haveDatabasesChanged = databases !== (await queryDatabasesVersion(connection));
+  return { startLsn: positions[0]!.lsn, endLsn: positions[1]!.lsn, haveDatabasesChanged };
 }
 
 async function readMaxRateKb(connection: Connection): Promise<number> {

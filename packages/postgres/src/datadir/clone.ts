@@ -24,6 +24,7 @@ import {
   MANIFEST_LIMIT_BYTES,
   parseManifest,
 } from '../formats/backup-manifest.ts';
+import { findWrongCopyIn } from '../instance/database-copies.ts';
 import { sourceServerEndpoint } from '../instance/standby-source.ts';
 import { allocateTablespaceDirectory, type Tablespace } from '../instance/tablespaces.ts';
 import { type BackupSink, streamBaseBackup } from './base-backup.ts';
@@ -148,18 +149,21 @@ export async function receiveBaseBackup(
       connection.socket.destroy();
     };
     const tasks: Promise<unknown>[] = [sink.unpacked.catch(fail)];
-    await streamBaseBackup(connection, major, sink, {
+    const range = await streamBaseBackup(connection, major, sink, {
       onStart: (start, bytes) => {
         tasks.push(assertRoomFor(directory, bytes).catch(fail));
         tasks.push(wal.run(start, AbortSignal.any([failure.signal, ...(signal ? [signal] : [])])).catch(fail));
       },
       onProgress: progress => onProgress?.({ ...progress, receivedLsn: wal.receivedLsn }),
-    }).then(endLsn => {
+    }).then(result => {
       sink.end();
-      wal.stopAt(endLsn);
+      wal.stopAt(result.endLsn);
+      return result;
     }, fail);
     await Promise.all(tasks);
     failure.signal.throwIfAborted();
+    const copy = range?.haveDatabasesChanged && (await findWrongCopyIn(directory, range.startLsn, range.endLsn, major));
+    if (copy) throw new PostgresError('clone-unverified', `the backup must be taken again, because ${copy}`);
     return await sink.unpacked;
   });
 }

@@ -18,17 +18,21 @@ import { readWalSegmentBytes } from './wal-segments.ts';
  */
 export async function readWalEndFromFiles(dataDirectory: string): Promise<WalEnd | null> {
   const { redoLsn, systemId } = await readControlFile(dataDirectory);
+  const wal = await openWalDirectory(dataDirectory, systemId);
+  const end = await findEndOfRecords(wal, redoLsn);
+  // A concurrent restartpoint may have removed segments that had not been read yet.
+  const isRedoLsnUnchanged = (await readControlFile(dataDirectory)).redoLsn === redoLsn;
+  return end !== null && isRedoLsnUnchanged && isWithinTimelineRange(wal.lineage, end) ? end : null;
+}
+
+export async function openWalDirectory(dataDirectory: string, systemId: string): Promise<WalDirectory> {
   const { newestTimeline } = await summarizeHistoryFiles(dataDirectory);
   const lineage = [
     ...(await readTimelineHistory(dataDirectory, newestTimeline)),
     { timeline: newestTimeline, endLsn: null },
   ];
   const directory = join(dataDirectory, 'pg_wal');
-  const segmentBytes = await readWalSegmentBytes(directory, await readdir(directory));
-  const end = await findEndOfRecords(new WalDirectory(directory, lineage, systemId, segmentBytes), redoLsn);
-  // A concurrent restartpoint may have removed segments that had not been read yet.
-  const isRedoLsnUnchanged = (await readControlFile(dataDirectory)).redoLsn === redoLsn;
-  return end !== null && isRedoLsnUnchanged && isWithinTimelineRange(lineage, end) ? end : null;
+  return new WalDirectory(directory, lineage, systemId, await readWalSegmentBytes(directory, await readdir(directory)));
 }
 
 /**
@@ -134,14 +138,14 @@ interface Chunk {
 /** Reads the WAL in a directory along the history that leads to the newest timeline. */
 export class WalDirectory {
   readonly #directory: string;
-  readonly #lineage: TimelineLineage;
+  readonly lineage: TimelineLineage;
   readonly #systemId: string;
   readonly #segmentBytes: bigint;
   #chunk: Chunk | null = null;
 
   constructor(directory: string, lineage: TimelineLineage, systemId: string, segmentBytes: number) {
     this.#directory = directory;
-    this.#lineage = lineage;
+    this.lineage = lineage;
     this.#systemId = systemId;
     this.#segmentBytes = BigInt(segmentBytes);
   }
@@ -153,21 +157,26 @@ export class WalDirectory {
 
   /** Yields the records starting at `from`. Stops at the first record that is incomplete or invalid. */
   async *readRecords(from: Lsn): AsyncGenerator<WalRecord, void> {
+    for await (const records of this.readBatches(from)) yield* records;
+  }
+
+  /** Like {@link readRecords}, but faster. The caller must read each batch to its end before it asks for the next. */
+  async *readBatches(from: Lsn): AsyncGenerator<Iterable<WalRecord>, void> {
     const reader = new WalRecordReader(from, Number(this.#segmentBytes), this.#systemId);
     while (!reader.hasStopped) {
       const chunkLsn = reader.lsn - (reader.lsn % CHUNK_BYTES);
       if (this.#chunk?.lsn !== chunkLsn) this.#chunk = await this.#readChunk(chunkLsn);
       // A file that is still being copied can be shorter than a segment.
       if (this.#chunk === null || reader.lsn >= chunkLsn + BigInt(this.#chunk.bytes.length)) return;
-      yield* reader.read(this.#chunk.bytes, chunkLsn);
+      yield reader.read(this.#chunk.bytes, chunkLsn);
     }
   }
 
   /** Reads from the newest timeline that has this segment, as recovery does (XLogFileReadAnyTLI). */
   async #readChunk(lsn: Lsn): Promise<Chunk | null> {
     const segment = lsn / this.#segmentBytes;
-    for (const [index, { timeline }] of [...this.#lineage.entries()].reverse()) {
-      const begin = this.#lineage[index - 1]?.endLsn ?? 0n;
+    for (const [index, { timeline }] of [...this.lineage.entries()].reverse()) {
+      const begin = this.lineage[index - 1]?.endLsn ?? 0n;
       if (segment < begin / this.#segmentBytes) continue;
       const bytes = await readFileChunk(
         join(this.#directory, walSegmentName(timeline, lsn, Number(this.#segmentBytes))),

@@ -35,6 +35,7 @@ import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 import { readLogicalSlotFiles } from '../formats/slot-files.ts';
 import { readStoppedPrimaryTimeline } from '../formats/timeline-files.ts';
 import type { PostgresProvider } from '../install/provider.ts';
+import { queryDatabasesVersion } from './database-copies.ts';
 import { fenceServer } from './fence.ts';
 import {
   buildLogCollectorArgs,
@@ -555,6 +556,11 @@ export class PostgresServer {
   /** Forces a checkpoint. Used after a promotion, so that a restart sees the new timeline. */
   async checkpoint(timeoutMs: number): Promise<void> {
     await this.#withConnection(timeoutMs, connection => connection.query('CHECKPOINT'));
+  }
+
+  /** See `queryDatabasesVersion`. */
+  async readDatabasesVersion(timeoutMs: number): Promise<string> {
+    return await this.#maintenanceConnections.use(this.endpoint, 'cached', timeoutMs, queryDatabasesVersion);
   }
 
   /**

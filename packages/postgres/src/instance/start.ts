@@ -14,6 +14,7 @@ import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 import { convertFailoverSlotsToCopies, recordFormerPrimarySlots, removeSlotFiles } from '../formats/slot-files.ts';
 import { removeUnusedTimelinePlaceholders } from '../formats/timeline-files.ts';
 import { removeIncompleteFirstSegments } from '../formats/wal-reader.ts';
+import { markWrongCopy } from './database-copies.ts';
 import { fenceServer } from './fence.ts';
 import { writeReplicationSettings } from './replication.ts';
 
@@ -48,6 +49,7 @@ export async function prepareServerStart(spec: ServerSpec, startRole: ServerStar
   await clearLeftoverProcessesAndPidFile(dataDirectory);
   await removeUnusedTimelinePlaceholders(dataDirectory);
   if (startRole.role === 'replica') await removeIncompleteFirstSegments(dataDirectory);
+  await markWrongCopy(spec);
   await Promise.all([reconcileHbaRules(spec), restorePostgresqlConfIncludes(spec)]);
   await writeReplicationSettings(spec, {
     synchronousNames: startRole.role === 'primary' ? startRole.synchronousNames : { kind: 'blocked' },

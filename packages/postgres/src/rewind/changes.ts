@@ -4,6 +4,7 @@
 import { PostgresError } from '@understudy/core/cluster';
 import {
   decodeRecordBody,
+  isDatabaseFileCopy,
   type RecordBody,
   type RelationKey,
   RMGR,
@@ -15,7 +16,6 @@ import {
 /** Record types, from pg_control.h, storage_xlog.h and dbcommands_xlog.h. */
 const XLOG = { shutdownCheckpoint: 0x00, onlineCheckpoint: 0x10, parameterChange: 0x60, fullPageWritesChange: 0x80 };
 const STORAGE = { create: 0x10, truncate: 0x20 };
-const DATABASE_FILE_COPY = 0x00;
 /** This flag means that the record changes files in a way that its block references do not show. */
 const XLR_SPECIAL_REL_UPDATE = 0x01;
 
@@ -66,10 +66,9 @@ export function assertNotCommitOfPreCheckpointXid(record: WalRecord, checkpointX
  * a tablespace. Replaying such a record acts on a whole directory (dbase_redo, tblspc_redo). After a rewind, that
  * directory no longer has the content it had when the record was written.
  */
-export function assertReplayableAfterRewind({ resourceManager, info }: WalRecord): void {
-  if (resourceManager === RMGR.database && (info & 0xf0) === DATABASE_FILE_COPY)
-    throw rewindImpossibleError('a database was copied or moved file by file');
-  if (resourceManager === RMGR.tablespace) throw rewindImpossibleError('a tablespace was created or dropped');
+export function assertReplayableAfterRewind(record: WalRecord): void {
+  if (isDatabaseFileCopy(record)) throw rewindImpossibleError('a database was copied or moved file by file');
+  if (record.resourceManager === RMGR.tablespace) throw rewindImpossibleError('a tablespace was created or dropped');
 }
 
 /** Collects the changes made by the records that are to be undone. */

@@ -641,6 +641,7 @@ export class Agent {
       ...this.#monitor.disk.reportFields,
       ...(this.#storeClient.state?.paused ? { isPaused: true } : {}),
       ...this.#maintenance.reportFields,
+      ...this.#dataFaults.reportFields,
       ...this.#replayGuard.reportFields,
       ...this.#remoteApply.reportFields,
       ...(this.#commitProbe.hangs && { primaryCommitHangs: true }),

@@ -247,6 +247,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     report.failure,
     report.findings?.map(({ code }) => code).join(),
     report.isDamaged,
+    report.wrongCopy,
     report.diskFailure,
     report.isPaused,
     report.cancelledReaders?.pids.join(),

@@ -26,7 +26,8 @@ import {
   parseManifest,
 } from '@understudy/postgres/formats';
 import type { Tablespace } from '@understudy/postgres/instance';
-import type { Archive, BackupRecord } from './archive.ts';
+import { type Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
+import { findWrongCopyInBackup } from './wal-scan.ts';
 
 /** A backup is stored in chunks of this size. Each chunk is compressed, uploaded, verified and fetched separately. */
 const CHUNK_BYTES = 16 * 1024 * 1024;
@@ -70,7 +71,8 @@ export async function takeBackupToArchive(
       const superuserRole = await findSuperuserRole(connection);
       const sink = new ChunkUploadSink(archive, id);
       try {
-        await streamBaseBackup(connection, Math.floor(Number(version?.[0]?.['number']) / 10_000), sink, {
+        const major = Math.floor(Number(version?.[0]?.['number']) / 10_000);
+        const { haveDatabasesChanged } = await streamBaseBackup(connection, major, sink, {
           priorManifest,
           ...callbacks,
         });
@@ -82,7 +84,12 @@ export async function takeBackupToArchive(
           ...(basedOn && { basedOn }),
           ...(replaces.length > 0 && { replaces }),
         };
-        return await verifyAndRecordBackup(connection, metadata, archive, sink, readClock);
+        const record = await verifyBackup(connection, metadata, archive, sink, readClock);
+        const copy =
+          haveDatabasesChanged && (await findWrongCopyInBackup(archive, toArchivedBackup(record), major, signal));
+        if (copy) throw new PostgresError('clone-unverified', `the backup must be taken again, because ${copy}`);
+        await archive.completeBackup(record, Buffer.concat(sink.manifest));
+        return record;
       } catch (error) {
         await sink.abandon();
         // During shutdown there is no time to remove the partial backup. The next cleanup removes it.
@@ -111,7 +118,7 @@ async function queryClock(connection: Connection): Promise<number> {
   return Number(rows?.[0]?.['now']);
 }
 
-async function verifyAndRecordBackup(
+async function verifyBackup(
   connection: Connection,
   metadata: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'superuserRole' | 'basedOn' | 'replaces'>,
   archive: Archive,
@@ -123,7 +130,7 @@ async function verifyAndRecordBackup(
   assertManifestMatches(findManifestMismatches(parseManifest(manifest), digests));
   const endedAtMs = readClock?.() ?? (await queryClock(connection));
   const { timeline, startLsn, endLsn } = parseManifestWalRange(manifest);
-  const record: BackupRecord = {
+  return {
     schema: 1,
     ...metadata,
     timeline,
@@ -137,8 +144,6 @@ async function verifyAndRecordBackup(
     pieces,
     ...(sink.tablespaces.length > 0 && { tablespaces: sink.tablespaces }),
   };
-  await archive.completeBackup(record, manifest);
-  return record;
 }
 
 /**

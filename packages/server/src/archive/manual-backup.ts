@@ -10,11 +10,10 @@ import { type BackupStart, retainWal } from '@understudy/postgres/datadir';
 import { Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
 import { takeBackupToArchive } from './base-backup.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
+import { WAL_TIMEOUT_MS } from './wal-scan.ts';
 import { archiveWal, queryIdentityAndWalPosition, type ServerIdentityAndWalPosition } from './wal-session.ts';
 
 const QUERY_TIMEOUT_MS = 10_000;
-/** How long a backup waits for its WAL while the archive does not advance. */
-const WAL_TIMEOUT_MS = 300_000;
 const POLL_MS = 250;
 
 interface SourceServer {

@@ -1,8 +1,10 @@
 // Reads the records of archived WAL, to find where a recovery must stop and which transactions dropped tables.
 
 import {
+  type ArchivedBackup,
   type ArchiveListing,
   type ClockStep,
+  collectSegments,
   findWalEnd,
   planRecovery,
   type RecoveryPlan,
@@ -14,13 +16,23 @@ import {
   wasClockSetBack,
 } from '@understudy/core/archive';
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
-import { decodeTransactionRecord, type TransactionRecord, type WalRecord, WalRecordReader } from '@understudy/core/wal';
+import {
+  decodeTransactionRecord,
+  findWrongDatabaseCopy,
+  type TransactionRecord,
+  type WalRecord,
+  WalRecordReader,
+} from '@understudy/core/wal';
+import { pollUntil } from '@understudy/os';
 import type { Archive } from './archive.ts';
 import { formatWalGapError } from './recovery-plan.ts';
 import { ArchiveError, isDamageError } from './storage/storage.ts';
 
 /** Number of segments that are fetched concurrently. */
 const FETCH_BATCH_SIZE = 4;
+/** How long a backup waits for its WAL while the archive does not advance. */
+export const WAL_TIMEOUT_MS = 300_000;
+const LISTING_INTERVAL_MS = 1_000;
 
 /** A segment has disappeared, cannot be unpacked, or has an invalid record. */
 export class DamagedSegmentError extends ArchiveError {
@@ -69,6 +81,30 @@ export async function checkArchivedRecords(
     signal?.throwIfAborted();
     // The reader checks each record as it yields it.
     Array.from(records);
+  }
+}
+
+/** Waits for the WAL of a backup, and applies `findWrongDatabaseCopy`. Throws `archive-gap` if it does not arrive. */
+export async function findWrongCopyInBackup(
+  archive: Archive,
+  backup: ArchivedBackup,
+  major: number,
+  signal: AbortSignal,
+): Promise<string | null> {
+  for (let walEndLsn = 0n; ; ) {
+    const readLonger = async () => {
+      const source = collectSegments(await archive.readListing(), backup, backup.timeline);
+      return source.segments.length > 0 && findWalEnd(source) > walEndLsn ? source : null;
+    };
+    const source = await pollUntil(readLonger, { timeoutMs: WAL_TIMEOUT_MS, intervalMs: LISTING_INTERVAL_MS, signal });
+    if (source === null) throw new ArchiveError('archive-gap', 'the WAL that the backup needs has not arrived');
+    walEndLsn = findWalEnd(source);
+    if (walEndLsn >= backup.endLsn)
+      return await findWrongDatabaseCopy(
+        readArchivedRecords(archive, backup.startLsn, source.segments),
+        backup.endLsn,
+        major,
+      );
   }
 }
 

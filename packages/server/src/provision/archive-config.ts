@@ -134,9 +134,13 @@ export function selectServersToArchiveFrom(
   });
   const primary = rule?.established ? members[rule.primary] : undefined;
   const isUsableReplica = ({ id, applyDelayMs }: MemberSpec): boolean => {
-    const server = reports.get(id)?.server;
+    const { server, isDamaged } = reports.get(id) ?? {};
     return (
-      id !== rule?.primary && applyDelayMs === 0 && server?.kind === 'replica' && server.receiver?.streaming === true
+      !isDamaged &&
+      id !== rule?.primary &&
+      applyDelayMs === 0 &&
+      server?.kind === 'replica' &&
+      server.receiver?.streaming === true
     );
   };
   return {

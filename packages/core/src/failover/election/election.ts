@@ -208,8 +208,8 @@ type ElectionOutcome =
 
 /**
  * Chooses the voter with the most advanced WAL. A voter is electable if its spec allows it to become the primary
- * (`canBecomePrimary`). The winner comes from the first of these sets that forms a quorum and whose most advanced WAL
- * is on an electable member that is live and running:
+ * (`canBecomePrimary`) and it has no `wrongCopy`. The winner comes from the first of these sets that forms a quorum
+ * and whose most advanced WAL is on an electable member that is live and running:
  * 1. The electable voters except the old primary and the spared replicas.
  * 2. The electable voters except the old primary.
  * 3. All electable voters.
@@ -224,16 +224,15 @@ function chooseWinner(
   votes: readonly ElectionVote[],
   nowMs: number,
 ): ElectionOutcome {
-  const electable = votes.filter(vote => canBecomePrimary(view.state.members[vote.id]));
+  const allowed = votes.filter(vote => canBecomePrimary(view.state.members[vote.id]));
+  const electable = allowed.filter(vote => !vote.hasWrongCopy);
   const electableWithoutPrimary = electable.filter(vote => vote.id !== rule.primary);
   const current = electableWithoutPrimary.filter(vote => !isSpared(view, vote.id));
   for (const voteSet of [current, electableWithoutPrimary, electable, votes]) {
     if (!hasElectionQuorum(rule, getVoterIds(voteSet))) continue;
     const furthestWalEnd = findFurthestWalEnd(voteSet)!;
     const mostAdvancedVotes = voteSet.filter(vote => compareWalPositions(vote.walEnd, furthestWalEnd) === 0);
-    const promotable = mostAdvancedVotes.filter(
-      vote => vote.isPromotableNow && canBecomePrimary(view.state.members[vote.id]),
-    );
+    const promotable = mostAdvancedVotes.filter(vote => vote.isPromotableNow && electable.includes(vote));
     const withFreeSpace = promotable.filter(vote => vote.hasFreeSpace);
     const winner = breakTie(view, withFreeSpace.length > 0 ? withFreeSpace : promotable);
     if (winner)
@@ -245,13 +244,11 @@ function chooseWinner(
         justification: `enough members answered (${voteSet.map(vote => vote.id).join(', ')})`,
       };
   }
-  const lossyOutcome = chooseWinnerWithDataLoss(view, rule, votes, electable, nowMs);
+  const lossyOutcome = chooseWinnerWithDataLoss(view, rule, votes, electable.length > 0 ? electable : allowed, nowMs);
   if (lossyOutcome) return lossyOutcome;
   if (!hasElectionQuorum(rule, getVoterIds(votes))) return { kind: 'none' };
   const unelectableVote = votes.find(
-    vote =>
-      !canBecomePrimary(view.state.members[vote.id]) &&
-      compareWalPositions(vote.walEnd, findFurthestWalEnd(votes)!) === 0,
+    vote => !electable.includes(vote) && compareWalPositions(vote.walEnd, findFurthestWalEnd(votes)!) === 0,
   );
   return unelectableVote ? { kind: 'unelectable', id: unelectableVote.id } : { kind: 'none' };
 }
@@ -297,7 +294,10 @@ function chooseWinnerWithDataLoss(
     return null;
   if (isLossAccepted && nowMs - view.local.observed.proposalAtMs < 4 * view.config.heartbeatMs) return null;
   const promotableVotes = electable.filter(
-    vote => vote.isPromotableNow && (vote.id !== rule.primary || electable.length === 1),
+    vote =>
+      vote.isPromotableNow &&
+      (isLossAccepted || !vote.hasWrongCopy) &&
+      (vote.id !== rule.primary || electable.length === 1),
   );
   const furthestWalEnd = findFurthestWalEnd(promotableVotes);
   if (furthestWalEnd === null) return null;
@@ -355,7 +355,7 @@ export function canReplacePrimaryWithDataLoss(view: AgentView, rule: QuorumRule,
   return listPotentialVoters(view, rule, nowMs).some(id => {
     const server = getMemberReport(view, id)?.server;
     if (server?.kind !== 'replica' || !canBecomePrimary(view.state.members[id])) return false;
-    if (maySharePrimaryDiskFailure(view, rule, id, nowMs)) return false;
+    if (getMemberReport(view, id)?.wrongCopy || maySharePrimaryDiskFailure(view, rule, id, nowMs)) return false;
     const walEnd = server.walEnd ?? {
       timeline: server.timeline,
       lsn: server.receiveLsn ?? server.replayLsn ?? 0n,
@@ -424,6 +424,7 @@ function chooseInitialCohort(
       vote =>
         vote.id !== winner.id &&
         !isSpared(view, vote.id) &&
+        !vote.hasWrongCopy &&
         vote.isPromotableNow &&
         canBeSyncStandby(members[vote.id]) &&
         canFollowWinner(vote.walEnd),

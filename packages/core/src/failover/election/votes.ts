@@ -32,6 +32,8 @@ export interface ElectionVote {
   readonly walEnd: WalPosition;
   /** True if the member is live and its server is running, so that it could be promoted now. */
   readonly isPromotableNow: boolean;
+  /** See `MemberReport.wrongCopy`. */
+  readonly hasWrongCopy: boolean;
   /** True if the member's disk is not full. */
   readonly hasFreeSpace: boolean;
 }
@@ -75,6 +77,7 @@ export function collectVotes(view: AgentView, term: number, nowMs: number): read
               walEnd: rankAbandonedWalLast(view, vote.walEnd),
               isPromotableNow: vote.isRunning && isMemberLive(view, id, nowMs),
               hasFreeSpace: !isDiskFull(report),
+              hasWrongCopy: report?.wrongCopy !== undefined,
             },
           ];
     });

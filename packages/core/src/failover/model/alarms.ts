@@ -284,9 +284,10 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     cleared: PRIMARY_BACK,
   },
   'only-nofailover-holds-data': {
-    problem: 'The failover is stuck: only {holder} has the latest commits, and it is configured never to be promoted.',
+    problem:
+      'The failover is stuck: only {holder} has the latest commits, and it has `nofailover` or a damaged database.',
     effect: NO_PRIMARY,
-    remedy: `Remove \`nofailover\` from the configuration of {holder}, or bring back the old primary. Otherwise ${ACCEPT_LOSS}.`,
+    remedy: `Bring back the old primary, or remove \`nofailover\` from the configuration of {holder}. Otherwise ${ACCEPT_LOSS}.`,
     cleared: PRIMARY_BACK,
   },
   'primary-failing': {

@@ -188,7 +188,7 @@ export function listPotentialVoters(view: AgentView, rule: QuorumRule, nowMs: nu
 export function canElectWithoutLoss(state: ClusterState, rule: QuorumRule, voters: readonly MemberReport[]): boolean {
   return (
     hasElectionQuorum(rule, new Set(voters.map(({ id }) => id))) &&
-    voters.some(report => canBecomePrimary(state.members[report.id]) && !isDiskFull(report))
+    voters.some(report => canBecomePrimary(state.members[report.id]) && !isDiskFull(report) && !report.wrongCopy)
   );
 }
 

@@ -115,6 +115,7 @@ function findTargetBlocker(
   if (!canBecomePrimary(spec)) return `${target} is marked ${spec.nofailover ? 'nofailover' : 'leaving'}`;
   const report = reports.get(target);
   if (report === undefined) return `${target} does not answer`;
+  if (report.isDamaged) return `${target} has corrupt data`;
   return isDiskFull(report) ? `the disk of ${target} is full` : null;
 }
 

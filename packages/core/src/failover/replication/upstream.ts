@@ -89,7 +89,12 @@ export function chooseStreamingUpstream(
  */
 export function chooseCloneUpstream(view: AgentView, rule: QuorumRule, nowMs: number): MemberId | null {
   const upstream = resolveCascadeUpstream(view.state, rule, view.self);
-  if (upstream === null || view.state.members[upstream]?.applyDelayMs !== 0) return null;
+  if (
+    upstream === null ||
+    view.state.members[upstream]?.applyDelayMs !== 0 ||
+    getMemberReport(view, upstream)?.isDamaged
+  )
+    return null;
   return isMemberLive(view, upstream, nowMs) && isStreamingInTerm(getMemberReport(view, upstream), rule.term)
     ? upstream
     : null;

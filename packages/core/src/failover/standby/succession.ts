@@ -50,6 +50,7 @@ export function chooseNextStandbyLeader(view: AgentView, rule: QuorumRule, nowMs
     if (
       spec.id === rule.primary ||
       !canBecomePrimary(spec) ||
+      report?.wrongCopy ||
       !isMemberLive(view, spec.id, nowMs) ||
       isDiskFull(report)
     )

@@ -329,6 +329,7 @@ export class ActionExecutor {
     monitor.reset();
     localState.resetPostmasterState();
     localState.recordStart(startRole.role);
+    await this.#context.dataFaults.readWrongCopy();
   }
 
   /**

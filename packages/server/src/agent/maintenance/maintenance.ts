@@ -24,6 +24,7 @@ import { describeExpiry } from '@understudy/postgres/client';
 import { memberTlsFiles } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
 import { CollationCheck, type CollationCheckDependencies } from './collation-check.ts';
+import { CopyRestartpoints } from './copy-restartpoints.ts';
 import { CorruptionCheck } from './corruption-check.ts';
 import { FailingSteps } from './failing-steps.ts';
 import { LogAndSlotHousekeeping } from './housekeeping.ts';
@@ -70,6 +71,7 @@ export class ServerMaintenance {
   readonly #steps: FailingSteps;
   readonly #housekeeping: LogAndSlotHousekeeping;
   readonly #repairTask: ManagedObjectRepairTask;
+  readonly #copyRestartpoints: CopyRestartpoints;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #collationCheck: CollationCheck;
   readonly #tablespaceWatcher: TablespaceWatcher;
@@ -100,6 +102,7 @@ export class ServerMaintenance {
         `Something that Understudy needs on ${member} had been changed, and Understudy changed it back: ${restoredItems.join('; ')}.`,
       ),
     );
+    this.#copyRestartpoints = new CopyRestartpoints(server, now);
     this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
     this.#collationCheck = new CollationCheck(deps, problem => this.#problems.update('collation-changed', problem));
     this.#slotMaintenance = new SlotMaintenance(server, now, maintenanceClock, emit);
@@ -287,10 +290,13 @@ export class ServerMaintenance {
       void this.#steps.watch('reading collation versions', this.#collationCheck.readVersionsIfDue(report));
       void this.#steps.watch('checking collations', this.#collationCheck.checkDataIfDue(view, report));
     }
+    if (state.paused === null && state.released === undefined)
+      void this.#steps.watch('making a restartpoint', this.#copyRestartpoints.runIfDue(server));
     const scan = this.#corruptionCheck.runIfDue(isElectedPrimary ? 'primary' : 'replica');
     void this.#steps.watch('looking for damage', scan).then(problem => {
       // A result from before a clone or rewind began does not apply to the new data.
-      if (problem !== undefined && !this.#isBeingRebuilt) this.#recordDamage(problem, isElectedPrimary);
+      if (problem !== undefined && !this.#isBeingRebuilt)
+        this.#recordDamage(report.wrongCopy ?? problem, isElectedPrimary);
     });
   }
 

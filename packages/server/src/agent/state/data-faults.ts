@@ -1,6 +1,7 @@
 // Collects the evidence for which a replica's data may be replaced, and remembers what the last copy was meant to cure.
 
 import { join } from 'node:path';
+import { type MemberReport } from '@understudy/core/cluster';
 import { isRepeatedFault, type LastRebuild, type LocalAgentState } from '@understudy/core/failover';
 import { errnoOf, writeFileAtomically } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
@@ -10,6 +11,7 @@ import {
   isWalRemovedError,
   type PostgresServer,
   readLogFromOffset,
+  readWrongCopyMark,
   type ServerObservation,
 } from '@understudy/postgres/instance';
 
@@ -26,6 +28,7 @@ export class DataFaultTracker {
   #exits: { readonly symptom: string; readonly count: number } | null = null;
   #streamingError: { readonly message: string; readonly sinceMs: number; readonly lastAtMs: number } | null = null;
   #missingWal: string | null = null;
+  #wrongCopy: string | null = null;
   #lastCheck: { readonly receiverPid: number | null; readonly logOffset: number | null } | null = null;
   #checkDueAtMs = 0;
 
@@ -41,9 +44,20 @@ export class DataFaultTracker {
 
   /** Reads the record of the last copy. A missing or unreadable record only allows one more copy. */
   async load(): Promise<void> {
+    await this.readWrongCopy();
     this.#lastRebuild = await readFile(this.#path, 'utf8')
       .then(text => JSON.parse(text) as LastRebuild)
       .catch(() => null);
+  }
+
+  /** Call this after each start of the server. */
+  async readWrongCopy(): Promise<void> {
+    // An unreadable data directory has alarms of its own.
+    this.#wrongCopy = await readWrongCopyMark(this.#server.spec.paths.dataDirectory).catch(() => this.#wrongCopy);
+  }
+
+  get reportFields(): Pick<MemberReport, 'wrongCopy' | 'isDamaged'> {
+    return this.#wrongCopy === null ? {} : { wrongCopy: this.#wrongCopy, isDamaged: true };
   }
 
   /** Returns the input for decisions. `corruption` is what the checks of the running server have found, or null. */
@@ -52,6 +66,7 @@ export class DataFaultTracker {
     const streamingError =
       error !== null && error.lastAtMs - error.sinceMs >= this.#streamingTimeoutMs ? error.message : null;
     const symptom =
+      this.#wrongCopy ??
       corruption ??
       this.#missingWal ??
       (this.#exits !== null && this.#exits.count >= 2 ? this.#exits.symptom : null) ??
@@ -79,6 +94,7 @@ export class DataFaultTracker {
   async recordDiscardedData(symptom: string | undefined): Promise<void> {
     this.#exits = null;
     this.#missingWal = null;
+    this.#wrongCopy = null;
     this.#streamingError = null;
     this.#lastCheck = null;
     if (symptom !== undefined) await this.#save({ symptom, hasWorked: false });
@@ -96,6 +112,7 @@ export class DataFaultTracker {
     if (nowMs < this.#checkDueAtMs) return;
     this.#checkDueAtMs = Number.POSITIVE_INFINITY;
     try {
+      if (this.#wrongCopy !== null) await this.readWrongCopy();
       this.#missingWal = observation === null ? await this.#server.findMissingWal() : null;
       if (observation?.kind === 'primary') await this.#recordWorking();
       else if (hasUpstream)
