@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { randomInt, randomUUID } from 'node:crypto';
+import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
 import { until } from '../support/wait.ts';
@@ -19,6 +20,8 @@ export interface OrdinaryEvent {
   readonly title: string;
   /** In these forms a write may end as rolled back or unknown, as on one server. No other statement may fail. */
   readonly mayFailWrites?: readonly FormName[];
+  /** True if the event needs `Form.hosted`. */
+  readonly isHostedOnly?: true;
   /** What is different in a form, and why. */
   readonly limits?: Partial<Record<FormName, string>>;
   run(context: EventContext): Promise<void>;
@@ -31,6 +34,18 @@ const ONE_ADDRESS =
   "The router and the servers share one address, so the suite cuts the application's link and the replication instead.";
 const PROVIDER =
   'The provider promotes. No acknowledged write is lost only if its replication is synchronous, as in the suite.';
+
+const REPLACED =
+  'The proxy closes its clients, because the new servers do not continue the WAL of the old ones. The suite stops writing meanwhile.';
+
+async function replaceServers({ form, reconnectAfter }: EventContext, change: () => Promise<void>): Promise<void> {
+  await reconnectAfter(() =>
+    withClient(form.client(), async client => {
+      const [[error]] = await Promise.all([once(client, 'error'), change()]);
+      assert.equal(error.code, '57P01');
+    }),
+  );
+}
 
 const cutOff = (role: Role): OrdinaryEvent => ({
   title: `The link to ${role === 'primary' ? 'the primary' : 'a replica'} drops all packets for ${CUT_MS / 1000} s`,
@@ -133,4 +148,32 @@ export const EVENTS: Readonly<Record<string, OrdinaryEvent>> = {
   },
   'replica-cut': cutOff('replica'),
   'primary-cut': cutOff('primary'),
+  'blue-green': {
+    title: 'A blue/green switch, and its rollback',
+    isHostedOnly: true,
+    limits: { proxy: REPLACED },
+    async run(context) {
+      const { switchToCopy, switchBack, discardPrevious } = context.form.hosted!;
+      await replaceServers(context, () => switchToCopy('current'));
+      await context.recover();
+      await replaceServers(context, switchBack);
+      await discardPrevious();
+    },
+  },
+  'major-upgrade': {
+    title: "A provider's major upgrade, after a failover",
+    isHostedOnly: true,
+    mayFailWrites: ['proxy'],
+    limits: { proxy: REPLACED },
+    async run(context) {
+      const { switchToCopy, upgrade, discardPrevious } = context.form.hosted!;
+      await replaceServers(context, () => switchToCopy('older'));
+      await discardPrevious();
+      await context.recover();
+      await context.form.failOver();
+      await context.recover();
+      await replaceServers(context, upgrade);
+      await discardPrevious();
+    },
+  },
 };

@@ -16,8 +16,21 @@ export const POOL_ENVIRONMENT: NodeJS.ProcessEnv = {
 
 export type Role = 'primary' | 'replica';
 
+/** The events that only a provider causes. The application must not write during the first three. */
+export interface HostedEvents {
+  /** Moves the names to a logical copy. The previous servers keep running. */
+  switchToCopy(version: 'older' | 'current'): Promise<void>;
+  switchBack(): Promise<void>;
+  /** Upgrades the `older` version with pg_upgrade. */
+  upgrade(): Promise<void>;
+  discardPrevious(): Promise<void>;
+  /** Throws unless a second proxy comes to the same primary, usable replicas and alarms as the running one. */
+  compareWithNewProxy(): Promise<void>;
+}
+
 /** A primary with two replicas, and a router. The application's role is `app`, which is no superuser. */
 export interface Form {
+  readonly hosted?: HostedEvents;
   /** Returns an unconnected client of the application, with the current password unless another is given. */
   client(password?: string): pg.Client;
   /** Returns a pool whose users compete for `POOL_SIZE` connections to each server. */

@@ -1,18 +1,15 @@
 // The form in which someone else manages the servers: the proxy alone.
 
-import { spawn } from 'node:child_process';
-import { once } from 'node:events';
 import { renameSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import pg from 'pg';
-import type { ExternalProxyStatus } from '../../packages/server/src/api/external-proxy-status.ts';
-import { UNDERSTUDY_BIN } from '../support/cluster.ts';
-import { freePort } from '../support/free-port.ts';
+import { type ExternalProxy, spawnExternalProxy } from '../support/external-proxy.ts';
 import { CUSTOMER, configure, HostedService } from '../support/hosted-service.ts';
 import { CREDENTIALS, sql, type TestMember } from '../support/postgres-fixture.ts';
 import { until } from '../support/wait.ts';
-import { type Form, POOL_ENVIRONMENT, POOL_SIZE, type Role, readCertificateSerial } from './form.ts';
+import { type Form, POOL_ENVIRONMENT, POOL_SIZE, type Role, readCertificateSerial, withClient } from './form.ts';
 import { cutPort } from './loopback.ts';
+import { createReplacements } from './replacements.ts';
 
 const toSuperuser = ({ spec }: TestMember): pg.ClientConfig => ({
   host: '127.0.0.1',
@@ -63,6 +60,22 @@ function createHostedForm(service: HostedService) {
   };
 }
 
+/** Returns a function that describes a proxy. It names the servers that have answered so far by their own ports. */
+function createDescriber(proxy: ExternalProxy, login: pg.ClientConfig): () => Promise<string> {
+  const replicas = new Set<number>();
+  return () =>
+    withClient(new pg.Client({ ...login, port: proxy.port }), async client => {
+      const readPort = async (hint: string): Promise<number> =>
+        (await client.query(`${hint} select inet_server_port() as port from lists limit 1`)).rows[0].port;
+      const primary = await readPort('/* understudy:primary */');
+      for (let i = 0; i < 20; i++) replicas.add(await readPort(''));
+      replicas.delete(primary);
+      const { members, alarms } = await proxy.status();
+      const roles = members.map(({ addresses, role, servesReads }) => `${addresses} ${role} ${servesReads}`);
+      return JSON.stringify([primary, [...replicas].sort(), roles.sort(), alarms.map(({ code }) => code).sort()]);
+    });
+}
+
 export async function startProxyForm(): Promise<Form> {
   const service = await HostedService.start(2);
   const cwd = dirname(service.caFile);
@@ -70,8 +83,7 @@ export async function startProxyForm(): Promise<Form> {
     writeFileSync(join(cwd, 'new'), text, { mode: 0o600 });
     renameSync(join(cwd, 'new'), join(cwd, name));
   };
-  const [port, httpPort] = [await freePort(), await freePort()];
-  const login = { ...CUSTOMER, password: '', host: '127.0.0.1', port };
+  const login = { ...CUSTOMER, password: '', host: '127.0.0.1', port: 0 };
   const usePassword = (password: string): string => {
     const previous = login.password;
     write('pgpass', `*:*:*:app:${password.replaceAll(':', '\\:')}\n`);
@@ -80,34 +92,33 @@ export async function startProxyForm(): Promise<Form> {
   };
   usePassword(CUSTOMER.password);
   const servers = `postgresql://app@${service.writer.address},${service.reader.address}/postgres?sslmode=verify-full&sslrootcert=ca.crt&passfile=pgpass`;
-  const flags = ['--servers', servers, '--port', String(port), '--http-port', String(httpPort)];
-  const env = { ...process.env, ...POOL_ENVIRONMENT };
-  const proxy = spawn(process.execPath, [UNDERSTUDY_BIN, 'proxy', ...flags], {
-    cwd,
-    env,
-    stdio: ['ignore', 'ignore', 'pipe'],
-  });
-  let log = '';
-  proxy.stderr.on('data', text => (log += text));
-  await until(
-    'the proxy listens',
-    () => log.includes('The proxy listens'),
-    undefined,
-    () => log,
-  );
+  const startProxy = async (): Promise<ExternalProxy> => {
+    const started = await spawnExternalProxy(['--servers', servers], cwd, POOL_ENVIRONMENT);
+    await started.waitForLog(/The proxy listens/);
+    return started;
+  };
+  const proxy = await startProxy();
+  login.port = proxy.port;
+  const compareWithNewProxy = async (): Promise<void> => {
+    const second = await startProxy();
+    const describers = [proxy, second].map(each => createDescriber(each, login));
+    let views: string[] = [];
+    const agree = async () => new Set((views = await Promise.all(describers.map(describe => describe())))).size === 1;
+    await until('two proxies agree', agree, undefined, () => views.join(' and ')).finally(second.stop);
+  };
   return {
     ...createHostedForm(service),
+    hosted: { ...createReplacements(service), compareWithNewProxy },
     client: (password = login.password) => new pg.Client({ ...login, password }),
     pool: () => new pg.Pool({ ...login, max: 3 * POOL_SIZE }),
     async alarms() {
-      const response = await fetch(`http://127.0.0.1:${httpPort}/status`);
-      const { verdict, alarms, settingsWarning = [] } = (await response.json()) as ExternalProxyStatus;
+      const { verdict, alarms, settingsWarning = [] } = await proxy.status();
       return [verdict === 'healthy' ? [] : verdict, alarms.map(({ message }) => message), settingsWarning].flat();
     },
     usePassword,
     setMaxLag: async ms => write('understudy.yaml', `routing: { maxLagMs: ${ms} }\n`),
     async close() {
-      if (proxy.kill()) await once(proxy, 'exit');
+      await proxy.stop();
       await service.close();
     },
   };

@@ -1,5 +1,5 @@
 // Takes each form through the ordinary events, all at the same time, each in namespaces of its own. Needs root, etcd,
-// iproute2 and nftables. With `--minutes 0`, each event happens once.
+// iproute2, nftables and micromamba. With `--minutes 0`, each event happens once.
 //
 //     npm run check -- soak [--minutes 45] [--forms up,machines,proxy] [--events failover,…]
 
@@ -29,6 +29,8 @@ if (unknown !== undefined)
 
 /** The end of the PID namespace ends all of the form's processes. The shell collects the exits of orphans. */
 async function runInNamespaces(form: FormName): Promise<boolean> {
+  // The namespace has no network.
+  if (form === 'proxy') await (await import('./replacements.ts')).installVersions();
   const directory = mkdtempSync(join(tmpdir(), 'soak-'));
   chmodSync(directory, 0o1777);
   writeFileSync(join(directory, 'request'), '');
@@ -36,6 +38,8 @@ async function runInNamespaces(form: FormName): Promise<boolean> {
     ...process.env,
     [OWN_NETWORK_VARIABLE]: '1',
     TEST_USAGE_DIRECTORY: directory,
+    // Copies of a template would share their system identifier.
+    TEST_TEMPLATES: undefined,
     NODE_OPTIONS: `--require "${fileURLToPath(new URL('report-usage.cjs', import.meta.url))}"`,
   };
   const namespaces = [
@@ -79,8 +83,9 @@ async function runForm(form: FormName): Promise<boolean> {
   };
   const endMs = performance.now() + Number(values.minutes) * 60_000;
   await run.begin();
-  for (const event of events) await attempt(event, () => run.perform(event));
-  if (Number(values.minutes) > 0) await soak(run, events, endMs, attempt);
+  const ownEvents = events.filter(event => run.form.hosted || !EVENTS[event]!.isHostedOnly);
+  for (const event of ownEvents) await attempt(event, () => run.perform(event));
+  if (Number(values.minutes) > 0) await soak(run, ownEvents, endMs, attempt);
   console.log(`${form}: ${isClean ? 'clean' : 'NOT CLEAN'}, ${run.summary}`);
   await run.close();
   return isClean;

@@ -90,6 +90,7 @@ export class FormRun implements EventContext {
       const haveAllServed = async () => seen.add(await readAndFindServer(client)).size >= serverCount || null;
       await until('a read on every replica', haveAllServed, undefined, () => `Only on ${[...seen]}.`);
     });
+    await this.form.hosted?.compareWithNewProxy();
     await until('the end of all alarms', isCalm, undefined, () => alarms.join(' '));
   };
 

@@ -6,7 +6,7 @@ import { has } from '../support/requirements.ts';
 
 const MAIN = fileURLToPath(new URL('../forms/main.ts', import.meta.url));
 
-test.runIf(has('root', 'etcd', 'nft', 'ip', 'unshare', 'mount')).each(FORM_NAMES)(
+test.runIf(has('root', 'etcd', 'nft', 'ip', 'unshare', 'mount', 'micromamba')).each(FORM_NAMES)(
   'the form %s recovers from every ordinary event',
   async form => {
     const args = ['--import', 'tsx', '--conditions=source', MAIN, '--minutes', '0', '--forms', form];

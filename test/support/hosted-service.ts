@@ -1,9 +1,9 @@
 // Imitates a hosted PostgreSQL service with real servers: TLS only, no superuser for the customer, replicas without
 // hot_standby_feedback, a writer endpoint that moves after a failover, and a reader endpoint that balances.
 
-import { chown, readFile, writeFile } from 'node:fs/promises';
+import { chown, readFile, rm, writeFile } from 'node:fs/promises';
 import { type AddressInfo, connect, createServer, type Server, type Socket } from 'node:net';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { cloneServer } from '@understudy/postgres/datadir';
 import {
   createCertificateAuthority,
@@ -11,7 +11,7 @@ import {
 } from '../../packages/server/src/certificates/authority.ts';
 import { waitForReplicaCatchUp } from './manual-failover.ts';
 import { type Sandbox, sql, type TestMember } from './postgres-fixture.ts';
-import { startReplica, startTestCluster } from './proxy-fixture.ts';
+import { type RunningCluster, startReplica, startTestCluster } from './proxy-fixture.ts';
 import { until } from './wait.ts';
 
 /** The customer's role. The password needs escaping in a URL and in a password file. */
@@ -66,7 +66,9 @@ export class HostedService {
   readonly reader: Endpoint;
   /** The certificate of the authority that has signed the servers' certificates, which name only 127.0.0.1. */
   readonly caFile: string;
-  readonly #sandbox: Sandbox;
+  #sandbox: Sandbox;
+  /** The first one has the certificates. */
+  readonly #sandboxes: Sandbox[];
   readonly #authority = createCertificateAuthority('hosted', Date.now());
   #addedCount = 0;
   primary: TestMember;
@@ -79,6 +81,7 @@ export class HostedService {
     endpoints: readonly Endpoint[],
   ) {
     this.#sandbox = sandbox;
+    this.#sandboxes = [sandbox];
     this.primary = primary;
     this.replicas = replicas;
     [this.writer, this.reader] = endpoints as [Endpoint, Endpoint];
@@ -92,16 +95,39 @@ export class HostedService {
     const endpoints = await Promise.all([new Endpoint().listen(), new Endpoint().listen()]);
     const service = new HostedService(sandbox, primary, replicas, endpoints);
     await writeFile(service.caFile, (await service.#authority).cert);
-    const pem = await service.renewCertificate();
+    await service.renewCertificate();
     await sql(primary, `create role app login password '${CUSTOMER.password}'; grant create on schema public to app`);
-    for (const member of [primary, ...replicas]) {
+    await service.setUp({ sandbox, primary, replicas });
+    return service;
+  }
+
+  /** Gives servers the service's settings. They are closed with the service. */
+  async setUp(cluster: RunningCluster): Promise<void> {
+    if (!this.#sandboxes.includes(cluster.sandbox)) this.#sandboxes.push(cluster.sandbox);
+    const pem = join(dirname(this.caFile), 'server.pem');
+    for (const member of [cluster.primary, ...cluster.replicas]) {
       const { hbaFile } = member.spec.paths;
       await writeFile(hbaFile, `hostnossl all app all reject\n${await readFile(hbaFile, 'utf8')}`);
       await configure(member, { ssl_cert_file: pem, ssl_key_file: pem, ssl: 'on', hot_standby_feedback: 'off' });
     }
-    await configure(primary, { synchronous_standby_names: '*' });
-    await waitForReplicaCatchUp(service);
-    return service;
+    await configure(cluster.primary, { synchronous_standby_names: '*' });
+    await waitForReplicaCatchUp(cluster);
+  }
+
+  /** Moves the names to other servers, and returns the previous ones. */
+  switchTo({ sandbox, primary, replicas }: RunningCluster): RunningCluster {
+    const previous = { sandbox: this.#sandbox, primary: this.primary, replicas: this.replicas };
+    [this.#sandbox, this.primary, this.replicas] = [sandbox, primary, replicas];
+    this.moveNames();
+    return previous;
+  }
+
+  /** Removes servers to which no name leads any more. */
+  async discard({ primary, replicas }: RunningCluster): Promise<void> {
+    for (const { server, spec } of [primary, ...replicas]) {
+      await server.fence();
+      await rm(spec.paths.memberDirectory, { recursive: true });
+    }
   }
 
   /** Returns the URL that the service's console would show. */
@@ -136,7 +162,7 @@ export class HostedService {
 
   /** Gives all servers a new certificate, and returns its path. */
   async renewCertificate(): Promise<string> {
-    const { directory, account } = this.#sandbox;
+    const { directory, account } = this.#sandboxes[0]!;
     const { cert, key } = await issueRouterCertificate(await this.#authority, ['127.0.0.1'], Date.now());
     const pem = join(directory, 'server.pem');
     await writeFile(pem, `${cert}\n${key}`, { mode: 0o600 });
@@ -185,7 +211,7 @@ export class HostedService {
   async close(): Promise<void> {
     this.writer.close();
     this.reader.close();
-    await this.#sandbox.close();
+    for (const sandbox of this.#sandboxes) await sandbox.close();
   }
 }
 
