@@ -10,6 +10,8 @@ const FILES = [
   'test/e2e/failover/async-loss.test.ts',
   'test/e2e/disaster-recovery/point-in-time-restore.test.ts',
   'packages/postgres/test/integration/rewind',
+  'packages/server/test/integration/postgres/database-copies',
+  'packages/proxy/test/integration/without-feedback',
 ];
 
 const [major = '', ...files] = process.argv.slice(2);

@@ -121,6 +121,7 @@ it.each(['killPrimary', 'killPrimary', 'switchover'] as const)('%s loses nothing
 
 it('has the same faults on the command line', async () => {
   expect((await command('test', 'pause-replication')).code).toBe(0);
+  await until('an alarm', async () => /cannot serve reads/.test((await command('status')).stdout));
   await insert();
   expect(await ids(eventual)).toEqual([1]);
   expect((await command('status')).stdout).toContain('replay paused by a test');

@@ -353,6 +353,15 @@ describe('an election', () => {
     ]);
   });
 
+  it('G2: counts the WAL of a member with a wrong copy of a database, but does not elect it', () => {
+    const election = (lsn: bigint) => {
+      const damaged = { ...vote('n2', { walEnd: { timeline: 4, lsn, history: [] } }), wrongCopy: 'why' };
+      return { self: 'n2', reports: [report('n1', primary()), damaged, vote('n3')], state: ELECTION, silentMs };
+    };
+    expect(nextState(election(1000n)).rule).toMatchObject({ primary: 'n3', cohort: [] });
+    expect(kinds(election(1001n))).toEqual(['alarm only-nofailover-holds-data']);
+  });
+
   it('counts a cleanly stopped server as a vote, but does not elect it', () => {
     const reports = [report('n1', stopped(false), { promisedTerm: 8 }), vote('n2'), report('n3', streaming('n3'))];
     expect(

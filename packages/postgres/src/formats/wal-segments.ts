@@ -13,5 +13,5 @@ const DEFAULT_SEGMENT_BYTES = 16 * 1024 * 1024;
  */
 export async function readWalSegmentBytes(walDirectory: string, names: readonly string[]): Promise<number> {
   const sample = names.find(isWalSegmentName);
-  return sample === undefined ? DEFAULT_SEGMENT_BYTES : (await stat(join(walDirectory, sample))).size;
+  return (sample !== undefined && (await stat(join(walDirectory, sample))).size) || DEFAULT_SEGMENT_BYTES;
 }

@@ -33,8 +33,8 @@ export async function findWrongCopyIn(
 }
 
 /**
- * Marks a stopped server's data if its next start repeats a copy wrongly. That concerns a standby that has crashed, also
- * between its promotion and its first checkpoint. The mark is needed because a restartpoint removes the evidence.
+ * Marks a stopped server's data if its next start repeats a copy wrongly. That concerns a standby that has crashed,
+ * also between its promotion and its first checkpoint. Without the mark, a restartpoint would remove the evidence.
  */
 export async function markWrongCopy({ account, paths: { dataDirectory }, provider }: ServerSpec): Promise<void> {
   const { state, redoLsn, recovery } = await readControlFile(dataDirectory);

@@ -73,7 +73,7 @@ it('G10: an internal error of a replica does not reach the client, even after th
     if pg_is_in_recovery() and i = 2999 then raise internal_error; end if; return i; end $$`);
   await until(
     'a call on the replica',
-    async () => (await client.query('select fails(1), pg_is_in_recovery() as r')).rows[0].r,
+    async () => (await client.query('select fails(1), pg_is_in_recovery() as r from other')).rows[0].r,
   );
   expect((await client.query('select i from t; select fails(i) from t')) as unknown).toMatchObject([
     { rowCount: 3000 },
@@ -99,19 +99,24 @@ it.each(Object.keys(CHANGES))('G10: a snapshot on a replica outlasts %s on the p
   expect((await client.query(READ)).rows).toEqual([{ count: 3000, replica: true }]);
 });
 
-it.each(Object.keys(CHANGES))('a snapshot on a direct connection after %s', { tags: 'slow' }, async name => {
-  const direct = await connect(servers.replica);
-  let failure: unknown;
-  direct.on('error', error => (failure ??= (error as pg.DatabaseError).code));
-  await direct.query(BEGIN);
-  await change(...CHANGES[name]!);
-  const seen = await direct.query(READ).then(
-    ({ rows }) => rows[0].count,
-    ({ code }) => code ?? failure,
-  );
-  await direct.end();
-  console.log('DIRECT', servers.sandbox.provider.version.text, name, seen);
-});
+it.each(Object.keys(CHANGES))(
+  'without the proxy, %s has the documented effect on that snapshot',
+  { tags: 'slow' },
+  async name => {
+    const direct = await connect(servers.replica);
+    let failure: unknown;
+    direct.on('error', error => (failure ??= (error as pg.DatabaseError).code));
+    await direct.query(BEGIN);
+    await change(...CHANGES[name]!);
+    const seen = await direct.query(READ).then(
+      ({ rows }) => rows[0].count,
+      ({ code }) => code ?? failure,
+    );
+    await direct.end();
+    const afterSelect = servers.sandbox.provider.version.major >= 19 ? '40001' : 3000;
+    expect(seen).toBe({ VACUUM: '40001', 'VACUUM FULL': 100, 'a plain SELECT': afterSelect }[name]);
+  },
+);
 
 it('G10: a cursor on a replica outlasts VACUUM', async () => {
   await client.query("set understudy.route = 'replica'");

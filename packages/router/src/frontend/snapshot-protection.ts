@@ -190,7 +190,7 @@ export class SnapshotProtection {
 
   /** Returns true for a long read that could not be retried if its replica cancelled it. */
   isExport(request: ClientRequest): boolean {
-    const isLarge = request.texts.some(({ runStats }) => runStats.meanResponseBytes >= EXPORT_BYTES);
+    const isLarge = request.texts.some(({ runStats }) => runStats.meanResponseBytes > EXPORT_BYTES);
     // These responses cannot be withheld until they are complete.
     if (this.#lacksFeedback && (isLarge || !request.complete)) return true;
     return (

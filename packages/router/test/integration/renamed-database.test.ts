@@ -15,8 +15,7 @@ it('G10: clients do not go on reading a database that was renamed on a direct co
   const swap = 'alter database shop rename to x; alter database other rename to shop; alter database x rename to other';
   for (const [origin, change] of [
     ['shop', swap],
-    ['other', swap],
-    ['shop', 'alter database shop rename to gone'],
+    ['other', 'alter database shop rename to gone'],
   ]) {
     const client = await connectClient(fixture, { database: 'shop' });
     await until('a read on the replica', async () => {

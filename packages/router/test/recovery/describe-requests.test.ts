@@ -18,6 +18,7 @@ function describeLast(texts: readonly string[], statusBefore: TransactionStatus,
       commit: null,
       isStandalone: false,
       leadingPortal: null,
+      withholdsRows: false,
       mayRetry: true,
     };
     const entry = createInFlightRequest(
