@@ -22,6 +22,8 @@ export interface OrdinaryEvent {
   readonly mayFailWrites?: readonly FormName[];
   /** True if the event needs `Form.hosted`. */
   readonly isHostedOnly?: true;
+  /** The number of changes, each of which gets the time of one event. */
+  readonly steps?: number;
   /** What is different in a form, and why. */
   readonly limits?: Partial<Record<FormName, string>>;
   run(context: EventContext): Promise<void>;
@@ -150,6 +152,7 @@ export const EVENTS: Readonly<Record<string, OrdinaryEvent>> = {
   'primary-cut': cutOff('primary'),
   'blue-green': {
     title: 'A blue/green switch, and its rollback',
+    steps: 2,
     isHostedOnly: true,
     limits: { proxy: REPLACED },
     async run(context) {
@@ -162,6 +165,7 @@ export const EVENTS: Readonly<Record<string, OrdinaryEvent>> = {
   },
   'major-upgrade': {
     title: "A provider's major upgrade, after a failover",
+    steps: 3,
     isHostedOnly: true,
     mayFailWrites: ['proxy'],
     limits: { proxy: REPLACED },

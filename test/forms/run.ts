@@ -66,8 +66,8 @@ export class FormRun implements EventContext {
 
   /** Throws if a result is wrong, a statement fails or hangs, or the form does not recover. */
   async perform(name: string): Promise<void> {
-    const { run, mayFailWrites = [] } = EVENTS[name]!;
-    const timeout = sleep(EVENT_TIMEOUT_MS, null, { ref: false }).then(() => assert.fail(`${name} hangs`));
+    const { run, steps = 1, mayFailWrites = [] } = EVENTS[name]!;
+    const timeout = sleep(steps * EVENT_TIMEOUT_MS, null, { ref: false }).then(() => assert.fail(`${name} hangs`));
     const runAndRecover = async (): Promise<void> => {
       await run(this);
       await this.recover();
