@@ -35,7 +35,7 @@ export function parsePatroniMembers(response: unknown, previous: readonly Member
       ? [{ host, port: Number(port), isLeader: role === 'leader', withoutReads: Boolean(tags?.noloadbalance) }]
       : [],
   );
-  if (listed.length === 0 || (!pause && members.some(({ role }) => /leader$/.test(role)))) return listed;
+  if (listed.length === 0 || (!pause && members.some(({ role }) => String(role).endsWith('leader')))) return listed;
   const missing = previous.filter(each => !listed.map(formatAddress).includes(formatAddress(each)));
   return [...listed, ...missing.map(each => ({ ...each, isLeader: false }))];
 }

@@ -24,10 +24,10 @@ describe('once the servers have settled', () => {
       const scene = new Scene(STATES[first]!);
       for (const name of path) {
         const state = STATES[name]!;
-        const [previous] = scene
+        const previous = scene
           .stay(1, state)
           .discovery.listRunsAt('writer:5432')
-          .filter(run => !(run in state['writer']!));
+          .find(run => !(run in state['writer']!));
         if (previous) scene.poll(previous, null);
         const [running, fresh] = [scene.stay(15, state), new Scene(state).stay(15, state)];
         expect([running.roles, running.alarms], `${path}`).toEqual([fresh.roles, fresh.alarms]);
