@@ -33,7 +33,10 @@ export async function waitForSleepingQueries(members: readonly TestMember[], cou
  * replication.
  */
 export async function waitForReplicaCatchUp(fixture: Pick<ProxyFixture, 'primary' | 'replicas'>): Promise<void> {
-  const lsn = (await sql(fixture.primary, WAL_END))[0]?.['l'];
+  // Before PostgreSQL 17, only a commit flushes a message.
+  const canFlush = fixture.primary.spec.provider.version.major >= 17;
+  const text = canFlush ? WAL_END : "SELECT pg_logical_emit_message(true, 'test', '') AS l";
+  const lsn = (await sql(fixture.primary, text))[0]?.['l'];
   for (const replica of fixture.replicas) {
     await until(
       'caught up',
