@@ -85,7 +85,7 @@ export class SharedProbes {
     const slot = FIRST_SLOT + Number(latest % (1n << WORKER_BITS)) * SLOT_WORDS;
     const load = (field: number): bigint => Atomics.load(this.#words, slot + field);
     const number = load(NUMBER);
-    const [timeline, xmax] = [Number(load(TIMELINE)), load(XMAX)];
+    const [timeline, xmax] = [Number(load(TIMELINE)), BigInt.asUintN(64, load(XMAX))];
     const [lsn, endLsn] = [BigInt.asUintN(64, load(COMMIT_BOUND)), BigInt.asUintN(64, load(END_OF_WAL))];
     if (number <= earlier || load(PRIMARY) !== primary || load(NUMBER) !== number) return null;
     return { commitBound: { timeline, lsn }, endOfWal: { timeline, lsn: endLsn }, xmax };
