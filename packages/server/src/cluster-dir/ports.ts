@@ -1,7 +1,8 @@
 // Chooses free TCP ports for the router, the API and the members.
 
 import { randomInt } from 'node:crypto';
-import { createServer } from 'node:net';
+import { lookup } from 'node:dns/promises';
+import { connect } from 'node:net';
 import { UnderstudyError } from '@understudy/core/cluster';
 
 /** How many ports above the requested one are tried. */
@@ -28,15 +29,22 @@ export function formatHostPort(host: string, port: number): string {
   return `${host.includes(':') ? `[${host}]` : host}:${port}`;
 }
 
-/** Returns true if the port can be bound now. Rejects on any error other than EADDRINUSE. */
-export function isPortFree(host: string, port: number): Promise<boolean> {
-  return new Promise((resolve, reject) => {
-    const probe = createServer();
-    probe.once('error', (error: NodeJS.ErrnoException) =>
-      error.code === 'EADDRINUSE' ? resolve(false) : reject(error),
-    );
-    probe.listen({ host, port, exclusive: true }, () => probe.close(() => resolve(true)));
-  });
+/**
+ * Returns true if the port can be bound now. Rejects on any error other than EADDRINUSE.
+ *
+ * The check binds an outgoing socket. A listening one would tell a script that waits for the port that it is ready.
+ */
+export async function isPortFree(host: string, port: number): Promise<boolean> {
+  const { address } = await lookup(host);
+  const probe = connect({ localAddress: address, localPort: port, host: address, port: 0 });
+  return await new Promise<boolean>((resolve, reject) => {
+    probe.once('error', (error: NodeJS.ErrnoException) => {
+      if (error.code === 'EADDRINUSE') resolve(false);
+      else if (error.syscall === 'bind') reject(error);
+    });
+    // Node.js binds before it returns to the event loop.
+    setImmediate(resolve, true);
+  }).finally(() => probe.destroy());
 }
 
 /**

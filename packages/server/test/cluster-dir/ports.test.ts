@@ -1,5 +1,5 @@
 import { once } from 'node:events';
-import { type AddressInfo, createServer } from 'node:net';
+import { type AddressInfo, connect, createServer } from 'node:net';
 import { expect, onTestFinished, test } from 'vitest';
 import { choosePort, formatHostPort, isPortFree } from '../../src/cluster-dir/ports.ts';
 
@@ -18,6 +18,13 @@ test('a port is free until a server listens on it', async () => {
   const free = await choosePort('127.0.0.1', request(port, false), new Set());
   expect(free).toBeGreaterThan(port);
   expect(await isPortFree('127.0.0.1', free)).toBe(true);
+});
+
+test('a port accepts no connection while it is checked', async () => {
+  const free = await choosePort('127.0.0.1', request(await takePort(), false), new Set());
+  const check = isPortFree('127.0.0.1', free);
+  await expect(once(connect(free, '127.0.0.1'), 'connect')).rejects.toMatchObject({ code: 'ECONNREFUSED' });
+  expect(await check).toBe(true);
 });
 
 test('an explicit port that is in use is an error that names its flag', async () => {
