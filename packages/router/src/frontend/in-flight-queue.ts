@@ -41,6 +41,7 @@ import { MAX_DIGESTED_RESPONSE_BYTES, MAX_INSERT_RETURNING_BYTES } from '../stat
 import type { StartupSettingResets } from '../state/resets.ts';
 import { addErrorToDigest, ResponseDigest } from '../state/response-digest.ts';
 import type { ClientStream } from './client-stream.ts';
+import type { SessionContext } from './session-context.ts';
 
 /**
  * A read that runs longer than this counts as long-running: an operator may look for it in pg_stat_activity and cancel
@@ -129,6 +130,8 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   #retrying: ClientRequest[] = [];
   /** Is reset whenever a request leaves a server. */
   #holdBeganAtMs = Number.NEGATIVE_INFINITY;
+  /** The last term that had accepted writes when the hold began. */
+  #holdBeganAfterTerm = 0;
 
   constructor(client: ClientStream) {
     super();
@@ -140,12 +143,17 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
   }
 
   /**
-   * Returns the time (monotonic clock) until which an unsent request may wait for a primary, or for its recovery. The
-   * first call starts the timeout, so earlier time on a server or in a pool's queue does not count. Pipelined requests
-   * wait together, each from its arrival at the earliest.
+   * Returns the time (monotonic clock) until which an unsent request may wait for a primary, or for its recovery.
+   * Earlier time on a server or in a pool's queue does not count, and each failover has a timeout of its own. Pipelined
+   * requests wait together, each from its arrival at the earliest.
    */
-  getHoldDeadlineMs(request: ClientRequest, { holdTimeoutMs }: { readonly holdTimeoutMs: number }): number {
-    if (request.arrivedAtMs >= this.#holdBeganAtMs + holdTimeoutMs) this.#holdBeganAtMs = performance.now();
+  beginOrContinueHold(request: ClientRequest, { options, topologyTracker }: SessionContext): number {
+    const { holdTimeoutMs } = options;
+    const { lastWritableTerm } = topologyTracker;
+    if (lastWritableTerm > this.#holdBeganAfterTerm || request.arrivedAtMs >= this.#holdBeganAtMs + holdTimeoutMs) {
+      this.#holdBeganAtMs = performance.now();
+      this.#holdBeganAfterTerm = lastWritableTerm;
+    }
     return Math.max(request.arrivedAtMs, this.#holdBeganAtMs) + holdTimeoutMs;
   }
 

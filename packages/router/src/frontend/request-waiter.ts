@@ -138,8 +138,9 @@ export class RequestWaiter {
    * request has used up `holdTimeoutMs`.
    */
   async waitForTopology(request: ClientRequest, maxWaitMs: number = Number.POSITIVE_INFINITY): Promise<void> {
-    const { topologyTracker, options, stats } = this.#components.context;
-    const remainingMs = this.#components.inFlight.getHoldDeadlineMs(request, options) - performance.now();
+    const { context, inFlight } = this.#components;
+    const { topologyTracker, stats } = context;
+    const remainingMs = inFlight.beginOrContinueHold(request, context) - performance.now();
     if (remainingMs <= 0) {
       stats.holdFailures['timed-out'] += 1;
       return this.fail(request, noPrimaryError(topologyTracker.noPrimaryReason));

@@ -126,9 +126,3 @@ export async function awaitCatalog({ catalog }: SessionComponents<'catalog'>, de
     await catalog.waitForLoad(CATALOG_POLL_MS);
   }
 }
-
-/** Returns the time (monotonic clock) until which recovery may wait for the request: as long as for a primary. */
-export const getRecoveryDeadlineMs = (
-  { context, inFlight }: SessionComponents<'context' | 'inFlight'>,
-  request: ClientRequest,
-): number => inFlight.getHoldDeadlineMs(request, context.options);

@@ -10,12 +10,7 @@ import { encodeCommandTag } from '../requests/local-response.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 import type { RequestInDoubt } from '../requests/request-state.ts';
 import { resolveCommitStatus } from './commit-status.ts';
-import {
-  findExternalEffect,
-  getRecoveryDeadlineMs,
-  lostRequestMayHaveWritten,
-  mayHaveChangedSessionState,
-} from './external-effects.ts';
+import { findExternalEffect, lostRequestMayHaveWritten, mayHaveChangedSessionState } from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
 
 type Components = SessionComponents<
@@ -77,7 +72,7 @@ async function check(
   { doubt, silentClose }: RequestInDoubt,
   { subject }: Check,
 ): Promise<Findings> {
-  const deadlineAtMs = getRecoveryDeadlineMs(components, request);
+  const deadlineAtMs = components.inFlight.beginOrContinueHold(request, components.context);
   switch (subject) {
     case 'crashedBackend':
       return { crashedBackend: silentClose !== null && (await didCrash(components, silentClose)) };

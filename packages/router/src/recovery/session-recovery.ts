@@ -21,7 +21,7 @@ import { bindSettingNames, customSettingNamesDefinedBy } from '../requests/descr
 import { isDeferredTransactionControl } from '../state/deferred-control.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
-import { awaitCatalog, findExternalEffect, findUnverifiableWrite, getRecoveryDeadlineMs } from './external-effects.ts';
+import { awaitCatalog, findExternalEffect, findUnverifiableWrite } from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
 import { recoverLostRequest } from './lost-request.ts';
 import { fetchSnapshot, forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
@@ -88,7 +88,7 @@ export class SessionRecovery {
     const hadWritten = state.transactionMayHaveWritten;
     const reads = findUnnoticedWrites(components);
     if (!hadWritten) joinReplayGateIfLocked(components);
-    const isOverdue = performance.now() > getRecoveryDeadlineMs(components, request);
+    const isOverdue = performance.now() > components.inFlight.beginOrContinueHold(request, components.context);
     const isRollback = request.complete && getCommitOrRollback(request) === 'rollback';
     const decision = this.#decide(
       transaction,
@@ -124,7 +124,7 @@ export class SessionRecovery {
     connection: BackendConnection,
   ): Promise<void> {
     const components = this.#components;
-    const deadlineAtMs = getRecoveryDeadlineMs(components, request);
+    const deadlineAtMs = components.inFlight.beginOrContinueHold(request, components.context);
     if (transaction.recordedRequests.some(({ returnedRows }) => returnedRows.length > 0))
       await awaitCatalog(components, deadlineAtMs);
     // A lost transaction gets here only after `decideWithoutServer`.

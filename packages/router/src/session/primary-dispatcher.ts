@@ -158,10 +158,10 @@ export class PrimaryDispatcher {
 
   /** Waits until the primary shows everything that the transaction has read on replicas, or records that it may not. */
   async #confirmReplicaReads(request: ClientRequest, transaction: OpenTransaction): Promise<void> {
-    const { commitVisibility, options } = this.#components.context;
-    const deadlineAtMs = this.#components.inFlight.getHoldDeadlineMs(request, options);
+    const { context, inFlight } = this.#components;
+    const deadlineAtMs = inFlight.beginOrContinueHold(request, context);
     for (const { replica } of transaction.replicaReads) {
-      const outcome = await commitVisibility.confirm(replica, deadlineAtMs);
+      const outcome = await context.commitVisibility.confirm(replica, deadlineAtMs);
       if (outcome.kind === 'no-primary') return;
       transaction.recordConfirmation(replica, outcome.kind === 'failed' ? outcome.reason : null);
     }

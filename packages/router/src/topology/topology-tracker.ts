@@ -41,6 +41,10 @@ export class TopologyTracker {
     this.#unsubscribe = source.subscribe(topology => this.#onTopology(topology));
   }
 
+  get lastWritableTerm(): number {
+    return this.#lastWritableTerm;
+  }
+
   get heldCount(): number {
     return this.#heldRequests.size;
   }

@@ -85,6 +85,32 @@ test('a statement that has waited for a backend for longer than the hold timeout
   expect(await inserting).toMatchObject({ rowCount: 1 });
 });
 
+test('a statement that has been held, and then queued for that long, is held again when the next primary fails', async () => {
+  await fixture.proxy.reload(
+    testProxyOptions({ ...FAILOVER_OPTIONS, roleConnections: { '*': 1 }, queueTimeoutMs: 600_000 }),
+  );
+  const [rival, c] = [await connectClient(fixture), await connectClient(fixture)];
+  const losePrimary = () =>
+    fixture.topology.set({ ...fixture.topology.current(), primary: { kind: 'absent', reason: 'it has crashed' } });
+  const waitUntilHeld = (count: number) => until('the hold', () => fixture.proxy.stats().held === count);
+  losePrimary();
+  await fixture.primary.server.fence();
+  const opening = rival.query('begin; insert into t values (1)');
+  await waitUntilHeld(1);
+  const inserting = c.query('insert into t values (2)').catch((error: Error) => error);
+  await waitUntilHeld(2);
+  const topology = await failOverTo(fixture, n2, n3);
+  await opening;
+  await until('the statement waits', () => fixture.proxy.stats().pools.some(({ waiting }) => waiting > 0));
+
+  advanceClock(FAILOVER_OPTIONS.holdTimeoutMs);
+  losePrimary();
+  await waitUntilHeld(1);
+  fixture.topology.set(topology);
+  await rival.query('rollback');
+  expect(await inserting).toMatchObject({ rowCount: 1 });
+});
+
 test('in a drain, a long statement gets its response at once, and a write that is pipelined behind it waits', {
   tags: 'slow',
 }, async () => {
