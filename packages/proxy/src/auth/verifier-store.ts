@@ -265,15 +265,22 @@ export class ScramVerifierStore {
   async #retryWhileNoServer<T>(attempt: () => Promise<T>): Promise<T> {
     const deadlineMs = performance.now() + this.#options.holdTimeoutMs;
     for (;;) {
-      const term = this.#term;
       try {
         return await attempt();
       } catch (error) {
-        if ((term === this.#term && this.#servers().length > 0) || performance.now() > deadlineMs) throw error;
+        if (this.#servers().length > 0 || performance.now() > deadlineMs) throw error;
         await sleep(SERVER_POLL_MS);
         if (this.#hasEnded) throw error;
       }
     }
+  }
+
+  /** Repeats a failed attempt with the servers of a term that has begun meanwhile. */
+  async #retryInNewTerm<T>(attempt: (term: Term) => Promise<T>): Promise<T> {
+    const term = this.#term;
+    return await attempt(term).catch(error =>
+      term === this.#term ? Promise.reject(error) : this.#retryInNewTerm(attempt),
+    );
   }
 
   #getCachedOrThrow(user: string, database: string, failure: Error): RoleRecord | null {
@@ -359,16 +366,20 @@ export class ScramVerifierStore {
     if (cached?.password === password && atMs - cached.atMs <= PASSWORD_CHECK_TTL_MS) return cached.verifier;
     const verifier = Promise.resolve(
       parseScramVerifier(password) ??
-        deriveVerifierWithServerSalt(this.#servers(), user, password, this.#mockSalt(user), this.#options),
+        this.#retryInNewTerm(() =>
+          deriveVerifierWithServerSalt(this.#servers(), user, password, this.#mockSalt(user), this.#options),
+        ),
     );
     verifier.catch(() => this.#derivedVerifiers.delete(user));
     this.#derivedVerifiers.set(user, { password, verifier, atMs });
     return verifier;
   }
 
-  /** Asks the first server that answers. If a new term begins meanwhile, starts again with that term's servers. */
-  async #query(sql: string): Promise<(string | null)[][]> {
-    const term = this.#term;
+  #query(sql: string): Promise<(string | null)[][]> {
+    return this.#retryInNewTerm(term => this.#queryFirstReachableServer(sql, term));
+  }
+
+  async #queryFirstReachableServer(sql: string, term: Term): Promise<(string | null)[][]> {
     const [preferredServer] = this.#servers();
     // Drop a connection that is not to the preferred server. It may be to a replica that was used while there was no
     // primary, and a replica's copy of the roles may be out of date.
@@ -384,9 +395,8 @@ export class ScramVerifierStore {
       try {
         return await this.#queryWithTimeout(this.#connection, sql);
       } catch (error) {
-        if (isCausedByName(error)) throw error;
-        if (term !== this.#term) return this.#query(sql);
-        this.#connection?.destroy(new Error('asked in vain'));
+        if (isCausedByName(error) || term !== this.#term) throw error;
+        this.#connection?.destroy(new Error('the lookup of a role failed'));
         this.#connection = null;
       }
     }
@@ -395,8 +405,7 @@ export class ScramVerifierStore {
       try {
         return await this.#queryWithTimeout(await this.#open(address), sql);
       } catch (error) {
-        if (isCausedByName(error)) throw error;
-        if (term !== this.#term) return this.#query(sql);
+        if (isCausedByName(error) || term !== this.#term) throw error;
         failure = error as Error;
       }
     }
