@@ -9,9 +9,10 @@ const APPS = 'test/apps/apps.slow.test.ts';
 /** Files that take long or download other software. Every guarantee must keep a test outside them. */
 const SLOW = '**/*.slow.test.ts';
 
-/** Files that fail over under load or need the whole machine. They run one at a time, after all others. */
+/** Files that test failure detection or need the whole machine. They run one at a time, after all others. */
 const SERIAL = [
   'test/e2e/failover/{failover,second-failure,pgbench,stalled-disks,etcd-outages}{,.slow}.test.ts',
+  'test/e2e/failover/no-harm.slow.test.ts',
   'test/{chaos,consistency,forms,machines}/*.test.ts',
   'test/network/jitter.slow.test.ts',
 ];
@@ -40,12 +41,12 @@ function project(name: string, include: string[], options: ProjectOptions) {
       include,
       exclude: ['**/node_modules/**', ...exclude, ...(isQuick ? [SLOW] : [])],
       tags: [{ name: 'slow', description: 'A further case of a behaviour that has a quick test.' }],
-      setupFiles: ['test/support/file-setup.ts'],
+      setupFiles: ['test/support/file-setup.ts', ...(name === 'e2e' ? ['test/support/e2e-setup.ts'] : [])],
       testTimeout: timeoutMs,
       hookTimeout: timeoutMs,
       pool: 'forks' as const,
-      // The tests often wait for servers, so one worker for each core would leave cores idle.
-      maxWorkers: isSerial ? 1 : availableParallelism() + 1,
+      // Quick tests often wait for servers, so one worker for each core would leave cores idle.
+      maxWorkers: isSerial ? 1 : availableParallelism() + (isQuick ? 1 : 0),
       isolate,
       sequence: { groupOrder: isSerial ? 1 : 0 },
     },

@@ -5,7 +5,6 @@ import { join } from 'node:path';
 import type { Browser } from 'playwright-core';
 import { afterAll, beforeAll } from 'vitest';
 import { TestCluster } from '../support/cluster.ts';
-import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
 import { isSettled } from '../support/settled.ts';
 import { APPEARANCES, launch, openPage } from './browser.ts';
 
@@ -15,7 +14,6 @@ export function useDashboard() {
   let browser: Browser;
   let url: string;
 
-  useRelaxedTimeouts();
   beforeAll(async () => {
     cluster = await TestCluster.start();
     const runtimeFile = readFileSync(join(cluster.data, 'run', 'supervisor.json'), 'utf8');

@@ -6,12 +6,9 @@ import { basename, join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest';
 import { primaryOf, TestCluster } from '../support/cluster.ts';
 import { run, waitForExit } from '../support/program.ts';
-import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
 import { DEBIAN_BIN, findPython, has, JDBC_JAR } from '../support/requirements.ts';
 import { until } from '../support/wait.ts';
 import { CLIENTS_DIRECTORY, DRIVERS, installDrivers } from './drivers.ts';
-
-useRelaxedTimeouts();
 
 /**
  * pg_dump and related programs support only servers of their own version or older, so Debian's programs are tested

@@ -1,6 +1,5 @@
 // Relaxes the failure detection timeouts of test clusters, so that a busy machine does not cause failovers.
 
-import { afterAll, beforeAll, vi } from 'vitest';
 import type { FailoverConfig } from '../../packages/core/src/cluster/failover-config.ts';
 import { toEnvironmentVariableName } from '../../packages/server/src/settings/environment.ts';
 
@@ -16,15 +15,15 @@ export const RELAXED_TIMEOUTS: Partial<FailoverConfig> = {
  * machine. With the default timeouts such a stall can start a new term, make a primary without replicas stop itself, or
  * get a killed primary restarted instead of replaced. A server that exits is still detected immediately.
  *
- * The timeouts are set in the environment, which overrides understudy.yaml. Call this before the hook that starts a
- * cluster.
+ * Every file of the stage `e2e` begins with these timeouts. They are set in the environment, which overrides
+ * understudy.yaml.
  */
 export function useRelaxedTimeouts(overrides: Partial<FailoverConfig> = {}): void {
-  beforeAll(() => {
-    for (const [key, value] of Object.entries({ ...RELAXED_TIMEOUTS, ...overrides }))
-      vi.stubEnv(toEnvironmentVariableName(`failover.${key}`), String(value));
-  });
-  afterAll(() => {
-    vi.unstubAllEnvs();
-  });
+  for (const [key, value] of Object.entries({ ...RELAXED_TIMEOUTS, ...overrides }))
+    process.env[toEnvironmentVariableName(`failover.${key}`)] = String(value);
+}
+
+/** Gives a test of failure detection the product's own timeouts. */
+export function useDefaultTimeouts(): void {
+  for (const key of Object.keys(RELAXED_TIMEOUTS)) delete process.env[toEnvironmentVariableName(`failover.${key}`)];
 }

@@ -3,7 +3,6 @@ import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { backend } from '@understudy/wire';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
-import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
 import { byTier } from '../support/tier.ts';
 import { until } from '../support/wait.ts';
 import { ResponseComparator } from './compare.ts';
@@ -18,8 +17,6 @@ import { TwinServers } from './servers.ts';
 import { SETTING_LEVEL_SCENARIOS } from './setting-levels.ts';
 import { shrinkScenario } from './shrink.ts';
 import { Twin } from './twin.ts';
-
-useRelaxedTimeouts();
 
 const SESSION_STATE_FILE = ISOLATED_SCRIPT_FILES.find(file => basename(file) === 'session-state.txt')!;
 const ALL = selectFeatures(undefined);

@@ -3,11 +3,8 @@ import { join } from 'node:path';
 import { expect, it, onTestFinished } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { UnmanagedCluster } from '../../support/unmanaged-cluster.ts';
-
-useRelaxedTimeouts();
 
 // test/long/adopt-one-machine.slow.test.ts covers failovers, restarts and the other refused commands.
 it.runIf(has('postgresql-15'))('a local server is adopted without etcd, and outlives its cluster', async () => {

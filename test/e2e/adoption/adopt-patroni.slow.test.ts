@@ -8,10 +8,7 @@ import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';
 import { PatroniCluster } from '../../support/patroni.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { DEBIAN_BIN, has } from '../../support/requirements.ts';
-
-useRelaxedTimeouts();
 
 const LOGIN = { host: '127.0.0.1', user: 'postgres', password: PATRONI_PASSWORD, database: 'postgres' };
 

@@ -13,12 +13,9 @@ import pg from 'pg';
 import { expect, it, onTestFinished } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { PASSWORD, UnmanagedCluster } from '../../support/unmanaged-cluster.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 it.runIf(has('postgresql-15'))('an adopted server keeps its command line settings and its WAL disk', async () => {
   const [unmanaged, cluster] = [await UnmanagedCluster.prepare(), await TestCluster.prepare()];

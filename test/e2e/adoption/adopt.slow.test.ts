@@ -7,13 +7,10 @@ import { DirectWriter } from '../../support/direct-writer.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';
 import { expectSuccess, run } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { DEBIAN_BIN, has } from '../../support/requirements.ts';
 import { isSettled } from '../../support/settled.ts';
 import { PASSWORD, UnmanagedCluster, type UnmanagedServer } from '../../support/unmanaged-cluster.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 const APP = { host: '127.0.0.1', user: 'app', password: PASSWORD, database: 'shop' };
 

@@ -5,12 +5,9 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vites
 import { TestCluster } from '../../support/cluster.ts';
 import { DirectWriter } from '../../support/direct-writer.ts';
 import { expectSuccess, type ProcessResult } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { PASSWORD, UnmanagedCluster, type UnmanagedServer } from '../../support/unmanaged-cluster.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 const APP = { host: '127.0.0.1', user: 'app', password: PASSWORD, database: 'shop' };
 

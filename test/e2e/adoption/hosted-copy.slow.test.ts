@@ -11,11 +11,8 @@ import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts'
 import { TestCluster } from '../../support/cluster.ts';
 import { CREDENTIALS, createSandbox, type Sandbox } from '../../support/postgres-fixture.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 const ROLES = `CREATE ROLE postgres LOGIN CREATEROLE CREATEDB PASSWORD 'pw'; CREATE ROLE staff; CREATE ROLE "Guest" NOINHERIT IN ROLE staff;
   CREATE ROLE migrator LOGIN BYPASSRLS PASSWORD 'pw' IN ROLE postgres, pg_monitor; CREATE ROLE newcomer LOGIN PASSWORD 'pw';

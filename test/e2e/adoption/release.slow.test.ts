@@ -7,10 +7,7 @@ import { DirectWriter } from '../../support/direct-writer.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
-
-useRelaxedTimeouts();
 
 /** Uses the embedded PostgreSQL 18, in a cluster created by Understudy with TLS between its members. */
 describe.runIf(has('etcd'))('a cluster created by Understudy', () => {

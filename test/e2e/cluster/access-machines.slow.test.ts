@@ -13,12 +13,9 @@ import { freePort } from '../../support/free-port.ts';
 import { createClientCertificate, ROLES_SQL, RULES, tryQuery } from '../../support/logins.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';
 import { expectSuccess, waitForExit } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
 import { WireClient } from '../../support/wire-client.ts';
-
-useRelaxedTimeouts();
 
 it.runIf(has('etcd') && process.platform === 'linux')(
   'a setting and access rules hold on every member and proxy, after a failover, and on a member that joins later',

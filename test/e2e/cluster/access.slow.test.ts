@@ -4,10 +4,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { createClientCertificate, type Login, ROLES_SQL, RULES, tryQuery } from '../../support/logins.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 // Each test continues with the state that the previous test left.
 describe.runIf(process.platform === 'linux')('access rules on one machine', () => {

@@ -7,11 +7,8 @@ import { it, onTestFinished } from 'vitest';
 import { parse, stringify } from 'yaml';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { MemberServiceFactory } from '../../support/member-services.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 it.runIf(has('etcd'))(
   "a member applies changes of its application's password, extensions and access rules",

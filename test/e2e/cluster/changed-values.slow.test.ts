@@ -8,10 +8,7 @@ import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { tryQuery } from '../../support/logins.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
-
-useRelaxedTimeouts();
 
 it.runIf(has('etcd') && process.platform === 'linux')(
   'members that are replaced as in a StatefulSet take a new durability, and report lower limits as pending',

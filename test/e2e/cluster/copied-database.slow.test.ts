@@ -6,10 +6,7 @@ import { expect, it, onTestFinished } from 'vitest';
 import { queryOnce } from '../../forms/form.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 it('G4, G15: after a file copy, a crashed replica is copied again only if it had made no restartpoint', async () => {
   const cluster = await TestCluster.start({ replicas: 2 });

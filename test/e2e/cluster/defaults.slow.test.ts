@@ -4,11 +4,8 @@ import { afterEach, beforeEach, expect, it } from 'vitest';
 import type { DoctorResult } from '../../../packages/server/src/cli/doctor/check.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 let cluster: TestCluster;
 beforeEach(async () => {

@@ -2,11 +2,8 @@ import { afterEach, beforeEach, expect, it } from 'vitest';
 import type { StatementStatisticsResponse } from '../../../packages/server/src/api/types.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 let cluster: TestCluster;
 beforeEach(async () => {

@@ -10,10 +10,7 @@ import { TestCluster, UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';
 import { expectSuccess, run } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
-
-useRelaxedTimeouts();
 
 it('`up` creates nothing in a directory that has lost its state and its members', async () => {
   const cluster = await TestCluster.start({ replicas: 1 });

@@ -3,10 +3,7 @@
 import { expect, it, onTestFinished } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
-
-useRelaxedTimeouts();
 
 it.runIf(has('micromamba'))('a major upgrade keeps the rows and the client, and can be rolled back', async () => {
   const cluster = await TestCluster.prepare();

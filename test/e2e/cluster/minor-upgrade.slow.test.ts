@@ -17,10 +17,7 @@ import { copyBinaries } from '../../../packages/postgres/src/install/binary-copy
 import { TestCluster } from '../../support/cluster.ts';
 import { installFromLockFile } from '../../support/install.ts';
 import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../../support/ledger.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 const OLDER = fileURLToPath(new URL('../../older-postgres', import.meta.url));
 const SERVER = fileURLToPath(new URL('../../../packages/server/package.json', import.meta.url));

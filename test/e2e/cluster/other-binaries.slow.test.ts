@@ -7,10 +7,7 @@ import { afterEach, beforeEach, describe, expect, onTestFinished, test } from 'v
 import { TestCluster } from '../../support/cluster.ts';
 import { TestInstallation } from '../../support/installation.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
-
-useRelaxedTimeouts();
 
 describe.runIf(has('micromamba', 'cc', 'as', 'ld'))('another C library', () => {
   let cluster: TestCluster;

@@ -15,10 +15,7 @@ import { createLocalClient, inspectLocalCluster } from '../../../packages/server
 import { findProcessSetting } from '../../../packages/server/src/settings/changes.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 const SAMPLES: Partial<Record<keyof SettingTypes | SettingKey, string>> = {
   size: '1048576',

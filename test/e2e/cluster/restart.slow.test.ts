@@ -3,10 +3,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../../support/ledger.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 // Each test continues with the state that the previous test left.
 describe('PostgreSQL settings and rolling restarts', () => {

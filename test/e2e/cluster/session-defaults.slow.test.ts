@@ -5,10 +5,7 @@ import { withConnection } from '@understudy/postgres/client';
 import { expect, it, onTestFinished } from 'vitest';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 const TIMEOUTS = ['statement', 'transaction', 'lock', 'idle_session', 'idle_in_transaction_session'];
 

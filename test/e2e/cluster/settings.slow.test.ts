@@ -4,10 +4,7 @@ import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 // Each test continues with the state that the previous test left.
 describe("the cluster's PostgreSQL settings", () => {

@@ -6,10 +6,7 @@ import { afterAll, beforeAll, expect, it } from 'vitest';
 import type { ClusterEvent } from '../../../packages/core/src/cluster/events.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { freeze, postgresPids, signalAll } from '../../support/freeze.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 let cluster: TestCluster;
 beforeAll(async () => {

@@ -5,11 +5,8 @@ import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
 import { isProcessAlive } from '../../../packages/server/src/cluster-dir/lock.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 describe('one command starts a cluster', () => {
   let cluster: TestCluster;

@@ -9,9 +9,6 @@ import { findLockHolderPid } from '../../../packages/server/src/cluster-dir/lock
 import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
-
-useRelaxedTimeouts();
 
 async function prepare(): Promise<TestCluster> {
   const cluster = await TestCluster.prepare();

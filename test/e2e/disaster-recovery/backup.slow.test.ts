@@ -8,11 +8,8 @@ import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts'
 import { startS3TestServer } from '../../../packages/server/test/support/s3-server.ts';
 import { primaryOf, TestCluster, UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { expectSuccess, run, waitForExit } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 let cluster: TestCluster;
 

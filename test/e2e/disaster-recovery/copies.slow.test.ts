@@ -5,10 +5,7 @@ import pg from 'pg';
 import { describe, expect, it, onTestFinished } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
-
-useRelaxedTimeouts();
 
 async function prepare(): Promise<TestCluster> {
   const cluster = await TestCluster.prepare();

@@ -3,9 +3,6 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, it } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
-
-useRelaxedTimeouts();
 
 const MEMBERS = ['n1', 'n2'];
 let cluster: TestCluster;

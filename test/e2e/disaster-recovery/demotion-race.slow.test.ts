@@ -2,9 +2,6 @@ import { join } from 'node:path';
 import pg from 'pg';
 import { expect, onTestFinished, test } from 'vitest';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
-
-useRelaxedTimeouts();
 
 /** Runs a statement on the cluster's only server, without the router. */
 async function queryServer(cluster: TestCluster, text: string): Promise<unknown[]> {

@@ -3,10 +3,7 @@ import { join } from 'node:path';
 import { expect, it, onTestFinished } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 async function startWithBackup(): Promise<TestCluster> {
   const cluster = await TestCluster.prepare();

@@ -8,11 +8,8 @@ import { UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { EtcdCluster } from '../../support/etcd-fixture.ts';
 import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';
 import { expectSuccess, run } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 const toConninfo = (members: readonly MemberService[]): string =>
   `host=${members.map(() => '127.0.0.1').join(',')} port=${members.map(({ port }) => port).join(',')}`;

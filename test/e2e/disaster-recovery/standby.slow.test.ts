@@ -5,10 +5,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { parseLsn } from '../../../packages/core/src/cluster/lsn.ts';
 import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 /** Returns the connection string with which another cluster follows this cluster's servers. */
 function toConninfo({ members }: StatusDocument): string {

@@ -7,11 +7,8 @@ import { parse } from 'yaml';
 import type { MemberStatus } from '../../../packages/server/src/api/types.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { freePort } from '../../support/free-port.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 const docs = (file: string): string => readFileSync(new URL(`../../../docs/${file}`, import.meta.url), 'utf8');
 

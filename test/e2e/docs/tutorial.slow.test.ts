@@ -5,10 +5,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { freePort } from '../../support/free-port.ts';
 import { type ProcessResult, run } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
-
-useRelaxedTimeouts();
 
 /** A command from docs/tutorial.md and the output shown there. */
 interface Step {

@@ -7,14 +7,11 @@ import type { MemberStatus } from '../../../packages/server/src/api/types.ts';
 import { fetchAllEvents } from '../../chaos/run.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { isSettled } from '../../support/settled.ts';
 import { until } from '../../support/wait.ts';
 import { findSession } from '../proxy/activity.ts';
 import { beginReport, connect, waitForBlockedReplica } from './blocked-replay.ts';
 import { dataOf, runSql, watchInterventions } from './no-harm.ts';
-
-useRelaxedTimeouts();
 
 const CONFLICTS = {
   lock: { read: 'begin; table t', write: ['begin; lock t; commit'], waitEvent: /relation/ },

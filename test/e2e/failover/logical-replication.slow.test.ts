@@ -9,7 +9,6 @@ import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { freeze, signalAll } from '../../support/freeze.ts';
 import { CREDENTIALS, createSandbox, sql, startPrimary } from '../../support/postgres-fixture.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { isSettled } from '../../support/settled.ts';
 import { until } from '../../support/wait.ts';
@@ -23,8 +22,6 @@ const VERSIONS = [
     isAvailable: has('postgresql-15'),
   },
 ];
-
-useRelaxedTimeouts();
 
 for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
   describe.runIf(isAvailable)(name, () => {

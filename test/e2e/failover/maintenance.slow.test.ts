@@ -4,11 +4,8 @@ import pg from 'pg';
 import { expect, onTestFinished, test } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { isSettled } from '../../support/settled.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 async function start(...options: string[]) {
   const cluster = await TestCluster.prepare();

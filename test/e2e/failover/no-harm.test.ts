@@ -5,8 +5,11 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, it } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
+import { useDefaultTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
 import { crash, dataOf, runSql, waitForAlarm, watchInterventions } from './no-harm.ts';
+
+useDefaultTimeouts();
 
 let cluster: TestCluster;
 beforeAll(async () => {

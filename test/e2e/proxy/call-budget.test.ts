@@ -9,10 +9,7 @@ import { fileURLToPath } from 'node:url';
 import pg from 'pg';
 import { afterAll, beforeAll, expect, it, vi } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 const RUNS_PER_SAMPLE = 50;
 /** The first samples warm the router up. A cold cache or a busy machine only adds calls, so the lowest one counts. */

@@ -5,10 +5,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { CpuCap } from '../../../bench/lib/cpu-cap.ts';
 import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
 import { TestCluster } from '../../support/cluster.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 const CLIENTS = 12;
 /** Takes some milliseconds of a server's CPU. */

@@ -7,11 +7,8 @@ import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { TestCluster } from '../../support/cluster.ts';
 import { tryQuery } from '../../support/logins.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
 import { findSession } from './activity.ts';
-
-useRelaxedTimeouts();
 
 /** The replica's apply delay. It is longer than any read in these tests waits. */
 const REPLAY_DELAY_MS = 5_000;
