@@ -4,8 +4,6 @@
 import { availableParallelism } from 'node:os';
 import { defineConfig } from 'vitest/config';
 
-const APPS = 'test/apps/apps.slow.test.ts';
-
 /** Files that take long or download other software. Every guarantee must keep a test outside them. */
 const SLOW = '**/*.slow.test.ts';
 
@@ -65,12 +63,11 @@ export default defineConfig({
       project('sim', ['packages/core/test/sim/**/*.test.ts'], { timeoutMs: 600_000, isolate: false }),
       project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000, isolate: false }),
       project('e2e', ['test/{e2e,aged,apps,browser,clients,migrations,network,suites,twin}/**/*.test.ts'], {
-        exclude: [...SERIAL, APPS, TOOLS],
+        exclude: [...SERIAL, TOOLS],
         timeoutMs: 240_000,
       }),
       project('e2e-serial', SERIAL, { exclude: [TOOLS], timeoutMs: 240_000, isSerial: true }),
       project('long', ['test/long/*.test.ts'], { timeoutMs: 600_000, isSerial: true }),
-      project('apps', [APPS], { timeoutMs: 1_800_000, isSerial: true }),
     ],
   },
 });

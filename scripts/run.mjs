@@ -31,6 +31,7 @@ const PROGRAMS = {
   },
   check: {
     aged: ['test/aged/main.ts', 'one cluster through many operations, compared with a model after each'],
+    apps: ['test/apps/main.ts', 'real applications: their reads on replicas, and their requests during failovers'],
     chaos: ['test/chaos/main.ts', 'a cluster under random faults'],
     consistency: ['test/consistency/main.ts', 'stale reads at each consistency level'],
     crowd: ['test/crowd/main.ts', 'many clients on few backend connections'],

@@ -4,7 +4,6 @@
 //     npm run test:more                       the rest of the quick tier
 //     npm test -- STAGE… | FILE…              any part of the quick tier
 //     npm run test:full [-- STAGE… | FILE…]   both tiers
-//     npm run test:apps [-- OPTION…]          the stage `apps`, whose options are in docs/applications.md
 //
 // A stage is `types`, `lint` or a project of vitest.config.ts. A file is any part of a test file's path that contains
 // a slash or a dot.
@@ -29,23 +28,12 @@ const CHECKS = {
     'knip',
   ],
 };
-const PROJECTS = ['unit', 'sim', 'integration', 'e2e', 'e2e-serial', 'long', 'apps'];
-/** The options of the stage `apps`, with their valid values. The stage gets them as TEST_APPS_KILLS and so on. */
-const APPS_OPTIONS = { stacks: /^[a-z,-]+$/, kills: /^\d+$/, seconds: /^[1-9]\d*$/ };
+const PROJECTS = ['unit', 'sim', 'integration', 'e2e', 'e2e-serial', 'long'];
 
 const root = fileURLToPath(new URL('..', import.meta.url));
 const isFull = process.argv.includes('--full');
 const isMore = process.argv.includes('--more');
 const args = process.argv.slice(2).filter(arg => arg !== '--full' && arg !== '--more');
-for (const [name, valid] of Object.entries(APPS_OPTIONS)) {
-  if (!args.includes(`--${name}`)) continue;
-  const [, value = ''] = args.splice(args.indexOf(`--${name}`), 2);
-  if (!valid.test(value)) {
-    process.stderr.write(`--${name} needs a value that matches ${valid}\n`);
-    process.exit(2);
-  }
-  process.env[`TEST_APPS_${name.toUpperCase()}`] = value;
-}
 const files = args.filter(arg => /[/.]/.test(arg));
 const projects = args.filter(arg => PROJECTS.includes(arg));
 

@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stages: [unit sim integration, e2e, e2e-serial, long, apps]
+        stages: [unit sim integration, e2e, e2e-serial, long]
     uses: ./.github/workflows/test.yml
     with:
       arguments: full ${{ matrix.stages }}
@@ -35,4 +35,4 @@ jobs:
         major: [14, 15, 16, 17, 18, 19]
     uses: ./.github/workflows/test.yml
     with:
-      arguments: postgres ${{ matrix.major }}
+      arguments: check postgres ${{ matrix.major }}

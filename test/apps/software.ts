@@ -7,7 +7,7 @@ import { homedir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { installFromLockFile } from '../support/install.ts';
-import { has, reportMissing, systemPath } from '../support/requirements.ts';
+import { systemPath } from '../support/requirements.ts';
 
 export const IS_ROOT = process.getuid?.() === 0;
 
@@ -42,13 +42,6 @@ export const stackFile = (path: string): string => fileURLToPath(new URL(`stacks
 export const condaBin = (environment: CondaEnvironment): string => join(CACHE, environment, 'bin');
 
 export const nodeModules = (folder: string): string => join(CACHE, folder, 'node_modules');
-
-/** Returns true if the software is installed or can be. Otherwise reports the missing parts as `has` does. */
-export function canInstall({ debian, conda }: Software): boolean {
-  if (conda !== undefined && !has('micromamba')) return false;
-  if (debian === undefined) return true;
-  return has('dpkg-query', 'apt-get') && (IS_ROOT || reportMissing(missingDebianPackages(debian)));
-}
 
 /** Installs the parts that are missing. Throws with the installer's output. */
 export function install({ debian = [], conda, npm }: Software): void {

@@ -69,16 +69,17 @@ async function summarize(name: string, modules: readonly string[], directory: st
   for (const module of modules) {
     const [direct, router] = [readRun(directory, module, 'direct'), readRun(directory, module, 'router')];
     const comparison = compareRuns(direct, router);
+    const repeat = `To repeat: npm run check -- suites --only ${name}/${module}`;
     total += comparison.total;
     passed += comparison.passedDirectly;
     reads += router.replicaReads;
     if (comparison.error === null) same += comparison.total - comparison.differing.length;
-    else fail(`${name}/${module}: ${comparison.error}`);
+    else fail(`${name}/${module}: ${comparison.error}\n${repeat}`);
     for (const test of comparison.differing) {
       const id = `${name}/${module}/${test}`;
       const cause = Object.keys(EXPLANATIONS).find(what => EXPLANATIONS[what]!.includes(id)) ?? 'unexplained';
       causes.set(cause, (causes.get(cause) ?? 0) + 1);
-      if (cause === 'unexplained') fail(`${id}\n${await diff(direct.results[test], router.results[test])}`);
+      if (cause === 'unexplained') fail(`${id}\n${await diff(direct.results[test], router.results[test])}\n${repeat}`);
     }
   }
   if (reads === 0 && (only.length === 0 || only.includes(name))) fail(`${name}: no read ran on a replica`);

@@ -1,11 +1,12 @@
 // The differential test. It runs the same random sessions on a plain PostgreSQL server and through the router of a real
 // cluster, and compares every response.
 //
-//     npm run check -- twin [--statements 10000 | --seeds N] [--seed 1] [--only FEATURE,… | --without FEATURE,…]
+//     npm run check -- twin [--statements 10000 | --seeds N] [--seed N] [--only FEATURE,… | --without FEATURE,…]
 //       [--shrink 1] [--findings DIR]
 //     npm run check -- twin --script FILE
 //     npm run check -- twin --scripts [--named WORD]
 //
+// - Without `--seed`, the first seed is random.
 // - `--script` runs the scenarios in a file, in the format described in scenario.ts.
 // - `--scripts` runs the regression scenarios in ./scripts; `--named` filters them by name.
 // - `--batch N` creates the objects of N seeds or scripts at once. `--batch 1 --statements 1` runs a single seed.
@@ -16,6 +17,7 @@
 // - `--proxies 2` runs that many proxies of two workers each behind HAProxy.
 // - `--data DIR --keep` leaves the servers running for the next run.
 
+import { randomInt } from 'node:crypto';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
@@ -32,7 +34,7 @@ import { Twin } from './twin.ts';
 const { values } = parseArgs({
   options: {
     statements: { type: 'string', default: '10000' },
-    seed: { type: 'string', default: '1' },
+    seed: { type: 'string', default: String(randomInt(1, 1e9)) },
     seeds: { type: 'string' },
     only: { type: 'string' },
     without: { type: 'string', default: '' },
@@ -96,6 +98,9 @@ async function runSeeds(twin: Twin): Promise<void> {
     ms += performance.now() - before.ms;
     for (const [i, difference] of differences.entries())
       if (difference !== null) await recordDifference(twin, scenarios[i]!, difference);
+    // The last value of an option counts.
+    if (differences.some(difference => difference !== null))
+      log(['To repeat: npm run check -- twin', ...process.argv.slice(2), '--seed', seed, '--seeds', batch].join(' '));
     const perSecond = Math.round((statements / ms) * 1000);
     log(
       `up to seed ${seed + batch - 1}: ${statements} statements, ${perSecond} a second, ${[...seedsByKind.values()].flat().length} differences${twin.usesReplicas ? '' : ', no reads on replicas'}`,

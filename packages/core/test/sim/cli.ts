@@ -1,7 +1,8 @@
 // The program behind `npm run check -- sim`. It runs a range of seeds, and prints a minimal fault list and trace for
 // the first one that violates an invariant. Options: --seed N, --seeds COUNT, --mutation NAME, --trace, --keep-going,
-// and --slow, which runs only the seeds in which actions are slow.
+// and --slow, which runs only the seeds in which actions are slow. Without --seed, the first seed is random.
 
+import { randomInt } from 'node:crypto';
 import { describeFault } from './faults.ts';
 import { MUTATIONS } from './mutations.ts';
 import { runScenario, runSeed, SLOW_SEED_INTERVAL, shrinkScenario } from './run.ts';
@@ -15,7 +16,7 @@ const option = (name: string): string | undefined => {
 const mutationName = option('mutation');
 const mutation = mutationName === undefined ? undefined : new MUTATIONS[mutationName]!();
 const step = args.includes('--slow') ? SLOW_SEED_INTERVAL : 1;
-const first = Math.ceil(Number(option('seed') ?? 1) / step) * step;
+const first = Math.ceil(Number(option('seed') ?? randomInt(1, 1e9)) / step) * step;
 const count = Number(option('seeds') ?? (option('seed') === undefined ? 1000 : 1));
 const startedMs = performance.now();
 let [violations, failovers, acknowledgements, virtualMs] = [0, 0, 0, 0];
@@ -29,6 +30,7 @@ for (let seed = first; seed < first + count * step; seed += step) {
   if (outcome.violation === null) continue;
   violations++;
   console.log(`seed ${seed}: ${outcome.violation.message}`);
+  console.log(`To repeat it: npm run check -- sim --seed ${seed}${mutation ? ` --mutation ${mutationName}` : ''}`);
   if (args.includes('--keep-going')) continue;
   const scenario = shrinkScenario(seed, mutation);
   console.log(scenario.faults.map(fault => `  ${describeFault(fault)}`).join('\n'));
