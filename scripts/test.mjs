@@ -3,7 +3,7 @@
 //     npm test                                types, lint, the tests without servers, and those of guarantee-tests.mjs
 //     npm run test:more                       the rest of the quick tier
 //     npm test -- STAGE… | FILE…              any part of the quick tier
-//     npm run test:full [-- STAGE… | FILE…]   both tiers
+//     npm run test:full [-- STAGE… | FILE…]   both tiers; a missing program is an error
 //
 // A stage is `types`, `lint` or a project of vitest.config.ts. A file is any part of a test file's path that contains
 // a slash or a dot.
@@ -13,6 +13,7 @@ import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node
 import { delimiter, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { GUARANTEE_TESTS, readServerTests } from './guarantee-tests.mjs';
+import { runFullTier } from './test-full.mjs';
 import { formatTotals } from './test-summary.mjs';
 
 const CHECKS = {
@@ -47,6 +48,7 @@ if (unknown.length > 0) {
 const results = join(root, 'test-results');
 const missingFile = join(results, 'missing-requirements.txt');
 const env = {
+  ...(isFull && { TEST_REQUIREMENTS: 'all' }),
   ...process.env,
   PATH: `${join(root, 'node_modules', '.bin')}${delimiter}${process.env.PATH}`,
   NO_COLOR: '1',
@@ -81,6 +83,11 @@ async function runTogether(stage, commands) {
   return (await Promise.all(commands.map(runOne))).every(Boolean);
 }
 
+if (isFull && args.length === 0) {
+  process.chdir(root);
+  process.exit((await runFullTier({ checks: Object.keys(CHECKS), projects: PROJECTS, env })) ? 0 : 1);
+}
+
 for (const [stage, commands] of Object.entries(CHECKS)) {
   const isWanted = (args.length === 0 && !isMore) || args.includes(stage);
   if (isWanted && !(await runTogether(stage, commands))) process.exit(1);
@@ -89,7 +96,7 @@ if (args.length > 0 && projects.length + files.length === 0) process.exit(0);
 
 /** Returns the runs of Vitest. `npm test` and `npm run test:more` have complementary projects and title patterns. */
 function planRuns() {
-  if (args.length > 0 || isFull) return [{ name: 'report', projects, files }];
+  if (args.length > 0) return [{ name: 'report', projects, files }];
   const withoutServers = ['unit', 'sim'];
   const withServers = PROJECTS.filter(name => !withoutServers.includes(name));
   const listed = GUARANTEE_TESTS.map(title => title.replaceAll(/[^\w ]/g, '\\$&')).join('|');

@@ -45,7 +45,7 @@ const CONDITIONS: Readonly<Record<string, () => boolean>> = {
   pgx: () => existsSync(join(DEBIAN_GOPATH, 'src/github.com/jackc/pgx')),
 };
 
-/** `all`: a missing requirement is an error. `none`: every requirement counts as missing. Unset: missing ones skip. */
+/** `all`: a missing requirement is an error. `none`: every requirement counts as missing. Else missing ones skip. */
 const mode = process.env['TEST_REQUIREMENTS'];
 
 /** Returns the machine's PATH, as it was before `restrictPath`. */

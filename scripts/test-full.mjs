@@ -1,0 +1,105 @@
+// The parts of `npm run test:full` that only a whole run has: the check of its requirements, its lock, and its journal.
+
+import { execFileSync, spawnSync } from 'node:child_process';
+import { createHash } from 'node:crypto';
+import { once } from 'node:events';
+import { existsSync, mkdirSync, readFileSync } from 'node:fs';
+import { createServer } from 'node:net';
+import { relative, resolve } from 'node:path';
+import { appendToJournal, formatResult, readJournal } from './test-journal.mjs';
+
+/** Returns a line of advice for each requirement that this machine does not meet. */
+function findMissingRequirements() {
+  const packages = readFileSync('scripts/debian-packages.txt', 'utf8')
+    .split('\n')
+    .flatMap(line => (line.startsWith('#') ? [] : line.split(' ').slice(1)));
+  const { stdout } = spawnSync('dpkg-query', ['-Wf', '${db:Status-Status} ${Package}\n'], { encoding: 'utf8' });
+  const statuses = new Set(stdout?.split('\n'));
+  const missing = packages.filter(name => !statuses.has(`installed ${name}`));
+  return [
+    spawnSync('unshare', ['--net', '--mount', 'true']).status !== 0 && 'root, with the right to create namespaces',
+    !existsSync('/dev/loop-control') && 'loop devices: modprobe loop',
+    spawnSync('micromamba', ['--version']).status !== 0 &&
+      'micromamba: https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html',
+    missing.length > 0 && `packages: apt-get install --no-install-recommends ${missing.join(' ')}`,
+  ].filter(Boolean);
+}
+
+/** Returns the commit, followed by a hash of the uncommitted changes if there are any. */
+function identifyCheckout() {
+  const git = (args, input) => execFileSync('git', args.split(' '), { input, encoding: 'utf8', maxBuffer: 2 ** 28 });
+  const untracked = git('ls-files --others --exclude-standard');
+  const changes = git('diff --binary HEAD') + untracked + git('hash-object --stdin-paths', untracked);
+  const commit = git('rev-parse HEAD').slice(0, 12);
+  return changes === '' ? commit : `${commit}-${createHash('sha256').update(changes).digest('hex').slice(0, 8)}`;
+}
+
+function refuse(message) {
+  process.stderr.write(`${message}\n`);
+  process.exit(2);
+}
+
+/** Returns true if the command succeeds. If it is interrupted, this process exits too. */
+function run([command, ...args], env) {
+  const { status, signal } = spawnSync(command, args, { stdio: ['ignore', 'inherit', 'inherit'], env });
+  if (['SIGINT', 'SIGTERM'].includes(signal) || [130, 143].includes(status)) process.exit(130);
+  return status === 0;
+}
+
+/** Runs the files of a Vitest project that have no result yet. Returns true if all its files have passed. */
+function runProject(project, journal, env) {
+  const listing = execFileSync('vitest', ['list', '--filesOnly', '--project', project, '--json'], { env });
+  const files = JSON.parse(listing).map(({ file }) => relative('.', file));
+  const readVerdicts = () => new Map(readJournal(journal).map(({ name, isOk }) => [name, isOk]));
+  const before = readVerdicts();
+  const remaining = files.filter(file => !before.has(file)).map(file => resolve(file));
+  const command = ['vitest', 'run', '--project', project, '--reporter=./scripts/test-journal.mjs', ...remaining];
+  // Only the exit status tells of an unhandled error or a leaked process.
+  const isClean = remaining.length === 0 || run(command, { ...env, TEST_JOURNAL: journal });
+  const after = readVerdicts();
+  return isClean && files.length > 0 && files.every(file => after.get(file));
+}
+
+/**
+ * Runs the stages in turn, from the checkout's root, and returns true if all have passed. A file or stage that has a
+ * result for this commit does not run again. Exits with status 2 if a requirement is missing or another run is active.
+ */
+export async function runFullTier({ checks, projects, env }) {
+  const missing = findMissingRequirements();
+  if (missing.length > 0)
+    refuse(['The full tier needs a disposable Debian 12. This machine lacks:', ...missing].join('\n- '));
+  // The kernel releases an abstract socket when its process ends, so this lock cannot become stale.
+  await once(createServer().listen('\0understudy-test-full').unref(), 'listening').catch(() =>
+    refuse('Another `npm run test:full` is running on this machine.'),
+  );
+
+  const checkout = identifyCheckout();
+  const journal = `test-results/full-${checkout}.jsonl`;
+  mkdirSync('test-results', { recursive: true });
+  if (existsSync(journal)) process.stdout.write(`Continuing after the results in ${journal}\n`);
+  const stages = [...checks, ...projects];
+  for (const [index, name] of stages.entries()) {
+    if (readJournal(journal).some(result => result.name === name)) continue;
+    process.stdout.write(`\n== stage ${index + 1} of ${stages.length}: ${name}\n`);
+    const startedAt = Date.now();
+    const hasPassed = checks.includes(name)
+      ? run([process.execPath, 'scripts/test.mjs', name], env)
+      : runProject(name, journal, env);
+    const errors =
+      identifyCheckout() === checkout ? [] : ['The checkout has changed during the run; see `git status`.'];
+    const seconds = Math.round((Date.now() - startedAt) / 1000);
+    appendToJournal(journal, { name, isOk: hasPassed && errors.length === 0, seconds, errors });
+  }
+
+  const results = readJournal(journal);
+  const sum = field => results.reduce((total, result) => total + result[field], 0);
+  const failedFiles = results.filter(({ name, isOk }) => !isOk && !stages.includes(name));
+  const isOk = results.every(result => result.isOk);
+  const summary = [
+    ...failedFiles.map(result => `${formatResult(result)}\nTo repeat: npm run test:full -- ${result.name}\n`),
+    ...results.filter(({ name }) => stages.includes(name)).map(formatResult),
+    `${checkout}: ${isOk ? 'ok' : 'FAILED'}. ${sum('passed')} tests passed, ${sum('skipped')} were skipped, and ${failedFiles.length} files failed.`,
+  ];
+  process.stdout.write(`\n${summary.join('\n')}\n`);
+  return isOk;
+}
