@@ -16,15 +16,14 @@ const START_TIMEOUT_MS = 20_000;
 const STOP_TIMEOUT_MS = 5_000;
 
 /**
- * Starts a program and waits until it has logged `readyText` and accepts connections on the port. If it does not,
- * rejects with the end of its log.
+ * Starts a program and waits until it accepts connections on the port. If it does not, rejects with the end of its log.
  */
 export async function startServer(
   command: string,
   args: readonly string[],
   port: number,
   log: string,
-  { env = {}, readyText = '' }: { readonly env?: NodeJS.ProcessEnv; readonly readyText?: string } = {},
+  env: NodeJS.ProcessEnv = {},
 ): Promise<RunningServer> {
   const out = openSync(log, 'a');
   const child = spawn(command, args, { stdio: ['ignore', out, out], env: { ...process.env, ...env } });
@@ -32,10 +31,7 @@ export async function startServer(
   try {
     await until(
       `${command} on port ${port}`,
-      async () => {
-        if (hasEnded(child)) throw new Error('it ended');
-        return readFileSync(log, 'utf8').includes(readyText) ? await accepts(port) : null;
-      },
+      async () => (hasEnded(child) ? Promise.reject(new Error('it ended')) : await accepts(port)),
       START_TIMEOUT_MS,
     );
   } catch (error) {

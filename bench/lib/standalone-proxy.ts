@@ -20,8 +20,6 @@ export async function startStandaloneProxy(
   const servers = [primary, ...replicas].map(server => `${server.host}:${server.port}`).join();
   const args = [UNDERSTUDY_BIN, 'proxy', '--servers', servers, '--router-user', primary.user, '--port', String(port)];
   const env = { UNDERSTUDY_ROUTER_PASSWORD: primary.password, UNDERSTUDY_PROXY_WORKERS: '1' };
-  // The port is also open for a moment while the proxy checks that it is free.
-  const options = { env, readyText: 'The proxy listens on' };
-  const server = await startServer(process.execPath, args, port, join(directory, `proxy-${port}.log`), options);
+  const server = await startServer(process.execPath, args, port, join(directory, `proxy-${port}.log`), env);
   return { ...server, endpoint: { ...primary, port } };
 }
