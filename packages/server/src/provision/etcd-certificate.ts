@@ -34,7 +34,7 @@ export function watchEtcdCertificate(
   return watchFiles<EtcdTls>(etcd.tls, {
     read: () => readEtcdTlsFiles(etcdTls),
     apply: tls => store.useTls(tls),
-    warn: reason => warn(`etcd is shown the certificate as it was: ${reason}`),
+    warn: reason => warn(`the previous certificate stays in use for etcd: ${reason}`),
     ...(intervalMs === undefined ? {} : { intervalMs }),
   });
 }

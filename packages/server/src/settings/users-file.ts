@@ -36,7 +36,7 @@ export function parseUsersFile(text: string): Readonly<Record<string, string>> |
     if (/^md5[0-9a-f]{32}$/.test(password))
       return `line ${index + 1} has an MD5 hash; a password or a SCRAM-SHA-256 verifier is needed`;
     if (password.startsWith('SCRAM-SHA-256$') && parseScramVerifier(password) === null)
-      return `line ${index + 1} has a SCRAM-SHA-256 verifier that is none`;
+      return `line ${index + 1} has a malformed SCRAM-SHA-256 verifier`;
     users[name.replaceAll('""', '"')] = password;
   }
   return Object.keys(users).length === 0 ? 'it lists no role' : users;

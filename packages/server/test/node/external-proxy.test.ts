@@ -100,7 +100,7 @@ describe('the users file', () => {
       '"app" "md5d41d8cd98f00b204e9800998ecf8427e"',
       'line 1 has an MD5 hash; a password or a SCRAM-SHA-256 verifier is needed',
     ],
-    ['"app" "SCRAM-SHA-256$x"', 'line 1 has a SCRAM-SHA-256 verifier that is none'],
+    ['"app" "SCRAM-SHA-256$x"', 'line 1 has a malformed SCRAM-SHA-256 verifier'],
     ['; nobody', 'it lists no role'],
   ])('%s is refused: %s', (text, why) => {
     expect(parseUsersFile(text)).toBe(why);
