@@ -1,10 +1,11 @@
 // Installs the published package from its one tarball into an empty project, and uses it there.
 
-import { chmodSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
+import { chmodSync, copyFileSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect, it, onTestFinished } from 'vitest';
+import { installNode } from '../../../scripts/node-release.mjs';
 import { freePort } from '../../support/free-port.ts';
 import { expectSuccess, type ProcessResult, run } from '../../support/program.ts';
 
@@ -28,12 +29,6 @@ async function install(manager: keyof typeof INSTALL, name: string): Promise<str
   return cwd;
 }
 
-async function evaluate(cwd: string, source: string): Promise<string> {
-  const result = await run(process.execPath, ['--input-type=module', '-e', source], { cwd });
-  expectSuccess(result);
-  return result.stdout.trim();
-}
-
 it.each(['npm', 'pnpm'] as const)('the package works when %s has installed it', async manager => {
   const server = await install(manager, 'pg-understudy');
   const env = {
@@ -52,11 +47,43 @@ it.each(['npm', 'pnpm'] as const)('the package works when %s has installed it', 
     for (const path of ['/', '/metrics'])
       expect((await fetch(`http://127.0.0.1:${env.UNDERSTUDY_HTTP_PORT}${path}`)).status).toBe(200);
     expectSuccess(await npx('init', '--machines', '127.0.0.1'));
-    const testing = "import { startCluster } from 'pg-understudy/testing'; console.log(typeof startCluster)";
-    expect(await evaluate(server, testing)).toBe('function');
+    expectSuccess(await run(process.execPath, ['-e', "require('pg-understudy/testing')"], { cwd: server }));
     expect((await npx('psql', '--', '-c', 'select i from t')).stdout).toContain('42');
   } finally {
     expectSuccess(await npx('destroy', '--yes'));
     expect(readdirSync(server)).not.toContain('understudy-data');
+  }
+});
+
+const APPLICATION_TEST = `
+test('a row survives a failover, but not a reset', async () => {
+  const cluster = await startCluster();
+  const pool = new pg.Pool({ connectionString: cluster.url });
+  try {
+    await pool.query('create table t as select 42 as i');
+    await cluster.killPrimary();
+    expect((await pool.query('table t')).rows).toEqual([{ i: 42 }]);
+    await cluster.reset();
+    await expect(pool.query('table t')).rejects.toMatchObject({ code: '42P01' });
+  } finally {
+    await pool.end();
+    await cluster.stop();
+  }
+}, 100_000);
+`;
+
+it('Jest and Vitest can use the testing API on Node.js 20 and 24', { timeout: 600_000 }, async () => {
+  const cwd = await install('npm', 'pg-understudy');
+  expectSuccess(await run('npm', [...INSTALL.npm, 'jest@30', 'vitest@4', 'pg@8'], { cwd }));
+  const requires = "const pg = require('pg'); const { startCluster } = require('pg-understudy/testing');";
+  const imports = "import pg from 'pg'; import { startCluster } from 'pg-understudy/testing';";
+  writeFileSync(join(cwd, 'jest.test.js'), requires + APPLICATION_TEST);
+  writeFileSync(join(cwd, 'vitest.test.mjs'), imports + APPLICATION_TEST);
+  for (const major of ['20', '24']) {
+    // PostgreSQL's account may be unable to enter the checkout.
+    const node = join(cwd, `node-${major}`);
+    copyFileSync(join(installNode(major), 'node'), node);
+    expectSuccess(await run(node, ['node_modules/.bin/jest', 'jest.test.js'], { cwd }));
+    expectSuccess(await run(node, ['node_modules/.bin/vitest', 'run', '--globals', 'vitest.test.mjs'], { cwd }));
   }
 });
