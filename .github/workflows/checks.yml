@@ -18,3 +18,10 @@ jobs:
     uses: ./.github/workflows/test.yml
     with:
       arguments: check ${{ matrix.check }}
+
+  # The server bundles development dependencies, so they count too.
+  audit:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - run: npm audit --include=dev --audit-level=high
