@@ -90,10 +90,14 @@ test('a statement that has been held, and then queued for that long, is held aga
     testProxyOptions({ ...FAILOVER_OPTIONS, roleConnections: { '*': 1 }, queueTimeoutMs: 600_000 }),
   );
   const [rival, c] = [await connectClient(fixture), await connectClient(fixture)];
-  const losePrimary = () =>
-    fixture.topology.set({ ...fixture.topology.current(), primary: { kind: 'absent', reason: 'it has crashed' } });
+  const losePrimary = (term: number) =>
+    fixture.topology.set({
+      ...fixture.topology.current(),
+      term,
+      primary: { kind: 'absent', reason: 'it has crashed' },
+    });
   const waitUntilHeld = (count: number) => until('the hold', () => fixture.proxy.stats().held === count);
-  losePrimary();
+  losePrimary(2);
   await fixture.primary.server.fence();
   const opening = rival.query('begin; insert into t values (1)');
   await waitUntilHeld(1);
@@ -104,9 +108,9 @@ test('a statement that has been held, and then queued for that long, is held aga
   await until('the statement waits', () => fixture.proxy.stats().pools.some(({ waiting }) => waiting > 0));
 
   advanceClock(FAILOVER_OPTIONS.holdTimeoutMs);
-  losePrimary();
-  await waitUntilHeld(1);
-  fixture.topology.set(topology);
+  losePrimary(3);
+  await Promise.race([inserting, waitUntilHeld(1)]);
+  fixture.topology.set({ ...topology, term: 3 });
   await rival.query('rollback');
   expect(await inserting).toMatchObject({ rowCount: 1 });
 });
