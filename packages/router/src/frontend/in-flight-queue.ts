@@ -144,13 +144,15 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
 
   /**
    * Returns the time (monotonic clock) until which an unsent request may wait for a primary, or for its recovery.
-   * Earlier time on a server or in a pool's queue does not count, and each failover has a timeout of its own. Pipelined
-   * requests wait together, each from its arrival at the earliest.
+   * Earlier time on a server or in a pool's queue does not count. An expired hold begins again if its failover has
+   * ended, so that the request can wait for the next. Pipelined requests wait together, each from its arrival at the
+   * earliest.
    */
   beginOrContinueHold(request: ClientRequest, { options, topologyTracker }: SessionContext): number {
     const { holdTimeoutMs } = options;
     const { lastWritableTerm } = topologyTracker;
-    if (lastWritableTerm > this.#holdBeganAfterTerm || request.arrivedAtMs >= this.#holdBeganAtMs + holdTimeoutMs) {
+    const hasHadPrimary = lastWritableTerm > this.#holdBeganAfterTerm;
+    if ((hasHadPrimary ? performance.now() : request.arrivedAtMs) >= this.#holdBeganAtMs + holdTimeoutMs) {
       this.#holdBeganAtMs = performance.now();
       this.#holdBeganAfterTerm = lastWritableTerm;
     }
