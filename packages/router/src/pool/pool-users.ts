@@ -19,8 +19,8 @@ export interface ClientIdentity {
  * `PoolUser` and a server. Clients with equivalent logins share one `PoolUser`.
  */
 export interface PoolUser {
-  /** Only this user and those derived from it have this object. */
-  readonly identity: ClientIdentity;
+  /** Only this user and those derived from it have this object. `RevokedLogins.onTerminated` owns `recheck`. */
+  readonly identity: ClientIdentity & { recheck?: (() => Promise<void>) | null };
   readonly database: string;
   /** Parameters, besides user and database, that every connection of the pool sends in its startup message. */
   readonly startupParameters: ReadonlyMap<string, string>;

@@ -6,6 +6,7 @@
 // No connection can be opened after the revocation, so each login that is in use keeps one.
 
 import { performance } from 'node:perf_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
 import type { LoginRefused } from '../backend/login.ts';
 import { RouterFailure } from '../errors.ts';
@@ -16,6 +17,8 @@ import type { BackendPool } from './pool.ts';
 import type { ClientIdentity, PoolUser } from './pool-users.ts';
 
 const SCAN_INTERVAL_MS = 1_000;
+/** A full primary must not stop the reads on replicas. */
+const MAX_RECHECK_WAIT_MS = 1_000;
 /** A full server may take a connection away again at once, so a login is tried only this often. */
 const MIN_CHECK_INTERVAL_MS = 10_000;
 /**
@@ -62,10 +65,28 @@ export class RevokedLogins {
     this.#topology = topology;
   }
 
-  /** Called when the server has terminated a backend of this pool. */
-  onTerminated({ user: { identity } }: PoolKey): void {
+  /**
+   * Called when the server has terminated a backend of this pool. Only a connection to the primary keeps a database
+   * from being renamed, so the next strong read must await `recheck`. A login right now would make the rename fail.
+   */
+  onTerminated({ role, user }: PoolKey): void {
+    const { identity } = user;
     this.#graceEndsAtMs.set(identity, 0);
     this.#checkedAtMs.delete(identity);
+    let check: Promise<void> | undefined;
+    const recheck = async (): Promise<void> => {
+      await (check ??= Promise.race([this.#logIn(user), sleep(MAX_RECHECK_WAIT_MS, undefined, { ref: false })]));
+      if (identity.recheck === recheck) identity.recheck = null;
+    };
+    if (role === 'primary') identity.recheck = recheck;
+  }
+
+  /** Never rejects. The pool reports a refusal to {@link onRefused}. */
+  async #logIn(user: PoolUser): Promise<void> {
+    if (this.#topology?.primary.kind !== 'open') return;
+    const pool = this.#getPool(this.#topology.primary.server, 'primary', this.#topology.term, user);
+    const connection = pool.openCount === 0 && (await pool.acquire().connection.catch(() => null));
+    if (connection) pool.release(connection);
   }
 
   /** Called when the server of this pool no longer admits the pool's login. */

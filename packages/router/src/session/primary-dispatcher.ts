@@ -225,9 +225,7 @@ export class PrimaryDispatcher {
       );
     } catch (error) {
       if (error instanceof CheckoutSuperseded) return;
-      // The database name now refers to a different database. This session can never get a connection again, so end the
-      // session and let the application reconnect.
-      // The same holds for an old password, once the pool has no connection to wait for.
+      // This session can never get a connection again, so the application must reconnect.
       if (isLoginRevoked(error)) return this.#loop.fail(toStartupFailure(error as Error));
       if (isPermanentLoginError(error))
         this.#waiter.fail(request, new RouterFailure({ ...error.fields, severity: 'ERROR' }));

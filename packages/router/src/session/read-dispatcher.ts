@@ -98,6 +98,8 @@ export class ReadDispatcher {
     const { freshness } = context;
     const { routerSettings, consistencyState, settings } = state;
     const last = inFlight.last;
+    const { recheck } = backends.user.identity;
+    if (recheck && requestedLevel.kind === 'strong') return this.#waiter.blockOnCancellable(request, recheck());
 
     // A read that has waited is dispatched again, and must keep its turn on a replica.
     const isFirstDispatch = last === undefined && request.progress.readWait === null;

@@ -23,6 +23,7 @@ it('G10: clients do not go on reading a database that was renamed on a direct co
       expect(row.origin).toBe(origin);
       return row.r;
     });
+    await client.query('/* understudy:primary */ table t');
     const closed = once(client, 'error');
     let isDone = false;
     // The command keeps new connections out while it waits for the old ones.
@@ -36,6 +37,7 @@ it('G10: clients do not go on reading a database that was renamed on a direct co
       return isDone;
     });
     await renamed;
-    expect(await closed).toMatchObject([{ code: '3D000' }]);
+    const reads = change === swap ? [client.query('select origin from t').catch(error => [error])] : [];
+    expect(await Promise.race([closed, ...reads])).toMatchObject([{ code: '3D000' }]);
   }
 });
