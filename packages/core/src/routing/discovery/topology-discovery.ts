@@ -28,6 +28,8 @@ interface KnownServer extends TimedReport {
   id: string;
   /** By configured address, the IP address at which the server was reached. */
   readonly routes: Map<string, string | null>;
+  /** Since when the surveys have not reached the server. */
+  missedSinceMs?: number | undefined;
   upstream: UpstreamCheck;
   /** Set while the server is a replica that may already be on the incumbent's newer timeline. */
   timelineCheck?: UpstreamCheck | undefined;
@@ -41,8 +43,8 @@ interface KnownAddress {
   readonly address: MemberAddress;
   /** The most servers that the address has led to at once. */
   maxServers: number;
-  /** The IP addresses that the last survey has reached, and since when all surveys have reached the same. */
-  resolution?: { readonly ips: string; readonly sinceMs: number };
+  /** The IP addresses that the last survey has reached, and the times of their last changes, newest first. */
+  resolution?: { readonly ips: string; readonly changesMs: readonly number[] };
   /** The timeline of the last rival at the address. A rival that restarts is recognized by this. */
   rivalTimeline: number | null;
   /** Why the last connection has failed, or null. */
@@ -63,8 +65,10 @@ export const TOPOLOGY_BEFORE_DISCOVERY: Topology = {
 const MAX_REMEMBERED_RUNS = 100;
 /** The result of `findSettledPrimary` counts after this time, because a name may alternate while it moves. */
 const SETTLE_MS = 5_000;
-/** A name that resolves to the same IP addresses for this long has left the replicas at others. */
-const STEADY_NAME_MS = 20_000;
+/** A name has left a replica if it has resolved to other IP addresses for this long. */
+const MOVED_NAME_MS = 20_000;
+/** A name that changes this often within this time balances the load, and gets the same time to return. */
+const ROTATION = { changes: 5, ms: 300_000 };
 
 /**
  * Holds what is known about the servers and addresses, and the topology inferred from that. The caller polls the
@@ -186,10 +190,15 @@ export class TopologyDiscovery {
     const known = this.#addresses.get(address);
     if (known === undefined) return;
     const ips = [...new Set(reached.values())].sort().join();
-    if (known.resolution?.ips !== ips) known.resolution = { ips, sinceMs: this.#nowMs };
-    const isSteady = this.#nowMs - known.resolution.sinceMs >= STEADY_NAME_MS;
-    for (const run of isSteady ? this.listRunsAt(address) : this.listUnreached(address, reached)) {
-      if (reached.has(run)) continue;
+    const changesMs = [this.#nowMs, ...(known.resolution?.changesMs ?? [])].slice(0, ROTATION.changes);
+    if (known.resolution?.ips !== ips) known.resolution = { ips, changesMs };
+    const rotates = this.#nowMs - (known.resolution.changesMs[ROTATION.changes - 1] ?? -Infinity) < ROTATION.ms;
+    const unreached = this.listUnreached(address, reached);
+    for (const run of this.listRunsAt(address)) {
+      const server = this.#servers.get(run)!;
+      server.missedSinceMs = reached.has(run) ? undefined : (server.missedSinceMs ?? this.#nowMs);
+      const missedMs = this.#nowMs - (server.missedSinceMs ?? this.#nowMs);
+      if (!unreached.includes(run) && missedMs < (rotates ? ROTATION.ms : MOVED_NAME_MS)) continue;
       if (this.#isDisplacedBy(run, reached)) this.#isIncumbentDisplaced = true;
       else this.#removeRoute(run, address);
     }

@@ -45,6 +45,15 @@ describe('once the servers have settled', () => {
     ]);
   });
 
+  const rotate = (scene: Scene, runs: string): Scene =>
+    [...runs].reduce((each, run) => each.stay(5, { reader: { [run]: replica(1) } }, `ip-${run}`), scene);
+  const rotating = () => rotate(new Scene({ writer: { A: primary(1) }, reader: {} }), 'BCBCB');
+  it.each([
+    ['keeps a replica that it skips for a minute', 'C'.repeat(12), 'A B C'],
+    ['loses one that it skips for five minutes', 'C'.repeat(61), 'A C'],
+    ['loses its former replicas while it rotates among new ones', 'XY'.repeat(31), 'A X Y'],
+  ])('a name that rotates %s', (_, runs, roles) => expect(rotate(rotating(), runs).roles).toBe(roles));
+
   const [old, next] = [{ X: primary(1) }, { B: primary(2) }];
   const failedOver = () => new Scene({ writer: { A: primary(1) } }).survey('writer', next);
   const displaced = () => failedOver().stay(60, { writer: old });
