@@ -99,6 +99,15 @@ test('`config get` shows the connection limit that the proxy derived from the se
   expect((await command('config', 'get', 'proxy.maxServerConnections')).stdout).toMatch(new RegExp(`\\b${limit}\\b`));
 });
 
+test('that limit follows a server that has restarted with fewer connections', { tags: 'slow' }, async () => {
+  const { server } = cluster.primary;
+  await sql(cluster.primary, 'alter system set max_connections = 30');
+  await server.stop(60_000);
+  await server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+  const readLimit = async () => /\b\d+\b/.exec((await command('config', 'get', 'proxy.maxServerConnections')).stdout);
+  await until('a lower limit', async () => Number((await readLimit())?.[0]) < 30, 30_000);
+});
+
 test('a hung router is replaced', { tags: 'slow' }, async () => {
   process.kill(JSON.parse((await command('status', '--json')).stdout).router.pid, 'SIGSTOP');
   await until('the watchdog acts', () => log.includes('killed and restarted'));

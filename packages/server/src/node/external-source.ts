@@ -1,18 +1,20 @@
 // Connects a proxy to PostgreSQL servers that Understudy does not manage (`proxy --servers` or `--patroni`). The proxy
 // finds the primary and the replicas by querying the servers. It stores no state and changes nothing on them.
 
-import type { Address } from '@understudy/core/routing';
+import { type Address, parseAddress } from '@understudy/core/routing';
 import { sleep } from '@understudy/os';
 import type { ProxyOptions, VerifierSource } from '@understudy/proxy/options';
 import { createPolledTopology, fetchPatroniMembers, type ServerDiscoveryConfig } from '@understudy/router';
 import type { SourcedSettings } from '../settings/load.ts';
 import { logAlarmsAndReads } from './external-proxy-monitor.ts';
 import { buildProxyOptions, type ServerAccess } from './proxy-options.ts';
+import type { RouterService } from './router-service.ts';
 import type { ProxyContext, ProxySource } from './run-proxy.ts';
 import { checkExternalServer, chooseConnectionLimit, decideProxyReadiness } from './server-check.ts';
 import { describeFindings, type Findings } from './server-findings.ts';
 
 const RETRY_MS = 500;
+const LIMIT_INTERVAL_MS = 3_000;
 
 /** The configuration of a proxy for external servers. */
 interface ExternalProxyConfig extends SourcedSettings, ExternalCredentials {
@@ -30,10 +32,10 @@ export interface ExternalCredentials {
   readonly passwords: Readonly<Record<string, string>> | null;
 }
 
-/** The results of the startup checks. A reload keeps them. */
+/** The results of the startup checks. */
 interface StartupDecisions {
   readonly secrets: Findings['secrets'];
-  readonly connectionLimit: number;
+  connectionLimit: number;
 }
 
 /**
@@ -53,7 +55,7 @@ export async function openExternalSource(
     serverHosts: typeof servers === 'string' ? [] : servers.map(({ host }) => host),
     logDirectory: null,
     access: toAccess(config, decisions),
-    defaultConnectionLimit: decisions.connectionLimit,
+    getDefaultConnectionLimit: () => decisions.connectionLimit,
     readAccess: async () => {
       const next = await readCredentials();
       if (next.router.password === '' && config.router.password !== '')
@@ -61,8 +63,24 @@ export async function openExternalSource(
       return toAccess(next, decisions);
     },
     onEvent: ({ kind, message }) => (kind === 'router-warning' ? log.warn(message) : info(message)),
-    run: (router, ended) => logAlarmsAndReads(router.process, log, ended),
+    async run(router, ended) {
+      await Promise.all([logAlarmsAndReads(router.process, log, ended), followLimit(router, decisions, ended)]);
+    },
   };
+}
+
+/** Derives the connection limit again after each restart or replacement of the primary, and when replicas change. */
+async function followLimit(router: RouterService, decisions: StartupDecisions, ended: AbortSignal): Promise<void> {
+  for (let checked = ''; !ended.aborted; await sleep(LIMIT_INTERVAL_MS, ended)) {
+    const { term, primary, servers = [] } = router.process.externalCluster ?? {};
+    const addresses = servers.flatMap(each => (each.id === primary || each.servesReads ? each.addresses : []));
+    if (!primary || checked === `${term} ${addresses}`) continue;
+    const options = buildProxyOptions(router.config.settings, null, router.config.access);
+    const checks = await Promise.all(addresses.map(each => checkExternalServer(parseAddress(each), options)));
+    if (!checks.every(check => check.kind === 'connected')) continue;
+    decisions.connectionLimit = chooseConnectionLimit(checks, decisions.secrets === 'own-role');
+    checked = `${term} ${addresses}`;
+  }
 }
 
 function toAccess({ router, serverTls, passwords }: ExternalCredentials, decisions: StartupDecisions): ServerAccess {

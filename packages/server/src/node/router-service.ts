@@ -36,7 +36,7 @@ export interface RouterSource extends Pick<ProxyProcessOptions, 'topology' | 'lo
   /** Holds the settings that `config set` has made. External servers have none. */
   readonly store?: StoreWithCurrentState;
   /** Replaces the default of `proxy.maxServerConnections`, which external servers may have no room for. */
-  readonly defaultConnectionLimit?: number;
+  getDefaultConnectionLimit?(): number;
   /** The first result of `readAccess`, if the source has it already. A pipe can be read only once. */
   readonly access?: ServerAccess;
   /** Reads the current passwords and certificates for the servers. */
@@ -84,7 +84,7 @@ async function resolveConfig(
   const state = source.store?.current.state ?? null;
   const current = withDefaultConnectionLimit(
     loaded,
-    source.defaultConnectionLimit ?? findConnectionLimit(loaded, state),
+    source.getDefaultConnectionLimit?.() ?? findConnectionLimit(loaded, state),
   );
   const settings = resolveSettings(started.settings, current.settings, state);
   return { settings, current, state, tls: await loadRouterTls(settings, tlsDirectory, Date.now()) };
