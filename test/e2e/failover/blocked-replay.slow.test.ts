@@ -133,7 +133,12 @@ describe('with one replica', () => {
     const lastRoute = async (): Promise<string> =>
       JSON.stringify((await client.query('show understudy.last_route')).rows);
     await client.query('copy t to stdout');
-    expect(await lastRoute()).toContain('an export');
+    expect(await lastRoute()).toContain('hot_standby_feedback');
+    expectSuccess(await cluster.command('config', 'set', 'hot_standby_feedback', 'on'));
+    await until('another reason', async () => {
+      await client.query('copy t to stdout');
+      return /an export(?!.*feedback)/.test(await lastRoute());
+    });
     await client.query('/* understudy:replica */ begin isolation level repeatable read read only');
     await client.query('select max(n) from t');
     expect(await lastRoute()).toContain('an export');

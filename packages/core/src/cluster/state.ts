@@ -326,6 +326,8 @@ export interface MemberReport {
    * declares as not affecting results. Absent until the agent has read them.
    */
   readonly resultSettings?: Readonly<Record<string, string>>;
+  /** Set if `hot_standby_feedback` is off. */
+  readonly lacksFeedback?: true;
   /** The server's values of the settings that must be at least as high on a replica as on its primary. */
   readonly limits?: HotStandbySettingValues | null;
   /** Set on a primary that accepts writes: an LSN that lies after all WAL records that the primary wrote at startup. */

@@ -57,6 +57,7 @@ export function buildTopology(
   const report = reports.get(rule.primary);
   const primaryServer = report?.server;
   const replicas = Object.keys(state.members).flatMap(id => toReadableReplica(state, rule, id, reports) ?? []);
+  const lacksFeedback = replicas.some(({ id, applyDelayMs }) => !applyDelayMs && reports.get(id)?.lacksFeedback);
   return {
     term: rule.term,
     ...(isPrimaryDiskFull(report) ? { isFull: true } : {}),
@@ -75,6 +76,7 @@ export function buildTopology(
     primary: computePrimaryState(state, rule, reports, drainDeadline),
     replicas,
     ...(isReportReplicaNeeded(state, rule, replicas) ? { exportObstacle: 'no-spare-replica' } : {}),
+    ...(lacksFeedback ? { exportObstacle: 'no-standby-feedback' } : {}),
     history: primaryServer?.kind === 'primary' && primaryServer.timeline === rule.timeline ? primaryServer.history : [],
   };
 }

@@ -79,7 +79,7 @@ const ROUTE_REASONS = {
   },
   'no-standby-feedback': {
     description: 'an export, which a replica would cancel after a VACUUM, because its hot_standby_feedback is off',
-    advice: "Turn hot_standby_feedback on for the replicas, or accept that risk with SET understudy.route = 'replica'.",
+    advice: "Turn hot_standby_feedback on for the replicas, or ask for one with SET understudy.route = 'replica'.",
   },
   'replica-unreachable': {
     description: 'a replica could not be connected to',

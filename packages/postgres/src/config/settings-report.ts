@@ -11,6 +11,7 @@ export interface SettingsReport {
   readonly loadedAtMs: number;
   /** See `MemberReport.resultSettings`. */
   readonly resultSettings: Readonly<Record<string, string>>;
+  readonly lacksFeedback?: true;
   /** The names of the settings that await a restart. */
   readonly pendingRestart: readonly string[];
   /**
@@ -40,7 +41,7 @@ const PENDING_RESTART_SQL = `SELECT s.name, s.setting, s.pending_restart AND NOT
   coalesce(f.setting, CASE WHEN s.pending_restart OR s.source = 'command line' THEN s.boot_val ELSE s.setting END) AS configured
   FROM pg_catalog.pg_settings s LEFT JOIN (SELECT DISTINCT ON (pg_catalog.lower(name)) pg_catalog.lower(name) AS name, setting
     FROM pg_catalog.pg_file_settings ORDER BY pg_catalog.lower(name), seqno DESC) f ON f.name = pg_catalog.lower(s.name)
-  WHERE (s.pending_restart AND NOT ${SET_BY_AGENT_SQL}) OR s.name IN (${HOT_STANDBY_NAMES_SQL}) ORDER BY s.name`;
+  WHERE (s.pending_restart AND NOT ${SET_BY_AGENT_SQL}) OR s.name IN (${HOT_STANDBY_NAMES_SQL}, 'hot_standby_feedback') ORDER BY s.name`;
 
 /**
  * Returns everything on which a session's report depends: the time of its last reload, and a hash of the entries in the
@@ -72,6 +73,9 @@ async function querySettingsReport(connection: Connection, loadedAtMs: number): 
   return {
     loadedAtMs,
     resultSettings: await readResultSettingDigests(connection),
+    ...(rows.some(row => row['name'] === 'hot_standby_feedback' && row['setting'] === 'off') && {
+      lacksFeedback: true,
+    }),
     pendingRestart: rows.filter(row => row['pending'] === 't').map(row => row['name'] ?? ''),
     limits: { running: valuesByName('setting'), configured: valuesByName('configured') },
   };

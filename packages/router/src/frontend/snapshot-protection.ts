@@ -84,15 +84,10 @@ export class SnapshotProtection {
   }
 
   /** False if the user has asked for a replica. */
-  get #mayDivert(): boolean {
+  get mayDivert(): boolean {
     const { context, state, user } = this.#dependencies;
     const { view } = context.positions;
     return mayUsePrimary(view, state.routerSettings.route) && !view.policy.roleReplicas.has(user.identity.user);
-  }
-
-  /** See `SendFacts.expectsCancels`. */
-  get expectsCancels(): boolean {
-    return this.#lacksFeedback && this.#mayDivert;
   }
 
   get awaitsHolder(): boolean {
@@ -208,7 +203,7 @@ export class SnapshotProtection {
   divertExport(request: ClientRequest): Promise<void> | 'blocked' | null {
     const { context, state, inFlight } = this.#dependencies;
     const transaction = this.#outlivesStatement(request) ? state.transaction : null;
-    if (!this.isExport(request) || !this.#mayDivert) return null;
+    if (!this.isExport(request) || !this.mayDivert) return null;
     if (inFlight.size > 0) return 'blocked';
     this.release();
     // The transaction is timed there too, so that the next one may use a replica if this one is short.

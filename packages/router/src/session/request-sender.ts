@@ -93,7 +93,9 @@ export class RequestSender {
       awaitsValidation: pendingRead !== null && pendingRead !== speculativeRead,
       mustReplay: state.needsReplay && !this.#preamble.isAllowed(request, connection),
       topology: context.topologyTracker.topology,
-      expectsCancels: this.#components.snapshots.expectsCancels,
+      expectsCancels:
+        context.topologyTracker.topology.exportObstacle === 'no-standby-feedback' &&
+        this.#components.snapshots.mayDivert,
     });
     const newRead = pendingRead === null ? speculativeRead : null;
     if (step.kind === 'await') return 'blocked';

@@ -248,6 +248,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     report.findings?.map(({ code }) => code).join(),
     report.isDamaged,
     report.wrongCopy,
+    report.lacksFeedback,
     report.diskFailure,
     report.isPaused,
     report.cancelledReaders?.pids.join(),

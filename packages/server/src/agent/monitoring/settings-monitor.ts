@@ -34,7 +34,7 @@ export class SettingsMonitor {
   readonly #binaries: InstalledBinaries;
   readonly #now: () => number;
   readonly #maintenanceClock: () => number;
-  #fields: Pick<MemberReport, 'pendingRestart' | 'limits' | 'settingsVersion' | 'resultSettings'> = {};
+  #fields: Partial<MemberReport> = {};
   /** The version of the cluster's settings in the files, and the wall-clock time of the last reload signal. */
   #lastReload = { settingsVersion: 0, atMs: 0 };
   #settingsCheckedAtMs = Number.NEGATIVE_INFINITY;
@@ -62,8 +62,8 @@ export class SettingsMonitor {
    * failed primary gets no reads during the failover either.
    */
   reset(): void {
-    const { resultSettings } = this.#fields;
-    this.#fields = resultSettings ? { resultSettings } : {};
+    const { resultSettings, lacksFeedback } = this.#fields;
+    this.#fields = { ...(resultSettings && { resultSettings }), ...(lacksFeedback && { lacksFeedback }) };
     this.#settingsCheckedAtMs = Number.NEGATIVE_INFINITY;
   }
 
