@@ -45,14 +45,7 @@ export function createPolledTopology(
   discovery: ServerDiscoveryConfig,
   onSeveralPrimaries: (message: string) => void = () => undefined,
 ): PolledTopology {
-  switch (discovery.kind) {
-    case 'addresses':
-      return new PolledTopology(options, discovery.addresses, null, onSeveralPrimaries);
-    case 'patroni':
-      return new PolledTopology(options, [], new PatroniPoller(discovery), onSeveralPrimaries);
-    default:
-      return discovery satisfies never;
-  }
+  return new PolledTopology(options, discovery, onSeveralPrimaries);
 }
 
 /**
@@ -77,17 +70,11 @@ export class PolledTopology implements ProxyTopologySource, RolePollerListener, 
   #writableCount = 0;
   #hasStopped = false;
 
-  /** @param patroni Supplies the server addresses if they are not given in `addresses`. */
-  constructor(
-    options: RouterOptions,
-    addresses: readonly Address[],
-    patroni: PatroniPoller | null,
-    onSeveralPrimaries: (message: string) => void,
-  ) {
+  constructor(options: RouterOptions, config: ServerDiscoveryConfig, onSeveralPrimaries: (message: string) => void) {
     this.#onSeveralPrimaries = onSeveralPrimaries;
     this.#options = options;
-    this.#patroni = patroni;
-    this.#addresses = addresses;
+    this.#patroni = config.kind === 'patroni' ? new PatroniPoller(config) : null;
+    this.#addresses = config.kind === 'addresses' ? config.addresses : [];
   }
 
   current(): Topology {
