@@ -118,6 +118,16 @@ it.each(Object.keys(CHANGES))(
   },
 );
 
+it("G10: a snapshot on a replica gets its query's own error, and not one that asks for a retry", async () => {
+  await client.query("set temp_file_limit = 0; set work_mem = '64kB'");
+  await client.query("set understudy.route = 'replica'");
+  await client.query(BEGIN);
+  await client.query('savepoint s');
+  await expect(client.query('select from t a, t b order by a.i + b.i')).rejects.toMatchObject({ code: '53400' });
+  await client.query('rollback to s');
+  expect((await client.query(READ)).rows).toEqual([{ count: 3000, replica: true }]);
+});
+
 it('G10: a cursor on a replica outlasts VACUUM', async () => {
   await client.query("set understudy.route = 'replica'");
   await client.query('begin read only');

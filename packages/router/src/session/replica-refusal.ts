@@ -18,9 +18,10 @@ const SERIALIZABLE_REFUSAL_ROUTINES: ReadonlySet<string> = new Set([
 /**
  * Returns true if the primary would give a read-only transaction the same error: for a missing portal, or for a write.
  * PreventCommandDuringRecovery (utility.c) has the same SQLSTATE, but rejects commands that the primary allows.
+ * Extensions raise XX000 for bad input, and 53200 and 53400 concern a query's size, so a retry would meet them again.
  */
 export const isErrorOfReadOnlyTransaction = ({ code, others }: ErrorFields): boolean =>
-  code === '34000' || others?.get(ROUTINE_FIELD) === 'PreventCommandIfReadOnly';
+  ['34000', 'XX000', '53200', '53400'].includes(code) || others?.get(ROUTINE_FIELD) === 'PreventCommandIfReadOnly';
 
 /**
  * Returns the outcome of the attempt, and remembers what the error reveals: that the statement writes, or that
