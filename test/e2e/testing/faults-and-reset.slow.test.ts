@@ -121,9 +121,9 @@ it.each(['killPrimary', 'killPrimary', 'switchover'] as const)('%s loses nothing
 
 it('has the same faults on the command line', async () => {
   expect((await command('test', 'pause-replication')).code).toBe(0);
-  await until('an alarm', async () => /cannot serve reads/.test((await command('status')).stdout));
   await insert();
   expect(await ids(eventual)).toEqual([1]);
+  await until('an alarm', async () => /cannot serve reads/.test((await command('status')).stdout));
   expect((await command('status')).stdout).toContain('replay paused by a test');
   expect((await command('test', 'kill-primary')).stdout).toContain('was promoted');
   expect((await command('test', 'reset', '--yes')).code).toBe(0);
