@@ -46,13 +46,14 @@ export function buildTopology(
   reports: ReadonlyMap<MemberId, MemberReport>,
   drainDeadline: DrainDeadline | null,
 ): Topology {
-  const { rule } = state;
+  const { rule, upgrade } = state;
   if (state.standby) return buildStandbyClusterTopology(state, state.standby, reports);
   if (!rule)
     return { term: 0, primary: { kind: 'absent', reason: 'the cluster is being created' }, replicas: [], history: [] };
-  if (isStoppedForUpgrade(state.upgrade)) {
+  const systems = upgrade?.newSystemId ? { upgradeSystemIds: [upgrade.oldSystemId, upgrade.newSystemId] } : {};
+  if (isStoppedForUpgrade(upgrade)) {
     const reason = 'the cluster is changing its major version of PostgreSQL';
-    return { term: rule.term, primary: { kind: 'absent', reason }, replicas: [], history: [] };
+    return { term: rule.term, ...systems, primary: { kind: 'absent', reason }, replicas: [], history: [] };
   }
   const report = reports.get(rule.primary);
   const primaryServer = report?.server;
@@ -60,6 +61,7 @@ export function buildTopology(
   const lacksFeedback = replicas.some(({ id, applyDelayMs }) => !applyDelayMs && reports.get(id)?.lacksFeedback);
   return {
     term: rule.term,
+    ...systems,
     ...(isPrimaryDiskFull(report) ? { isFull: true } : {}),
     ...(state.history.at(-1)?.trigger === 'primary-lost' ? { isFormerLost: true } : {}),
     ...(report?.xidBoundary ? { xidBoundary: report.xidBoundary } : {}),

@@ -4,9 +4,6 @@
 import { formatLsn, parseLsn } from '../cluster/lsn.ts';
 import type { LsnFloor } from './floors.ts';
 
-/** Longer tokens are rejected without being parsed. */
-export const MAX_TOKEN_LENGTH = 128;
-
 /** A floor together with the cluster it belongs to. The text form is `u1:<system identifier>:<timeline>:<lsn>`. */
 export interface ConsistencyToken {
   /**
@@ -28,16 +25,13 @@ export function formatConsistencyToken(token: ConsistencyToken): string {
   return `u1:${token.systemIdentifier}:${token.floor.timeline}:${formatLsn(token.floor.lsn)}`;
 }
 
-/**
- * Parses a token and checks that it belongs to the cluster with this system identifier. Tokens are untrusted input, so
- * problems are returned rather than thrown.
- */
-export function parseConsistencyToken(text: string, systemIdentifier: string): TokenParseResult {
-  const match = text.length <= MAX_TOKEN_LENGTH ? TOKEN_PATTERN.exec(text) : null;
+/** Parses an untrusted token, which must have one of the cluster's system identifiers. Never throws. */
+export function parseConsistencyToken(text: string, ...systemIdentifiers: readonly string[]): TokenParseResult {
+  const match = TOKEN_PATTERN.exec(text);
   const timeline = Number(match?.[2]);
   if (!match || timeline > MAX_TIMELINE)
     return { ok: false, problem: 'malformed', message: 'not a token of Understudy' };
-  if (match[1] !== systemIdentifier)
+  if (!systemIdentifiers.includes(match[1]!))
     return { ok: false, problem: 'other-cluster', message: 'the token was made by another cluster' };
   return { ok: true, floor: { timeline, lsn: parseLsn(match[3] as string) } };
 }

@@ -82,6 +82,8 @@ export interface Topology {
   readonly term: number;
   /** Counts how often an external cluster was replaced by other data. A router serves only one generation. */
   readonly generation?: number;
+  /** The system identifiers on both sides of the last major upgrade. Their timelines form one history. */
+  readonly upgradeSystemIds?: readonly string[];
   readonly primary: PrimaryState;
   /** The replicas that stream from this term's primary and may serve reads if they are fresh enough. */
   readonly replicas: readonly RoutableServer[];

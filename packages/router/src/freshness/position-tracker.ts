@@ -101,11 +101,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   isStopped = false;
   /** The known values of `ROUTING_SETTING_NAMES` on the primary, or on the last one. A change replaces the object. */
   configuredSettings: ConfiguredSettings = { values: {}, readAtMs: 0 };
-  /**
-   * The cluster's system identifier from pg_control, in decimal, or null until a primary has reported it. A session
-   * token carries a session's floor to another connection. The token includes this identifier, so that a token from
-   * another cluster is rejected.
-   */
+  /** The latest primary's system identifier, in decimal, or null before the first. A major upgrade changes it. */
   systemIdentifier: string | null = null;
 
   constructor(options: RouterOptions, topology: Topology, sharedProbes: SharedProbes | null) {
@@ -340,7 +336,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   }
 
   onSystemIdentifier(systemIdentifier: string): void {
-    this.systemIdentifier ??= systemIdentifier;
+    this.systemIdentifier = systemIdentifier;
   }
 
   onConfiguredSettings(settings: ConfiguredSettings): void {

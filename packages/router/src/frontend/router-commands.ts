@@ -109,14 +109,14 @@ function getCurrentRole({ settings }: SessionState, login: PoolUser): string {
 export function setConsistencyToken(
   text: string,
   state: SessionState,
-  { positions, topologyTracker }: SessionContext,
+  { positions, topologyTracker: { topology } }: SessionContext,
 ): LocalStatementResult | RouterFailure {
   if (text === '') return commandTagResult('SET');
   if (positions.systemIdentifier === null)
     return commandError('57P03', 'the cluster is not known yet, so that a token cannot be read; try again');
-  const parsed = parseConsistencyToken(text, positions.systemIdentifier);
+  const parsed = parseConsistencyToken(text, positions.systemIdentifier, ...(topology.upgradeSystemIds ?? []));
   if (!parsed.ok) return commandError('22023', `invalid value for understudy.token: ${parsed.message}`);
-  applyConsistencyToken(state.consistencyState, parsed.floor, topologyTracker.topology);
+  applyConsistencyToken(state.consistencyState, parsed.floor, topology);
   return commandTagResult('SET');
 }
 
