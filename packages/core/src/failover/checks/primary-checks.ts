@@ -2,6 +2,7 @@
 
 import {
   type ClusterState,
+  hasOtherCollations,
   type MemberId,
   type MemberReport,
   type QuorumRule,
@@ -45,6 +46,9 @@ export function planSwitchover({ state, reports }: OperationInputs, to: MemberId
       'New statements wait in the router. Open transactions may be rolled back.',
       `${rule.primary} shuts down cleanly. ${target} receives all its WAL.`,
       `${target} is promoted. The other replicas stream from it.`,
+      ...(hasOtherCollations(state, reports.get(target), report)
+        ? [`CLIENTS WAIT while ${target} rebuilds the indexes on text. Stop subscriptions and direct clients first.`]
+        : []),
       `The router sends the waiting statements to ${target}. ${rule.primary} returns as a replica.`,
     ],
   };

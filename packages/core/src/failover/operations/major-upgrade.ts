@@ -13,6 +13,7 @@ import {
 } from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
 import { canBecomePrimary, getHighestTerm } from '../model/view-queries.ts';
+import { chooseInitialSyncQuorum } from '../replication/cohort.ts';
 import { beginTermWithReplacedData } from './restore.ts';
 
 /** Each write of the cluster state carries the warnings and the failure. */
@@ -198,7 +199,7 @@ export function declineRollback(state: ClusterState, ids: readonly MemberId[], w
 
 /** Returns what an allowed request does, as sentences. */
 export function describeUpgradeRequest(state: ClusterState, request: MajorUpgradeRequest): readonly string[] {
-  const { upgrade, members, durability, archive } = state;
+  const { upgrade, members, rule, archive } = state;
   if (request.kind === 'confirm-upgrade')
     return [`The data of PostgreSQL ${upgrade!.from} is deleted. A rollback is then no longer possible.`];
   if (request.kind === 'rollback-upgrade')
@@ -206,14 +207,16 @@ export function describeUpgradeRequest(state: ClusterState, request: MajorUpgrad
       `The cluster goes back to PostgreSQL ${upgrade!.from}, with its data from the moment of the upgrade.`,
       `EVERYTHING COMMITTED ON POSTGRESQL ${upgrade!.to} IS LOST. Each member keeps that data in its directory.`,
     ];
-  const untilFirstReplica = durability.whenAlone === 'block' ? 'WRITES WAIT' : 'commits are on one server only';
+  const waitsForCopy = rule !== null && chooseInitialSyncQuorum(state, rule.primary).acks > 0;
   return [
     `Each machine checks its programs and extensions of PostgreSQL ${request.to}.`,
     'The routers let open transactions end and make new statements wait, each for at most proxy.holdTimeoutMs.',
     `The primary stops, and pg_upgrade ${listFallbackCandidates(state).length > 0 ? 'links' : 'copies'} its files.`,
-    'The primary starts, and the waiting statements continue.',
-    ...(Object.keys(members).length > 1
-      ? [`The replicas are copied again. Until the first one is ready, ${untilFirstReplica}.`]
+    waitsForCopy
+      ? 'The primary starts. With whenAlone: block, ALL CLIENTS WAIT UNTIL THE REPLICAS HAVE COPIED ITS DATA. For a short pause, first run `understudy config set whenAlone continue`.'
+      : 'The primary starts, and the waiting statements continue.',
+    ...(Object.keys(members).length > 1 && !waitsForCopy
+      ? ['The replicas are copied again. Until the first one is ready, commits are on one server only.']
       : []),
     ...(archive?.to ? ['The archive continues. Later moments can be restored from its next backup on.'] : []),
     'The old data is kept until `understudy cluster upgrade --confirm`.',

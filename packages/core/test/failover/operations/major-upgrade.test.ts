@@ -13,6 +13,7 @@ import {
   requestUpgradeStep,
   superviseUpgrade,
 } from '../../../src/failover/index.ts';
+import { describeUpgradeRequest } from '../../../src/failover/operations/major-upgrade.ts';
 import { buildTopology, findOperationRequiringDrain } from '../../../src/routing/index.ts';
 import { parseClusterState } from '../../../src/schemas/index.ts';
 import { buildState, healthyReports } from '../view-builder.ts';
@@ -121,4 +122,14 @@ it.each([
 ])('limits %d warnings', (count, last) => {
   const warnings = Array.from({ length: count }, (_, i) => String(i));
   expect(completeUpgradeStep(check, ['n1'], warnings).upgrade?.warnings.at(-1)).toBe(last);
+});
+
+it.each([
+  ['quorum', 'block', true],
+  ['quorum', 'continue', false],
+  ['async', 'block', false],
+] as const)('with %s and %s, the plan says that the pause includes a copy: %s', (mode, whenAlone, waits) => {
+  const state = { ...initial, durability: { ...initial.durability, mode, whenAlone } };
+  const plan = describeUpgradeRequest(state, UPGRADE).join(' ');
+  expect([plan.includes('WAIT'), plan.includes('statements continue')]).toEqual([waits, !waits]);
 });

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest';
 import { type PrimaryServerReport } from '../../../src/cluster/index.ts';
-import { findReasonToCancelReaders, selectReadersToCancel } from '../../../src/failover/index.ts';
+import { checkOperation, findReasonToCancelReaders, selectReadersToCancel } from '../../../src/failover/index.ts';
 import { checkSwitchover } from '../../../src/failover/operations/primary-change.ts';
 import { computeDesiredSyncQuorum } from '../../../src/failover/replication/cohort.ts';
 import {
@@ -92,9 +92,12 @@ it.each([
   expect(checkSwitchover(buildState(), DEFAULT_RULE, primary(), reports, null)).toEqual({ kind: 'allowed', target });
 });
 
-it('a switchover passes over a replica that sorts text differently', () => {
+it('a switchover passes over a replica that sorts text differently, or announces its rebuild', () => {
   const reports = new Map(healthyReports().map(each => [each.id, each]));
   reports.set('n2', { ...reports.get('n2')!, collations: { libc: 'a' } });
   const check = (to: string | null) => checkSwitchover(buildState(), DEFAULT_RULE, primary(), reports, to);
   expect([check(null), check('n2').kind]).toEqual([{ kind: 'allowed', target: 'n3' }, 'allowed']);
+  const inputs = { reports, newMemberLocation: 'here', adoptedServer: null, isRestartRunning: false } as const;
+  const plan = (to: string) => checkOperation({ ...inputs, state: buildState() }, { kind: 'switchover', to });
+  expect(['n2', 'n3'].map(to => plan(to).steps.join().includes('rebuilds'))).toEqual([true, false]);
 });
