@@ -135,14 +135,16 @@ export function testDamagedArchives(
     const storage = await copyWithDamage('history', 'none');
     const archive = (await Archive.openIfExists(storage))!;
     const walBefore = await archive.listWal(null);
+    const events: string[] = [];
     await new BackupScheduler({
       retentionMs: 0,
       backupIntervalMs: 3_600_000,
       verifyIntervalMs: Number.POSITIVE_INFINITY,
       verify: async () => undefined,
       endpointOf: () => primary.server.endpoint,
-      emit: () => undefined,
+      emit: (kind, _member, message) => events.push(`${kind}: ${message}`),
     }).freeSpace(archive);
+    expect(events).toEqual([expect.stringMatching(`^backup-deleted: .*${backups[0]!.id}.*backups.keep`)]);
     expect(await archive.listBackups()).toEqual(backups.slice(1));
     expect((await archive.listWal(null)).length).toBeLessThan(walBefore.length);
     expect(await restore(storage)).toMatchObject({ rows: 6, backupId: backups[2]!.id, backupFailures: [] });
