@@ -7,28 +7,26 @@
 import { parseLsn } from './lsn.ts';
 import type { ClusterState, CollationLibrary, CollationVersions, MemberReport } from './state.ts';
 
-export const COLLATION_LIBRARIES: readonly CollationLibrary[] = ['libc', 'icu'];
+const COLLATION_LIBRARIES: readonly CollationLibrary[] = ['libc', 'icu'];
 /** The state's version of a library during a rebuild. No server has it, so the next primary starts over. */
 export const MIXED_VERSIONS = 'mixed';
 
-type State = Pick<ClusterState, 'collations' | 'standby' | 'rule'>;
+type State = Pick<ClusterState, 'collations' | 'standby'>;
 type Report = MemberReport | null | undefined;
 
 /** Returns the versions with which the indexes in the member's data were built, as far as they are known. */
-export function findIndexVersions(
-  { collations, standby, rule }: State,
-  member: Report,
-  primary: Report,
-): CollationVersions {
+export function findIndexVersions({ collations, standby }: State, member: Report, primary: Report): CollationVersions {
   if (collations === undefined || standby) return primary?.collations ?? {};
   const { rebuilt } = collations;
   const server = member?.server;
-  // A replica may not have replayed the last rebuild yet, and a failover may have lost it.
-  const isLaterPrimary = server?.kind === 'primary' && rule?.term !== rebuilt?.term;
-  const lsn = server?.kind === 'replica' ? (server.replayLsn ?? 0n) : isLaterPrimary ? server.flushLsn : null;
-  return rebuilt && lsn !== null && lsn < parseLsn(rebuilt.lsn)
-    ? { libc: MIXED_VERSIONS, icu: MIXED_VERSIONS }
-    : collations;
+  if (!rebuilt || (server?.kind !== 'primary' && server?.kind !== 'replica')) return collations;
+  // A failover may have lost the last rebuild, and a replica may not have replayed it yet.
+  const lsn = parseLsn(rebuilt.lsn);
+  const isInHistory =
+    server.timeline === rebuilt.timeline ||
+    server.history.some(({ timeline, endLsn }) => timeline === rebuilt.timeline && endLsn >= lsn);
+  const isReplayed = server.kind === 'primary' || (server.replayLsn ?? 0n) >= lsn;
+  return isInHistory && isReplayed ? collations : { libc: MIXED_VERSIONS, icu: MIXED_VERSIONS };
 }
 
 /** Returns the member's libraries whose version is not known to be that of its indexes. */

@@ -208,7 +208,7 @@ export type CollationVersions = { readonly [Name in CollationLibrary]?: string |
 /** The versions with which the indexes were built. For a missing one, as after a restore, the catalog is asked. */
 export interface IndexCollations extends CollationVersions {
   /** The end of the last rebuild. */
-  readonly rebuilt?: { readonly term: number; readonly lsn: string } | undefined;
+  readonly rebuilt?: { readonly timeline: number; readonly lsn: string } | undefined;
 }
 
 /** Understudy's own settings that hold for the whole cluster, as text by key. */

@@ -201,7 +201,7 @@ const schema = z.looseObject({
     .looseObject({
       libc: z.string().optional(),
       icu: z.string().optional(),
-      rebuilt: z.looseObject({ term, lsn: lsnText }).optional(),
+      rebuilt: z.looseObject({ timeline: term, lsn: lsnText }).optional(),
     })
     .optional(),
   paused: z.looseObject({ atMs: z.number() }).nullable(),

@@ -153,7 +153,7 @@ describe('the primary accepts no new work', () => {
   });
 });
 
-const REBUILT = { libc: '2.36', rebuilt: { term: 7, lsn: 'FF/0' } };
+const REBUILT = { libc: '2.36', rebuilt: { timeline: 4, lsn: 'FF/0' } };
 test.each([
   [{ libc: '2.36' }, {}, true],
   [{ libc: '2.31' }, {}, false],
@@ -164,7 +164,7 @@ test.each([
   [undefined, {}, false],
   [undefined, { collations: { libc: '2.31' } }, true],
   [REBUILT, {}, false],
-  [{ ...REBUILT, rebuilt: { term: 7, lsn: '0/1' } }, {}, true],
+  [{ ...REBUILT, rebuilt: { timeline: 4, lsn: '0/1' } }, {}, true],
 ] as const)(
   'with indexes of %j, a replica with the C library 2.36 and %j serves reads: %s',
   (collations, own, serves) => {

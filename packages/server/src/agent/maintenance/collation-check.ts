@@ -12,6 +12,7 @@ import {
   listChangedLibraries,
   type MemberReport,
   MIXED_VERSIONS,
+  type QuorumRule,
 } from '@understudy/core/cluster';
 import { type AgentView, getHighestTerm } from '@understudy/core/failover';
 import { sleep } from '@understudy/os';
@@ -110,7 +111,7 @@ export class CollationCheck {
     return await this.#dataTask.runIfDue(async () => {
       if (mayWrite && (changed.length > 0 || !collations)) {
         const rebuilds = changed.length > 0 && this.#deps.rebuildsIndexes;
-        const rebuilt = rebuilds ? await this.#rebuild(rule.term, changed, expected) : undefined;
+        const rebuilt = rebuilds ? await this.#rebuild(rule, changed, expected) : undefined;
         await this.#record(rule.term, { ...expected, ...own, ...(rebuilt && { rebuilt }) });
         this.#nextVisitAtMs = 0;
       } else if (isLeader || changed.length > 0) await this.#visitIfDue(own, changed, mayWrite);
@@ -155,7 +156,7 @@ export class CollationCheck {
 
   /** Returns where the rebuild ended, or undefined if no index was affected. */
   async #rebuild(
-    term: number,
+    { term, timeline }: QuorumRule,
     changed: readonly CollationLibrary[],
     expected: CollationVersions,
   ): Promise<IndexCollations['rebuilt']> {
@@ -190,7 +191,7 @@ export class CollationCheck {
       `The primary has another version of ${changed.join(' and ')}, and has rebuilt its indexes on text.`,
     );
     const [rows] = await this.#query(connection => connection.query('SELECT pg_current_wal_flush_lsn() AS lsn'));
-    return { term, lsn: rows![0]!['lsn']! };
+    return { timeline, lsn: rows![0]!['lsn']! };
   }
 
   /** Resolves when the state has these versions. Throws if the term or the server ends first. */
