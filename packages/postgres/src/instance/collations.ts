@@ -133,7 +133,9 @@ export async function rebuildCollationDependents(
     await client.query(
       `SET lock_timeout = ${INSPECTION_TIMEOUT_MS}; SET constraint_exclusion = off; SET synchronous_commit = local`,
     );
-    for (const { statement } of (await client.query(REBUILD_STATEMENTS_SQL, [dependents])).rows) {
+    const { rows } = await client.query(REBUILD_STATEMENTS_SQL, [dependents]);
+    // REINDEX sorts before SELECT, which could miss a row through an index of the old order.
+    for (const statement of rows.map(row => row.statement as string).sort()) {
       const name = `${statement} in database ${endpoint.database}`;
       if (done.has(name)) continue;
       const { rowCount } = await client.query(statement).catch((error: Error) => {
