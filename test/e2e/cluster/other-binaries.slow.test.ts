@@ -70,6 +70,13 @@ describe.runIf(has('micromamba', 'cc', 'as', 'ld'))('another C library', () => {
     await cluster.waitUntilHealthy();
   });
 
+  test('a rolling restart is refused if a replica cannot check a database', async () => {
+    await run('postgres', "update pg_database set datctype = 'xx_XX.UTF-8' where datname = 'shop'");
+    installation.replaceLibrary();
+    expect((await cluster.command('cluster', 'restart', '--all', '--yes')).code).toBe(6);
+    await awaitAlarm(/n2.*cannot be checked.*locale/);
+  });
+
   test('a restart visits no database, and a rolling restart keeps another library from the primary', async () => {
     expectSuccess(await cluster.command('cluster', 'restart', 'n2', '--yes'));
     const { members } = await cluster.waitUntilHealthy();

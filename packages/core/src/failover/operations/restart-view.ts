@@ -68,6 +68,8 @@ function toRollingRestartMember(
       ? 'not responding'
       : (describeUnknownPendingRestart(scope, report) ?? describeHealthProblem(state, rule, spec, report));
   const isDue = report !== undefined && needsRestart(scope, report, reports.get(rule.primary));
+  const differs = hasOtherCollations(state, report, reports.get(rule.primary));
+  const failure = report?.findings?.find(({ code }) => code === 'maintenance-failing')?.words;
   return {
     id: spec.id,
     needsRestart: isDue,
@@ -77,10 +79,9 @@ function toRollingRestartMember(
     isElectable: canBecomePrimary(spec),
     limits: report?.limits ?? null,
     hasReplayedPrimaryLimits: hasReplayedPrimaryStartup(report, reports.get(rule.primary)),
-    areCollationsUnchecked:
-      report?.collations === null ||
-      (hasOtherCollations(state, report, reports.get(rule.primary)) && !report?.usedLibraries),
-    hasOtherCollations: hasOtherCollations(state, report, reports.get(rule.primary)),
+    areCollationsUnchecked: report?.collations === null || (differs && !report?.usedLibraries),
+    collationFailure: failure?.includes('collation') ? failure : undefined,
+    hasOtherCollations: differs,
   };
 }
 

@@ -28,6 +28,8 @@ export interface RollingRestartMember {
   readonly hasReplayedPrimaryLimits: boolean;
   /** True until the member has checked the collations of its running server. */
   readonly areCollationsUnchecked?: boolean;
+  /** The name and the error of that check, if it keeps failing. */
+  readonly collationFailure?: string | undefined;
   /** True if the running server sorts text differently from the primary. */
   readonly hasOtherCollations?: boolean;
 }
@@ -85,18 +87,15 @@ export function nextRestartStep(view: RollingRestartView): RestartStep {
 
 /** Returns the step that keeps a restart from leading to a rebuild of indexes, during which clients wait, or null. */
 function checkCollations({ members }: RollingRestartView, primaryMember: RollingRestartMember): RestartStep | null {
-  if (!members.some(({ needsRestart }) => needsRestart)) return null;
-  const advice =
-    'Install the previous build again, or run `understudy switchover --to` that member, which rebuilds them.';
-  for (const { id, needsRestart, areCollationsUnchecked, hasOtherCollations } of members) {
-    if (areCollationsUnchecked) return { kind: 'wait', reason: `${id} has not checked its collations yet` };
-    if (!needsRestart && hasOtherCollations && primaryMember.needsRestart)
-      return {
-        kind: 'refused',
-        reason: `${id} sorts text differently from the primary, and \`understudy status\` names the indexes. ${advice}`,
-      };
-  }
-  return null;
+  if (!primaryMember.needsRestart) return null;
+  // A member that has yet to restart may be about to get the previous build back.
+  const member = members.find(each => !each.needsRestart && (each.areCollationsUnchecked || each.hasOtherCollations));
+  if (member === undefined) return null;
+  const { id, areCollationsUnchecked, collationFailure } = member;
+  if (collationFailure) return { kind: 'refused', reason: `${id} keeps failing at ${collationFailure}.` };
+  if (areCollationsUnchecked) return { kind: 'wait', reason: `${id} has not checked its collations yet` };
+  const reason = `${id} sorts text differently from the primary, and \`understudy status\` has the details. Install the previous build again, or run \`understudy switchover --to ${id}\`, which rebuilds the indexes.`;
+  return { kind: 'refused', reason };
 }
 
 /**
@@ -253,6 +252,7 @@ function asRestarted(member: RollingRestartMember): RollingRestartMember {
   return {
     ...member,
     needsRestart: false,
+    areCollationsUnchecked: false,
     hasOtherCollations: false,
     limits: limits && { ...limits, running: limits.configured },
   };

@@ -64,6 +64,17 @@ describe('nextRestartStep', () => {
     expect(describePlan(view({}, [candidate('n1'), candidate('n2', n2), candidate('n3')]))).toEqual(plan);
   });
 
+  it.each([
+    ['reading collation versions: no', 'n1', ['refused']],
+    ['rotating the log: no', 'n1', ['wait']],
+    ['reading collation versions: no', 'n2', ['restart n2', 'done']],
+  ])('with n2 unchecked and failing at "%s", plans the restart of %s as %j', (words, id, plan) => {
+    const reports = new Map<string, MemberReport>(healthyReports().map(each => [each.id, { ...each, startedAtMs: 1 }]));
+    reports.set('n2', { ...reports.get('n2')!, collations: null, findings: [{ code: 'maintenance-failing', words }] });
+    const scope = { kind: 'postmasters', startedAtMs: { [id]: 1 } } as const;
+    expect(describePlan(buildRollingRestartView(buildState(), reports, scope))).toEqual(plan);
+  });
+
   it('skips members that need no restart', () => {
     const some = [candidate('n1', { needsRestart: false }), candidate('n2', { needsRestart: false }), candidate('n3')];
     expect(describePlan(view({}, some))).toEqual(['restart n3', 'done']);

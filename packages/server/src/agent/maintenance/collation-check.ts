@@ -135,7 +135,9 @@ export class CollationCheck {
     const inspect = (row: QueryRow) =>
       inspectCollations(server.endpoint, row, row['is_open'] === 't' && row['is_template'] === 'f');
     await runEach(await this.#query(listDatabases), async row => found.push(...(await inspect(row)))).catch(error => {
-      this.#used = undefined;
+      if (situation !== this.#situation || changed.length === 0) throw error;
+      this.#used = changed;
+      this.#onProblem(`${changed.join(' or ')} may be in use, because a database cannot be checked: ${error.message}`);
       throw error;
     });
     if (situation !== this.#situation) return;
