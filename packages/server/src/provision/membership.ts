@@ -17,7 +17,7 @@ import {
 } from '@understudy/core/failover';
 import { sleep } from '@understudy/os';
 import { createMemberSpec } from '../cluster-dir/members.ts';
-import { adoptPolicy, listNamedPolicy, type NamedPolicy } from '../settings/policy.ts';
+import { adoptPolicy, listNamedPolicy, mayMoveArchive, type NamedPolicy } from '../settings/policy.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { configureDurability } from '../settings/shared.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
@@ -77,12 +77,9 @@ function withMemberPolicy(
   const { name, statefulSets, settings } = config;
   const own = listNamedPolicy('members', config);
   const members = statefulSets ? { all: own } : { ...Object.fromEntries(others), [name]: own };
-  const isArchiveNamed = Object.values(members).some(
-    ({ named }) => named['backups.to'] === (state.archive?.to ?? null),
-  );
   return {
     ...adoptPolicy(state, members),
-    archive: isArchiveNamed ? state.archive : resolveArchiveSpec(state.archive, settings),
+    archive: mayMoveArchive(state, members) ? resolveArchiveSpec(state.archive, settings) : state.archive,
     ...(statefulSets && { durability: configureDurability(state, settings, Object.keys(settings)) }),
   };
 }

@@ -111,7 +111,7 @@ function listUnapplied(report: ProcessSettings, all: readonly ProcessSettings[])
   const [archive, namedArchive] = [report.values['backups.to']?.value, report.named['backups.to']];
   if (archive && namedArchive && archive !== namedArchive && !report.values['backups.to']?.awaitsRestart)
     texts.push(
-      `The archive is ${archive}, because other members name it. To move it, change backups.to in all files, and restart one member.`,
+      `The archive is ${archive}. To move it, change backups.to in all files, and restart one member while all others run.`,
     );
   for (const key of SETTING_KEYS) {
     const { value, configured, source, awaitsRestart } = report.values[key] ?? {};

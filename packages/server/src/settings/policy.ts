@@ -60,6 +60,12 @@ export function adoptPolicy(state: ClusterState, processes: Readonly<Record<stri
   return isDeepStrictEqual(adopted, before) ? state : { ...state, settings: { version: version + 1, values, adopted } };
 }
 
+/** False while a member names the current archive, or may do so, like those that start later after a power loss. */
+export function mayMoveArchive({ archive, members }: ClusterState, processes: Record<string, NamedPolicy>): boolean {
+  const files = Object.keys(members).map(id => processes[id] ?? processes['all']);
+  return !archive?.to || files.every(file => file && file.named['backups.to'] !== archive.to);
+}
+
 /** Returns the configuration with which a process starts: its own, with the cluster's failover timings. */
 export function withClusterTimings<Config extends SourcedSettings>(
   config: Config,

@@ -2,7 +2,7 @@ import { type ClusterState, DEFAULT_SETTINGS, type SettingChanges, withSettings 
 import { expect, test } from 'vitest';
 import { DEFAULT_RULE } from '../../../core/test/failover/view-builder.ts';
 import { describeUnappliedSettings, reportProcessSettings } from '../../src/settings/changes.ts';
-import { adoptPolicy } from '../../src/settings/policy.ts';
+import { adoptPolicy, mayMoveArchive } from '../../src/settings/policy.ts';
 import {
   checkAgainstCluster,
   checkDurabilityChange,
@@ -95,4 +95,15 @@ test('a value that cannot work in this cluster is refused', () => {
   expect(set('routing.roleReplicas', { reports: 'n9' })).toThrow('no member n9');
   expect(set('failover.leaseMs', 499)).toThrow('twice');
   expect(() => check({ acksFrom: 'other-zones' }, 'n1 n2 n3')).toThrow('two zones');
+});
+
+test.each([
+  ['/a', { n1: '/b' }, false],
+  ['/a', { n1: '/b', n2: '/b', n3: '/a' }, false],
+  ['/a', { n1: '/b', n2: '/b', n3: '/b' }, true],
+  ['/a', { all: '/b' }, true],
+  [null, { n1: '/b' }, true],
+])('G12: the archive %s moves if the running members name %j: %s', (to, files, moves) => {
+  const reports = Object.entries(files).map(([id, path]) => [id, report('members', { 'backups.to': path })]);
+  expect(mayMoveArchive({ ...STATE, archive: { id: 'a', to } }, Object.fromEntries(reports))).toBe(moves);
 });
