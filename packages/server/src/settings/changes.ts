@@ -63,11 +63,13 @@ export function reportProcessSettings(inputs: ProcessSettingsInputs): ProcessSet
     }
     const { applies, isShared } = getSettingScope(key);
     const ownSource = (applies === 'at-once' ? current : started).sources.get(key) ?? 'default';
-    const isOfCluster = applies === 'by-command' || key in (state?.settings?.adopted ?? {});
+    const isAdopted = key in (state?.settings?.adopted ?? {});
+    const isOfCluster = applies === 'by-command' || isAdopted;
     const source = key in (state?.settings?.values ?? {}) ? 'config set' : isOfCluster ? 'cluster' : ownSource;
     const awaitsRestart = applies === 'after-restart' && differs(key, inForce, wanted);
-    const disagrees =
-      awaitsRestart || (differs(key, inForce, current.settings) && (!isShared || current.sources.has(key)));
+    // An operator who removes a line expects the default, but the cluster keeps the value.
+    const isConfigured = !isShared || current.sources.has(key) || (isAdopted && started.sources.has(key));
+    const disagrees = awaitsRestart || (isConfigured && differs(key, inForce, current.settings));
     if (source !== 'default' || disagrees || key in actual || differs(key, inForce, DEFAULT_SETTINGS))
       values[key] = {
         value: format(actual[key] ?? getSetting(inForce, key)),

@@ -107,3 +107,12 @@ test.each([
   const reports = Object.entries(files).map(([id, path]) => [id, report('members', { 'backups.to': path })]);
   expect(mayMoveArchive({ ...STATE, archive: { id: 'a', to } }, Object.fromEntries(reports))).toBe(moves);
 });
+
+test('G19: the removal of a line whose value the cluster keeps is reported', () => {
+  const state = adoptPolicy({ ...STATE, proxies: ['p1'] }, { p1: report('routers', { consistency: 'eventual' }) });
+  const settings = { ...DEFAULT_SETTINGS, consistency: 'eventual' } as const;
+  const started = { settings, sources: new Map([['consistency', 'file'] as const]) };
+  const current = { settings: DEFAULT_SETTINGS, sources: new Map() };
+  const p1 = reportProcessSettings({ role: 'routers', started, current, state, problem: null });
+  expect(describeUnappliedSettings({ p1 })).toContain('the cluster has eventual');
+});
