@@ -1,3 +1,4 @@
+import type { RouterTraffic } from '@understudy/core/routing';
 import { expect, test } from 'vitest';
 import {
   isReportDue,
@@ -26,4 +27,13 @@ test('a valid heartbeat updates the counters of the last report', () => {
   for (const content of [BUSY.status, { writes: 'many' }, null])
     routers.onHeartbeat({ topic: '', from: 'p1', content });
   expect(routers.status.writes).toBe(9);
+});
+
+test('G14: an alarm is due at once, and a change of its text is not', () => {
+  const cutOff = (unreachableServers: object): RouterReport => ({
+    ...STORED,
+    status: { ...status, traffic: { unreachableServers } as RouterTraffic },
+  });
+  expect(isReportDue(cutOff({ n1: 'timeout' }), cutOff({}), 0)).toBe(true);
+  expect(isReportDue(cutOff({ n1: 'timeout' }), cutOff({ n1: 'refused' }), 0)).toBe(false);
 });
