@@ -316,13 +316,8 @@ export class Supervisor {
     const changes = Object.entries(next.settings!.adopted!).filter(
       ([key, text]) => state.settings?.adopted?.[key] !== text,
     );
-    this.#emit(
-      createUnsavedEvent(
-        'decision',
-        null,
-        `The cluster keeps the configured ${changes.map(each => each.join(' ')).join(', ')}.`,
-      ),
-    );
+    const message = `The cluster keeps the configured ${changes.map(each => each.join(' ')).join(', ')}.`;
+    this.#emit(createUnsavedEvent('decision', null, message));
   }
 
   /** Lists the services that are installed separately. A cluster on one machine has none. */

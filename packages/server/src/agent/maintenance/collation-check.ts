@@ -39,6 +39,7 @@ const RETRY_MS = 100;
 
 export interface CollationCheckDependencies {
   readonly server: PostgresServer;
+  /** A monotonic clock that runs slowly while the cluster is idle, for tasks that can be postponed. */
   readonly maintenanceClock: () => number;
   /** False if the operator has chosen to deal with the indexes. */
   readonly rebuildsIndexes: boolean;

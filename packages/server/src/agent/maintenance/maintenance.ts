@@ -22,7 +22,6 @@ import type { AgentView, ServerProblemAlarmCode } from '@understudy/core/failove
 import { readFile } from '@understudy/os/fs';
 import { describeExpiry } from '@understudy/postgres/client';
 import { memberTlsFiles } from '@understudy/postgres/config';
-import type { PostgresServer } from '@understudy/postgres/instance';
 import { CollationCheck, type CollationCheckDependencies } from './collation-check.ts';
 import { CopyRestartpoints } from './copy-restartpoints.ts';
 import { CorruptionCheck } from './corruption-check.ts';
@@ -50,13 +49,7 @@ const CERTIFICATE_INTERVAL_MS = 10_000;
 
 interface MaintenanceDependencies extends CollationCheckDependencies {
   readonly member: MemberId;
-  readonly server: PostgresServer;
   readonly now: () => number;
-  /**
-   * A monotonic clock that runs slowly while the cluster is idle. Tasks that can be postponed are scheduled by this
-   * clock.
-   */
-  readonly maintenanceClock: () => number;
   readonly emit: (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
   readonly log: (line: string) => void;
 }
