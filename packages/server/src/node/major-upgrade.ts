@@ -231,6 +231,8 @@ export class MajorUpgradeRunner {
         break;
       case 'cancelled':
         await this.#resume(step, upgrade.from, discardConvertedData);
+        // The replicas delay a failover until the primary has completed this step.
+        if (ids[0] === primary) await this.#awaitOpenPrimary(step, this.#machine.settings.failover.replicaTimeoutMs);
         break;
       case 'roll-back':
         return await this.#rollBack(step);
@@ -330,9 +332,15 @@ export class MajorUpgradeRunner {
     this.#checked = null;
   }
 
+  async #awaitOpenPrimary({ signal }: Step, timeoutMs: number): Promise<void> {
+    const isOpen = () => this.#controls.view.topology().primary.kind === 'open' || null;
+    await pollUntil(isOpen, { timeoutMs, intervalMs: STORE_RETRY_MS, signal });
+  }
+
   /** Gathers planner statistics once the primary serves clients. Returns warnings. */
-  async #finishPrimary({ primary, signal }: Step): Promise<readonly string[]> {
-    while (this.#controls.view.topology().primary.kind !== 'open' && !signal.aborted) await sleep(STORE_RETRY_MS);
+  async #finishPrimary(step: Step): Promise<readonly string[]> {
+    const { primary, signal } = step;
+    await this.#awaitOpenPrimary(step, Infinity);
     const { directory } = this.#member(primary!);
     const script = join(directory, 'update_extensions.sql');
     const written = join(upgradePaths(directory).staging, 'update_extensions.sql');

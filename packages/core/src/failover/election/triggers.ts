@@ -97,6 +97,9 @@ function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number):
   // have renewed the lease, so every report counts, even if the primary never received the store's response.
   const primarySilentMs =
     rule.acks === 0 ? msSinceLastReport(view, rule.primary) : msSinceTwoWayStoreContact(view, rule.primary);
+  // After a cancelled major upgrade, the primary's machine needs time to put its data back and to start its agent.
+  const isResuming = view.state.upgrade?.step === 'cancelled' && !view.state.upgrade.done.includes(rule.primary);
+  if (isResuming && primarySilentMs < view.config.replicaTimeoutMs) return null;
   const leaseWithMarginMs = getSilenceTimeoutMs(view, rule) + (rule.acks === 0 ? getLeaseClockDriftMarginMs(view) : 0);
   if (isPrimaryUnreachable(view, rule, nowMs) && canReplacePrimary(view, rule, nowMs)) {
     const cause = `the primary ${rule.primary} did not respond for ${formatMeasuredDuration(primarySilentMs)}, and no replica could connect to it`;

@@ -1,7 +1,8 @@
 // The transitions of a major upgrade.
 
 import { expect, it } from 'vitest';
-import { type ClusterState, hasElectionQuorum } from '../../../src/cluster/index.ts';
+import { type ClusterState, DEFAULT_FAILOVER_CONFIG, hasElectionQuorum } from '../../../src/cluster/index.ts';
+import { decideElectionIfPrimaryFailed } from '../../../src/failover/election/triggers.ts';
 import {
   commitRollback,
   commitUpgrade,
@@ -16,13 +17,13 @@ import {
 import { describeUpgradeRequest } from '../../../src/failover/operations/major-upgrade.ts';
 import { buildTopology, findOperationRequiringDrain } from '../../../src/routing/index.ts';
 import { parseClusterState } from '../../../src/schemas/index.ts';
-import { buildState, healthyReports } from '../view-builder.ts';
+import { buildState, buildView, healthyReports, NOW_MS, replica, report } from '../view-builder.ts';
 
 const ALL = ['n1', 'n2', 'n3'];
 const UPGRADE = { kind: 'major-upgrade', to: 18 } as const;
 const CONVERTED = { newSystemId: '99', fallbacks: ['n2', 'n3'] };
 const ELECTION = { proposal: { term: 8, by: 'n2', trigger: 'operator', atMs: 0, noticedMs: 0 } } as const;
-const reports = new Map(healthyReports().map(report => [report.id, { ...report, serverVersion: 170_004 }]));
+const reports = new Map(healthyReports().map(each => [each.id, { ...each, serverVersion: 170_004 }]));
 const request = (state: ClusterState, what: MajorUpgradeRequest, problem?: string) =>
   requestUpgradeStep(state, reports, problem, what);
 
@@ -132,4 +133,16 @@ it.each([
   const state = { ...initial, durability: { ...initial.durability, mode, whenAlone } };
   const plan = describeUpgradeRequest(state, UPGRADE).join(' ');
   expect([plan.includes('WAIT'), plan.includes('statements continue')]).toEqual([waits, !waits]);
+});
+
+it.each([
+  [[], -1, 0],
+  [[], 1, 1],
+  [['n1'], -1, 1],
+])('G15: cancelled on %j, with a primary silent until %d ms past the timeout: %d elections', (done, pastMs, count) => {
+  const state = completeUpgradeStep(request(convert, { kind: 'rollback-upgrade' }), done);
+  const members = [reports.get('n1')!, report('n2', replica()), report('n3', replica())];
+  const silentMs = { n1: DEFAULT_FAILOVER_CONFIG.replicaTimeoutMs + pastMs };
+  const view = buildView({ self: 'n2', state, reports: members, silentMs });
+  expect(decideElectionIfPrimaryFailed(view, state.rule!, NOW_MS)).toHaveLength(count);
 });
