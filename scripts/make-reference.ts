@@ -18,7 +18,7 @@ import {
 import { describeRouteReason, getRouteAdvice, listPrimaryReadReasons, routeReason } from '@understudy/core/routing';
 import { describeSettings } from '@understudy/core/schemas';
 import { KNOWN_DEFECTS } from '@understudy/postgres/install';
-import type { Command } from 'commander';
+import type { Command, Option } from 'commander';
 import { createGenerator } from 'ts-json-schema-generator';
 import { httpStatusForError } from '../packages/server/src/api/errors.ts';
 import {
@@ -28,6 +28,7 @@ import {
   prefixedMetricName,
 } from '../packages/server/src/api/metrics/catalogue.ts';
 import type { CommandContext } from '../packages/server/src/cli/context/command-context.ts';
+import { DRY_RUN_OPTION, YES_OPTION } from '../packages/server/src/cli/program/define.ts';
 import { createProgram } from '../packages/server/src/cli/program/program.ts';
 import { toEnvironmentVariableName } from '../packages/server/src/settings/environment.ts';
 import { renderFormsTable } from '../test/forms/table.ts';
@@ -92,11 +93,11 @@ function replaceSection(name: string, marker: string, lines: readonly string[]):
 
 /** Returns the table of differences from plain PostgreSQL that the differential test allows or never exercises. */
 function differences(): readonly string[] {
-  const silentRows = MAY_DIFFER.flatMap(({ what, how, why, silent }) =>
-    silent ? [[what, how, why, silent.harms, silent.remedy]] : [],
+  const silentRows = MAY_DIFFER.flatMap(({ what, how, silent }) =>
+    silent ? [[what, how, silent.harms, silent.remedy]] : [],
   );
-  const otherRows = MAY_DIFFER.flatMap(({ what, how, why, silent }) => (silent ? [] : [[what, how, why]]));
-  const columns = ['What', 'Through the router', 'Why'];
+  const otherRows = MAY_DIFFER.flatMap(({ what, how, silent }) => (silent ? [] : [[what, how]]));
+  const columns = ['What', 'Through the router'];
   return [
     `### Another result, setting or lock, without an error (${silentRows.length})`,
     '',
@@ -112,22 +113,20 @@ function errorsPage(): string {
   const introduction = [
     'All errors, by code. Commands print the message and what to do on stderr. With `--json` they print one line of JSON instead, the same object that the HTTP API',
     'returns: `{"error": {"code", "message", "action", "details"}}`. Words in braces stand for details.',
+    'Each entry gives the message, and then what to do. Unless it says otherwise, the exit code is 1 and the HTTP status 500.',
   ].join('\n');
   const codes = Object.keys(ERROR_CATALOG).sort() as (keyof typeof ERROR_CATALOG)[];
   const body = codes.flatMap(code => {
     const error: { message: string; action: string; exit: keyof typeof EXIT_CODES; sqlState?: string } =
       ERROR_CATALOG[code];
-    const sqlState = error.sqlState === undefined ? '' : ` · SQLSTATE ${error.sqlState}`;
-    return [
-      `## ${code}`,
-      '',
-      error.message,
-      '',
-      `What to do: ${error.action}`,
-      '',
-      `Exit code ${EXIT_CODES[error.exit]} · HTTP ${httpStatusForError(code)}${sqlState}`,
-      '',
+    const httpStatus = httpStatusForError(code);
+    const facts = [
+      ...(error.exit === 'error' ? [] : [`exit code ${EXIT_CODES[error.exit]}`]),
+      ...(httpStatus === 500 ? [] : [`HTTP ${httpStatus}`]),
+      ...(error.sqlState === undefined ? [] : [`SQLSTATE ${error.sqlState}`]),
     ];
+    const suffix = facts.length > 0 ? ` (${facts.join(', ')})` : '';
+    return [`## ${code}`, '', error.message + suffix, '', error.action, ''];
   });
   return page('Errors', introduction, body.slice(0, -1));
 }
@@ -138,6 +137,7 @@ function eventsPage(): string {
     'They show internal steps only on request: with `--verbose`, at the log level `debug`, or after a click.',
     '`events --json` and `GET /events` have every event, as `{"id", "atMs", "kind", "member", "term", "message", "inputs"}`.',
     'Programs should rely on `kind` and `inputs`; the wording of `message` may change.',
+    'This list gives each kind, with its labels in parentheses if they differ from it.',
   ].join('\n');
   const labelsOf = (kind: EventKind): string => {
     const triggers = ['primary-exited', 'switchover', 'promotion', 'bootstrap'];
@@ -146,12 +146,11 @@ function eventsPage(): string {
     const labels = new Set(variants.map(inputs => `\`${getEventLabel({ kind, inputs })}\``));
     return isVerboseEvent({ kind }) ? 'internal step' : [...labels].join(', ');
   };
-  return page('Events', introduction, [
-    ...table(
-      ['Label', 'Kind', 'Meaning'],
-      Object.entries(EVENT_KINDS).map(([kind, meaning]) => [labelsOf(kind as EventKind), `\`${kind}\``, meaning]),
-    ),
-  ]);
+  const items = Object.entries(EVENT_KINDS).map(([kind, meaning]) => {
+    const [name, labels] = [`\`${kind}\``, labelsOf(kind as EventKind)];
+    return `- ${name}${labels === name ? '' : ` (${labels})`}: ${meaning}`;
+  });
+  return page('Events', introduction, items);
 }
 
 function runbookPage(): string {
@@ -167,6 +166,7 @@ function configurationPage(): string {
   const introduction = [
     'Common settings are flags of `up`. All can be set in the environment, or in `understudy.yaml` (or another file: `--config` or `UNDERSTUDY_CONFIG`). Flags win over the',
     'environment, and the environment wins over the file. Unknown keys are errors. `failover.leaseMs` is the key `leaseMs` in the group `failover`.',
+    '[`understudy config set`](../operating/settings-and-restarts.md) changes the settings that are marked as cluster-wide.',
   ].join('\n');
   const sections = describeSettings().map(({ key, description, default: value, values }) => {
     const facts = [`\`${toEnvironmentVariableName(key)}\``];
@@ -176,8 +176,8 @@ function configurationPage(): string {
     if (isServiceSetting(key)) facts.push('on several machines');
     if (users !== 'all') facts.push(`for ${users}`);
     if (applies !== 'by-command') facts.push(`applies ${applies.replace('-', ' ')}`);
-    if (isShared) facts.push('`config set` changes it for the cluster');
-    return `## ${key}\n\n${description}\n\n${facts.join(' · ')}`;
+    if (isShared) facts.push('cluster-wide');
+    return `## ${key}\n\n${description}\n\n${facts.join('; ')}`;
   });
   return page('Configuration', introduction, [sections.join('\n\n')]);
 }
@@ -185,6 +185,7 @@ function configurationPage(): string {
 function cliPage(): string {
   const introduction = [
     'Commands find the cluster through `--data DIR` (default `./understudy-data`). Those that do not need its files also take `--url URL` of a member on another machine, with `--ca FILE` and the token in `UNDERSTUDY_TOKEN`. Results go to stdout, as JSON with `--json`, and messages to stderr.',
+    '`--dry-run` shows what would happen and does nothing, and `--yes` skips the question before a change.',
     'There are no colors if `NO_COLOR` is set or the output is not a terminal.',
   ].join('\n');
   const exits: Record<keyof typeof EXIT_CODES, string> = {
@@ -241,6 +242,22 @@ const UNUSED_CONTEXT = {} as CommandContext;
 /** The introduction describes these. */
 const COMMON_FLAGS: ReadonlySet<unknown> = new Set(['--data', '--url', '--ca', '--json']);
 
+/** Whether the option is `--dry-run` or `--yes` with the meaning that the introduction gives. */
+function isStandardOption({ description }: Option): boolean {
+  return description === DRY_RUN_OPTION[1] || description === YES_OPTION[1];
+}
+
+/** Returns a link to the setting whose name and description the option repeats, or null if there is none. */
+function linkToSetting(option: Option): string | null {
+  const toAnchor = (name: string): string => name.replaceAll(/\W/g, '').toLowerCase();
+  const setting = describeSettings().find(
+    ({ key, description }) =>
+      toAnchor(key).startsWith(toAnchor(option.name())) &&
+      option.description.toLowerCase().startsWith(description.split('.')[0]!.toLowerCase()),
+  );
+  return setting ? `[\`${option.long}\`](configuration.md#${toAnchor(setting.key)})` : null;
+}
+
 function commandLines(command: Command, parents: readonly string[]): readonly string[] {
   const path = [...parents, command.name()];
   if (command.commands.length > 0) return command.commands.flatMap(child => commandLines(child, path));
@@ -249,17 +266,20 @@ function commandLines(command: Command, parents: readonly string[]): readonly st
     return argument.required ? `<${word}>` : `[${word}]`;
   });
   const requiredFlags = command.options.filter(option => option.mandatory).map(option => option.flags);
-  const flags = command.options
-    .filter(option => !option.hidden && !COMMON_FLAGS.has(option.long))
-    .map(option => [`\`${option.flags}\``, option.description]);
+  const options = command.options.filter(option => !option.hidden && !COMMON_FLAGS.has(option.long));
+  const usage = [...requiredFlags, ...options.filter(isStandardOption).map(({ flags }) => `[${flags}]`), ...operands];
+  const settings = options.flatMap(option => linkToSetting(option) ?? []);
+  const flags = options
+    .filter(option => !isStandardOption(option) && linkToSetting(option) === null)
+    .map(option => `- \`${option.flags}\`: ${option.description}`);
   return [
     `## ${path.join(' ')}`,
     '',
-    `\`understudy ${[...path, ...requiredFlags, ...operands].join(' ')}\``,
-    '',
+    ...(usage.length > 0 ? [`\`${[...path, ...usage].join(' ')}\``, ''] : []),
     command.description(),
     '',
-    ...(flags.length > 0 ? [...table(['Flag', 'Meaning'], flags), ''] : []),
+    ...(flags.length > 0 ? [...flags, ''] : []),
+    ...(settings.length > 0 ? [`These flags give the value of a setting: ${settings.join(', ')}.`, ''] : []),
   ];
 }
 

@@ -16,9 +16,9 @@ function tested(): ReadonlySet<number> {
   return new Set(titles.map(([, number]) => Number(number)));
 }
 
-test('every trap in docs/compatibility.md has a test or a reason for having none', () => {
-  const rows = [...page.matchAll(/^\| (\d+) \| .+ \| (tested|not here: .{20,}) \|$/gm)];
-  expect(rows.map(([, number]) => Number(number))).toEqual(Array.from({ length: 45 }, (_, i) => i + 1));
-  const documented = rows.filter(([, , how]) => how === 'tested').map(([, number]) => Number(number));
+test('every trap in docs/compatibility.md has a test', () => {
+  const section = page.slice(page.indexOf('## The known traps of poolers'));
+  const documented = [...section.matchAll(/^(\d+)\. /gm)].map(([, number]) => Number(number));
+  expect(documented).toEqual(Array.from({ length: 45 }, (_, i) => i + 1));
   expect([...tested()].sort((a, b) => a - b)).toEqual(documented);
 });
