@@ -1,5 +1,6 @@
 // Checks that the links in Markdown files, and the pages that code names, lead to an existing file and heading, and
-// that docs/index.md lists every page. Links to other sites are not checked.
+// that docs/index.md lists every page. It also checks the source files that docs/internals names. Links to other sites
+// are not checked.
 
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -25,6 +26,11 @@ function exists(target: string): boolean {
 const files = listProjectFiles('.', /\.(md|tsx?|mjs|yaml|txt)$/);
 const listed = new Set([INDEX, ...findTargets(INDEX)]);
 const problems = [
+  ...listProjectFiles('docs/internals', /\.md$/).flatMap(page =>
+    (read(page).match(/(?<=`)[\w./-]+\.ts(?=`)/g) ?? [])
+      .filter(path => !files.some(file => `/${file}`.endsWith(`/${path}`)))
+      .map(path => `${page}: no file's path ends with ${path}`),
+  ),
   ...files.flatMap(file =>
     findTargets(file).flatMap(target => (exists(target) ? [] : `${file}: there is no ${target}`)),
   ),
