@@ -1,4 +1,4 @@
-import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
@@ -47,6 +47,9 @@ describe.runIf(has('psql'))('the tutorial, command by command', () => {
     writeFileSync(join(bin, 'npx'), `#!/bin/sh\nshift\nexec "${process.execPath}" "${UNDERSTUDY_BIN}" "$@"\n`, {
       mode: 0o755,
     });
+    const [, file, application] = /`([\w.]+)`:\n\n```js\n([^`]+)```/.exec(TUTORIAL)!;
+    writeFileSync(join(parent, file!), application!);
+    symlinkSync(new URL('../../../node_modules', import.meta.url), join(parent, 'node_modules'));
     env = {
       PATH: `${bin}${delimiter}${process.env['PATH']}`,
       NO_COLOR: '1',
