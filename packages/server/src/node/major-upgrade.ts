@@ -196,6 +196,7 @@ export class MajorUpgradeRunner {
         const event: UnsavedEvent = createUnsavedEvent('alarm', this.#machine.localMember, message);
         if (why !== reported && !step.signal.aborted) this.#machine.events.append(event);
         reported = why;
+        if (step.upgrade.step !== 'roll-back') await this.#update(step, state => failUpgradeStep(state, why));
       }
     }
   }

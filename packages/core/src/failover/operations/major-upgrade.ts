@@ -49,10 +49,13 @@ function beginStep(state: ClusterState, step: UpgradeStep, changes: Partial<Majo
   return { ...state, upgrade: { ...state.upgrade!, failure: undefined, ...changes, step, sequence, done: [] } };
 }
 
-/** Gives up the current step, which must be cancellable or `roll-back`. The cluster keeps the version that it has. */
+/** Records a failure. The cluster keeps the version that it has. A final step stays, and the machines retry it. */
 export function failUpgradeStep(state: ClusterState, why: string): ClusterState {
-  const { step } = state.upgrade!;
-  return beginStep(state, step === 'roll-back' ? 'upgraded' : 'cancelled', { failure: { step, why: shorten(why) } });
+  const upgrade = state.upgrade!;
+  const failure = { step: upgrade.step, why: shorten(why) };
+  if (isCancellable(upgrade.step)) return beginStep(state, 'cancelled', { failure });
+  if (upgrade.step === 'roll-back') return beginStep(state, 'upgraded', { failure });
+  return upgrade.failure ? state : { ...state, upgrade: { ...upgrade, failure } };
 }
 
 function findBlocker(state: ClusterState, term: number): string | null {
@@ -119,6 +122,7 @@ export function completeUpgradeStep(
   const warnings = [...new Set([...upgrade.warnings, ...newWarnings.map(shorten)])];
   if (warnings.length > MAX_WARNINGS) warnings.splice(MAX_WARNINGS, Infinity, 'Further warnings are left out.');
   const next = { ...state, upgrade: { ...upgrade, warnings, done: [...new Set([...upgrade.done, ...ids])] } };
+  if (upgrade.failure?.step === upgrade.step && listPendingMembers(next).length === 0) next.upgrade.failure = undefined;
   if (!isCancellable(upgrade.step)) return next;
   const blocker = findBlocker(state, upgrade.fromTerm);
   if (blocker !== null) return failUpgradeStep(state, blocker);

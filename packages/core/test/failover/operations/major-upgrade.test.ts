@@ -8,6 +8,7 @@ import {
   commitUpgrade,
   completeUpgradeStep,
   declineRollback,
+  failUpgradeStep,
   findConflictWithPersistedState,
   type MajorUpgradeRequest,
   ROLLBACK_TIMEOUT_MS,
@@ -65,6 +66,14 @@ it.each([
   ['rollBack', ['n1'], ROLLBACK_TIMEOUT_MS + 1, 'upgraded'],
 ] as const)('goes from %s, with %j silent after %d ms, to %s', (name, silent, stepMs, step) => {
   expect(superviseUpgrade(STATES[name], silent, stepMs, { leaseMs: 0 }).upgrade?.step).toBe(step);
+});
+
+it('keeps a final step that fails, and shows the cause until every member has completed it', () => {
+  const failed = failUpgradeStep(upgraded, 'no space');
+  expect(failUpgradeStep(failed, 'no space')).toBe(failed);
+  expect(completeUpgradeStep(failed, ['n1']).upgrade).toMatchObject({ step: 'upgraded', failure: { why: 'no space' } });
+  expect(completeUpgradeStep(failed, ALL).upgrade?.failure).toBeUndefined();
+  expect(completeUpgradeStep(failUpgradeStep(convert, 'no space'), ALL).upgrade?.failure?.step).toBe('convert');
 });
 
 it('is cancelled by an election', () => {

@@ -92,18 +92,18 @@ async function awaitOutcome(client: ApiClient, print: (text: string) => void): P
     const status =
       (await pollUntil(() => client.status().catch(() => null), retries)) ?? giveUp(`${client.url} does not answer`);
     const upgrade = status.majorUpgrade!;
-    const { step, pending } = upgrade;
+    const { step, pending, failure } = upgrade;
     if (step !== shown && PROGRESS[step]) print(PROGRESS[step]);
     shown = step;
     // The machines limit these steps themselves.
     const isLimited = isCancellable(step) || step === 'roll-back';
     if (!isLimited && status.ready && pending.length === 0) return upgrade;
-    if (isLimited || status.ready) stallTimeout = new StallTimeout(performance.now());
+    if (isLimited || (status.ready && !failure)) stallTimeout = new StallTimeout(performance.now());
     // A cluster that went back has often done so because it lost a machine.
     else if (step !== 'upgraded' && status.verdict !== 'no-primary' && isOnlyWaitingForLostMembers(status))
       return upgrade;
     else if (stallTimeout.hasStalled(status, performance.now()))
-      return upgrade.failure ? upgrade : giveUp(status.summary);
+      return failure && failure.step !== step ? upgrade : giveUp(failure?.why ?? status.summary);
   }
 }
 
