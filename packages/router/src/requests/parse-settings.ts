@@ -19,6 +19,8 @@ import {
 } from '../backend/prepared-statements.ts';
 import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
 import { decodeHexText, hexEncodeSqlExpression, SettingValueMap } from '../backend/settings-set.ts';
+import type { ClientRequest } from './client-request.ts';
+import { describeRequest } from './description/describe-request.ts';
 import { isQueryOrDml } from './description/statements.ts';
 
 /** The encoding is left out, because it also applies to the messages around the Parse. */
@@ -81,6 +83,18 @@ function encodeParameter({ conversion, classification }: ClientPreparedStatement
 const getKnownSettings = (connection: BackendConnection): SettingValueMap | null =>
   connection.hasUnknownParserSettings || connection.hasUnknownPath ? null : connection.appliedSettings;
 
+const hasConvertedConstants = ({ clientName, text }: ClientPreparedStatement): boolean =>
+  clientName !== '' && (text.traits & TextTrait.settingDependent) !== 0;
+
+/**
+ * Returns true if a query of this file might change what the request does outside a transaction. After an Execute, the
+ * server treats a command such as CALL or VACUUM as part of a transaction block (exec_execute_message in postgres.c).
+ */
+export const needsKnownSettings = (request: ClientRequest, connection: BackendConnection): boolean =>
+  !describeRequest(request).isOnlyQueriesOrDml &&
+  getKnownSettings(connection) === null &&
+  request.messages.some(({ statement }) => statement !== null && hasConvertedConstants(statement));
+
 /** Has the backend report the settings of a Parse or a use, and records the statement's state after it. */
 function observe(statement: ClientPreparedStatement, connection: BackendConnection, event: 'parse' | 'use'): void {
   const known = getKnownSettings(connection);
@@ -114,7 +128,7 @@ function observe(statement: ClientPreparedStatement, connection: BackendConnecti
  * analyzed at its Parse, because the query for unknown settings takes a snapshot.
  */
 export function rememberParseSettings(statement: ClientPreparedStatement, connection: BackendConnection): void {
-  if (statement.clientName === '' || !(statement.text.traits & TextTrait.settingDependent)) return;
+  if (!hasConvertedConstants(statement)) return;
   const settings = connection.appliedSettings;
   recordConversion(statement, { settings, lastUse: settings }, connection);
   if (getKnownSettings(connection) === null) observe(statement, connection, 'parse');

@@ -4,6 +4,7 @@
 import type { SessionEffect } from '@understudy/core/sql';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
+import { needsKnownSettings } from '../requests/parse-settings.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { findStartupSettingResets } from '../state/resets.ts';
 import type { SessionSettings } from '../state/session-settings.ts';
@@ -46,6 +47,7 @@ export class PipelineGate {
     // in flight. If this request were sent earlier and the server failed, the new values would be lost, and the request
     // would be retried without them.
     if (previous.statusAfter === 'I' && (this.#hasPendingSet || settings.needsReadBack)) return true;
+    if (previous.statusAfter === 'I' && needsKnownSettings(request, previous.connection)) return true;
     return findStartupSettingResets(previous.request.effects, settings.startupSettings).size > 0;
   }
 }
