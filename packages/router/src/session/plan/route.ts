@@ -293,9 +293,8 @@ function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState,
   const isReplayable = transaction?.replayDisabledReason === null;
   // What follows the end of the transaction shares an implicit transaction with later messages, which may write.
   const mayGetStuckOnReplica = !request.complete && isReplayable && description.endsTransaction;
-  // A failure reverts READ ONLY, so a chained transaction may write. With unread settings it could not leave a replica.
-  const chainsWritableTransaction =
-    status === 'E' && state.settings.needsReadBack && isReplayable && request.statements.some(isChained);
+  // A failure reverts READ ONLY, so a chained transaction may write.
+  const chainsWritableTransaction = status === 'E' && isReplayable && request.statements.some(isChained);
   const primaryReason = request.progress.primaryReason ?? findCursorReason(request, state);
   const needsPrimary = primaryReason !== null || mayGetStuckOnReplica;
   const suitsReplica = description.canRunInReplicaTransaction || shouldStayWithSnapshot(request, state, context);
