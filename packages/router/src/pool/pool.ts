@@ -99,6 +99,8 @@ const BACKEND_EXIT_WAIT_MS = 20;
  * primary. The pool also waits this long before it tries that login again.
  */
 const REVOKED_LOGIN_WAIT_MS = 1_000;
+/** On the primary, such a client waits this long for another client's pin to end, and must then log in again. */
+const REVOKED_LOGIN_PIN_WAIT_MS = 5_000;
 /** After its queue has stalled, a privileged role uses its reserved slots without a further wait for this long. */
 const RESERVED_SLOTS_MS = 10_000;
 const TOO_MANY_CONNECTIONS = '53300';
@@ -618,12 +620,10 @@ export class BackendPool implements BackendConnectionPool, Claimant {
     // connect again.
     const mayWaitLong = this.key.role === 'primary' && !(error instanceof DefaultChangedError);
     // A pin may last for ever, and its connection is no more likely to fit than the idle ones that did not.
-    const mayReturn = this.busyCount + (this.#idle.all.length === 0 ? this.#setAside.size : 0);
+    const waitedMs = performance.now() - waiter.queuedAtMs;
+    const awaitsPin = this.#setAside.size > 0 && this.idleCount === 0 && waitedMs < REVOKED_LOGIN_PIN_WAIT_MS;
     const waitsForExisting =
-      isLoginRevoked(error) &&
-      mayReturn > 0 &&
-      this.openCount > 0 &&
-      (mayWaitLong || performance.now() - waiter.queuedAtMs < REVOKED_LOGIN_WAIT_MS);
+      isLoginRevoked(error) && (this.busyCount > 0 || awaitsPin) && (mayWaitLong || waitedMs < REVOKED_LOGIN_WAIT_MS);
     const canUseIdle = this.#idle.all.some(idle => this.#satisfies(idle, waiter.criteria));
     const full = code === TOO_MANY_CONNECTIONS && !canUseIdle ? this.#getScopeOfRefusal(error as LoginRefused) : null;
     if (!canUseIdle && !waitsForExisting && !full?.used) return waiter.settle(error);

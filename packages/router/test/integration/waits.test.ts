@@ -132,6 +132,16 @@ test("G18: a client that queues for a pin is refused after its role's timeout", 
   await Promise.allSettled(turns);
 });
 
+test('G11: a client with an old password is disconnected if the only backend of its login stays pinned', async () => {
+  const role = 'expired';
+  await sql(fixture.primary, `CREATE ROLE ${role} LOGIN PASSWORD 'pw' IN ROLE web`);
+  const proxy = await startExtraProxy(fixture, { poolSize: 1, queueTimeoutMs: 20_000 });
+  const [holder, other] = [await login(proxy, role), await login(proxy, role)];
+  await holder!.query('LISTEN news');
+  await sql(fixture.primary, `ALTER ROLE ${role} PASSWORD 'new'`);
+  await expect(other!.query(INSERT)).rejects.toMatchObject({ code: '28P01' });
+});
+
 test('G11: a client with an old password does not wait for a pinned backend if no idle one fits', async () => {
   await sql(fixture.primary, "CREATE ROLE rotated LOGIN PASSWORD 'pw' IN ROLE web");
   const proxy = await startExtraProxy(fixture, { queueTimeoutMs: 5_000 });
