@@ -124,7 +124,7 @@ export class TwinRun {
         await this.#servers.unlockCatalog();
         return null;
       case 'hold':
-        this.#servers.pauseReplay();
+        await this.#servers.pauseReplay();
         return null;
       case 'release':
         this.#servers.resumeReplay();

@@ -20,6 +20,7 @@ import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 import { LimitedRouter } from './limited-router.ts';
 import { type RouterLimits } from './scenario.ts';
+import { stopInSystemCall } from './stop-process.ts';
 import type { TwinEndpoint } from './wire-client.ts';
 
 const PASSWORD = 'twin';
@@ -152,10 +153,10 @@ export class TwinServers {
   }
 
   /** Pauses replay. The replicas still receive and acknowledge WAL. */
-  pauseReplay(): void {
+  async pauseReplay(): Promise<void> {
     if (this.#pausedPids.length > 0) return;
     this.#pausedPids = this.#startupPids;
-    signalAll(this.#pausedPids, 'SIGSTOP');
+    await Promise.all(this.#pausedPids.map(stopInSystemCall));
   }
 
   resumeReplay(): void {
