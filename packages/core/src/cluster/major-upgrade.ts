@@ -57,7 +57,7 @@ export interface MajorUpgrade extends UpgradeOptions {
   readonly fallbacks: readonly MemberId[];
   /** Sentences for the operator. */
   readonly warnings: readonly string[];
-  /** The step that failed and led to the current one, or the current one if it is retried, with the cause as a clause. */
+  /** The step that failed, and is retried or led to the current one, with the cause as a clause. */
   readonly failure?: { readonly step: UpgradeStep; readonly why: string } | undefined;
 }
 
