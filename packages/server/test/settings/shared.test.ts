@@ -87,6 +87,11 @@ test("the proxies' settings are kept once all agree, and a proxy cannot set the 
   expect(adoptPolicy(state, { p1, p2: p1 }).settings?.adopted).toEqual({ consistency: 'session' });
 });
 
+test('a weaker consistency that the cluster keeps is reported by a proxy that starts without it', () => {
+  const state = adoptPolicy({ ...STATE, proxies: ['p1'] }, { p1: report('routers', { consistency: 'eventual' }) });
+  expect(describeUnappliedSettings({ p1: report('routers', {}, state) })).toContain('the cluster has eventual');
+});
+
 test('a value that cannot work in this cluster is refused', () => {
   const set = (key: string, value: unknown) => () =>
     checkAgainstCluster([key], withSettings(DEFAULT_SETTINGS, [[key, value]]), STATE, 200);
