@@ -4,6 +4,7 @@
 import { join } from 'node:path';
 import type { ClusterState, MajorUpgrade, MemberId, PostgresSettings, UnsavedEvent } from '@understudy/core/cluster';
 import {
+  clearUpgradeFailure,
   commitRollback,
   commitUpgrade,
   completeUpgradeStep,
@@ -342,6 +343,8 @@ export class MajorUpgradeRunner {
   async #finishPrimary(step: Step): Promise<readonly string[]> {
     const { primary, signal } = step;
     await this.#awaitOpenPrimary(step, Infinity);
+    // The command gives up on a failure that lasts, and this work may be long. A machine that still fails says so again.
+    await this.#update(step, clearUpgradeFailure);
     const { directory } = this.#member(primary!);
     const script = join(directory, 'update_extensions.sql');
     const written = join(upgradePaths(directory).staging, 'update_extensions.sql');

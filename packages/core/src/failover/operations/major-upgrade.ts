@@ -58,6 +58,12 @@ export function failUpgradeStep(state: ClusterState, why: string): ClusterState 
   return upgrade.failure ? state : { ...state, upgrade: { ...upgrade, failure } };
 }
 
+/** Forgets a failure of the current step. The reason why an earlier step was given up is kept. */
+export function clearUpgradeFailure(state: ClusterState): ClusterState {
+  const upgrade = state.upgrade!;
+  return upgrade.failure?.step === upgrade.step ? { ...state, upgrade: { ...upgrade, failure: undefined } } : state;
+}
+
 function findBlocker(state: ClusterState, term: number): string | null {
   if (state.paused !== null) return 'the cluster is paused';
   if (getHighestTerm(state) !== term) return 'the primary has changed';
@@ -122,8 +128,7 @@ export function completeUpgradeStep(
   const warnings = [...new Set([...upgrade.warnings, ...newWarnings.map(shorten)])];
   if (warnings.length > MAX_WARNINGS) warnings.splice(MAX_WARNINGS, Infinity, 'Further warnings are left out.');
   const next = { ...state, upgrade: { ...upgrade, warnings, done: [...new Set([...upgrade.done, ...ids])] } };
-  if (upgrade.failure?.step === upgrade.step && listPendingMembers(next).length === 0) next.upgrade.failure = undefined;
-  if (!isCancellable(upgrade.step)) return next;
+  if (!isCancellable(upgrade.step)) return listPendingMembers(next).length > 0 ? next : clearUpgradeFailure(next);
   const blocker = findBlocker(state, upgrade.fromTerm);
   if (blocker !== null) return failUpgradeStep(state, blocker);
   if (upgrade.step === 'drain') return beginStep(next, 'convert');
