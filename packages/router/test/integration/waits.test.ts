@@ -1,5 +1,6 @@
 // Clients that fit one server do not wait for each other inside the router.
 
+import { readFileSync } from 'node:fs';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
 import { sql } from '../../../../test/support/postgres-fixture.ts';
@@ -140,6 +141,20 @@ test('G11: a client with an old password is disconnected if the only backend of 
   await holder!.query('LISTEN news');
   await sql(fixture.primary, `ALTER ROLE ${role} PASSWORD 'new'`);
   await expect(other!.query(INSERT)).rejects.toMatchObject({ code: '28P01' });
+});
+
+test("G11: a client with an old password gets the only backend of its login when another's pin ends", async () => {
+  await sql(fixture.primary, "CREATE ROLE patient LOGIN PASSWORD 'pw' IN ROLE web");
+  const proxy = await startExtraProxy(fixture, { poolSize: 1 });
+  const [holder, other] = [await login(proxy, 'patient'), await login(proxy, 'patient')];
+  await holder.query('SELECT pg_advisory_lock(5)');
+  await sql(fixture.primary, "ALTER ROLE patient PASSWORD 'new'");
+  const write = other.query(INSERT);
+  await until('the server refuses a login', () =>
+    readFileSync(fixture.primary.spec.paths.logFile, 'utf8').includes('authentication failed for user "patient"'),
+  );
+  await holder.query('SELECT pg_advisory_unlock(5)');
+  await expect(write).resolves.toMatchObject({ rowCount: 1 });
 });
 
 test('G11: a client with an old password does not wait for a pinned backend if no idle one fits', async () => {
