@@ -353,8 +353,11 @@ export class MajorUpgradeRunner {
       (error: Error) => [`Run ANALYZE in each database, because ${error.message}`],
     );
     if (!(await isAccessible(written))) return warnings;
-    await rename(written, script);
-    return [...warnings, `Some extensions have newer versions. ${script} on ${primary} updates them.`];
+    const location = await rename(written, script).then(
+      () => script,
+      () => written,
+    );
+    return [...warnings, `Some extensions have newer versions. ${location} on ${primary} updates them.`];
   }
 
   async #rollBack(step: Step): Promise<void> {
