@@ -133,7 +133,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: '`currval()`, `lastval()`',
-    how: 'A client gets its own value, or 55000, `not yet defined in this session`. The error occurs after a failover, or if the pool is full and another client has taken the connection since the transaction ended. The router prevents that once such a call has followed the same statement, or for an INSERT, any write of the same client. While other clients need the connection, the call must come within half a second. A client with startup settings, such as `search_path`, also loses its values at its first statement that may hide a `RESET`: dynamic SQL, or a text too large to analyze. If a sequence of the database has a `CACHE`, the first calls in a busy pool may also fail inside their transaction. `RETURNING` always works.',
+    how: 'A client gets its own value, or 55000, `not yet defined in this session`. The error occurs after a failover, or if the pool is full and another client has taken the connection since the transaction ended. The router prevents that once such a call has followed the same statement, or for an INSERT, any write of the same client. While other clients need the connection, the call must come within half a second. A client with startup settings, such as `search_path`, also loses its values at its first statement that may hide a `RESET`, such as dynamic SQL. If a sequence of the database has a `CACHE`, the first calls in a busy pool may also fail inside their transaction. `RETURNING` always works.',
     why: 'The server keeps these values per connection, and offers no way to restore them.',
     allows: null,
   },
@@ -237,7 +237,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: '`RESET` that the router cannot see',
-    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code or in a text too large to analyze, if the session is pinned or in a transaction, the rest of the transaction sees the server's default instead of the client's startup value. The role and custom settings are not affected. After a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
+    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code, or in an unanalyzed script after 1,000 settings or a string of 16 MB, if the session is pinned or in a transaction, the rest of the transaction sees the server's default instead of the client's startup value. The role and custom settings are not affected. After a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
     why: 'Startup parameters are applied to a connection that is already logged in, so the server treats them as changes.',
     silent: {
       harms:

@@ -20,6 +20,7 @@ export { mayChangeSearchPath } from './catalog/search-path.ts';
 export { type FirstArgument, forEachFirstArgument } from './catalog/setting-helpers.ts';
 export * from './classify/classifier.ts';
 export { isReplicaReadReason } from './classify/classify-statement.ts';
+export * from './classify/script-resets.ts';
 export * from './classify/segmented-cache.ts';
 export * from './classify/statement-cache.ts';
 export { MAX_FINGERPRINT_BYTES } from './fingerprint/buffer.ts';

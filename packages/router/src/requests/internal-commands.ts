@@ -2,12 +2,13 @@
 // commands to restore the client's startup settings after a RESET. The client sees no response to an internal command
 // unless the command fails.
 
-import { findStatementEnds } from '@understudy/core/sql';
+import { findStatementEnds, type Statement } from '@understudy/core/sql';
 import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { INTERNAL, type ResponseHandler } from '../backend/pending-responses.ts';
 import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
 import type { ClientMessage } from './client-request.ts';
+import { type InternalCommands } from './request-progress.ts';
 
 const INTERNAL_STATEMENT_NAME = `${STATEMENT_NAME_PREFIX}inserted`;
 
@@ -23,43 +24,62 @@ export function sendInternalExtendedCommand(command: string, connection: Backend
   connection.exchange(frontend.encodeClose({ kind: 'portal', name: INTERNAL_STATEMENT_NAME }), INTERNAL);
 }
 
+/** An internal command with its leading semicolon. It follows statement `index`, which ends at the byte offset `end`. */
+interface Insertion {
+  readonly sql: string;
+  readonly index: number;
+  readonly end: number;
+}
+
+/** Returns the internal commands for the statements of a simple Query, in order. */
+export function listInsertions(
+  { chunk, start, end }: ClientMessage,
+  statements: readonly Statement[],
+  getCommands: InternalCommands,
+): readonly Insertion[] {
+  const [first] = statements;
+  if (first?.kind === 'unknown' && first.resets)
+    return first.resets.commands.flatMap(({ statement, ...place }) =>
+      getCommands(statement).map(sql => ({ ...place, sql: `; ${sql}` })),
+    );
+  const commands = statements.map(getCommands);
+  if (commands.every(({ length }) => length === 0)) return [];
+  return findStatementEnds(chunk.subarray(start + FRAME_HEADER_BYTES, end - 1)).flatMap((offset, index) =>
+    (commands[index] ?? []).map(sql => ({ index, end: offset, sql: `; ${sql}` })),
+  );
+}
+
 /**
- * Sends the client's simple Query with the internal commands `commands[i]` added after statement i.
+ * Sends the client's simple Query with the internal commands added.
  * `handler` receives only the responses to the client's statements.
  */
 export function sendQueryWithInternalCommands(
   { chunk, start, end }: ClientMessage,
-  commands: readonly (readonly string[])[],
+  insertions: readonly Insertion[],
   handler: ResponseHandler,
   connection: BackendConnection,
 ): void {
   const text = chunk.subarray(start + FRAME_HEADER_BYTES, end);
   const parts = [chunk.subarray(start, start + FRAME_HEADER_BYTES)];
-  /**
-   * One element per expected CommandComplete: the text length of the internal command, or 0 for one of the client's
-   * statements.
-   */
-  const internalCommandLengths: number[] = [];
   let copiedUpTo = 0;
-  for (const [i, statementEnd] of findStatementEnds(text.subarray(0, -1)).entries()) {
-    const internalCommands = (commands[i] ?? []).map(command => `; ${command}`);
-    parts.push(text.subarray(copiedUpTo, statementEnd), Buffer.from(internalCommands.join('')));
-    internalCommandLengths.push(0, ...internalCommands.map(({ length }) => length));
-    copiedUpTo = statementEnd;
+  for (const insertion of insertions) {
+    parts.push(text.subarray(copiedUpTo, insertion.end), Buffer.from(insertion.sql));
+    copiedUpTo = insertion.end;
   }
 
-  let [completedCommands, completedClientStatements, addedCharacters] = [0, 0, 0];
+  let [completedInsertions, completedClientStatements] = [0, 0];
   let clientTag: Buffer | null = null;
   const rewrite = (frame: Buffer): Buffer | null => {
-    if (frame[0] === BackendMessageType.errorResponse) return shiftErrorPosition(frame, addedCharacters);
+    if (frame[0] === BackendMessageType.errorResponse)
+      return shiftErrorPosition(frame, insertions, completedInsertions);
     if (frame[0] !== BackendMessageType.commandComplete) return frame;
-    const internalCommandLength = internalCommandLengths[completedCommands++] ?? 0;
-    addedCharacters += internalCommandLength;
-    if (internalCommandLength === 0) clientTag = frame;
+    if (clientTag !== null) completedInsertions += 1;
+    const tag = clientTag ?? frame;
     // The last CommandComplete of a Query confirms its commit, so a statement's tag waits for the commands after it.
-    if (internalCommandLengths[completedCommands]) return null;
+    clientTag = insertions[completedInsertions]?.index === completedClientStatements ? tag : null;
+    if (clientTag !== null) return null;
     completedClientStatements += 1;
-    return clientTag;
+    return tag;
   };
   connection.exchange(buildFrame([...parts, text.subarray(copiedUpTo)]), {
     rewrite,
@@ -68,13 +88,15 @@ export function sendQueryWithInternalCommands(
 }
 
 /**
- * Moves the position field of an ErrorResponse back by `characters`, so that the position refers to the client's
- * original text. The other fields keep their bytes, whatever the encoding.
+ * Makes the position field of an ErrorResponse refer to the client's original text. The other fields keep their bytes,
+ * whatever the encoding. A syntax error comes before any command has completed, so the offsets decide there.
  */
-function shiftErrorPosition(error: Buffer, characters: number): Buffer {
+function shiftErrorPosition(error: Buffer, insertions: readonly Insertion[], completed: number): Buffer {
+  const shift = (position: number, { sql, end }: Insertion, i: number): number =>
+    i < completed || end + sql.length < position ? position - sql.length : position;
   const fields = error
     .toString('latin1', FRAME_HEADER_BYTES)
-    .replace(/(?<=\0P)\d+/, position => String(Number(position) - characters));
+    .replace(/(?<=\0P)\d+/, position => String(insertions.reduce(shift, Number(position))));
   return buildFrame([error.subarray(0, FRAME_HEADER_BYTES), Buffer.from(fields, 'latin1')]);
 }
 

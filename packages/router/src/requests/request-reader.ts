@@ -6,6 +6,7 @@ import { routeReason } from '@understudy/core/routing';
 import {
   type AnalyzedText,
   Fingerprinter,
+  findScriptResets,
   getSoleTransactionControl,
   isEndOfTransaction,
   type ParsedQuery,
@@ -114,8 +115,8 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   readonly #classifier: SqlClassifier;
   readonly #textCache: QueryTextCache;
   readonly #limits: ReaderLimits;
-  /** The scan of the long text in the first deferred message. */
-  #longText: Fingerprinter | null = null;
+  /** The scan of the long text in the first deferred message. It has `analyze` once it has ended. */
+  #longText: { analyze?: () => AnalyzedText } | null = null;
   readonly #statementNames = new PreparedStatementNames();
   readonly #portals = new PortalNames();
   #state: ProtocolState = 'idle';
@@ -372,14 +373,27 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
 
   /** Analyzes a text that is long or cannot be scanned. Returns null for others, and if the message was deferred. */
   #analyzeIfUnusual(chunk: Buffer, start: number, end: number): AnalyzedText | null {
-    if (end - start > this.#limits.maxAnalyzedBytes) return this.#classifier.createUnknown('too-long');
     if (!this.#receiver.canScanSql(chunk, start, end)) return this.#classifier.createUnknown('read-otherwise');
-    if (end - start <= SCAN_STEP_BYTES) return null;
-    if (this.#longText !== null) return this.#classifier.analyzeScanned(this.#longText);
-    this.#longText = new Fingerprinter();
-    this.#longText.begin(chunk, start, end);
-    this.#deferUntil(scanInSteps(this.#longText));
+    if (end - start <= Math.min(SCAN_STEP_BYTES, this.#limits.maxAnalyzedBytes)) return null;
+    if (this.#longText?.analyze) return this.#longText.analyze();
+    const scan = (this.#longText = {});
+    this.#deferUntil(
+      this.#scanInSteps(chunk.subarray(start, end)).then(analyze => void Object.assign(scan, { analyze })),
+    );
     return null;
+  }
+
+  async #scanInSteps(sql: Buffer): Promise<() => AnalyzedText> {
+    if (sql.length <= this.#limits.maxAnalyzedBytes) {
+      const fingerprinter = new Fingerprinter();
+      fingerprinter.begin(sql, 0, sql.length);
+      while (!fingerprinter.advance(SCAN_STEP_BYTES)) await nextTurn();
+      if (!fingerprinter.tooLong) return () => this.#classifier.analyzeScanned(fingerprinter);
+    }
+    for (const steps = findScriptResets(this.#classifier, sql, SCAN_STEP_BYTES); ; await nextTurn()) {
+      const step = steps.next();
+      if (step.done) return () => this.#classifier.createUnknown('too-long', step.value);
+    }
   }
 
   /** The classifier decodes names as UTF-8, and the router must know the name of a setting to read it back. */
@@ -605,10 +619,6 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     const state = latest?.hasNextPart ? ({ kind: 'after-part', previousPart: latest.progress } as const) : undefined;
     return (this.#request = this.#openRequest = createRequest('extended', this.#receiver.nowMs(), state));
   }
-}
-
-async function scanInSteps(fingerprinter: Fingerprinter): Promise<void> {
-  while (!fingerprinter.advance(SCAN_STEP_BYTES)) await nextTurn();
 }
 
 /** Returns false if the SQL cannot start COPY FROM STDIN. */

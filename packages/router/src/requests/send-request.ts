@@ -31,7 +31,7 @@ import {
   sendParameterCheck,
   sendRecordedDescription,
 } from './empty-statement.ts';
-import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
+import { listInsertions, sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
 import { recordUse } from './parse-settings.ts';
 import { type PendingCommit } from './pending-commit.ts';
 import { returnsNoRows } from './portals.ts';
@@ -293,10 +293,10 @@ function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
   if (request.progress.internalCommands !== null) {
     // No internal command is added after a lone DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several
     // statements.
-    const commands = statements.map(request.progress.internalCommands);
+    const insertions = listInsertions(message, statements, request.progress.internalCommands);
     const isLoneDiscard = statements.length === 1 && effects[0]?.kind === 'discard';
-    if (commands.some(({ length }) => length > 0) && !isLoneDiscard)
-      return sendQueryWithInternalCommands(message, commands, handler, connection);
+    if (insertions.length > 0 && !isLoneDiscard)
+      return sendQueryWithInternalCommands(message, insertions, handler, connection);
   }
   if (deallocatedStatement === null) return connection.forward(message, handler);
   prepareForDeallocate(true, connection);

@@ -137,7 +137,11 @@ export function mayResetStartupSettingsIndirectly(
 
 /** A text that the grammar rejects is left out, because the server nearly always rejects it too. */
 const mayHideReset = (statement: Statement): boolean =>
-  isDoBlock(statement) || (statement.kind === 'unknown' && statement.reason.code !== 'unparsable');
+  isDoBlock(statement) ||
+  (statement.kind === 'unknown' && statement.reason.code !== 'unparsable' && !statement.resets?.isComplete);
+
+const hasSettingCommands = (statement: Statement): boolean =>
+  statement.kind === 'unknown' && Boolean(statement.resets?.commands.length);
 
 /** Returns true if the request resets a setting that the session's current role may not be allowed to set again. */
 export function mayLackPrivilegeToRestoreSettings(
@@ -182,8 +186,9 @@ export function createStartupSettingsRestorer(
   statusAfter: TransactionStatus,
   startupSettings: SettingValueMap,
 ): InternalCommands | null {
-  if (request.effects.length === 0 || (statusAfter === 'I' && !mayContinueAfterReset(request, startupSettings)))
-    return null;
+  const mayContinue =
+    request.effects.length > 0 && (statusAfter !== 'I' || mayContinueAfterReset(request, startupSettings));
+  if (!mayContinue && !request.statements.some(hasSettingCommands)) return null;
   return statement => {
     if (statement.kind !== 'session') return [];
     const setStatements = [...findStartupSettingResets([statement.effect], startupSettings)].map(([name, scope]) =>

@@ -12,7 +12,7 @@ import { Fingerprinter } from '../fingerprint/fingerprinter.ts';
 import { bindStatementData, type StatementData } from '../fingerprint/statement-data.ts';
 import { ALL_TEXT_TRAITS } from '../fingerprint/text-traits.ts';
 import { parseLeadingHints } from '../statement/hints.ts';
-import type { ParsedQuery } from '../statement/parsed-query.ts';
+import type { ParsedQuery, ScriptResets } from '../statement/parsed-query.ts';
 import type { ClassificationReasonCode } from '../statement/reasons.ts';
 import { quotePrimaryKeywordInSetRoute } from '../statement/router-commands.ts';
 import { maxSideEffectLevel } from '../statement/side-effects.ts';
@@ -83,9 +83,13 @@ export class SqlClassifier {
   }
 
   /** Returns the result for a text that is not analyzed. Such a text runs on the primary, and may do anything. */
-  createUnknown(code: 'too-long' | 'read-otherwise' | 'parser-failed'): AnalyzedText {
-    const classification = createCacheEntry(NO_FINGERPRINT, buildUnknownQuery(code), this.#catalogGeneration);
-    return { classification, traits: ALL_TEXT_TRAITS };
+  createUnknown(code: 'too-long' | 'read-otherwise' | 'parser-failed', resets?: ScriptResets): AnalyzedText {
+    const query = buildUnknownQuery(code);
+    const parsed: ParsedQuery = { ...query, statements: [{ kind: 'unknown', reason: query.reason, resets }] };
+    return {
+      classification: createCacheEntry(NO_FINGERPRINT, parsed, this.#catalogGeneration),
+      traits: ALL_TEXT_TRAITS,
+    };
   }
 
   /**

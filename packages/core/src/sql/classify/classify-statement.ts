@@ -189,7 +189,10 @@ function classifyUtility(
     case 'do-block': {
       const source = getDoBlockSource(fields);
       // A DO block is not in the catalog, so its body is analyzed here to find the settings that the block changes.
-      const { settingNames, customSettingNames, settingArguments } = analyzeFunctionSource(source, 'plpgsql');
+      const { settingNames, customSettingNames, settingArguments, resetSettingNames } = analyzeFunctionSource(
+        source,
+        'plpgsql',
+      );
       const throughHelpers = [...settingArguments].flatMap(([name, settings]) =>
         facts.getSideEffectsOfHelperCall({ schema: null, name }) === null ? [] : settings,
       );
@@ -202,7 +205,8 @@ function classifyUtility(
             scope: customSettingNames.has(name) || throughHelpers.includes(name) ? 'session' : 'transaction',
           }),
         );
-      return { ...classified, effects, sideEffects: facts.getCodeBlockEffects(source).sideEffects };
+      const sideEffects = resetSettingNames.size > 0 ? 'unknown' : facts.getCodeBlockEffects(source).sideEffects;
+      return { ...classified, effects, sideEffects };
     }
     case 'ddl':
     case 'maintenance':

@@ -8,23 +8,53 @@ import { forEachToken, readToken } from '../syntax/tokenizer.ts';
  * as in the parser.
  */
 export function findStatementEnds(sql: Uint8Array): readonly number[] {
-  const ends: number[] = [];
-  let end: number | null = null;
+  return [...splitStatements(sql, Infinity, Infinity)].flat().map(({ end }) => end);
+}
+
+/** The byte offsets of a statement's tokens, and its first token in lower case if that is a short word. */
+export interface StatementSpan {
+  readonly keyword: string;
+  readonly start: number;
+  end: number;
+}
+
+/**
+ * Yields, for each `stepBytes` of the text, the statements that end there. A token cannot be scanned in steps, so the
+ * generator may stop at one that is longer than `maxTokenBytes`. It then returns false.
+ */
+export function* splitStatements(
+  sql: Uint8Array,
+  stepBytes: number,
+  maxTokenBytes: number,
+): Generator<StatementSpan[], boolean> {
+  const spans: StatementSpan[] = [];
+  let span: StatementSpan | null = null;
   // Semicolons also occur inside a statement: between the parenthesized actions of CREATE RULE, and within BEGIN ATOMIC
   // … END. Only a semicolon at depth 0 ends a statement.
   let depth = 0;
   let previous = '';
-  forEachToken(sql, sql.length, (byteClass, from, to) => {
-    const isShortWord = byteClass === BYTE_CLASS_IDENTIFIER && to - from <= 'atomic'.length;
-    const text = isShortWord ? readToken(sql, from, to).text : String.fromCharCode(sql[from]!);
+  const onToken = (byteClass: number, from: number, to: number): void => {
+    // Decoding takes longer than scanning, and only the first word and those of a CREATE matter.
+    const isShortWord = byteClass === BYTE_CLASS_IDENTIFIER && to - from <= 'discard'.length;
+    const token = isShortWord && (span === null || span.keyword === 'create') ? readToken(sql, from, to) : null;
+    const text = token?.kind === 'word' ? token.text : String.fromCharCode(sql[from]!);
     if (text === '(' || (text === 'atomic' && previous === 'begin')) depth += 1;
     if (text === ')' || (text === 'end' && depth > 0 && (previous === ';' || previous === 'atomic'))) depth -= 1;
     previous = text;
-    if (text !== ';' || depth > 0) end = to;
-    else if (end !== null) {
-      ends.push(end);
-      end = null;
+    if (text !== ';' || depth > 0) {
+      span ??= { keyword: text, start: from, end: to };
+      span.end = to;
+    } else if (span !== null) {
+      spans.push(span);
+      span = null;
     }
-  });
-  return end === null ? ends : [...ends, end];
+  };
+  for (let at = 0; at < sql.length; ) {
+    const end = Math.min(at + stepBytes + maxTokenBytes, sql.length);
+    at = forEachToken(sql, end, onToken, at, Math.min(at + stepBytes, end));
+    if (at >= end && end < sql.length) return false;
+    yield spans.splice(0);
+  }
+  if (span !== null) yield [span];
+  return true;
 }

@@ -142,7 +142,22 @@ export type Statement =
       readonly via: 'client' | 'server-file';
     }
   | { readonly kind: 'router'; readonly reason: ClassificationReason; readonly command: RouterCommand }
-  | { readonly kind: 'unknown'; readonly reason: ClassificationReason };
+  | { readonly kind: 'unknown'; readonly reason: ClassificationReason; readonly resets?: ScriptResets | undefined };
+
+/** What is known about a text that is too long to be analyzed. */
+export interface ScriptResets {
+  /** Its SET, RESET and DISCARD statements. */
+  readonly commands: readonly LocatedStatement[];
+  /** False if a further statement, or code within the text, may reset a setting. */
+  readonly isComplete: boolean;
+}
+
+/** A statement with its index in its query, and the byte offset after its last token. */
+export interface LocatedStatement {
+  readonly statement: Statement;
+  readonly index: number;
+  readonly end: number;
+}
 
 /** Whether a query reads or writes the rows of unlogged relations, directly or through other objects. */
 export interface UnloggedDataUse {

@@ -73,19 +73,22 @@ export function tokenizeSqlWithSpans(sql: Uint8Array): readonly SqlTokenWithSpan
 
 /**
  * Calls `onToken` with the offsets of each token in `bytes[0..end)` and the class of its first byte. Takes linear time
- * and allocates nothing.
+ * and allocates nothing. Visits only tokens that begin in `[at..pauseAt)`, and returns the offset at which to continue.
  */
 export function forEachToken(
   bytes: Uint8Array,
   end: number,
   onToken: (byteClass: number, from: number, to: number) => void,
-): void {
-  for (let at = 0; at < end; ) {
+  at = 0,
+  pauseAt: number = end,
+): number {
+  while (at < pauseAt) {
     const next = Math.max(at + 1, findTokenEnd(bytes, at, end));
     const byteClass = getByteClass(bytes[at]);
     if (byteClass !== BYTE_CLASS_WHITESPACE && !isComment(bytes, at)) onToken(byteClass, at, Math.min(next, end));
     at = next;
   }
+  return at;
 }
 
 function findTokenEnd(source: Uint8Array, at: number, end: number): number {

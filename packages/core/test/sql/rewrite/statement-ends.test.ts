@@ -5,6 +5,7 @@ it.each([
   '',
   ';; select 1^ ;; select 2^ -- ;',
   `select ';', $$;$$, E'\\';', "ü;"^ /* ; */; end^;`,
+  "create table t as select E'(', N';'^; select begin atomic^; reset all^",
   'create rule r as on insert to t do (notify a; notify b)^; reset all^',
   'create function f() returns int begin atomic select case when true then 1 end; select 2; end^; end^',
   'create procedure p() begin atomic end^; begin^; end^',

@@ -1,0 +1,32 @@
+import { expect, it } from 'vitest';
+import { findScriptResets, MAX_SETTING_COMMANDS, MAX_TOKEN_BYTES, SqlClassifier } from '../../../src/sql/index.ts';
+import { loadParser } from '../parser.ts';
+
+const classifier = new SqlClassifier({ parser: await loadParser() });
+
+function find(sql: string) {
+  const steps = findScriptResets(classifier, Buffer.from(sql), 40);
+  for (let pauses = 0; ; pauses++) {
+    const { done, value } = steps.next();
+    if (done) return { indexes: value.commands.map(({ index }) => index), isComplete: value.isComplete, pauses };
+  }
+}
+
+it.each([
+  ["select '; reset all';; update t set a = default; RESET a; set b to default", [2, 3], true],
+  ["do 'begin perform 1; end'; reset a", [1], true],
+  ["do 'begin set a to default; end'; reset a", [1], false],
+  ["create procedure p() as 'reset a'; call p()", [], false],
+  ['discard all', [], false],
+  [`select 1; ${'reset'.padEnd(39)}a`, [1], true],
+  [`select 1; ${'reset'.padEnd(40)}a`, [], false],
+])('finds the resets of %s', (sql, indexes, isComplete) => expect(find(sql)).toMatchObject({ indexes, isComplete }));
+
+it.each([0, 100])('knows whether it has found all, %i beyond each limit', excess => {
+  expect(find('reset a;'.repeat(MAX_SETTING_COMMANDS + excess)).isComplete).toBe(excess === 0);
+  expect(find(`select '${'x'.repeat(MAX_TOKEN_BYTES + excess)}'${'; select 1'.repeat(9)}`).isComplete).toBe(
+    excess === 0,
+  );
+});
+
+it('pauses after each step', () => expect(find('select 1; '.repeat(40)).pauses).toBe(10));
