@@ -36,16 +36,9 @@ const STARTUP_TIMEOUT_MS = 2_000;
 /** `start` also waits this many polls for evidence that the replicas follow the primary. */
 const MAX_STARTUP_POLLS = 8;
 
-/**
- * Creates a topology source for an unmanaged cluster. Call `start` on it to begin polling. `onSeveralPrimaries` gets
- * the alarm's text whenever a further server has been found to accept writes.
- */
-export function createPolledTopology(
-  options: RouterOptions,
-  discovery: ServerDiscoveryConfig,
-  onSeveralPrimaries: (message: string) => void = () => undefined,
-): PolledTopology {
-  return new PolledTopology(options, discovery, onSeveralPrimaries);
+/** Creates a topology source for an unmanaged cluster. Call `start` on it to begin polling. */
+export function createPolledTopology(options: RouterOptions, discovery: ServerDiscoveryConfig): PolledTopology {
+  return new PolledTopology(options, discovery);
 }
 
 /**
@@ -66,12 +59,10 @@ export class PolledTopology implements ProxyTopologySource, RolePollerListener, 
   readonly #listeners = new Set<(topology: Topology) => void>();
   readonly #addresses: readonly Address[];
   #topology: Topology = this.discovery.topology;
-  readonly #onSeveralPrimaries: (message: string) => void;
   #writableCount = 0;
   #hasStopped = false;
 
-  constructor(options: RouterOptions, config: ServerDiscoveryConfig, onSeveralPrimaries: (message: string) => void) {
-    this.#onSeveralPrimaries = onSeveralPrimaries;
+  constructor(options: RouterOptions, config: ServerDiscoveryConfig) {
     this.#options = options;
     this.#patroni = config.kind === 'patroni' ? new PatroniPoller(config) : null;
     this.#addresses = config.kind === 'addresses' ? config.addresses : [];
@@ -186,8 +177,6 @@ export class PolledTopology implements ProxyTopologySource, RolePollerListener, 
     this.#topology = topology;
     const { writableCount } = this.discovery;
     let needsSurveys = previous.term > 0 && (topology.term !== previous.term || writableCount !== this.#writableCount);
-    if (writableCount > Math.max(1, this.#writableCount))
-      this.#onSeveralPrimaries(this.describeServers().alarms.find(({ code }) => code === 'several-primaries')!.message);
     this.#writableCount = writableCount;
     if (needsSurveys) this.unsettledAtMs = performance.now();
     for (const [run, poller] of this.#pollers) {
