@@ -3,7 +3,6 @@
 export { assertUsableCertificate, describeExpiry, parseCertificates } from './client/certificate-checks.ts';
 export { type Connection, type Endpoint, type QueryRow, withConnection } from './client/connection.ts';
 export { ConnectionCache } from './client/connection-cache.ts';
-export { formatSessionOptions } from './client/conninfo.ts';
 export {
   AGENT_DATABASE,
   type Credentials,

@@ -1,13 +1,12 @@
 // PostgreSQL's frontend/backend protocol, version 3, and SCRAM authentication. This package only encodes and decodes
 // bytes; it does no I/O.
 
-export type { AuthenticationRequest, BackendCancelKey } from './backend.ts';
+export type { BackendCancelKey } from './backend.ts';
 export * as backend from './backend.ts';
 export * from './bytes.ts';
 export * from './channel-binding.ts';
 export * from './fields.ts';
 export * from './frames.ts';
-export type { BindMessageNames, DescribeOrCloseTarget, ExecuteMessage, ParseMessage } from './frontend.ts';
 export * as frontend from './frontend.ts';
 export * from './md5.ts';
 export { saslprep } from './saslprep.ts';

@@ -27,11 +27,9 @@ export {
   formatRecoveryTargetTime,
   parseRecoveryTarget,
   type RecoveryTarget,
-  type RecoveryTargetParseResult,
-  type UtcOffsetLookup,
 } from './recovery-target.ts';
 export { assessBackups, type BackupAssessment, findIntactWalStart } from './restorability.ts';
-export { type ExpiredArchiveObjects, findExpiredObjects } from './retention.ts';
+export { findExpiredObjects } from './retention.ts';
 export type { ArchiveStatus } from './status.ts';
 export { type ClockStep, StopRecordFinder, type TargetPassage } from './stop-record.ts';
 export {

@@ -22,7 +22,6 @@ export {
   ALARMS,
   type AlarmCode,
   type AlarmDetails,
-  type AlarmText,
   formatAlarm,
   formatAlarmProblem,
   type ServerProblemAlarmCode,
@@ -41,9 +40,7 @@ export { chooseInitialSyncQuorum, countMembersFlushedTo } from './replication/co
 export {
   doElectionAndCommitQuorumsOverlap,
   isElectionQuorumAtLeastAsStrict,
-  isSameSyncQuorum,
   nextSyncQuorumChangeStep,
-  type SyncQuorumChangeStep,
 } from './replication/cohort-plan.ts';
 export { shouldBeStreaming } from './replication/follow.ts';
 export {

@@ -17,7 +17,6 @@ export * from './consistency-levels.ts';
 export * from './consistency-state.ts';
 export * from './consistency-token.ts';
 export * from './cost-comparison.ts';
-export * from './discovery/choose-roles.ts';
 export * from './discovery/external-restart.ts';
 export type * from './discovery/external-status.ts';
 export * from './discovery/patroni.ts';
