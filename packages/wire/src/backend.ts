@@ -123,11 +123,6 @@ export function readReadyForQuery(frame: Buffer, start = 0): TransactionStatus {
   throw new ProtocolError(`transaction status ${status}`);
 }
 
-/** Returns the tag of a CommandComplete, for example `INSERT 0 1`. */
-export function readCommandTag(frame: Buffer, start = 0, end: number = frame.length): string {
-  return new MessageReader(frame, start + FRAME_HEADER_BYTES, end).cstring('latin1');
-}
-
 export function encodeCommandComplete(tag: string): Buffer {
   return new MessageWriter().cstring(tag).frame(BackendMessageType.commandComplete);
 }

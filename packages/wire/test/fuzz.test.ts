@@ -56,7 +56,6 @@ const READERS: readonly ((frame: Buffer) => unknown)[] = [
   backend.readBackendKeyData,
   backend.readParameterStatus,
   backend.readReadyForQuery,
-  backend.readCommandTag,
   backend.readDataRow,
   backend.readFunctionCallResponse,
   readErrorFields,

@@ -68,7 +68,7 @@ describe('frontend messages', () => {
 describe('backend messages', () => {
   it('reads what it writes', () => {
     expect(backend.readReadyForQuery(backend.READY_FOR_QUERY.T)).toBe('T');
-    expect(backend.readCommandTag(backend.encodeCommandComplete('INSERT 0 1'))).toBe('INSERT 0 1');
+    expect(backend.encodeCommandComplete('INSERT 0 1').toString('latin1')).toBe('C\0\0\0\x0fINSERT 0 1\0');
     expect(backend.readParameterStatus(backend.encodeParameterStatus('TimeZone', 'UTC'))).toEqual({
       name: 'TimeZone',
       value: 'UTC',

@@ -10,8 +10,6 @@ type Table = typeof SETTINGS_TABLE & typeof SERVICE_SETTINGS_TABLE;
 /** A name such as `port` or `proxy.poolSize`. Settings have one level of groups. */
 export type SettingKey = keyof Table;
 
-/** The allowed range for the number of replicas. Without a replica there is no failover. */
-export const MIN_REPLICAS: number = SETTINGS_TABLE.replicas.type.min;
 export const MAX_REPLICAS: number = SETTINGS_TABLE.replicas.type.max;
 
 /** The consistency levels, which define how fresh a read must be. See docs/glossary.md. */
