@@ -19,28 +19,11 @@ import {
 import { findControllingAccount, findControllingAccountSync, nullIfMissing, toAbsolutePath } from './account-paths.ts';
 import { FileHelper } from './helper.ts';
 
-type FunctionName =
-  | 'appendFile'
-  | 'chmod'
-  | 'chown'
-  | 'copyFile'
-  | 'cp'
-  | 'lchown'
-  | 'link'
-  | 'mkdir'
-  | 'mkdtemp'
-  | 'open'
-  | 'readFile'
-  | 'rename'
-  | 'rm'
-  | 'rmdir'
-  | 'symlink'
-  | 'truncate'
-  | 'writeFile';
+type FunctionName = keyof typeof PATH_ARGUMENTS;
 type FileFunction = (...args: unknown[]) => unknown;
 
 /** What a function does with each argument: it uses the file that a path leads to, or an entry of its directory. */
-const PATH_ARGUMENTS: Readonly<Record<FunctionName, readonly ('file' | 'entry' | null)[]>> = {
+const PATH_ARGUMENTS = {
   appendFile: ['file'],
   chmod: ['file'],
   chown: ['file'],
@@ -58,7 +41,7 @@ const PATH_ARGUMENTS: Readonly<Record<FunctionName, readonly ('file' | 'entry' |
   symlink: [null, 'entry'],
   truncate: ['file'],
   writeFile: ['file'],
-};
+} as const;
 
 /** PostgreSQL's account is the first. Empty while the rule does not apply. */
 let accounts: readonly OsAccount[] = [];
@@ -113,7 +96,7 @@ export function confinedSync<Name extends FunctionName>(name: Name): (typeof fs)
 function resolvePaths(name: FunctionName, given: readonly unknown[]): { args: unknown[]; paths: string[] } {
   const paths: string[] = [];
   const args = given.map((arg, i) => {
-    const kind = PATH_ARGUMENTS[name][i];
+    const kind: 'file' | 'entry' | null | undefined = PATH_ARGUMENTS[name][i];
     if (!kind || typeof arg === 'number') return arg;
     const path = toAbsolutePath(arg instanceof URL ? fileURLToPath(arg) : Buffer.from(arg as string).toString());
     paths.push(kind === 'entry' ? dirname(path) : path);
