@@ -65,6 +65,7 @@ export {
   isPidInUse,
   listServerProcesses,
   type ProcessInfo,
+  signalIfRunning,
   trySignal,
 } from './processes.ts';
 export { ProgressTimer, waitWhileProgressing } from './progress.ts';

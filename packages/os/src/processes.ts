@@ -211,3 +211,12 @@ export function trySignal(pid: number, signal: NodeJS.Signals | 0): boolean {
     return false;
   }
 }
+
+/** Sends a signal, unless the process has already exited. Throws any other error, such as EPERM. */
+export function signalIfRunning(pid: number, signal: NodeJS.Signals): void {
+  try {
+    process.kill(pid, signal);
+  } catch (error) {
+    if (errnoOf(error) !== 'ESRCH') throw error;
+  }
+}

@@ -5,7 +5,7 @@
 import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
 import { endOfLastRecord, type Lsn, PostgresError, parseLsn } from '@understudy/core/cluster';
-import { monotonicMs, pollUntil, waitWhileProgressing, writeFileAtomically } from '@understudy/os';
+import { monotonicMs, pollUntil, trySignal, waitWhileProgressing, writeFileAtomically } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
 import type { Connection, Endpoint } from '../client/connection.ts';
 import { ConnectionCache } from '../client/connection-cache.ts';
@@ -305,14 +305,8 @@ async function readStreamStatus(connection: Connection, applicationName: string)
 
 /** Requests a fast shutdown and waits for it. Falls back to an immediate shutdown if it stops making progress. */
 export async function shutDownPostmaster(postmaster: Postmaster): Promise<void> {
-  const sendSignal = (signal: NodeJS.Signals): void => {
-    try {
-      process.kill(postmaster.pid, signal);
-    } catch {
-      // The postmaster has already exited.
-    }
-  };
-  sendSignal('SIGINT');
-  if (!(await waitWhileProgressing(postmaster.pid, postmaster.exited, SHUTDOWN_TIMEOUT_MS))) sendSignal('SIGQUIT');
+  trySignal(postmaster.pid, 'SIGINT');
+  if (!(await waitWhileProgressing(postmaster.pid, postmaster.exited, SHUTDOWN_TIMEOUT_MS)))
+    trySignal(postmaster.pid, 'SIGQUIT');
   await postmaster.exited;
 }

@@ -5,7 +5,7 @@
 // be acknowledged.
 
 import { PostgresError } from '@understudy/core/cluster';
-import { errnoOf, monotonicMs, pollUntil } from '@understudy/os';
+import { monotonicMs, pollUntil, signalIfRunning } from '@understudy/os';
 import type { QueryRow } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
 import { passfilePath, removePassfiles, updatePassfile, writePassfile } from '../config/passfile.ts';
@@ -140,13 +140,9 @@ export async function stopReceivingWal(spec: ServerSpec, running: RunningServer,
 }
 
 function terminate(pid: number): void {
-  try {
-    process.kill(pid, 'SIGTERM');
-    // A suspended process would not handle the first signal.
-    process.kill(pid, 'SIGCONT');
-  } catch (error) {
-    if (errnoOf(error) !== 'ESRCH') throw error;
-  }
+  signalIfRunning(pid, 'SIGTERM');
+  // A suspended process would not handle the first signal.
+  signalIfRunning(pid, 'SIGCONT');
 }
 
 const SYNC_STATE_SQL = `SELECT pg_catalog.current_setting('synchronous_standby_names') AS names, pg_catalog.pg_is_in_recovery() AS in_recovery;

@@ -2,7 +2,14 @@
 
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { filterAccessible, isAccessible, listServerProcesses, ProgressTimer, sleep } from '@understudy/os';
+import {
+  filterAccessible,
+  isAccessible,
+  listServerProcesses,
+  ProgressTimer,
+  signalIfRunning,
+  sleep,
+} from '@understudy/os';
 import { readdir } from '@understudy/os/fs';
 import { resolveDataDirectory } from '@understudy/postgres/config';
 import { memberPaths, readPostmasterPidFile, stagingDirectoryPath } from '@understudy/postgres/formats';
@@ -52,7 +59,8 @@ export async function stopServersInDirectories(
     const pids = new Set(processes.map(p => p.pid));
     for (const { pid, parentPid } of processes) if (!pids.has(parentPid)) postmasters.push(pid);
   }
-  for (const pid of postmasters) requestFastShutdown(pid);
+  // SIGINT requests a fast shutdown.
+  for (const pid of postmasters) signalIfRunning(pid, 'SIGINT');
   await waitForExits(postmasters, timeoutMs);
   return postmasters.length;
 }
@@ -81,13 +89,4 @@ async function waitForExits(postmasters: readonly number[], timeoutMs: number): 
       while (isProcessAlive(pid) && timer.update() < timeoutMs) await sleep(POLL_MS);
     }),
   );
-}
-
-function requestFastShutdown(pid: number): void {
-  try {
-    process.kill(pid, 'SIGINT');
-  } catch (error) {
-    // ESRCH: the process has already exited.
-    if ((error as NodeJS.ErrnoException).code !== 'ESRCH') throw error;
-  }
 }

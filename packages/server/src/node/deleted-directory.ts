@@ -1,7 +1,7 @@
 // Ends a single-machine cluster whose directory was deleted, for example by `git clean`. Its processes would otherwise
 // keep their ports, and no command could find them.
 
-import { errnoOf, findProcess } from '@understudy/os';
+import { errnoOf, findProcess, trySignal } from '@understudy/os';
 import { readFile, readFileSync, watch } from '@understudy/os/fs';
 import type { StatusDocument } from '../api/types.ts';
 import { readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
@@ -54,16 +54,8 @@ export function whenDirectoryDeleted(paths: ClusterPaths, signal: AbortSignal): 
 export async function endClusterProcesses({ members }: StatusDocument, exitCode: number): Promise<never> {
   const servers = await Promise.all(members.map(({ postmasterPid: pid }) => (pid === null ? null : findProcess(pid))));
   // The agents go first, because they would restart their servers.
-  for (const { agentPid } of members) if (agentPid !== null) sendSignal(agentPid, 'SIGKILL');
-  for (const server of servers) if (server?.command === 'postgres') sendSignal(server.pid, 'SIGQUIT');
+  for (const { agentPid } of members) if (agentPid !== null) trySignal(agentPid, 'SIGKILL');
+  for (const server of servers) if (server?.command === 'postgres') trySignal(server.pid, 'SIGQUIT');
   await flushLogs();
   process.exit(exitCode);
-}
-
-function sendSignal(pid: number, signal: NodeJS.Signals): void {
-  try {
-    process.kill(pid, signal);
-  } catch {
-    // The process has exited.
-  }
 }

@@ -3,7 +3,7 @@
 
 import { appendFailoverTiming, formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import { getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from '@understudy/core/failover';
-import { findProcess, pollUntil } from '@understudy/os';
+import { findProcess, pollUntil, signalIfRunning } from '@understudy/os';
 import { withConnection } from '@understudy/postgres/client';
 import type {
   ClusterFacade,
@@ -42,13 +42,7 @@ const hasReplayed = (lsn: string): string => `pg_last_wal_replay_lsn() >= '${lsn
 
 /** Sends the signal to each process that still exists. */
 function signalAll(pids: readonly number[], signal: NodeJS.Signals): void {
-  for (const pid of pids) {
-    try {
-      process.kill(pid, signal);
-    } catch (error) {
-      if ((error as NodeJS.ErrnoException).code !== 'ESRCH') throw error;
-    }
-  }
+  for (const pid of pids) signalIfRunning(pid, signal);
 }
 
 export class TestActionRunner implements TestingController {
