@@ -6,6 +6,7 @@ import { isDeepStrictEqual } from 'node:util';
 import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
 import { backoffMs, type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
 import { ARCHIVE_SLOT, formatAlarm } from '@understudy/core/failover';
+import { sleep } from '@understudy/os';
 import { type Endpoint, superuserLoginWithFallbacks, withConnection } from '@understudy/postgres/client';
 import { REPLICATION_ROLE } from '@understudy/postgres/config';
 import { advanceSlot } from '@understudy/postgres/instance';
@@ -21,7 +22,7 @@ import {
 } from './messages.ts';
 import { ArchiveError, type ArchiveStorage, isOutageError } from './storage/storage.ts';
 import { verifyRestore } from './verify-restore.ts';
-import { abortableSleep, archiveWal, queryIdentityAndWalPosition } from './wal-session.ts';
+import { archiveWal, queryIdentityAndWalPosition } from './wal-session.ts';
 
 /** How often the archive slots are advanced. */
 const SLOTS_INTERVAL_MS = 10_000;
@@ -143,7 +144,7 @@ export class Archiver {
       }
       if (performance.now() - startMs > MAX_BACKOFF_MS || this.#attemptController.signal.aborted) retries = 0;
       const maxBackoffMs = this.#isStorageUnreachable ? OUTAGE_RETRY_MS : MAX_BACKOFF_MS;
-      await abortableSleep(backoffMs(retries, MIN_BACKOFF_MS, maxBackoffMs), signal).catch(() => undefined);
+      await sleep(backoffMs(retries, MIN_BACKOFF_MS, maxBackoffMs), signal);
     }
   }
 
@@ -291,7 +292,7 @@ export class Archiver {
     while (!this.#stopController.signal.aborted) {
       const intervalMs =
         this.#localPrimary === null && this.#isStorageUnreachable ? OUTAGE_RETRY_MS : SLOTS_INTERVAL_MS;
-      await abortableSleep(intervalMs, this.#stopController.signal).catch(() => undefined);
+      await sleep(intervalMs, this.#stopController.signal);
       if (this.#stopController.signal.aborted) return;
       if (this.#localPrimary === null) await this.#refreshFromArchive();
       if (this.#position !== null) await this.#advanceSlots(this.#position);

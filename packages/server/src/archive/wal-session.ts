@@ -16,6 +16,7 @@ import {
 } from '@understudy/core/archive';
 import { type Lsn, parseLsn, type WalPosition } from '@understudy/core/cluster';
 import { walSegmentStart } from '@understudy/core/wal';
+import { sleep } from '@understudy/os';
 import {
   type Connection,
   ConnectionCache,
@@ -227,16 +228,6 @@ async function queryTimeAndLsn(connection: Connection): Promise<{ atMs: number; 
 
 /** Waits for `ms` milliseconds. Throws the signal's reason if the signal aborts first. */
 export async function abortableSleep(ms: number, signal: AbortSignal): Promise<void> {
+  await sleep(ms, signal);
   signal.throwIfAborted();
-  await new Promise<void>((resolve, reject) => {
-    const stop = (): void => {
-      clearTimeout(timer);
-      reject(signal.reason as Error);
-    };
-    const timer = setTimeout(() => {
-      signal.removeEventListener('abort', stop);
-      resolve();
-    }, ms);
-    signal.addEventListener('abort', stop, { once: true });
-  });
 }
