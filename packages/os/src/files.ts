@@ -9,6 +9,7 @@ import { replaceFile, syncDirectory } from './atomic-file.ts';
 import { withSystemPath } from './command.ts';
 import { errnoOf, nullIfMissing } from './errno.ts';
 import { access, chmod, chown, lstat, mkdir, open, readdir, readFile, stat } from './fs.ts';
+import { succeeds } from './waiting.ts';
 
 /**
  * Writes a file atomically and durably: a reader sees either the old or the new content, even after a crash. The file
@@ -78,10 +79,7 @@ export async function exists(path: string): Promise<boolean> {
 
 /** Like `exists`, but returns false after any error. */
 export function isAccessible(path: string): Promise<boolean> {
-  return access(path).then(
-    () => true,
-    () => false,
-  );
+  return succeeds(access(path));
 }
 
 /** Returns those of the paths that are accessible, in their order. */
@@ -105,10 +103,7 @@ export async function syncTree(directory: string): Promise<void> {
 }
 
 async function syncFileSystem(directory: string): Promise<boolean> {
-  return await promisify(execFile)('sync', ['-f', directory], { env: withSystemPath() }).then(
-    () => true,
-    () => false,
-  );
+  return await succeeds(promisify(execFile)('sync', ['-f', directory], { env: withSystemPath() }));
 }
 
 /** Number of fsync calls that run at once. It equals the default size of Node.js's thread pool. */

@@ -72,4 +72,4 @@ export { ProgressTimer, waitWhileProgressing } from './progress.ts';
 export { findControllingAccount } from './root/account-paths.ts';
 export { confineRootFileAccess, exceedsPostgresRights, isAccessedAsRoot } from './root/confine.ts';
 export { runConfiguredShellCommand } from './shell-command.ts';
-export { monotonicMs, pollUntil, raceTimeout, SerialQueue, sleep, WakeSignal } from './waiting.ts';
+export { monotonicMs, pollUntil, raceTimeout, SerialQueue, sleep, succeeds, WakeSignal } from './waiting.ts';

@@ -39,6 +39,14 @@ export async function raceTimeout<T>(promise: Promise<T>, timeoutMs: number): Pr
   return await Promise.race([promise, timedOut]).finally(() => clearTimeout(timer));
 }
 
+/** Waits for the promise, and returns false if it rejects. */
+export function succeeds(promise: Promise<unknown>): Promise<boolean> {
+  return promise.then(
+    () => true,
+    () => false,
+  );
+}
+
 /** Wakes a single waiter. A notification that arrives while nothing is waiting is kept for the next `wait`. */
 export class WakeSignal {
   #pending = false;

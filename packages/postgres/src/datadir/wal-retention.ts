@@ -2,6 +2,7 @@
 
 import { randomBytes } from 'node:crypto';
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
+import { succeeds } from '@understudy/os';
 import { type Endpoint, openConnection } from '../client/connection.ts';
 import { advanceSlot, ensureSlot } from '../instance/slots.ts';
 
@@ -67,11 +68,6 @@ async function createSlots(source: Endpoint, lastingSlot: string | null, signal:
   };
   // PostgreSQL ends the session of a slot that it invalidates (InvalidatePossiblyObsoleteSlot in slot.c).
   const isIntact = (): Promise<boolean> =>
-    connection
-      .runWithTimeout(options, () => connection.query('SELECT'))
-      .then(
-        () => true,
-        () => false,
-      );
+    succeeds(connection.runWithTimeout(options, () => connection.query('SELECT')));
   return { isIntact, advance: (lsn: Lsn) => connection.runWithTimeout(options, () => advance(lsn)), close };
 }

@@ -1,7 +1,7 @@
 // Hands the logical replication subscriptions of the external server (the "source") over to its copy. A subscription
 // can continue in the copy only if the source has confirmed nothing to the publisher that the copy lacks.
 
-import { pollUntil } from '@understudy/os';
+import { pollUntil, succeeds } from '@understudy/os';
 import pg from 'pg';
 import type { Endpoint, QueryRow } from '../client/connection.ts';
 import { queryColumn, runStatements } from './logical/catalog.ts';
@@ -69,11 +69,8 @@ export class SubscriptionHandover {
   }
 
   #tryAlter({ database, name }: SourceSubscription, action: 'ENABLE' | 'DISABLE'): Promise<boolean> {
-    return runStatements({ ...this.#source, database }, [
-      `ALTER SUBSCRIPTION ${pg.escapeIdentifier(name)} ${action}`,
-    ]).then(
-      () => true,
-      () => false,
+    return succeeds(
+      runStatements({ ...this.#source, database }, [`ALTER SUBSCRIPTION ${pg.escapeIdentifier(name)} ${action}`]),
     );
   }
 }

@@ -4,7 +4,7 @@
 import { createRequire } from 'node:module';
 import { dirname, join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
-import { canAccessDirectory, isAccessible, type OsAccount, runCommand } from '@understudy/os';
+import { canAccessDirectory, isAccessible, type OsAccount, runCommand, succeeds } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
 import { copyBinaries } from './binary-copy.ts';
 import { embeddedPackageName, ensureEmbeddedPackageDownloaded } from './npm-binaries.ts';
@@ -107,10 +107,7 @@ export async function prepareEmbeddedInstallation(options: EmbeddedInstallationO
 
 async function tryCreateSymlinks(packageDirectory: string): Promise<boolean> {
   if ((await findMissingSymlinks(packageDirectory)).length === 0) return true;
-  return await createMissingSymlinks(packageDirectory).then(
-    () => true,
-    () => false,
-  );
+  return await succeeds(createMissingSymlinks(packageDirectory));
 }
 
 /**

@@ -3,6 +3,7 @@
 
 import { dirname, join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
+import { succeeds } from '@understudy/os';
 import { type FileHandle, open, readdir, stat } from '@understudy/os/fs';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { isValidPage, PAGE_BYTES } from '../formats/page-checksum.ts';
@@ -110,10 +111,7 @@ export async function verifyRelationFiles(dataDirectory: string, path: string): 
 }
 
 async function fileExists(dataDirectory: string, path: string): Promise<boolean> {
-  return await stat(join(dataDirectory, path)).then(
-    () => true,
-    () => false,
-  );
+  return await succeeds(stat(join(dataDirectory, path)));
 }
 
 async function isStillCorrupt(file: FileHandle, pageIndex: number, block: number): Promise<boolean> {

@@ -2,6 +2,7 @@
 // them logged temporarily, and the operator is warned about everything else.
 
 import { isMaintainedOnEveryMember } from '@understudy/core/failover';
+import { succeeds } from '@understudy/os';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 
 /**
@@ -100,10 +101,7 @@ export async function setRelationPersistence(
         previousCount = remaining.length;
         const failed: UnloggedRelation[] = [];
         for (const relation of remaining) {
-          const isDone = await connection.query(`ALTER ${relation.kind} ${relation.name} SET ${persistence}`).then(
-            () => true,
-            () => false,
-          );
+          const isDone = await succeeds(connection.query(`ALTER ${relation.kind} ${relation.name} SET ${persistence}`));
           (isDone ? changed : failed).push(relation);
         }
         remaining = failed;

@@ -2,6 +2,7 @@
 // "source").
 
 import { type CopyDifference, compareCopy } from '@understudy/core/adoption';
+import { succeeds } from '@understudy/os';
 import type { Endpoint } from '../../client/connection.ts';
 import { runStatements } from './catalog.ts';
 import { readDatabaseFacts, readServerFacts } from './object-facts.ts';
@@ -24,10 +25,7 @@ export class CopyComparison {
   async compareServer(): Promise<void> {
     const read = (endpoint: Endpoint) => readServerFacts(endpoint, this.#signal);
     this.#add(compareCopy(await read(this.#source), await read(this.#target)));
-    const canConnect = await runStatements({ ...this.#source, database: 'template1' }, []).then(
-      () => true,
-      () => false,
-    );
+    const canConnect = await succeeds(runStatements({ ...this.#source, database: 'template1' }, []));
     if (canConnect) await this.compareDatabase('template1', 'schema');
   }
 

@@ -17,7 +17,7 @@ import {
   UnderstudyError,
 } from '@understudy/core/cluster';
 import { type AgentAction, memberSlotName } from '@understudy/core/failover';
-import { errnoOf, exists, freeBytesAt } from '@understudy/os';
+import { errnoOf, exists, freeBytesAt, succeeds } from '@understudy/os';
 import { rename, rm, stat } from '@understudy/os/fs';
 import {
   cloneFromRepository,
@@ -314,10 +314,7 @@ async function tryRewind(
  */
 async function removeOldDataAfterDiskFull(context: ActionContext, upstream: CloneUpstream): Promise<void> {
   const replaced = replacedDirectory(context);
-  const hasOldData = await stat(replaced).then(
-    () => true,
-    () => false,
-  );
+  const hasOldData = await succeeds(stat(replaced));
   if (!hasOldData) return;
   await removeReplacedData(context);
   context.emit(

@@ -19,7 +19,7 @@ import {
   type StoreListener,
   type VersionedState,
 } from '@understudy/core/cluster';
-import { monotonicMs } from '@understudy/os';
+import { monotonicMs, succeeds } from '@understudy/os';
 import { CoalescingWriter } from './coalescing-writer.ts';
 import { COPY_REVISION, classifyEtcdError, type EtcdProblem, isRolledBack } from './condition.ts';
 import { EtcdError, EtcdGateway, type EtcdOptions, type EtcdStream, type EtcdTls } from './gateway.ts';
@@ -385,10 +385,7 @@ export class EtcdStore implements Store {
       if (this.#closed) return;
       retries = receivedEvents ? 0 : retries + 1;
       await pause(backoffMs(retries, MIN_BACKOFF_MS, MAX_BACKOFF_MS));
-      isVerified = await this.#readAll(nextStep).then(
-        () => true,
-        () => false,
-      );
+      isVerified = await succeeds(this.#readAll(nextStep));
       // Reports from long ago would seem new.
       if (!isVerified) nextStep = 'reread-all';
     }
