@@ -8,7 +8,7 @@ import type { OsAccount } from './account.ts';
 import { replaceFile, syncDirectory } from './atomic-file.ts';
 import { withSystemPath } from './command.ts';
 import { errnoOf, nullIfMissing } from './errno.ts';
-import { access, chmod, chown, lstat, mkdir, open, readdir, readFile, stat } from './fs.ts';
+import { access, chmod, chown, type FileHandle, lstat, mkdir, open, readdir, readFile, stat } from './fs.ts';
 import { succeeds } from './waiting.ts';
 
 /**
@@ -140,4 +140,14 @@ export function isContainedPath(path: string): boolean {
 /** Returns the file's UTF-8 text, or '' if there is no such file. Throws other errors of the file system. */
 export async function readIfExists(path: string): Promise<string> {
   return (await readFile(path, 'utf8').catch(nullIfMissing)) ?? '';
+}
+
+/** Reads up to `bytes` from `position`, and closes the file. */
+export async function readRangeAndClose(file: FileHandle, position: number, bytes: number): Promise<Buffer> {
+  try {
+    const { buffer, bytesRead } = await file.read(Buffer.alloc(bytes), 0, bytes, position);
+    return buffer.subarray(0, bytesRead);
+  } finally {
+    await file.close();
+  }
 }

@@ -40,6 +40,7 @@ export {
   makePrivateDirectory,
   readChunks,
   readIfExists,
+  readRangeAndClose,
   replaceFileWithoutFsync,
   restrictPermissions,
   syncFile,

@@ -4,7 +4,7 @@
 import { join } from 'node:path';
 import type { Lsn } from '@understudy/core/cluster';
 import { type WalRecord, WalRecordReader, walSegmentName } from '@understudy/core/wal';
-import { nullIfMissing } from '@understudy/os';
+import { nullIfMissing, readRangeAndClose } from '@understudy/os';
 import { open, readdir, rm } from '@understudy/os/fs';
 import { readControlFile } from './control-file.ts';
 import { readTimelineHistory, summarizeHistoryFiles } from './timeline-files.ts';
@@ -192,10 +192,5 @@ export class WalDirectory {
 async function readFileChunk(path: string, offset: number): Promise<Buffer | null> {
   const file = await open(path, 'r').catch(nullIfMissing);
   if (file === null) return null;
-  try {
-    const { buffer, bytesRead } = await file.read(Buffer.alloc(Number(CHUNK_BYTES)), 0, Number(CHUNK_BYTES), offset);
-    return buffer.subarray(0, bytesRead);
-  } finally {
-    await file.close();
-  }
+  return await readRangeAndClose(file, offset, Number(CHUNK_BYTES));
 }

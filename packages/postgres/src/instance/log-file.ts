@@ -2,7 +2,7 @@
 
 import { basename, dirname } from 'node:path';
 import type { PostgresLogFormat } from '@understudy/core/cluster';
-import { chownToAccount, type OsAccount } from '@understudy/os';
+import { chownToAccount, type OsAccount, readRangeAndClose } from '@understudy/os';
 import { copyFile, type FileHandle, lstat, open, rm, stat, symlink, truncate } from '@understudy/os/fs';
 
 /** The size at which the log is rotated. One rotated file is kept. */
@@ -72,12 +72,7 @@ export async function readLogTail(path: string, offset: number): Promise<string>
   const from = Math.max(size - 4096, offset > size ? 0 : offset);
   const file = await open(path, 'r').catch(() => null);
   if (!file) return '';
-  try {
-    const { buffer, bytesRead } = await file.read(Buffer.alloc(size - from), 0, size - from, from);
-    return buffer.toString('utf8', 0, bytesRead).trim();
-  } finally {
-    await file.close();
-  }
+  return (await readRangeAndClose(file, from, size - from)).toString('utf8').trim();
 }
 
 /** The maximum that is read from a log at once. Older text is skipped. */
@@ -97,10 +92,6 @@ export async function readLogFromOffset(
   const from = Math.max(offset > size ? 0 : offset, size - READ_LIMIT_BYTES);
   const file = await open(path, 'r').catch(() => null);
   if (!file) return { text: '', endOffset: size };
-  try {
-    const { buffer, bytesRead } = await file.read(Buffer.alloc(size - from), 0, size - from, from);
-    return { text: buffer.toString('utf8', 0, bytesRead), endOffset: from + bytesRead };
-  } finally {
-    await file.close();
-  }
+  const bytes = await readRangeAndClose(file, from, size - from);
+  return { text: bytes.toString('utf8'), endOffset: from + bytes.length };
 }
