@@ -10,3 +10,8 @@ export function nullIfMissing(error: unknown): null {
   if (errnoOf(error) === 'ENOENT') return null;
   throw error;
 }
+
+/** Like `nullIfMissing`, but also returns null if a parent in the path is not a directory. */
+export function nullIfNoSuchPath(error: unknown): null {
+  return errnoOf(error) === 'ENOTDIR' ? null : nullIfMissing(error);
+}

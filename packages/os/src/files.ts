@@ -7,7 +7,7 @@ import { promisify } from 'node:util';
 import type { OsAccount } from './account.ts';
 import { replaceFile, syncDirectory } from './atomic-file.ts';
 import { withSystemPath } from './command.ts';
-import { errnoOf, nullIfMissing } from './errno.ts';
+import { nullIfMissing, nullIfNoSuchPath } from './errno.ts';
 import { access, chmod, chown, type FileHandle, lstat, mkdir, open, readdir, readFile, stat } from './fs.ts';
 import { succeeds } from './waiting.ts';
 
@@ -68,13 +68,7 @@ export async function restrictPermissions(path: string, maxMode: number): Promis
 }
 
 export async function exists(path: string): Promise<boolean> {
-  try {
-    await stat(path);
-    return true;
-  } catch (error) {
-    if (errnoOf(error) === 'ENOENT' || errnoOf(error) === 'ENOTDIR') return false;
-    throw error;
-  }
+  return (await stat(path).catch(nullIfNoSuchPath)) !== null;
 }
 
 /** Like `exists`, but returns false after any error. */

@@ -30,7 +30,7 @@ export {
   getSharedMemoryBytes,
   isDiskFullError,
 } from './disk.ts';
-export { errnoOf, nullIfMissing } from './errno.ts';
+export { errnoOf, nullIfMissing, nullIfNoSuchPath } from './errno.ts';
 export {
   chownToAccount,
   exists,

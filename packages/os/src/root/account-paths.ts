@@ -6,7 +6,7 @@ import { lstatSync, readlinkSync, type Stats } from 'node:fs';
 import { lstat, readlink } from 'node:fs/promises';
 import { isAbsolute, join } from 'node:path';
 import type { OsAccount } from '../account.ts';
-import { errnoOf } from '../errno.ts';
+import { nullIfNoSuchPath } from '../errno.ts';
 
 /** Linux's limit (path_resolution(7)). */
 const MAX_LINKS = 40;
@@ -52,7 +52,7 @@ export async function findControllingAccount(accounts: readonly OsAccount[], pat
   const steps = walk(accounts, path);
   let step = steps.next();
   while (!step.done) {
-    const stats = await lstat(step.value).catch(nullIfMissing);
+    const stats = await lstat(step.value).catch(nullIfNoSuchPath);
     step = steps.next(stats && [stats, stats.isSymbolicLink() ? await readlink(step.value) : null]);
   }
   return step.value;
@@ -67,9 +67,4 @@ export function findControllingAccountSync(accounts: readonly OsAccount[], path:
     step = steps.next(stats ? [stats, stats.isSymbolicLink() ? readlinkSync(step.value) : null] : null);
   }
   return step.value;
-}
-
-export function nullIfMissing(error: unknown): null {
-  if (errnoOf(error) === 'ENOENT' || errnoOf(error) === 'ENOTDIR') return null;
-  throw error;
 }

@@ -16,7 +16,8 @@ import {
   runAsAccountSync,
   SERVICE_ACCOUNTS,
 } from '../account.ts';
-import { findControllingAccount, findControllingAccountSync, nullIfMissing, toAbsolutePath } from './account-paths.ts';
+import { nullIfNoSuchPath } from '../errno.ts';
+import { findControllingAccount, findControllingAccountSync, toAbsolutePath } from './account-paths.ts';
 import { FileHelper } from './helper.ts';
 
 type FunctionName = keyof typeof PATH_ARGUMENTS;
@@ -68,7 +69,7 @@ export function confined<Name extends FunctionName>(name: Name): (typeof fs.prom
       const account = await findControllingAccount(accounts, path);
       if (account) return await callAsAccount(helpers.get(account)!, name, args);
     }
-    if (removesTree(name, args) && (await fs.promises.lstat(args[0]).catch(nullIfMissing))?.isDirectory())
+    if (removesTree(name, args) && (await fs.promises.lstat(args[0]).catch(nullIfNoSuchPath))?.isDirectory())
       return await removeDirectory(...args);
     return await direct(...given);
   };
@@ -124,10 +125,10 @@ export async function exceedsPostgresRights(path: string): Promise<boolean> {
 /** Removes each entry with a call of its own, because a directory of root may contain those of the account. */
 async function removeDirectory(path: string, options: fs.RmOptions): Promise<void> {
   for (let retries = options.maxRetries ?? 0; ; retries -= 1) {
-    for (const name of (await fs.promises.readdir(path).catch(nullIfMissing)) ?? [])
+    for (const name of (await fs.promises.readdir(path).catch(nullIfNoSuchPath)) ?? [])
       await confined('rm')(join(path, name), { ...options, force: true });
     try {
-      return void (await confined('rmdir')(path).catch(nullIfMissing));
+      return void (await confined('rmdir')(path).catch(nullIfNoSuchPath));
     } catch (error) {
       if (retries === 0) throw error;
     }

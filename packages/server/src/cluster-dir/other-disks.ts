@@ -2,7 +2,7 @@
 // cluster's directory, and keeps the previous data intact, so only a linked pg_wal passes to the new data.
 
 import { basename, dirname, join } from 'node:path';
-import { choosePostgresOsAccount, errnoOf, isAccessible } from '@understudy/os';
+import { choosePostgresOsAccount, isAccessible, nullIfNoSuchPath } from '@understudy/os';
 import { lstat, readdir, readlink, stat } from '@understudy/os/fs';
 import { transferWalLocation } from '@understudy/postgres/datadir';
 import { memberPaths } from '@understudy/postgres/formats';
@@ -21,22 +21,17 @@ export async function listDirectoriesOnOtherDisks({ members }: ClusterPaths): Pr
     .flatMap(({ memberDirectory, dataDirectory }) => [memberDirectory, dataDirectory, join(dataDirectory, 'pg_wal')]);
   const found: DirectoryOnOtherDisk[] = [];
   for (const path of [members, ...candidates]) {
-    const stats = await lstat(path).catch(nullIfMissing);
+    const stats = await lstat(path).catch(nullIfNoSuchPath);
     if (stats?.isSymbolicLink()) found.push({ path, linkTarget: await readlink(path) });
     else if (stats && stats.dev !== (await stat(dirname(path))).dev) found.push({ path, linkTarget: null });
   }
   return found;
 }
 
-function nullIfMissing(error: unknown): null {
-  if (errnoOf(error) === 'ENOENT' || errnoOf(error) === 'ENOTDIR') return null;
-  throw error;
-}
-
 async function listMemberIds(members: string): Promise<readonly string[]> {
   const ids: string[] = [];
-  for (const id of (await readdir(members).catch(nullIfMissing)) ?? [])
-    if ((await stat(join(members, id)).catch(nullIfMissing))?.isDirectory()) ids.push(id);
+  for (const id of (await readdir(members).catch(nullIfNoSuchPath)) ?? [])
+    if ((await stat(join(members, id)).catch(nullIfNoSuchPath))?.isDirectory()) ids.push(id);
   return ids;
 }
 
@@ -48,7 +43,7 @@ export async function measureLinkedWal(paths: ClusterPaths): Promise<number> {
   let bytes = 0;
   for (const { path } of (await listDirectoriesOnOtherDisks(paths)).filter(isLinkedWal))
     for (const name of (await isAccessible(path)) ? await readdir(path) : []) {
-      const stats = await stat(join(path, name)).catch(nullIfMissing);
+      const stats = await stat(join(path, name)).catch(nullIfNoSuchPath);
       bytes += stats?.size ?? 0;
     }
   return bytes;
