@@ -8,7 +8,20 @@ import type { OsAccount } from './account.ts';
 import { replaceFile, syncDirectory } from './atomic-file.ts';
 import { withSystemPath } from './command.ts';
 import { nullIfMissing, nullIfNoSuchPath } from './errno.ts';
-import { access, chmod, chown, type FileHandle, lstat, mkdir, open, readdir, readFile, stat } from './fs.ts';
+import {
+  access,
+  chmod,
+  chown,
+  type FileHandle,
+  type FSWatcher,
+  lstat,
+  mkdir,
+  open,
+  readdir,
+  readFile,
+  stat,
+  watch,
+} from './fs.ts';
 import { succeeds } from './waiting.ts';
 
 /**
@@ -143,5 +156,20 @@ export async function readRangeAndClose(file: FileHandle, position: number, byte
     return buffer.subarray(0, bytesRead);
   } finally {
     await file.close();
+  }
+}
+
+/**
+ * Watches a file's directory instead of the file, because a watch on a file ends when an editor replaces the file
+ * with a new inode. Returns null if the watch cannot be created, for example because the system's limit on watches is
+ * reached.
+ */
+export function watchDirectory(directory: string, onFileChange: (name: string | null) => void): FSWatcher | null {
+  try {
+    const watcher = watch(directory, { persistent: false }, (_event, name) => onFileChange(name));
+    watcher.on('error', () => watcher.close());
+    return watcher;
+  } catch {
+    return null;
   }
 }

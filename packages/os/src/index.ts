@@ -45,6 +45,7 @@ export {
   restrictPermissions,
   syncFile,
   syncTree,
+  watchDirectory,
   writeFileAtomically,
 } from './files.ts';
 export { ensureIgnoredByGit, GIT_IGNORE_FILE, removeGitIgnoreFile } from './git-ignore.ts';

@@ -1,7 +1,7 @@
 // Triggers a reload of the settings on SIGHUP and when the configuration file changes.
 
 import { basename, dirname } from 'node:path';
-import { type FSWatcher, watch } from '@understudy/os/fs';
+import { watchDirectory } from '@understudy/os';
 
 /** Editors write a file in several steps, so change events are debounced. */
 const DEBOUNCE_MS = 200;
@@ -27,6 +27,7 @@ export function reloadOnSignalOrFileChange(
   const onSignal = (): void => reload('signal');
   // On a terminal, SIGHUP means that the terminal was closed and should terminate the process.
   if (!process.stdin.isTTY) process.on('SIGHUP', onSignal);
+  // Reloading by SIGHUP still works if the watch cannot be created.
   const watcher = path === null ? null : watchDirectory(dirname(path), onFileChange);
   signal.addEventListener(
     'abort',
@@ -37,19 +38,4 @@ export function reloadOnSignalOrFileChange(
     },
     { once: true },
   );
-}
-
-/**
- * Watches the file's directory instead of the file, because a watch on a file ends when an editor replaces the file
- * with a new inode. Returns null if the watch cannot be created, for example because the system's limit on watches is
- * reached. Reloading by SIGHUP still works in that case.
- */
-export function watchDirectory(directory: string, onFileChange: (name: string | null) => void): FSWatcher | null {
-  try {
-    const watcher = watch(directory, { persistent: false }, (_event, name) => onFileChange(name));
-    watcher.on('error', () => watcher.close());
-    return watcher;
-  } catch {
-    return null;
-  }
 }

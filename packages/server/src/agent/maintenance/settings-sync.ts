@@ -12,8 +12,8 @@ import {
   type SettingChanges,
   withSettingChanges,
 } from '@understudy/core/cluster';
-import { exists, readIfExists, writeFileAtomically } from '@understudy/os';
-import { type FSWatcher, rm, watch } from '@understudy/os/fs';
+import { exists, readIfExists, watchDirectory, writeFileAtomically } from '@understudy/os';
+import { type FSWatcher, rm } from '@understudy/os/fs';
 import { parseAutoConf, withAutoConfChanges } from '@understudy/postgres/config';
 import type { PostgresServer } from '@understudy/postgres/instance';
 
@@ -168,10 +168,5 @@ export class ClusterSettingsSync {
 
 /** Returns null if the system's limit on watches is reached. */
 function watchAutoConf(directory: string, onChange: () => void): FSWatcher | null {
-  try {
-    const watcher = watch(directory, { persistent: false }, (_event, name) => name === AUTO_CONF && onChange());
-    return watcher.on('error', () => watcher.close());
-  } catch {
-    return null;
-  }
+  return watchDirectory(directory, name => name === AUTO_CONF && onChange());
 }
