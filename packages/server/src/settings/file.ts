@@ -47,7 +47,7 @@ export async function readReferencedFile(path: string): Promise<string> {
 const textsOfPipes = new Map<string, string>();
 
 /** Remembers the text of a pipe, such as `<(command)`, because a reload would find it empty or wait for a writer. */
-export async function readFileOrPipe(path: string): Promise<string> {
+async function readFileOrPipe(path: string): Promise<string> {
   const known = textsOfPipes.get(path);
   if (known !== undefined) return known;
   const stats = await stat(path).catch(() => null);

@@ -3,18 +3,13 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { parseScramVerifier } from '@understudy/wire';
-import { readFileOrPipe } from './file.ts';
+import { readReferencedFile } from './file.ts';
 
 const MAX_FILE_BYTES = 4 * 1024 * 1024;
 
 /** Reads roles and passwords from a file with one `"name" "password"` pair per line. Throws `bad-config`. */
 export async function readUsersFile(path: string): Promise<Readonly<Record<string, string>>> {
-  let text: string;
-  try {
-    text = await readFileOrPipe(path);
-  } catch (error) {
-    throw new UnderstudyError('bad-config', { path, why: (error as Error).message }, { cause: error });
-  }
+  const text = await readReferencedFile(path);
   if (text.length > MAX_FILE_BYTES)
     throw new UnderstudyError('bad-config', { path, why: `it is larger than ${MAX_FILE_BYTES} bytes` });
   const users = parseUsersFile(text);
