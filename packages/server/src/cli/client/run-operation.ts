@@ -70,7 +70,8 @@ export async function runOperation(
     ? await client.plan(operation.planQuery)
     : {};
   if (!options.json) for (const warning of losses) terminal.err(`${warning}\n`);
-  await requireConfirmation(context, options, operation);
+  if (operation.confirmationPrompt !== null)
+    await requireConfirmation(context, options, `\`understudy ${command}\``, operation.confirmationPrompt);
   if (!options.json) terminal.err(`${operation.progressText}…\n`);
   const timer = options.json ? undefined : setInterval(() => void printCopies(context, client), PROGRESS_INTERVAL_MS);
   const result = await client.performOperation(method, path, body, timeoutMs).finally(() => clearInterval(timer));
@@ -88,15 +89,15 @@ async function printCopies({ terminal }: CommandContext, client: ApiClient): Pro
     if (copied || replaying) terminal.err(`${id}: ${detail}\n`);
 }
 
-/** Asks an interactive user to confirm. Scripts are not asked. Throws `not-confirmed`. */
-async function requireConfirmation(
+/** Asks an interactive user to confirm, unless --yes, --dry-run or --json was given. Throws `not-confirmed`. */
+export async function requireConfirmation(
   context: CommandContext,
   options: OperationCliOptions,
-  { confirmationPrompt, command }: CliOperation,
+  what: string,
+  question: string,
 ): Promise<void> {
-  if (confirmationPrompt === null || options.yes || options.json || context.confirm === null) return;
-  if (!(await context.confirm(confirmationPrompt)))
-    throw new UnderstudyError('not-confirmed', { what: `\`understudy ${command}\`` });
+  if (options.yes || options.dryRun || options.json || context.confirm === null) return;
+  if (!(await context.confirm(question))) throw new UnderstudyError('not-confirmed', { what });
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { loadSettings } from '../../settings/load.ts';
-import { type OperationCliOptions, printPlan, runOperation } from '../client/run-operation.ts';
+import { type OperationCliOptions, printPlan, requireConfirmation, runOperation } from '../client/run-operation.ts';
 import { findRemoteUrl, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { findClusterDirectory } from '../options/data-dir.ts';
@@ -59,8 +59,7 @@ async function confirmAndDemoteOffline(
     return printPlan(context, options, { allowed: true, member: null, steps, refusal: null });
   }
   const question = `The cluster in ${path} is not running. It will start as a standby next time. ${formatQuestion(options)}`;
-  if (!options.yes && !options.json && context.confirm !== null && !(await context.confirm(question)))
-    throw new UnderstudyError('not-confirmed', { what: '`understudy standby demote`' });
+  await requireConfirmation(context, options, '`understudy standby demote`', question);
   const message = await demoteStoppedCluster(path, standbyOf, options);
   context.terminal.out(options.json ? `${JSON.stringify({ message })}\n` : `${message}\n`);
   return EXIT_CODES.ok;

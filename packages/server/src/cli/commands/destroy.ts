@@ -7,17 +7,12 @@ import { existsSync, readdirSync, rmdirSync, rmSync } from '@understudy/os/fs';
 import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
-import { printPlan } from '../client/run-operation.ts';
+import { type OperationCliOptions, printPlan } from '../client/run-operation.ts';
 import { planClusterStop, stopCluster } from '../client/stop-cluster.ts';
 import { findLocalCluster } from '../client/target.ts';
-import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import type { CommandContext } from '../context/command-context.ts';
 
-export interface DestroyOptions extends CommonCliOptions {
-  readonly yes?: boolean;
-  readonly dryRun?: boolean;
-}
-
-export async function run(context: CommandContext, options: DestroyOptions): Promise<ExitCode> {
+export async function run(context: CommandContext, options: OperationCliOptions): Promise<ExitCode> {
   const cluster = await findLocalCluster(context, options, 'destroy');
   const { paths } = cluster;
   if (!existsSync(paths.root)) throw new UnderstudyError('no-cluster', { path: paths.root });

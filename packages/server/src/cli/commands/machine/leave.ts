@@ -10,8 +10,9 @@ import type { MachineConfig } from '../../../machine/files.ts';
 import { planMachineLeave, type RemoveMemberCallback } from '../../../machine/leave.ts';
 import { loadServiceSettings } from '../../../settings/service.ts';
 import { ApiClient } from '../../client/api-client.ts';
+import { requireConfirmation } from '../../client/run-operation.ts';
 import type { CommandContext } from '../../context/command-context.ts';
-import { loadMachineConfig, type MachineCommandOptions, requireConfirmation, runMachineSetupSteps } from './steps.ts';
+import { loadMachineConfig, type MachineCommandOptions, runMachineSetupSteps } from './steps.ts';
 
 const OPERATION_TIMEOUT_MS = 60_000;
 

@@ -3,8 +3,9 @@
 
 import type { ExitCode } from '@understudy/core/cluster';
 import { planMachineJoin } from '../../../machine/join.ts';
+import { requireConfirmation } from '../../client/run-operation.ts';
 import type { CommandContext } from '../../context/command-context.ts';
-import { loadMachineConfig, type MachineCommandOptions, requireConfirmation, runMachineSetupSteps } from './steps.ts';
+import { loadMachineConfig, type MachineCommandOptions, runMachineSetupSteps } from './steps.ts';
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
   const { steps, operatorNotes } = await planMachineJoin(await loadMachineConfig(context, options), true);

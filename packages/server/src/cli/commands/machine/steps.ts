@@ -1,15 +1,14 @@
-// Helpers that the `machine` subcommands share: loading the machine's files, confirmation, and running planned steps.
+// Helpers that the `machine` subcommands share: loading the machine's files, and running planned steps.
 
 import { resolve } from 'node:path';
-import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
 import { type MachineConfig, type MachineSetupStep, readMachineConfig } from '../../../machine/files.ts';
-import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
+import type { OperationCliOptions } from '../../client/run-operation.ts';
+import type { CommandContext } from '../../context/command-context.ts';
 
-export interface MachineCommandOptions extends CommonCliOptions {
+export interface MachineCommandOptions extends OperationCliOptions {
   /** The directory that holds this machine's configuration (--files). */
   readonly files: string;
-  readonly dryRun?: boolean;
-  readonly yes?: boolean;
 }
 
 /** Reads this machine's configuration from the --files directory. Throws `no-machine-files` or `bad-config`. */
@@ -18,17 +17,6 @@ export async function loadMachineConfig(
   { files }: MachineCommandOptions,
 ): Promise<MachineConfig> {
   return await readMachineConfig(resolve(context.cwd, files));
-}
-
-/** Asks an interactive user to confirm, unless --yes, --dry-run or --json was given. Throws `not-confirmed`. */
-export async function requireConfirmation(
-  context: CommandContext,
-  options: MachineCommandOptions,
-  what: string,
-  question: string,
-): Promise<void> {
-  if (options.yes || options.dryRun || options.json || context.confirm === null) return;
-  if (!(await context.confirm(question))) throw new UnderstudyError('not-confirmed', { what });
 }
 
 /**
