@@ -14,7 +14,7 @@ import { secureHeaders } from 'hono/secure-headers';
 import { addAccessRoutes } from './access.ts';
 import { addActivityRoutes } from './activity.ts';
 import { addDashboardRoutes } from './dashboard.ts';
-import { asUnderstudyError, httpStatusForError, toErrorResponse } from './errors.ts';
+import { addErrorHandlers, toErrorResponse } from './errors.ts';
 import { createEventStream, DEFAULT_EVENTS_PER_RESPONSE, MAX_EVENTS_PER_RESPONSE } from './events.ts';
 import { addExtensionRoutes } from './extensions.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
@@ -63,11 +63,7 @@ export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   app.use(secureHeaders({ strictTransportSecurity: false, contentSecurityPolicy: CONTENT_SECURITY_POLICY }));
   app.use(rejectDnsRebinding(options.host));
   app.use(disableCaching);
-  app.onError((error, c) => {
-    const understudyError = asUnderstudyError(error);
-    return c.json(toErrorResponse(understudyError), httpStatusForError(understudyError.code));
-  });
-  app.notFound(c => c.json(toErrorResponse(new UnderstudyError('no-such-path', { path: c.req.path })), 404));
+  addErrorHandlers(app);
 
   addHealthRoutes(app, facade, options.member);
   const guardedPaths = listGuardedReadPaths(options);

@@ -1,6 +1,7 @@
 // Maps errors from the error catalogue to HTTP status codes and response bodies.
 
 import { ERROR_CATALOG, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
+import type { Hono } from 'hono';
 import { HTTPException } from 'hono/http-exception';
 import type { ErrorResponse } from './types.ts';
 
@@ -53,4 +54,13 @@ export function asUnderstudyError(error: unknown): UnderstudyError {
     { why: error instanceof Error ? error.message : String(error) },
     { cause: error },
   );
+}
+
+/** Answers failed requests and unknown paths with errors from the catalogue. */
+export function addErrorHandlers(app: Hono): void {
+  app.onError((error, c) => {
+    const understudyError = asUnderstudyError(error);
+    return c.json(toErrorResponse(understudyError), httpStatusForError(understudyError.code));
+  });
+  app.notFound(c => c.json(toErrorResponse(new UnderstudyError('no-such-path', { path: c.req.path })), 404));
 }

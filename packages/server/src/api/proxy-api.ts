@@ -7,7 +7,7 @@ import { type ExternalClusterStatus, findCapacityLimit, summarizeReads } from '@
 import { Hono } from 'hono';
 import { describeClientFilter, stopActivitySchema } from './activity.ts';
 import { type ApiOptions, listGuardedReadPaths } from './create.ts';
-import { asUnderstudyError, httpStatusForError, toErrorResponse } from './errors.ts';
+import { addErrorHandlers } from './errors.ts';
 import type { ExternalProxyStatus } from './external-proxy-status.ts';
 import { createOperationGuards, readJsonBody, validateRequest } from './operations.ts';
 import { isBearerToken, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
@@ -83,11 +83,7 @@ export function createProxyApi(facade: ProxyFacade, options: Pick<ApiOptions, 'h
   const { cluster } = facade;
   const app = new Hono({ strict: false });
   app.use(rejectDnsRebinding(options.host));
-  app.onError((error, c) => {
-    const understudyError = asUnderstudyError(error);
-    return c.json(toErrorResponse(understudyError), httpStatusForError(understudyError.code));
-  });
-  app.notFound(c => c.json(toErrorResponse(new UnderstudyError('no-such-path', { path: c.req.path })), 404));
+  addErrorHandlers(app);
   for (const [path, check] of Object.entries(cluster === null ? EXTERNAL_CHECKS : ROUTER_CHECKS))
     app.on(['GET', 'OPTIONS'], `/${path}`, c => {
       const status = buildStatus(facade, false);
