@@ -2,6 +2,7 @@
 // prints them and asks their quiz questions.
 
 import { spawn } from 'node:child_process';
+import { once } from 'node:events';
 import {
   EXIT_CODES,
   type ExitCode,
@@ -80,13 +81,10 @@ async function connectOrStartCluster(context: CommandContext, options: DemoOptio
 
 async function startCluster(options: DemoOptions): Promise<void> {
   const dataArgs = options.data === undefined ? [] : ['--data', options.data];
-  const code = await new Promise<number | null>((resolve, reject) => {
-    const child = spawn(process.execPath, [process.argv[1]!, 'up', '--detach', ...dataArgs], {
-      stdio: ['ignore', 'ignore', 'inherit'],
-    });
-    child.once('error', reject);
-    child.once('exit', resolve);
+  const child = spawn(process.execPath, [process.argv[1]!, 'up', '--detach', ...dataArgs], {
+    stdio: ['ignore', 'ignore', 'inherit'],
   });
+  const [code] = await once(child, 'exit');
   if (code !== 0)
     throw new UnderstudyError('supervisor-failed', { why: `understudy up ended with ${code}`, log: 'the lines above' });
 }
