@@ -2,7 +2,7 @@
 // package collects these inputs. They describe the running server, the cluster's primary (if the server is a replica),
 // and the member that the server would become.
 
-import type { TimelineHistory, WalPosition } from '../cluster/index.ts';
+import type { ReplicationSlot, TimelineHistory, WalPosition } from '../cluster/index.ts';
 
 /** A running PostgreSQL server that Understudy does not manage yet, or whose adoption is incomplete. */
 export interface InspectedServer {
@@ -18,12 +18,7 @@ export interface InspectedServer {
   readonly owner: { readonly uid: number; readonly name: string };
   /** Settings by name, in the format of pg_settings (numbers have no units). */
   readonly settings: Readonly<Record<string, string>>;
-  readonly slots: readonly {
-    readonly name: string;
-    readonly kind: 'physical' | 'logical';
-    readonly active: boolean;
-    readonly failover: boolean;
-  }[];
+  readonly slots: readonly Pick<ReplicationSlot, 'name' | 'kind' | 'active' | 'failover'>[];
   /** Number of sessions that Patroni has open on the server. */
   readonly patroniSessionCount: number;
   /**

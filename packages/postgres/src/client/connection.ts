@@ -52,6 +52,13 @@ export interface ConnectionLogin extends RoleCredentials {
 
 export type QueryRow = Readonly<Record<string, string | null>>;
 
+/** The methods of the driver's connection for COPY FROM STDIN, which its type declarations omit. */
+export interface CopyInConnection {
+  sendCopyFromChunk(chunk: Buffer): void;
+  endCopyFrom(): void;
+  sendCopyFail(message: string): void;
+}
+
 /**
  * A connection to one server. By default it is a walsender connection to the agent database, for two reasons.
  * Walsenders have their own connection limit (max_wal_senders), which ordinary clients cannot exhaust. Walsenders also

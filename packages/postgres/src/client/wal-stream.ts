@@ -2,7 +2,7 @@
 
 import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import pg from 'pg';
-import type { Connection } from './connection.ts';
+import type { Connection, CopyInConnection } from './connection.ts';
 
 /** Receives streamed WAL. The `data` buffer is only valid during the call, so the sink must copy it. */
 export interface WalSink {
@@ -43,10 +43,7 @@ export async function streamWal(
   sink: WalSink,
   onShutdown: (end: { readonly atMs: number; readonly lsn: Lsn }) => void,
 ): Promise<WalStreamOutcome> {
-  const protocol = connection.client.connection as pg.Connection & {
-    sendCopyFromChunk(chunk: Buffer): void;
-    endCopyFrom(): void;
-  };
+  const protocol = connection.client.connection as pg.Connection & CopyInConnection;
   await connection.query("SET wal_sender_timeout = '30s'");
   let receivedLsn = from.lsn;
   let silentUpdates = 0;

@@ -1,24 +1,18 @@
 // The type and schema of adopted.json, in a module of their own so that only an adopted server's agent loads zod.
 
-import type { PostgresSettings } from '@understudy/core/cluster';
 import * as z from 'zod';
+import type { PreAdoptionSettings } from './settings.ts';
 
 /**
  * The file locations and original configuration of an adopted server. The record is written to the member directory
  * before Understudy first changes the server, and is kept until `understudy cluster release`.
  */
-export interface AdoptionRecord {
+export interface AdoptionRecord extends PreAdoptionSettings {
   readonly schema: 1;
   readonly dataDirectory: string;
   /** The paths of postgresql.conf and pg_hba.conf, which may be outside the data directory. */
   readonly configFile: string;
   readonly hbaFile: string;
-  readonly listenAddresses: string;
-  readonly socketDirectories: readonly string[];
-  readonly maxWalSenders: number;
-  readonly maxReplicationSlots: number;
-  /** The settings from the command line and environment with which the server was started. */
-  readonly commandLineSettings?: PostgresSettings | undefined;
   /** Debian's start.conf, which is set to `disabled` while the server is adopted. Null if there is none. */
   readonly startFile: string | null;
   /** The slot that the replica streamed from before its adoption. */

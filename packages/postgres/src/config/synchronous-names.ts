@@ -1,5 +1,6 @@
 // Models, renders and parses the values of synchronous_standby_names that Understudy uses.
 
+import type { WalSender } from '@understudy/core/cluster';
 import { parseSynchronousStandbyNames } from '@understudy/core/failover';
 
 /**
@@ -55,11 +56,7 @@ export function toSynchronousStandbyNames(value: string): SynchronousStandbyName
 }
 
 /** The columns of pg_stat_replication that concern synchronous replication, for one walsender. */
-export interface WalSenderSyncRow {
-  readonly applicationName: string;
-  readonly state: string;
-  readonly syncPriority: number;
-}
+export type WalSenderSyncRow = Pick<WalSender, 'applicationName' | 'state' | 'syncPriority'>;
 
 /**
  * Returns true if every walsender that could unblock a waiting commit has loaded `value` as its

@@ -15,7 +15,7 @@ import {
 import { freeBuffer } from '@understudy/os';
 import { BackendMessageType, FRAME_HEADER_BYTES, FrameScanner } from '@understudy/wire';
 import pg from 'pg';
-import type { Connection } from '../client/connection.ts';
+import type { Connection, CopyInConnection } from '../client/connection.ts';
 import { queryDatabasesVersion } from '../instance/database-copies.ts';
 import type { Tablespace } from '../instance/tablespaces.ts';
 import { type BackupStreamEvent, BackupStreamReader, baseBackupCommand } from './backup-stream.ts';
@@ -175,17 +175,9 @@ async function readMaxRateKb(connection: Connection): Promise<number> {
   throw new PostgresError('clone-failed', `${MAX_COPY_RATE_SETTING} of the source is not a size from 32kB to 1GB`);
 }
 
-/**
- * The object that `pg` passes to a query on CopyInResponse. The type declarations of `pg` do not include this object.
- */
-interface CopyIn {
-  sendCopyFromChunk(chunk: Buffer): void;
-  endCopyFrom(): void;
-}
-
 async function uploadManifest({ client, stream }: Connection, manifest: Buffer): Promise<void> {
   const query = Object.assign(new pg.Query('UPLOAD_MANIFEST'), {
-    handleCopyInResponse(copy: CopyIn): void {
+    handleCopyInResponse(copy: CopyInConnection): void {
       for (let at = 0; at < manifest.length; at += UPLOAD_CHUNK_BYTES)
         copy.sendCopyFromChunk(manifest.subarray(at, at + UPLOAD_CHUNK_BYTES));
       copy.endCopyFrom();

@@ -3,14 +3,13 @@
 import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
 import { HOT_STANDBY_SETTINGS, PostgresError, type PostgresSettings, ROUTER_ROLE } from '@understudy/core/cluster';
-import { type OsAccount, runCommand } from '@understudy/os';
+import { runCommand } from '@understudy/os';
 import { readdir, rename, rm } from '@understudy/os/fs';
 import { AGENT_DATABASE, AGENT_ROLE, type Credentials, deriveAgentLogin } from '../client/credentials.ts';
 import { HOT_STANDBY_DEFAULTS, REPLICATION_ROLE, type ServerSettings } from '../config/settings.ts';
 import { installSettingsFiles } from '../config/settings-files.ts';
+import type { ServerSpec } from '../config/spec.ts';
 import { hasLocale } from '../config/validate.ts';
-import type { MemberPaths } from '../formats/layout.ts';
-import type { PostgresProvider } from '../install/provider.ts';
 import { killLeftoverServer } from '../instance/fence.ts';
 import {
   AGENT_DATABASE_SETUP_STATEMENTS,
@@ -23,12 +22,7 @@ import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './cr
 
 const INITDB_TIMEOUT_MS = 120_000;
 
-export interface InitdbOptions {
-  readonly provider: PostgresProvider;
-  readonly account: OsAccount | null;
-  readonly paths: MemberPaths;
-  readonly settings: ServerSettings;
-  readonly credentials: Credentials;
+export interface InitdbOptions extends ServerSpec {
   readonly signal?: AbortSignal;
 }
 

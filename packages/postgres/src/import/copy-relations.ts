@@ -2,7 +2,7 @@
 // (the "target"), which has the same schema.
 
 import pg from 'pg';
-import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
+import { type Connection, type CopyInConnection, type Endpoint, withConnection } from '../client/connection.ts';
 import { REFUSE_VIEWS_SQL } from '../client/user-code.ts';
 import { runStatements } from './logical/catalog.ts';
 import { OWNER_SQL, withLoginFor } from './owner-rights.ts';
@@ -130,13 +130,6 @@ async function copySequence(from: Connection, to: Connection, name: string): Pro
   await to.query(
     `SELECT setval(${pg.escapeLiteral(name)}, ${BigInt(state!['last_value']!)}, ${state!['is_called'] === 't'})`,
   );
-}
-
-/** The methods of the driver's connection for COPY FROM STDIN, which its type declarations omit. */
-interface CopyInConnection {
-  sendCopyFromChunk(chunk: Buffer): void;
-  endCopyFrom(): void;
-  sendCopyFail(message: string): void;
 }
 
 /** Streams the output of one COPY into another. The source's socket is paused while the target's is full. */
