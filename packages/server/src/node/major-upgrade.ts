@@ -65,7 +65,9 @@ export interface UpgradeMachine extends PostgresInstallation, SourcedSettings {
   readonly store: StoreWithCurrentState;
   readonly events: EventLog;
   readonly secrets: () => ClusterSecrets;
+  /** The certificate for connections to other machines, if those are encrypted. */
   readonly machineTls: TlsFiles | null;
+  /** The one member that runs on this machine, or null if all do. */
   readonly localMember: MemberId | null;
 }
 

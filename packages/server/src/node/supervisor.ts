@@ -23,16 +23,14 @@ import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { ProcessSettings, StatusDocument } from '../api/types.ts';
 import { type AdoptedServer, readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { stopOrphanedServers, stopServersInDirectories } from '../cluster-dir/orphans.ts';
-import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import { memberDirectory } from '../cluster-dir/paths.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
-import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import { isWildcardAddress } from '../cluster-dir/tls.ts';
 import { flushLogs } from '../log/background-writer.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
-import type { PostgresInstallation } from '../provision/binaries.ts';
 import { claimMemberPort } from '../provision/cluster-ports.ts';
 import { restorePaths, setMemberDataAside, swapInMemberData } from '../provision/member-data.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
@@ -43,16 +41,14 @@ import { adoptPolicy, listNamedPolicy, withClusterTimings } from '../settings/po
 import type { ReloadCause } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import { ClusterView } from '../status/cluster-view.ts';
-import type { EventLog } from '../status/event-log.ts';
 import type { InfrastructureProbes } from '../status/resource-usage-cache.ts';
 import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.ts';
 import type { ClusterParts, StoreContact } from '../status/status-inputs.ts';
-import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
 import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress } from './listen-address.ts';
-import { MajorUpgradeRunner } from './major-upgrade.ts';
+import { MajorUpgradeRunner, type UpgradeMachine } from './major-upgrade.ts';
 import { PostgresSettingsReloader } from './postgres-reloader.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
 import { createUnsavedEvent, MemberProcess } from './processes/member-process.ts';
@@ -80,16 +76,10 @@ const STOP_DELAY_AFTER_RELEASE_MS = 1000;
 const SWAP_RETRY_MS = 5000;
 
 /** The parts of a cluster that run on this machine, and their resources. */
-export interface SupervisorOptions extends PostgresInstallation, SourcedSettings {
+export interface SupervisorOptions extends UpgradeMachine {
   readonly configPath: string | null;
   readonly version: string;
-  readonly paths: ClusterPaths;
   readonly ports: { readonly router: number; readonly http: number };
-  readonly store: StoreWithCurrentState;
-  readonly events: EventLog;
-  readonly secrets: () => ClusterSecrets;
-  /** The one member that runs on this machine, or null if all do. */
-  readonly localMember: MemberId | null;
   readonly agentOptions: (spec: MemberSpec, provider: PostgresProvider) => AgentOptions;
   /** The routers that run as services of their own, or null if the supervisor runs the proxy. */
   readonly remoteRouters: RouterRegistry | null;
@@ -98,8 +88,6 @@ export interface SupervisorOptions extends PostgresInstallation, SourcedSettings
   /** Asks those routers for their clients. */
   readonly askRemoteRouters?: AskRouters;
   readonly infrastructureProbes: InfrastructureProbes;
-  /** The certificate for connections to other machines, if those are encrypted. */
-  readonly machineTls: TlsFiles | null;
   /** The API's certificate and the receiver of problems with its renewal, or null for plain HTTP. */
   readonly apiTls: { readonly files: TlsFiles; readonly warn: (message: string) => void } | null;
   /** Describes the contact with a store that is on other machines. */

@@ -5,7 +5,7 @@ import { dirname, resolve } from 'node:path';
 import { parseRecoveryTarget, type RecoveryTarget } from '@understudy/core/archive';
 import { didYouMean, getSetting, type Settings, UnderstudyError, withSettings } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
-import { assertUsableCertificate } from '@understudy/postgres/client';
+import { assertUsableCertificate, type TlsFilePaths } from '@understudy/postgres/client';
 import { parseAccessRules } from '@understudy/postgres/config';
 import { defaultReadWeight } from '../cluster-dir/members.ts';
 import type { ApplicationLogin } from '../cluster-dir/secrets.ts';
@@ -25,18 +25,10 @@ export type ApplicationSettings = ApplicationLogin & { readonly extensions: read
  * This machine's certificate files, in PEM format. The fields hold paths, except in the result of `readTlsFiles`, where
  * they hold the contents of the files.
  */
-export interface TlsFiles {
-  readonly ca: string;
-  readonly cert: string;
-  readonly key: string;
-}
+export type TlsFiles = TlsFilePaths;
 
 /** The PEM files for connecting to etcd. `cert` and `key` are null if etcd uses password authentication or none. */
-export interface EtcdTlsFiles {
-  readonly ca: string;
-  readonly cert: string | null;
-  readonly key: string | null;
-}
+export type EtcdTlsFiles = EtcdTls;
 
 /** The validated settings of a member or proxy, and the values that follow from them. */
 export interface ServiceSettings extends SourcedSettings {

@@ -1,23 +1,17 @@
 // The texts and quiz questions of the guided tour. They say only what holds for every run; conclusions.ts has the
 // sentences about a run's results.
 
+import type { TourChapter } from '../api/types.ts';
+
 export const LAG_CHAPTER_DELAY_MS = 4000;
 
 /** The text of one chapter. The chapter's action is in chapter-actions.ts, under the same ID. */
-export interface ChapterText {
+export interface ChapterText extends Pick<TourChapter, 'title' | 'idea' | 'doing' | 'question' | 'answer'> {
   readonly id: ChapterId;
-  readonly title: string;
-  /** The concept that the chapter teaches. */
-  readonly idea: string;
-  /** Describes what the chapter does to the cluster. */
-  readonly doing: string;
-  readonly question: string;
   /** The possible answers to the question. */
   readonly choices: readonly [string, string, string];
   /** The zero-based index of the correct choice. */
   readonly right: 0 | 1 | 2;
-  /** The explanation of the correct choice. */
-  readonly answer: string;
 }
 
 export const CHAPTER_IDS = [

@@ -3,6 +3,7 @@
 
 import type { EventKind } from '@understudy/core/cluster';
 import { compareRates, median, type RoundRates } from './rounds.ts';
+import type { AckRecordingWriterResult } from './tracked-writer.ts';
 
 /** A number of reads, and how many of them the replicas answered. */
 export interface ReadShare {
@@ -70,12 +71,7 @@ export function concludeStaleRead(wasStale: Readonly<Record<'eventual' | 'strong
 }
 
 /** The experience of one client that wrote during a failover. */
-export interface WriterOutcome {
-  readonly lost: number;
-  readonly errors: number;
-  readonly reconnects: number;
-  readonly longestGapMs: number;
-}
+export type WriterOutcome = Omit<AckRecordingWriterResult, 'acknowledged'>;
 
 export interface KillOutcome {
   /** The old primary, followed by the replica that was killed with it, if any. */

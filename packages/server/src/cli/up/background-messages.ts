@@ -2,15 +2,11 @@
 
 import { ERROR_CATALOG, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
 import { asUnderstudyError, toErrorResponse } from '../../api/errors.ts';
-import type { ErrorBody, StatusDocument } from '../../api/types.ts';
+import type { ErrorBody } from '../../api/types.ts';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
+import type { ConnectionInstructions } from '../client/connection-info.ts';
 
-export interface ReadyCluster {
-  readonly status: StatusDocument;
-  /** The router's connection string, including the password. */
-  readonly url: string;
-  readonly token: string;
-}
+export type ReadyCluster = Omit<ConnectionInstructions, 'mode'>;
 
 /** A message from the detached supervisor to its parent command. */
 export type DetachedSupervisorMessage =
