@@ -13,14 +13,13 @@ import { GlossaryTerm } from './glossary-tooltip.tsx';
 import { Icon } from './icons.tsx';
 import { positionStyle } from './position.ts';
 
-interface MemberCardProps {
-  readonly rect: Rect;
+interface MemberProps {
   readonly member: MemberStatus;
   readonly status: StatusDocument;
 }
 
 /** Shows one PostgreSQL server: its role, WAL position and lag, and the available actions. */
-export function MemberCard({ rect, member, status }: MemberCardProps): JSX.Element {
+export function MemberCard({ rect, member, status }: MemberProps & { readonly rect: Rect }): JSX.Element {
   const isPrimary = member.id === status.primary;
   return (
     <article
@@ -79,13 +78,7 @@ function ReplicaActionButtons({ id, isCompact }: { readonly id: string; readonly
   );
 }
 
-function PrimaryRows({
-  member,
-  status,
-}: {
-  readonly member: MemberStatus;
-  readonly status: StatusDocument;
-}): JSX.Element {
+function PrimaryRows({ member, status }: MemberProps): JSX.Element {
   const downstreamMembers = status.members.filter(
     other => other.id !== member.id && findUpstream(other, status) === member.id,
   );
@@ -124,13 +117,7 @@ function ReplicaRows({ member }: { readonly member: MemberStatus }): JSX.Element
 }
 
 /** Shows how far each replication stage is behind the primary, and highlights the bottleneck. */
-function StageLags({
-  member,
-  status,
-}: {
-  readonly member: MemberStatus;
-  readonly status: StatusDocument;
-}): JSX.Element {
+function StageLags({ member, status }: MemberProps): JSX.Element {
   const primary = status.members.find(candidate => candidate.id === status.primary);
   const stages = computeReplicationStageLags(primary, member);
   const slowestStage = findSlowestStage(stages, member);
@@ -176,15 +163,7 @@ function LsnWithTimeline({
  * On a replica's card, shows whether the replica is one of the synchronous standbys (the `cohort` in the API).
  * On the primary's card, shows which standbys a commit waits for.
  */
-function SyncStandbyBadge({
-  member,
-  status,
-  isPrimary,
-}: {
-  readonly member: MemberStatus;
-  readonly status: StatusDocument;
-  readonly isPrimary: boolean;
-}): JSX.Element {
+function SyncStandbyBadge({ member, status, isPrimary }: MemberProps & { readonly isPrimary: boolean }): JSX.Element {
   const { mode, acks, cohort } = status.durability;
   if (isPrimary)
     return (
