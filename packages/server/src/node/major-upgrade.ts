@@ -345,7 +345,7 @@ export class MajorUpgradeRunner {
   async #finishPrimary(step: Step): Promise<readonly string[]> {
     const { primary, signal } = step;
     await this.#awaitOpenPrimary(step, Infinity);
-    // The command gives up on a failure that lasts, and this work may be long. A machine that still fails says so again.
+    // The command gives up on a failure that lasts, and ANALYZE may be long. A failing machine reports again.
     await this.#update(step, clearUpgradeFailure);
     const { directory } = this.#member(primary!);
     const script = join(directory, 'update_extensions.sql');
