@@ -67,7 +67,7 @@ export default defineConfig({
         timeoutMs: 240_000,
       }),
       project('e2e-serial', SERIAL, { exclude: [TOOLS], timeoutMs: 240_000, isSerial: true }),
-      project('long', ['test/long/*.test.ts'], { timeoutMs: 600_000, isSerial: true }),
+      project('long', ['test/long/*.test.ts'], { timeoutMs: 600_000 }),
     ],
   },
 });

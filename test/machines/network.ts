@@ -32,7 +32,7 @@ export class Network {
 
   constructor() {
     this.prefix = `us${process.pid}`;
-    this.#subnet = `10.77.${1 + (process.pid % 250)}`;
+    this.#subnet = `10.${77 + Number(process.env['VITEST_POOL_ID'] ?? 0)}.${1 + (process.pid % 250)}`;
     this.directory = mkdtempSync(join(tmpdir(), 'understudy-machines-'));
     // PostgreSQL's account must be able to traverse the directory.
     chmodSync(this.directory, 0o755);

@@ -1,6 +1,7 @@
 // Vitest runs this once around a whole run. The run gets a temporary directory of its own, and fails if a process that
 // uses this directory is still alive at the end.
 
+import { execFileSync } from 'node:child_process';
 import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, statfsSync } from 'node:fs';
 import { availableParallelism, freemem, tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -32,6 +33,8 @@ function findMemoryDirectory(): string | null {
 
 /** Returns the teardown. */
 export function setup(): () => Promise<void> {
+  // Several test files pack the package at the same time, and must find nothing left to copy.
+  if (process.env['TEST_TIER'] === 'full') execFileSync(process.execPath, ['packages/server/prepack.mjs']);
   const parent = byTier({ quick: findMemoryDirectory(), full: null }) ?? tmpdir();
   // The name is short because the path of a Unix socket is limited to about 100 bytes.
   const directory = mkdtempSync(join(parent, 'ut-'));
