@@ -1,9 +1,11 @@
 // Waits for a condition in a test.
 
+import { setTimeout as pause } from 'node:timers/promises';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 
 /** Generous, because test machines can be slow, but shorter than the timeout of an integration test. */
 const DEFAULT_TIMEOUT_MS = 100_000;
+const MAX_STATUS_BACKOFF_MS = 150;
 
 type Truthy<T> = Exclude<T, false | null | undefined>;
 
@@ -34,7 +36,10 @@ export function untilStatus(
   timeoutMs: number = DEFAULT_TIMEOUT_MS,
 ): Promise<StatusDocument> {
   let last: StatusDocument | null = null;
+  const startedAtMs = performance.now();
   const poll = async (): Promise<StatusDocument | null> => {
+    // A status is costly, so a long wait backs off and leaves the cores to the cluster.
+    await pause(Math.min((performance.now() - startedAtMs) / 20, MAX_STATUS_BACKOFF_MS));
     for (const status of sources) {
       const seen = await status().catch(() => null);
       if (seen !== null && matches(seen)) return seen;
