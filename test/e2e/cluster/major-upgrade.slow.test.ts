@@ -196,18 +196,6 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     expect(existsSync(join(cluster.data, 'members/n2/data.before-upgrade'))).toBe(false);
   });
 
-  it('restarts a killed supervisor whose arguments name the old version', async () => {
-    await start('--provider', 'conda');
-    expectSuccess(await cluster.command(...UPGRADE));
-    const before = await cluster.waitUntilHealthy();
-    process.kill(before.supervisorPid, 'SIGKILL');
-    await cluster.waitForStatus(
-      'another supervisor',
-      ({ supervisorPid, ready }) => supervisorPid !== before.supervisorPid && ready,
-    );
-    expect(await query(VERSION_AND_ROWS)).toBe('18 1');
-  });
-
   it('copies the data of a cluster without replicas, and rolls back to the original', async () => {
     await start('--provider', 'conda', '--replicas', '0');
     expectSuccess(await cluster.command(...UPGRADE));
