@@ -39,7 +39,9 @@ it('G14: pg_stat_statements is preloaded without a client error, and is added up
   const { stdout } = await cluster.command('activity', 'statements', '--json', '--limit', '5000');
   const { statements } = JSON.parse(stdout) as StatementStatisticsResponse;
   expect(statements.filter(({ query }) => query.includes('max(id)')).map(({ calls }) => calls)).toEqual([21]);
-  expect(statements.filter(({ query }) => /pg_stat_replication|pg_last_wal_replay_lsn/.test(query))).toEqual([]);
+  expect(statements.filter(({ role, query }) => role !== 'postgres' || query.includes('pg_stat_replication'))).toEqual(
+    [],
+  );
 
   // The owner of a database could replace its view, which therefore is not read.
   await client.query(
