@@ -37,7 +37,10 @@ export default class JournalReporter {
     if (this.#isInterrupted) return;
     const tests = state => [...module.children.allTests(state)];
     const describe = (title, errors) =>
-      errors.map(error => `${title}: ${error.stack ?? error.message}\n${error.diff ?? ''}`.trim());
+      // The stack of a timeout does not contain its message.
+      errors.map(({ message, stack = '', diff = '' }) =>
+        `${title}: ${stack.includes(message) ? stack : message}\n${diff}`.trim(),
+      );
     const { collectDuration, duration } = module.diagnostic();
     const result = {
       name: relative('.', module.moduleId),
