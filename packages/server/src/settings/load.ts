@@ -1,14 +1,11 @@
 // Merges flags, environment variables, the configuration file and defaults into validated settings, and records where
 // each value came from.
 
-import { dirname, resolve } from 'node:path';
+import { resolve } from 'node:path';
 import {
   didYouMean,
-  getSetting,
   isServiceSetting,
   SETTING_KEYS,
-  SETTINGS,
-  type SettingKey,
   type Settings,
   toFlagName,
   UnderstudyError,
@@ -17,9 +14,8 @@ import {
 import { parseSettings, type SettingsIssue } from '@understudy/core/schemas';
 import { settingsFromEnvironment, toEnvironmentVariableName } from './environment.ts';
 import { type ConfigFile, readConfigFile } from './file.ts';
+import { listFileEntries, resolveFilePaths } from './file-entries.ts';
 import { findProjectDirectory } from './project.ts';
-
-const PATH_TYPES = new Set<unknown>(['path', 'absolutePath', 'archive']);
 
 export type SettingSource = 'flag' | 'environment' | 'file';
 
@@ -95,26 +91,6 @@ const getNamedFile = ({ configPath, env }: SettingsInput): string | null =>
 
 const findBaseDirectory = async (input: SettingsInput): Promise<string> =>
   getNamedFile(input) === null ? await findProjectDirectory(input.cwd) : input.cwd;
-
-/** Lists the settings that a file's content has. */
-export function listFileEntries(content: object): (readonly [string, unknown])[] {
-  return SETTING_KEYS.map(key => [key, getSetting(content, key)] as const).filter(([, value]) => value !== undefined);
-}
-
-/** Returns the file's content with its paths resolved against its directory, or against `cwd` if it is a pipe. */
-export function resolveFilePaths({ path, content }: ConfigFile, cwd: string): Record<string, unknown> {
-  const directory = /^\/(dev\/(fd\/|stdin)|proc\/)/.test(path) ? cwd : dirname(path);
-  const paths = listFileEntries(content).flatMap(([key, value]) =>
-    isPath(key, value) ? [[key, resolve(directory, value)] as const] : [],
-  );
-  return withSettings(content, paths);
-}
-
-function isPath(key: string, value: unknown): value is string {
-  if (typeof value !== 'string' || value === '') return false;
-  const { type } = SETTINGS[key as SettingKey];
-  return PATH_TYPES.has(type) && !(type === 'archive' && /^none$|^\w+:\/\//.test(value));
-}
 
 function setKey(
   target: Record<string, unknown>,

@@ -13,7 +13,8 @@ import type { EtcdTls } from '../store/etcd/gateway.ts';
 import type { EtcdStoreOptions } from '../store/etcd/store.ts';
 import { settingsFromEnvironment } from './environment.ts';
 import { readConfigFile, readReferencedFile } from './file.ts';
-import { knownKeys, listFileEntries, resolveFilePaths, type SettingSource, type SourcedSettings } from './load.ts';
+import { listFileEntries, resolveFilePaths } from './file-entries.ts';
+import { knownKeys, type SettingSource, type SourcedSettings } from './load.ts';
 
 /** Returns how long a request waits for one etcd node. A second node can then be tried within the lease. */
 export const getEtcdAttemptTimeoutMs = ({ failover }: Settings): number => Math.ceil(failover.leaseMs / 2);

@@ -9,6 +9,7 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from '@understudy/os/fs';
 import type { DetachedSupervisorMessage } from '../cli/up/background-messages.ts';
+import { resolveFilePaths } from '../settings/file-entries.ts';
 import type { GuardianReply, GuardianRequest } from './messages.ts';
 
 const BIN = fileURLToPath(new URL('../../bin/understudy.mjs', import.meta.url));
@@ -35,7 +36,9 @@ function createDirectory(): void {
 
 function start({ settings, cwd, env }: GuardianRequest): void {
   const config = join(parent!, 'understudy.yaml');
-  writeFileSync(config, JSON.stringify(settings), { mode: 0o600 });
+  // The caller's paths start at its working directory, and not at this file's.
+  const content = resolveFilePaths({ path: join(cwd, 'understudy.yaml'), content: settings }, cwd);
+  writeFileSync(config, JSON.stringify(content), { mode: 0o600 });
   supervisor = fork(BIN, ['up', '--background', '--data', dataDirectory(), '--config', config], {
     cwd,
     env,
