@@ -19,7 +19,8 @@ it.runIf(has('etcd') && process.platform === 'linux')(
     const services = await MemberServiceFactory.create(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
     const before = { durability: 'async', postgres: { max_connections: 300, max_worker_processes: 12 } };
     const after = { durability: undefined, postgres: { max_connections: 250 } };
-    const write = (name: string) => services.write(name, null, { initialMembers: 3, statefulSets: {}, ...before });
+    const write = (name: string) =>
+      services.write(name, null, { initialMembers: 3, statefulSets: { m: 'members' }, ...before });
     const members = [await write('m0'), await write('m1'), await write('m2')] as const;
     onTestFinished(async () => {
       await Promise.all(members.map(member => member.stop()));
