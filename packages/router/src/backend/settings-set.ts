@@ -15,8 +15,10 @@ const NAME_RESOLUTION_SETTINGS: ReadonlySet<string> = new Set(['search_path', 'r
  * OID, so one that was given the same name earlier may have a role that has since been dropped or renamed.
  */
 export const ROLE_OID = 'role oid';
-export const ROLE_OID_SQL = `pg_catalog.to_regrole(pg_catalog.quote_ident(pg_catalog.current_setting(CASE
-  WHEN pg_catalog.current_setting('role') OPERATOR(pg_catalog.=) 'none' THEN 'session_authorization' ELSE 'role' END)))::pg_catalog.oid`;
+/** Unlike CURRENT_USER, this raises no error if the session's role has been dropped. */
+export const ROLE_NAME_SQL = `pg_catalog.current_setting(CASE
+  WHEN pg_catalog.current_setting('role') OPERATOR(pg_catalog.=) 'none' THEN 'session_authorization' ELSE 'role' END)`;
+export const ROLE_OID_SQL: string = `pg_catalog.to_regrole(pg_catalog.quote_ident(${ROLE_NAME_SQL}))::pg_catalog.oid`;
 export const isRoleEntry = (name: string): boolean => name === ROLE_OID || isRoleSetting(name);
 
 /** Maximum size of the interned sets. Interning lets clients with equal settings share one object. */

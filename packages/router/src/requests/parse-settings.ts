@@ -18,7 +18,7 @@ import {
   recordConversion,
 } from '../backend/prepared-statements.ts';
 import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
-import { decodeHexText, hexEncodeSqlExpression, SettingValueMap } from '../backend/settings-set.ts';
+import { decodeHexText, hexEncodeSqlExpression, ROLE_NAME_SQL, SettingValueMap } from '../backend/settings-set.ts';
 import type { ClientRequest } from './client-request.ts';
 import { describeRequest } from './description/describe-request.ts';
 import { isQueryOrDml } from './description/statements.ts';
@@ -49,14 +49,14 @@ const HAS_ROW_SECURITY_SQL = `EXISTS (WITH RECURSIVE used (id) AS (
 const IS_CONVERTED_AGAIN_SQL = `CASE WHEN COALESCE(${field('lastUse')} OPERATOR(pg_catalog.->>) 'role', 'none') OPERATOR(pg_catalog.=) 'none'
     OR pg_catalog.pg_has_role(SESSION_USER, pg_catalog.to_regrole(pg_catalog.quote_ident(${field('lastUse')} OPERATOR(pg_catalog.->>) 'role')), 'MEMBER')
   THEN (SELECT pg_catalog.count(DISTINCT seen[2]) OPERATOR(pg_catalog.>) 1 OR (pg_catalog.count(DISTINCT seen[3]) OPERATOR(pg_catalog.>) 1 AND ${HAS_ROW_SECURITY_SQL})
-    FROM (SELECT ARRAY[${APPLY_STEP_SQL}::pg_catalog.text, pg_catalog.current_schemas(false)::pg_catalog.text, CURRENT_USER::pg_catalog.text] AS seen
+    FROM (SELECT ARRAY[${APPLY_STEP_SQL}::pg_catalog.text, pg_catalog.current_schemas(false)::pg_catalog.text, ${ROLE_NAME_SQL}] AS seen
       FROM pg_catalog.unnest(ARRAY[${field('lastUse')}, ${valuesSql(PATH_NAMES)}]) AS step OFFSET 0) steps)
   ELSE true END`;
 
 const ALL_NAMES = [...PATH_NAMES, ...NAMES];
 const reportSql = (names: readonly string[]): string =>
   hexEncodeSqlExpression(
-    `pg_catalog.json_build_array(pg_catalog.current_schemas(false)::pg_catalog.text, CURRENT_USER, ${names.map(name => `pg_catalog.current_setting('${name}')`).join()})`,
+    `pg_catalog.json_build_array(pg_catalog.current_schemas(false)::pg_catalog.text, ${ROLE_NAME_SQL}, ${names.map(name => `pg_catalog.current_setting('${name}')`).join()})`,
   );
 // A backend plans these again after each change of the path, so the router sends the shortest that will do.
 const PATH_QUERY = new InternalStatement('path', `SELECT ${reportSql(PATH_NAMES)}`);
