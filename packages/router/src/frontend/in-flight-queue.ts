@@ -28,7 +28,6 @@ import { commitNotReplicatedError } from '../errors.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { RESULT_TYPE_CHANGED_FRAME } from '../requests/prepare.ts';
-import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
 import {
   EXPORT_BYTES,
@@ -77,7 +76,7 @@ export interface InFlightObserver {
   onResponseComplete(entry: InFlightRequest, status: TransactionStatus): void;
   /** The ReadyForQuery has been queued for the client, so more requests may be sent. */
   onReadyForQueryForwarded(entry: InFlightRequest, status: TransactionStatus): void;
-  /** A replica rejected a request that the primary may accept. Returns null if the client should get the error. */
+  /** A replica has failed a request that can still be retried. Returns null if the client should get the error. */
   onReplicaRefusal(entry: InFlightRequest, cause: ErrorFields): AttemptOutcome | null;
   /** A replica's response is discarded for a retry; see `leadingPortal` and `withholdsRows` of `InFlightRequest`. */
   onRowLimitExceeded(entry: InFlightRequest): AttemptOutcome;
@@ -270,7 +269,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     entry.failed = true;
     if (entry.willRetry || entry.replacementError !== null) return;
     const mayRetry = entry.withheldMessages !== null && !entry.request.progress.isOutOfAttempts;
-    if (entry.connection.role === 'replica' && mayRetry && isReplicaSpecificError(fields)) {
+    if (entry.connection.role === 'replica' && mayRetry) {
       const outcome = this.#observer.onReplicaRefusal(entry, fields);
       if (outcome !== null) return this.markForRetry(outcome);
     }

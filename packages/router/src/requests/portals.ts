@@ -90,6 +90,7 @@ export function beginsByEndingUnnamedPortal({ messages }: ClientRequest): boolea
   return first !== undefined && (first.type === FrontendMessageType.query || bindsUnnamedPortal(first));
 }
 
+export const bindsNamedPortal = (message: ClientMessage): boolean => isBind(message) && namesPortal(message);
 export const bindsUnnamedPortal = (message: ClientMessage): boolean => isBind(message) && !namesPortal(message);
 
 const usesPortal = (message: ClientMessage): boolean =>

@@ -25,6 +25,8 @@ import {
   customSettingNamesDefinedBy,
   readsSequenceState,
 } from '../requests/description/statements.ts';
+import { bindsNamedPortal } from '../requests/portals.ts';
+import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
 import { listSettingsSetByCode } from '../requests/send-request.ts';
 import {
@@ -107,7 +109,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const description = describeRequest(request);
     const isSettled = description.soleEffect !== null && state.status === 'I' && !state.settings.needsReadBack;
     const names = entry.failed
-      ? customSettingNamesDefinedBy(bindSettingNames(getAttemptedSessionEffects(entry), request))
+      ? customSettingNamesDefinedBy(bindSettingNames(getAttemptedSessionEffects(entry, state.status), request))
       : description.checkout.definedSettingNames;
     for (const name of names) {
       connection.record({ kind: 'settings-defined', names: [name] });
@@ -265,8 +267,18 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#loop.processQueue();
   }
 
-  onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): AttemptOutcome | null {
-    const { state, snapshots } = this.#components;
+  onReplicaRefusal(
+    { request, connection, bindCompleteCount }: InFlightRequest,
+    cause: ErrorFields,
+  ): AttemptOutcome | null {
+    const { context, state, snapshots } = this.#components;
+    // A Bind that meets a data exception leaves its portal behind, and no replay repeats a leading read.
+    const leavesPortal =
+      bindCompleteCount === 0 && cause.code.startsWith('22') && request.messages.some(bindsNamedPortal);
+    const hasPrimary = context.topologyTracker.topology.primary.kind === 'open';
+    if (leavesPortal && hasPrimary && state.opensCursorsOnPrimary && state.classifyRead(request) !== null)
+      return { kind: 'needs-primary', reason: routeReason('transaction-portal') };
+    if (!isReplicaSpecificError(cause)) return null;
     if (state.hasSnapshotOnReplica && !describeRequest(request).endsTransaction) {
       if (isErrorOfReadOnlyTransaction(cause)) return null;
       // Hot standby lacks a feature, so a retry on a replica would fail too.

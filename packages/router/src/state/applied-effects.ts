@@ -2,6 +2,7 @@
 // when one of the request's statements failed, and which of them are known exactly, without a query for the result.
 
 import { type SessionEffect } from '@understudy/core/sql';
+import { type TransactionStatus } from '@understudy/wire';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { bindSettingNames } from '../requests/description/statements.ts';
@@ -62,14 +63,14 @@ export function getCommittedDiscardEffects({
     : [];
 }
 
-/** Returns the request's effects, except those of statements that the backend certainly did not reach. */
-export function getAttemptedSessionEffects({
-  request,
-  failed,
-  statusBefore,
-  bindCompleteCount,
-  commandCompleteCount,
-}: InFlightRequest): readonly SessionEffect[] {
+/**
+ * Returns the request's effects, except those of statements that the backend certainly did not reach. `statusBefore` is
+ * the actual status, whereas that of a pipelined entry is a prediction.
+ */
+export function getAttemptedSessionEffects(
+  { request, failed, bindCompleteCount, commandCompleteCount }: InFlightRequest,
+  statusBefore: TransactionStatus,
+): readonly SessionEffect[] {
   if (!failed || request.effects.length === 0) return request.effects;
   if (statusBefore === 'E' && commandCompleteCount === 0) return [];
   if (request.kind === 'extended')
