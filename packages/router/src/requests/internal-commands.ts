@@ -24,7 +24,7 @@ export function sendInternalExtendedCommand(command: string, connection: Backend
   connection.exchange(frontend.encodeClose({ kind: 'portal', name: INTERNAL_STATEMENT_NAME }), INTERNAL);
 }
 
-/** An internal command with its leading semicolon. It follows statement `index`, which ends at the byte offset `end`. */
+/** An internal command with its semicolon. It follows statement `index`, which ends at the byte offset `end`. */
 interface Insertion {
   readonly sql: string;
   readonly index: number;
