@@ -1,4 +1,4 @@
-import { chmodSync, existsSync, mkdtempSync, readFileSync, renameSync, rmSync, statSync } from 'node:fs';
+import { chmodSync, existsSync, mkdtempSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -7,6 +7,7 @@ import pg from 'pg';
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest';
 import { freePort } from '../../../../../test/support/free-port.ts';
 import { signalAll } from '../../../../../test/support/freeze.ts';
+import { RELAXED_TIMEOUTS } from '../../../../../test/support/relaxed-timeouts.ts';
 import { until } from '../../../../../test/support/wait.ts';
 import { Archive } from '../../../src/archive/archive.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
@@ -19,6 +20,8 @@ import { loadSettings } from '../../../src/settings/load.ts';
 
 const root = mkdtempSync(join(tmpdir(), 'understudy-test-'));
 chmodSync(root, 0o711);
+const configPath = join(root, 'relaxed.yaml');
+writeFileSync(configPath, JSON.stringify({ failover: RELAXED_TIMEOUTS }));
 afterAll(() => rmSync(root, { recursive: true, force: true }));
 
 let paths: ClusterPaths;
@@ -38,7 +41,7 @@ async function newDirectory(): Promise<void> {
 }
 
 const settings = (change: Record<string, unknown> = {}) =>
-  loadSettings({ flags: { ...flags, ...change }, env: {}, cwd: root, command: 'up', configPath: null });
+  loadSettings({ flags: { ...flags, ...change }, env: {}, cwd: root, command: 'up', configPath });
 
 async function start(): Promise<Supervisor> {
   const supervisor = await startSupervisor(await settings(), paths.root, '0.0.0', {
