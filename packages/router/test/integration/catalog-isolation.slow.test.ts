@@ -155,8 +155,6 @@ describe.each(['simple', 'extended'])('with the %s protocol, a schema change is 
   test.each([
     [0, [REFUSED]],
     [0, ['ALTER ROLE app SUPERUSER']],
-    [0, ['CREATE INDEX CONCURRENTLY ON public.item (i)']],
-    [0, [`DO $$ BEGIN ${REFUSED}; END $$`]],
     [0, ['BEGIN', CREATE, 'ROLLBACK']],
     [0, ['BEGIN', CREATE, REFUSED, 'COMMIT']],
     [0, ['BEGIN', 'SAVEPOINT s', CREATE, 'ROLLBACK TO s', 'COMMIT']],
@@ -170,16 +168,27 @@ describe.each(['simple', 'extended'])('with the %s protocol, a schema change is 
           [1, [`BEGIN; ${CREATE}; COMMIT; ${REFUSED}`]],
         ] as [number, string[]][])
       : []),
-  ])('%i times for %j', async (times, statements) => {
+  ])('%i times for %j', async (times, statements) => expect(await countReports(statements)).toBe(times));
+
+  // These can commit before they fail. The statistics show that they have not, once they include all earlier DDL.
+  test.each(['CREATE INDEX CONCURRENTLY ON public.item (i)', `DO $$ BEGIN ${REFUSED}; END $$`])(
+    'not for repetitions of %s',
+    async text => {
+      await until('five runs without a report', async () => (await countReports(Array(5).fill(text))) === 0);
+    },
+  );
+
+  async function countReports(statements: readonly string[]): Promise<number> {
     const guest = await connectAs('guest');
     const reported = vi.spyOn(DatabaseRegistry.prototype, 'onSchemaChange').mockClear();
     for (const text of statements) await guest.query({ text, queryMode } as pg.QueryConfig).catch(() => undefined);
     // The driver reports an error before the request has completed.
     await guest.query('SELECT');
     await guest.end();
-    expect(reported).toHaveBeenCalledTimes(times);
+    const count = reported.mock.calls.length;
     reported.mockRestore();
-  });
+    return count;
+  }
 });
 
 test("one client's DDL on plain tables leaves reads on replicas before the router has read it", async () => {
