@@ -42,5 +42,6 @@ export function* findScriptResets(
   }
   // No command can be added to a prepared statement, or to a DISCARD ALL.
   if (index === 0 && commands.length === 1) return { commands: [], isComplete: false };
-  return { commands, isComplete: isComplete && step.value };
+  isComplete &&= step.value && commands.every(({ statement }) => statement.kind !== 'unknown');
+  return { commands, isComplete };
 }

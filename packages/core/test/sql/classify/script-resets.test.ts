@@ -18,6 +18,7 @@ it.each([
   ["do 'begin set a to default; end'; reset a", [1], false],
   ["create procedure p() as 'reset a'; call p()", [], false],
   ['discard all', [], false],
+  ['reset in newer syntax; select 1', [0], false],
   [`select 1; ${'reset'.padEnd(39)}a`, [1], true],
   [`select 1; ${'reset'.padEnd(40)}a`, [], false],
 ])('finds the resets of %s', (sql, indexes, isComplete) => expect(find(sql)).toMatchObject({ indexes, isComplete }));
