@@ -40,7 +40,8 @@ export function setup(): () => Promise<void> {
   const directory = mkdtempSync(join(parent, 'ut-'));
   // An interrupted run has no teardown, and its files would go on using memory.
   process.once('exit', () => {
-    for (const { pid } of findProcessesUsing(directory)) kill(pid);
+    // A reaper has yet to remove its network namespaces.
+    for (const { pid, command } of findProcessesUsing(directory)) if (!command.includes('reaper.mjs')) kill(pid);
     rmSync(directory, { recursive: true, force: true, maxRetries: 5 });
   });
   // Holds data directories that are initialized once and copied by many test files.
