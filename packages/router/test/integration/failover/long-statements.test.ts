@@ -109,7 +109,8 @@ test('a statement that has been held, and then queued for that long, is held aga
 
   advanceClock(FAILOVER_OPTIONS.holdTimeoutMs);
   losePrimary(3);
-  await Promise.race([inserting, waitUntilHeld(1)]);
+  // The replay of the rival's transaction is held too.
+  await Promise.race([inserting, waitUntilHeld(2)]);
   fixture.topology.set({ ...topology, term: 3 });
   await rival.query('rollback');
   expect(await inserting).toMatchObject({ rowCount: 1 });
