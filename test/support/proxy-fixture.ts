@@ -1,6 +1,7 @@
 // Starts a primary with replicas and an in-process proxy in front of them. There are no agents: the test sets the
 // topology itself.
 
+import { createConnection } from 'node:net';
 import { DEFAULT_READ_POLICY, type RoutableServer, type Topology } from '@understudy/core/routing';
 import { cloneServer } from '@understudy/postgres/datadir';
 import { ProxyServer } from '@understudy/proxy';
@@ -205,6 +206,14 @@ export async function connectClient(fixture: ProxyFixture, config: pg.ClientConf
   await pgClient.connect();
   fixture.clients.push(pgClient);
   return pgClient;
+}
+
+/** Sends a cancel request with the client's key. */
+export function cancelQuery(client: pg.Client): void {
+  const { processID, secretKey } = client as unknown as { processID: number; secretKey: number };
+  const request = Buffer.alloc(16);
+  for (const [i, word] of [16, 80877102, processID, secretKey].entries()) request.writeInt32BE(word, 4 * i);
+  createConnection(client.port, client.host).end(request).resume();
 }
 
 export const lastRoute = async (pgClient: pg.Client): Promise<string> =>

@@ -168,6 +168,8 @@ export const tooManyPreparedStatementsError = (limit: number, limitBytes: number
     `The router allows ${limit} named statements for each connection, with ${limitBytes} bytes in total.`,
     'Close statements that are no longer needed, or run DEALLOCATE ALL.',
   );
+export const tooManyResetsError = (limit: number): RouterFailure =>
+  error('54000', `a query string may reset startup settings at most ${limit} times`);
 export const messageTooLargeError = (bytes: number, limitBytes: number): RouterFailure =>
   error(
     '54000',

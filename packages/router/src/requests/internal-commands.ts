@@ -69,9 +69,10 @@ export function sendQueryWithInternalCommands(
 
   let [completedInsertions, completedClientStatements] = [0, 0];
   let clientTag: Buffer | null = null;
+  const isUtf8 = connection.parameters.get('client_encoding') === 'UTF8';
   const rewrite = (frame: Buffer): Buffer | null => {
     if (frame[0] === BackendMessageType.errorResponse)
-      return shiftErrorPosition(frame, insertions, completedInsertions);
+      return shiftErrorPosition(frame, isUtf8 ? countInCharacters(insertions, text) : insertions, completedInsertions);
     if (frame[0] !== BackendMessageType.commandComplete) return frame;
     if (clientTag !== null) completedInsertions += 1;
     const tag = clientTag ?? frame;
@@ -98,6 +99,15 @@ function shiftErrorPosition(error: Buffer, insertions: readonly Insertion[], com
     .toString('latin1', FRAME_HEADER_BYTES)
     .replace(/(?<=\0P)\d+/, position => String(insertions.reduce(shift, Number(position))));
   return buildFrame([error.subarray(0, FRAME_HEADER_BYTES), Buffer.from(fields, 'latin1')]);
+}
+
+/** Converts each `end` from bytes of UTF-8 to characters. */
+function countInCharacters(insertions: readonly Insertion[], text: Buffer): Insertion[] {
+  let [at, end] = [0, 0];
+  return insertions.map(insertion => {
+    for (; at < insertion.end; at++) if (text[at]! >> 6 !== 0b10) end++;
+    return { ...insertion, end };
+  });
 }
 
 function buildFrame(parts: readonly Buffer[]): Buffer {

@@ -9,7 +9,9 @@ import {
   findScriptResets,
   getSoleTransactionControl,
   isEndOfTransaction,
+  MAX_RESETS,
   type ParsedQuery,
+  type SessionEffect,
   type SqlClassifier,
   type StatementCacheEntry,
   splitTransactionQuery,
@@ -25,7 +27,13 @@ import {
 import { EMPTY_LIST } from '../backend/deque.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { QueryTextCache } from '../backend/query-text-cache.ts';
-import { messageTooLargeError, tooManyPreparedStatementsError } from '../errors.ts';
+import {
+  messageTooLargeError,
+  queryCanceledError,
+  type RouterFailure,
+  tooManyPreparedStatementsError,
+  tooManyResetsError,
+} from '../errors.ts';
 import { type RouterOptions } from '../options.ts';
 import {
   addSqlTextToRequest,
@@ -94,6 +102,7 @@ export interface RequestReceiver {
    */
   canScanSql(chunk: Buffer, start: number, end: number): boolean;
   usesUtf8(): boolean;
+  resetsStartupSetting(effect: SessionEffect): boolean;
   /** Returns false if a parameter of this user-defined type runs no code that the query's classification lacks. */
   mayParameterTypeAddEffects(typeOid: number, query: ParsedQuery): boolean;
   /** Called when deferred messages may have become processable for a reason other than a completed request. */
@@ -142,6 +151,18 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
 
   get isScanning(): boolean {
     return this.#longText !== null;
+  }
+
+  /** Fails the text that is being scanned, unless a cancel request belongs to an earlier request. */
+  cancelScan(): void {
+    if (this.isScanning && this.#receiver.areEarlierRequestsDone(this.#openRequest))
+      this.#refuseLongText(queryCanceledError());
+  }
+
+  #refuseLongText(error: RouterFailure): void {
+    const refusal = createMessage(REFUSED_MESSAGE_TYPE, error.toErrorResponse());
+    const isQuery = this.#deferredMessages[0]?.type === FrontendMessageType.query;
+    this.#deferredMessages.splice(0, 1, ...(isQuery ? [refusal, SYNC] : [refusal]));
   }
 
   /** True if the deferred messages can be processed now. */
@@ -390,10 +411,14 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
       while (!fingerprinter.advance(SCAN_STEP_BYTES)) await nextTurn();
       if (!fingerprinter.tooLong) return () => this.#classifier.analyzeScanned(fingerprinter);
     }
-    for (const steps = findScriptResets(this.#classifier, sql, SCAN_STEP_BYTES); ; await nextTurn()) {
-      const step = steps.next();
-      if (step.done) return () => this.#classifier.createUnknown('too-long', step.value);
-    }
+    const steps = findScriptResets(this.#classifier, sql, SCAN_STEP_BYTES, effect =>
+      this.#receiver.resetsStartupSetting(effect),
+    );
+    let step = steps.next();
+    for (; !step.done; step = steps.next()) await nextTurn();
+    const resets = step.value ?? undefined;
+    if (resets === undefined) this.#refuseLongText(tooManyResetsError(MAX_RESETS));
+    return () => this.#classifier.createUnknown('too-long', resets);
   }
 
   /** The classifier decodes names as UTF-8, and the router must know the name of a setting to read it back. */

@@ -34,6 +34,7 @@ import { mayFetchFromPortalLater } from '../requests/portals.ts';
 import type { RequestOutcome, SessionStanding } from '../requests/protocol-state.ts';
 import { RequestQueue } from '../requests/request-queue.ts';
 import { RequestReader, type RequestReceiver } from '../requests/request-reader.ts';
+import { findStartupSettingResets } from '../state/resets.ts';
 import type { RouterSettings } from '../state/router-settings.ts';
 import { SessionSettings } from '../state/session-settings.ts';
 import { createSessionState } from '../state/session-state.ts';
@@ -287,6 +288,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return this.#components.client.canScanSql(chunk, start, end);
   }
 
+  resetsStartupSetting(effect: SessionEffect): boolean {
+    return findStartupSettingResets([effect], this.#components.state.settings.startupSettings).size > 0;
+  }
+
   usesUtf8(): boolean {
     return this.#components.client.parameters.get('client_encoding') === 'UTF8';
   }
@@ -443,6 +448,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   async cancel(): Promise<void> {
     const { context, inFlight, queue } = this.#components;
     context.stats.totals.cancels += 1;
+    this.#reader.cancelScan();
     queue.cancelQueryParts();
     (inFlight.head?.request ?? queue.head)?.progress.recordCancel();
     if (this.#dispatcher.cancelRead()) this.resume();

@@ -140,7 +140,7 @@ const mayHideReset = (statement: Statement): boolean =>
   isDoBlock(statement) ||
   (statement.kind === 'unknown' && statement.reason.code !== 'unparsable' && !statement.resets?.isComplete);
 
-const hasSettingCommands = (statement: Statement): boolean =>
+const hasResets = (statement: Statement): boolean =>
   statement.kind === 'unknown' && Boolean(statement.resets?.commands.length);
 
 /** Returns true if the request resets a setting that the session's current role may not be allowed to set again. */
@@ -188,7 +188,7 @@ export function createStartupSettingsRestorer(
 ): InternalCommands | null {
   const mayContinue =
     request.effects.length > 0 && (statusAfter !== 'I' || mayContinueAfterReset(request, startupSettings));
-  if (!mayContinue && !request.statements.some(hasSettingCommands)) return null;
+  if (!mayContinue && !request.statements.some(hasResets)) return null;
   return statement => {
     if (statement.kind !== 'session') return [];
     const setStatements = [...findStartupSettingResets([statement.effect], startupSettings)].map(([name, scope]) =>

@@ -92,6 +92,7 @@ test.each([
       leavesReplica: () => false,
       getStanding: () => 'other',
       usesUtf8: () => true,
+      resetsStartupSetting: () => false,
       canScanSql: () => true,
       nowMs: () => 0,
     },

@@ -1,6 +1,5 @@
 // Reports, exports and slow reads on replicas, beside schema changes, cancels and a replica that stalls.
 
-import { createConnection } from 'node:net';
 import { recordOverdueRead } from '@understudy/core/routing';
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
@@ -8,6 +7,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test,
 import { signalAll } from '../../../../test/support/freeze.ts';
 import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
+  cancelQuery,
   connectClient,
   lastRoute,
   type ProxyFixture,
@@ -56,13 +56,6 @@ const value = async (client: pg.Client, text: string, values?: unknown[]): Promi
   Object.values((await client.query(text, values)).rows[0])[0];
 const serverOf = async (client: pg.Client): Promise<string> => (await lastRoute(client)).slice(0, 2);
 const portOf = (index: number): number => cluster.replicas[index]!.spec.settings.port;
-
-function cancel(client: pg.Client): void {
-  const { processID, secretKey } = client as unknown as { processID: number; secretKey: number };
-  const request = Buffer.alloc(16);
-  for (const [i, word] of [16, 80877102, processID, secretKey].entries()) request.writeInt32BE(word, 4 * i);
-  createConnection(fixture.port).end(request).resume();
-}
 
 async function findOnServers(condition: string, columns: string = 'pid'): Promise<unknown[]> {
   const text = `SELECT ${columns} FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND backend_type IN ('client backend', 'startup') AND ${condition}`;
@@ -288,7 +281,7 @@ describe('a slow read stops on its server', () => {
     const outcome = client.query(PAIRS, [1_000_000]).catch((error: pg.DatabaseError) => error.code);
     await untilServerHas(RUNNING);
     if (ending === 'disconnect') client.connection.stream.destroy();
-    else cancel(client);
+    else cancelQuery(client);
     expect(await outcome).toBe(ending === 'cancel' ? '57014' : undefined);
     await until('the read has stopped', async () => (await findOnServers(RUNNING)).length === 0);
   });
@@ -361,7 +354,7 @@ test('a read that was cancelled on a frozen backend does not run on another serv
   );
   signalAll([Number(pid)], 'SIGSTOP');
   try {
-    cancel(client);
+    cancelQuery(client);
     expect(await outcome).toBe('57014');
   } finally {
     signalAll([Number(pid)], 'SIGCONT');

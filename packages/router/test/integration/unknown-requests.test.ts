@@ -1,8 +1,10 @@
+import { MAX_RESETS } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
+  cancelQuery,
   connectClient,
   type ProxyFixture,
   startExtraProxy,
@@ -161,4 +163,46 @@ test('a statement that changes no definition leaves the catalog in use, and one 
   } finally {
     await own.close();
   }
+});
+
+describe('a text that is too long to analyze', () => {
+  async function beginWithTimeZone(): Promise<pg.Client> {
+    const client = await connectClient(await startExtraProxy(fixture, { maxAnalyzedBytes: 200 }), {
+      options: '-c timezone=Asia/Tokyo',
+    });
+    await client.query("BEGIN; INSERT INTO lines VALUES ('')");
+    return client;
+  }
+
+  test.each([
+    ['many other settings', 'SET a.b = 1;'.repeat(1_001)],
+    ['a very long string', `SELECT length('${'x'.repeat(17 * 2 ** 20)}');`],
+    ['the most resets that are allowed', 'RESET timezone;'.repeat(MAX_RESETS - 1)],
+  ])('resets a setting to its startup value after %s', async (_, before) => {
+    const client = await beginWithTimeZone();
+    const results = [await client.query(`${before} RESET timezone; SHOW timezone`)].flat();
+    expect(results.at(-1)!.rows).toEqual([{ TimeZone: 'Asia/Tokyo' }]);
+  });
+
+  test('is refused if it has too many resets of startup settings', async () => {
+    const client = await beginWithTimeZone();
+    await expect(client.query('RESET timezone;'.repeat(MAX_RESETS + 1))).rejects.toMatchObject({ code: '54000' });
+    await expect(client.query('SELECT 1')).rejects.toMatchObject({ code: '25P02' });
+  });
+
+  test.each(['simple', 'extended'])('can be cancelled during its scan (%s protocol)', async queryMode => {
+    const client = await beginWithTimeZone();
+    // The scan takes a turn of the event loop for each SET, and the cancel request only a few.
+    const query = { text: 'SET a.b = 1;'.repeat(900), queryMode };
+    const result = client.query(query);
+    cancelQuery(client);
+    await expect(result).rejects.toMatchObject({ code: '57014' });
+    await expect(client.query('SELECT 1')).rejects.toMatchObject({ code: '25P02' });
+  });
+
+  test('has the position of a syntax error in characters', async () => {
+    const before = `SELECT '${'é'.repeat(200)}'; RESET ALL; `;
+    const client = await beginWithTimeZone();
+    await expect(client.query(`${before}SELEC`)).rejects.toMatchObject({ position: String(before.length + 1) });
+  });
 });

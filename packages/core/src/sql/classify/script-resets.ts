@@ -2,46 +2,46 @@
 
 import { analyzeFunctionSource } from '../catalog/function-source.ts';
 import { splitStatements } from '../rewrite/statement-ends.ts';
-import type { LocatedStatement, ScriptResets } from '../statement/parsed-query.ts';
+import type { LocatedStatement, ScriptResets, SessionEffect } from '../statement/parsed-query.ts';
 import { type SqlToken, tokenizeSqlWithSpans } from '../syntax/tokenizer.ts';
 import type { SqlClassifier } from './classifier.ts';
 
-export const MAX_SETTING_COMMANDS = 1_000;
-export const MAX_TOKEN_BYTES: number = 16 * 1024 * 1024;
+export const MAX_RESETS = 10_000;
 
 function isCodeThatMayReset({ kind, text }: SqlToken): boolean {
   const code = kind === 'string' && analyzeFunctionSource(text, 'plpgsql');
   return code && (code.sideEffects === 'unknown' || code.resetSettingNames.size > 0);
 }
 
-/** Pauses after about `stepBytes` of work, and analyzes no statement that is longer than that. */
+/**
+ * Finds the SET, RESET and DISCARD statements that `isWanted` selects. Returns null if there are more than `MAX_RESETS`.
+ * Pauses after about `stepBytes` of work, and analyzes no statement that is longer than that.
+ */
 export function* findScriptResets(
   classifier: SqlClassifier,
   sql: Uint8Array,
   stepBytes: number,
-): Generator<void, ScriptResets> {
+  isWanted: (effect: SessionEffect) => boolean,
+): Generator<void, ScriptResets | null> {
   const commands: LocatedStatement[] = [];
-  const steps = splitStatements(sql, stepBytes, MAX_TOKEN_BYTES);
-  let [index, isComplete, step] = [-1, true, steps.next()];
-  for (; !step.done; step = steps.next()) {
-    for (const { keyword, start, end } of step.value) {
+  let [index, isComplete] = [-1, true];
+  for (const spans of splitStatements(sql, stepBytes)) {
+    for (const { keyword, start, end } of spans) {
       index += 1;
       const mayHaveCode = keyword === 'do' || keyword === 'create';
       if (!mayHaveCode && !['set', 'reset', 'discard'].includes(keyword)) continue;
-      if (end - start > stepBytes || commands.length === MAX_SETTING_COMMANDS) isComplete = false;
+      if (end - start > stepBytes) isComplete = false;
       else if (mayHaveCode) isComplete &&= !tokenizeSqlWithSpans(sql.subarray(start, end)).some(isCodeThatMayReset);
-      else
-        commands.push({
-          statement: classifier.analyze(sql, start, end).classification.parsed.statements[0]!,
-          index,
-          end,
-        });
+      else {
+        const statement = classifier.analyze(sql, start, end).classification.parsed.statements[0]!;
+        isComplete &&= statement.kind !== 'unknown';
+        if (statement.kind === 'session' && isWanted(statement.effect)) commands.push({ statement, index, end });
+        if (commands.length > MAX_RESETS) return null;
+      }
       yield;
     }
     yield;
   }
   // No command can be added to a prepared statement, or to a DISCARD ALL.
-  if (index === 0 && commands.length === 1) return { commands: [], isComplete: false };
-  isComplete &&= step.value && commands.every(({ statement }) => statement.kind !== 'unknown');
-  return { commands, isComplete };
+  return index === 0 && commands.length === 1 ? { commands: [], isComplete: false } : { commands, isComplete };
 }

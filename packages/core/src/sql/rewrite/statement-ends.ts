@@ -8,7 +8,7 @@ import { forEachToken, readToken } from '../syntax/tokenizer.ts';
  * as in the parser.
  */
 export function findStatementEnds(sql: Uint8Array): readonly number[] {
-  return [...splitStatements(sql, Infinity, Infinity)].flat().map(({ end }) => end);
+  return [...splitStatements(sql, Infinity)].flat().map(({ end }) => end);
 }
 
 /** The byte offsets of a statement's tokens, and its first token in lower case if that is a short word. */
@@ -18,15 +18,8 @@ export interface StatementSpan {
   end: number;
 }
 
-/**
- * Yields, for each `stepBytes` of the text, the statements that end there. A token cannot be scanned in steps, so the
- * generator may stop at one that is longer than `maxTokenBytes`. It then returns false.
- */
-export function* splitStatements(
-  sql: Uint8Array,
-  stepBytes: number,
-  maxTokenBytes: number,
-): Generator<StatementSpan[], boolean> {
+/** Yields, for each `stepBytes` of the text, the statements that end there. A step never ends inside a token. */
+export function* splitStatements(sql: Uint8Array, stepBytes: number): Generator<StatementSpan[]> {
   const spans: StatementSpan[] = [];
   let span: StatementSpan | null = null;
   // Semicolons also occur inside a statement: between the parenthesized actions of CREATE RULE, and within BEGIN ATOMIC
@@ -50,11 +43,8 @@ export function* splitStatements(
     }
   };
   for (let at = 0; at < sql.length; ) {
-    const end = Math.min(at + stepBytes + maxTokenBytes, sql.length);
-    at = forEachToken(sql, end, onToken, at, Math.min(at + stepBytes, end));
-    if (at >= end && end < sql.length) return false;
+    at = forEachToken(sql, sql.length, onToken, at, Math.min(at + stepBytes, sql.length));
     yield spans.splice(0);
   }
   if (span !== null) yield [span];
-  return true;
 }

@@ -144,9 +144,9 @@ export type Statement =
   | { readonly kind: 'router'; readonly reason: ClassificationReason; readonly command: RouterCommand }
   | { readonly kind: 'unknown'; readonly reason: ClassificationReason; readonly resets?: ScriptResets | undefined };
 
-/** What is known about a text that is too long to be analyzed. */
+/** The resets in a text that is too long to be analyzed. */
 export interface ScriptResets {
-  /** Its SET, RESET and DISCARD statements. */
+  /** The statements that reset one of the client's startup settings. */
   readonly commands: readonly LocatedStatement[];
   /** False if a further statement, or code within the text, may reset a setting. */
   readonly isComplete: boolean;

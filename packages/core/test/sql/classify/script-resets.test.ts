@@ -1,14 +1,14 @@
 import { expect, it } from 'vitest';
-import { findScriptResets, MAX_SETTING_COMMANDS, MAX_TOKEN_BYTES, SqlClassifier } from '../../../src/sql/index.ts';
+import { findScriptResets, SqlClassifier } from '../../../src/sql/index.ts';
 import { loadParser } from '../parser.ts';
 
 const classifier = new SqlClassifier({ parser: await loadParser() });
 
 function find(sql: string) {
-  const steps = findScriptResets(classifier, Buffer.from(sql), 40);
+  const steps = findScriptResets(classifier, Buffer.from(sql), 40, () => true);
   for (let pauses = 0; ; pauses++) {
     const { done, value } = steps.next();
-    if (done) return { indexes: value.commands.map(({ index }) => index), isComplete: value.isComplete, pauses };
+    if (done) return { indexes: value?.commands.map(({ index }) => index), isComplete: value?.isComplete, pauses };
   }
 }
 
@@ -18,16 +18,9 @@ it.each([
   ["do 'begin set a to default; end'; reset a", [1], false],
   ["create procedure p() as 'reset a'; call p()", [], false],
   ['discard all', [], false],
-  ['reset in newer syntax; select 1', [0], false],
+  ['reset in newer syntax; select 1', [], false],
   [`select 1; ${'reset'.padEnd(39)}a`, [1], true],
   [`select 1; ${'reset'.padEnd(40)}a`, [], false],
 ])('finds the resets of %s', (sql, indexes, isComplete) => expect(find(sql)).toMatchObject({ indexes, isComplete }));
-
-it.each([0, 100])('knows whether it has found all, %i beyond each limit', excess => {
-  expect(find('reset a;'.repeat(MAX_SETTING_COMMANDS + excess)).isComplete).toBe(excess === 0);
-  expect(find(`select '${'x'.repeat(MAX_TOKEN_BYTES + excess)}'${'; select 1'.repeat(9)}`).isComplete).toBe(
-    excess === 0,
-  );
-});
 
 it('pauses after each step', () => expect(find('select 1; '.repeat(40)).pauses).toBe(10));
