@@ -155,3 +155,10 @@ it.each([
   const view = buildView({ self: 'n2', state, reports: members, silentMs });
   expect(decideElectionIfPrimaryFailed(view, state.rule!, NOW_MS)).toHaveLength(count);
 });
+
+it('forgets a failure when every machine has completed that step, but keeps the reason for a failed rollback', () => {
+  const failed = failUpgradeStep(upgraded, 'no space');
+  expect(completeUpgradeStep(failed, ['n1']).upgrade?.failure?.why).toBe('no space');
+  expect(completeUpgradeStep(failed, ALL).upgrade?.failure).toBeUndefined();
+  expect(completeUpgradeStep(failUpgradeStep(rollBack, 'no space'), ALL).upgrade?.failure?.why).toBe('no space');
+});
