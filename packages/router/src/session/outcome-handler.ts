@@ -267,18 +267,17 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#loop.processQueue();
   }
 
-  onReplicaRefusal(
-    { request, connection, bindCompleteCount }: InFlightRequest,
-    cause: ErrorFields,
-  ): AttemptOutcome | null {
+  onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): AttemptOutcome | null {
     const { context, state, snapshots } = this.#components;
-    // A Bind that meets a data exception leaves its portal behind, and no replay repeats a leading read.
-    const leavesPortal =
-      bindCompleteCount === 0 && cause.code.startsWith('22') && request.messages.some(bindsNamedPortal);
-    const hasPrimary = context.topologyTracker.topology.primary.kind === 'open';
-    if (leavesPortal && hasPrimary && state.opensCursorsOnPrimary && state.classifyRead(request) !== null)
-      return { kind: 'needs-primary', reason: routeReason('transaction-portal') };
-    if (!isReplicaSpecificError(cause)) return null;
+    if (!isReplicaSpecificError(cause)) {
+      // An error skips the Close of a portal, and no replay repeats a leading read. Classes 53 to 58, such as a timeout
+      // or a cancel, must not make the read run again.
+      const leavesPortal = !cause.code.startsWith('5') && request.messages.some(bindsNamedPortal);
+      const hasPrimary = context.topologyTracker.topology.primary.kind === 'open';
+      return leavesPortal && hasPrimary && state.opensCursorsOnPrimary && state.classifyRead(request) !== null
+        ? { kind: 'needs-primary', reason: routeReason('transaction-portal') }
+        : null;
+    }
     if (state.hasSnapshotOnReplica && !describeRequest(request).endsTransaction) {
       if (isErrorOfReadOnlyTransaction(cause)) return null;
       // Hot standby lacks a feature, so a retry on a replica would fail too.
