@@ -71,7 +71,7 @@ export function sendQueryWithInternalCommands(
   let clientTag: Buffer | null = null;
   const isUtf8 = connection.parameters.get('client_encoding') === 'UTF8';
   const rewrite = (frame: Buffer): Buffer | null => {
-    if (frame[0] === BackendMessageType.errorResponse)
+    if (frame[0] === BackendMessageType.errorResponse && frame.includes('\0P', FRAME_HEADER_BYTES))
       return shiftErrorPosition(frame, isUtf8 ? countInCharacters(insertions, text) : insertions, completedInsertions);
     if (frame[0] !== BackendMessageType.commandComplete) return frame;
     if (clientTag !== null) completedInsertions += 1;

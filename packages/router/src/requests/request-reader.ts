@@ -102,13 +102,23 @@ export interface RequestReceiver {
    */
   canScanSql(chunk: Buffer, start: number, end: number): boolean;
   usesUtf8(): boolean;
-  resetsStartupSetting(effect: SessionEffect): boolean;
+  /** Returns how many of the client's startup settings the effect resets. */
+  countStartupResets(effect: SessionEffect): number;
   /** Returns false if a parameter of this user-defined type runs no code that the query's classification lacks. */
   mayParameterTypeAddEffects(typeOid: number, query: ParsedQuery): boolean;
   /** Called when deferred messages may have become processable for a reason other than a completed request. */
   resume(): void;
   nowMs(): number;
 }
+
+/** The scan of the long text in the first deferred message. It ends with one of these fields. */
+interface LongTextScan {
+  analyze?: () => AnalyzedText;
+  error?: RouterFailure;
+}
+
+/** Like `REFUSED_MESSAGE_TYPE`, for a message that ends its request. */
+const REFUSED_QUERY_TYPE = -2;
 
 /** A message whose names are being resolved. */
 type MessageDraft = { -readonly [K in keyof ClientMessage]: ClientMessage[K] };
@@ -124,8 +134,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   readonly #classifier: SqlClassifier;
   readonly #textCache: QueryTextCache;
   readonly #limits: ReaderLimits;
-  /** The scan of the long text in the first deferred message. It has `analyze` once it has ended. */
-  #longText: { analyze?: () => AnalyzedText } | null = null;
+  #longText: LongTextScan | null = null;
   readonly #statementNames = new PreparedStatementNames();
   readonly #portals = new PortalNames();
   #state: ProtocolState = 'idle';
@@ -153,16 +162,17 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     return this.#longText !== null;
   }
 
-  /** Fails the text that is being scanned, unless a cancel request belongs to an earlier request. */
-  cancelScan(): void {
-    if (this.isScanning && this.#receiver.areEarlierRequestsDone(this.#openRequest))
-      this.#refuseLongText(queryCanceledError());
+  /** True if a scan delays the request that a server would be running now. */
+  get isRunningScan(): boolean {
+    return this.isScanning && this.#receiver.areEarlierRequestsDone(this.#openRequest);
   }
 
-  #refuseLongText(error: RouterFailure): void {
-    const refusal = createMessage(REFUSED_MESSAGE_TYPE, error.toErrorResponse());
-    const isQuery = this.#deferredMessages[0]?.type === FrontendMessageType.query;
-    this.#deferredMessages.splice(0, 1, ...(isQuery ? [refusal, SYNC] : [refusal]));
+  /** Stops the scan of a long text, if there is one, and fails its request. */
+  cancelScan(): void {
+    if (this.#longText === null || this.#longText.analyze) return;
+    this.#longText.error = queryCanceledError();
+    this.#openRequest?.progress.recordCancel();
+    this.#openRequest?.progress.recordPossiblyMissedCancel();
   }
 
   /** True if the deferred messages can be processed now. */
@@ -212,15 +222,23 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
         return void this.#advance(message, 'copy-end');
       case FrontendMessageType.terminate:
         return this.#receiver.onTerminate();
-      case REFUSED_MESSAGE_TYPE: {
-        const request = this.#advance(message, 'statement');
-        // A later Bind must not run the unnamed statement that the refused message may have been meant to replace.
-        if (request !== null) this.#removeUnnamedStatement(request);
-        return this.#addUnknownSql(request, message);
-      }
+      case REFUSED_QUERY_TYPE:
+        return this.#refuse(message.chunk, 'query');
+      case REFUSED_MESSAGE_TYPE:
+        return this.#refuse(message.chunk, 'statement');
       default:
         throw new ProtocolError(`invalid frontend message type ${message.type}`);
     }
+  }
+
+  /** Handles a message by failing it with this ErrorResponse. `name` is the statement that it may have replaced. */
+  #refuse(error: Buffer, messageClass: 'query' | 'statement', name = ''): void {
+    const refusal = createMessage(REFUSED_MESSAGE_TYPE, error);
+    const request = this.#advance(refusal, messageClass);
+    if (request === null) return;
+    if (name === '') this.#removeUnnamedStatement(request);
+    if (messageClass === 'query') this.#addUnknownSql(appendMessage(request, refusal), SYNC);
+    else this.#addUnknownSql(request, refusal);
   }
 
   /** Defers the message that is being handled, and all later ones, until `isUnblocked` returns true. */
@@ -343,8 +361,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     const endsRequest = type === FrontendMessageType.query || type === FrontendMessageType.functionCall;
     if (!endsRequest && type !== FrontendMessageType.parse && type !== FrontendMessageType.bind) return false;
     const error = messageTooLargeError(bytes, limitBytes).toErrorResponse();
-    this.onFrame(REFUSED_MESSAGE_TYPE, error, 0, error.length);
-    if (endsRequest) this.onFrame(FrontendMessageType.sync, frontend.SYNC, 0, frontend.SYNC.length);
+    this.onFrame(endsRequest ? REFUSED_QUERY_TYPE : REFUSED_MESSAGE_TYPE, error, 0, error.length);
     return true;
   }
 
@@ -397,28 +414,31 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     if (!this.#receiver.canScanSql(chunk, start, end)) return this.#classifier.createUnknown('read-otherwise');
     if (end - start <= Math.min(SCAN_STEP_BYTES, this.#limits.maxAnalyzedBytes)) return null;
     if (this.#longText?.analyze) return this.#longText.analyze();
-    const scan = (this.#longText = {});
-    this.#deferUntil(
-      this.#scanInSteps(chunk.subarray(start, end)).then(analyze => void Object.assign(scan, { analyze })),
-    );
+    this.#longText = {};
+    this.#deferUntil(this.#runScan(this.#longText, chunk.subarray(start, end)));
     return null;
   }
 
-  async #scanInSteps(sql: Buffer): Promise<() => AnalyzedText> {
+  async #runScan(scan: LongTextScan, sql: Buffer): Promise<void> {
+    for (const steps = this.#scanInSteps(sql); !scan.error; await nextTurn()) {
+      const step = steps.next();
+      if (step.done) return void Object.assign(scan, step.value);
+    }
+  }
+
+  *#scanInSteps(sql: Buffer): Generator<void, LongTextScan> {
     if (sql.length <= this.#limits.maxAnalyzedBytes) {
       const fingerprinter = new Fingerprinter();
       fingerprinter.begin(sql, 0, sql.length);
-      while (!fingerprinter.advance(SCAN_STEP_BYTES)) await nextTurn();
-      if (!fingerprinter.tooLong) return () => this.#classifier.analyzeScanned(fingerprinter);
+      while (!fingerprinter.advance(SCAN_STEP_BYTES)) yield;
+      if (!fingerprinter.tooLong) return { analyze: () => this.#classifier.analyzeScanned(fingerprinter) };
     }
-    const steps = findScriptResets(this.#classifier, sql, SCAN_STEP_BYTES, effect =>
-      this.#receiver.resetsStartupSetting(effect),
+    const resets = yield* findScriptResets(this.#classifier, sql, SCAN_STEP_BYTES, effect =>
+      this.#receiver.countStartupResets(effect),
     );
-    let step = steps.next();
-    for (; !step.done; step = steps.next()) await nextTurn();
-    const resets = step.value ?? undefined;
-    if (resets === undefined) this.#refuseLongText(tooManyResetsError(MAX_RESETS));
-    return () => this.#classifier.createUnknown('too-long', resets);
+    if (resets === null) return { error: tooManyResetsError(MAX_RESETS) };
+    if (resets.soleCommand) return { analyze: () => this.#classifier.analyze(resets.soleCommand!) };
+    return { analyze: () => this.#classifier.createUnknown('too-long', resets) };
   }
 
   /** The classifier decodes names as UTF-8, and the router must know the name of a setting to read it back. */
@@ -433,6 +453,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     const { chunk, start, end } = message;
     if (chunk[end - 1] !== 0 || end - start <= FRAME_HEADER_BYTES)
       throw new ProtocolError('a Query message has no end');
+    if (this.#longText?.error) return this.#refuse(this.#longText.error.toErrorResponse(), 'query');
     const { parserReplacement } = this.#classifier;
     let analyzed = this.#analyzeIfUnusual(chunk, start + FRAME_HEADER_BYTES, end - 1);
     if (this.hasDeferredMessages) return;
@@ -517,6 +538,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     const nameEnd = start + FRAME_HEADER_BYTES + name.length;
     const textEnd = Uint8Array.prototype.indexOf.call(chunk, 0, nameEnd + 1);
     if (textEnd < 0 || textEnd >= end) throw new ProtocolError('a Parse message has no end');
+    if (this.#longText?.error) return this.#refuse(this.#longText.error.toErrorResponse(), 'statement', name);
     if (name !== '') {
       // Earlier requests may close statements. Waiting also slows down a client that reads no responses.
       const isAtLimit =
@@ -524,8 +546,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
       if (this.#mustWaitForName(name) || (isAtLimit && this.#mustWaitForEarlierRequests())) return;
       if (this.#exceedsStatementLimit(name, end - start)) {
         const error = tooManyPreparedStatementsError(MAX_STATEMENTS, MAX_STATEMENT_BYTES).toErrorResponse();
-        const refusal = createMessage(REFUSED_MESSAGE_TYPE, error);
-        return this.#addUnknownSql(this.#advance(refusal, 'statement'), refusal);
+        return this.#refuse(error, 'statement', name);
       }
     }
     const { parserReplacement } = this.#classifier;

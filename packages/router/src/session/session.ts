@@ -4,7 +4,7 @@
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { describeRouteReason, recordDuration } from '@understudy/core/routing';
-import type { ParsedQuery, StatementCacheEntry } from '@understudy/core/sql';
+import type { ParsedQuery, SessionEffect, StatementCacheEntry } from '@understudy/core/sql';
 import { backend, FrameScanner, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
@@ -288,8 +288,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return this.#components.client.canScanSql(chunk, start, end);
   }
 
-  resetsStartupSetting(effect: SessionEffect): boolean {
-    return findStartupSettingResets([effect], this.#components.state.settings.startupSettings).size > 0;
+  countStartupResets(effect: SessionEffect): number {
+    return findStartupSettingResets([effect], this.#components.state.settings.startupSettings).size;
   }
 
   usesUtf8(): boolean {
@@ -448,7 +448,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   async cancel(): Promise<void> {
     const { context, inFlight, queue } = this.#components;
     context.stats.totals.cancels += 1;
-    this.#reader.cancelScan();
+    if (this.#reader.isRunningScan) this.#reader.cancelScan();
     queue.cancelQueryParts();
     (inFlight.head?.request ?? queue.head)?.progress.recordCancel();
     if (this.#dispatcher.cancelRead()) this.resume();
@@ -482,6 +482,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#components.client.flush();
     this.#socket.end();
     this.#waiter.cancel();
+    this.#reader.cancelScan();
     this.#dispatcher.end();
     this.#components.snapshots.release();
     this.#components.earlyBegin.end();

@@ -38,7 +38,7 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
     getStanding: () => 'other',
     onTerminate: () => undefined,
     usesUtf8: () => true,
-    resetsStartupSetting: () => false,
+    countStartupResets: () => 0,
     canScanSql: () => true,
     resume: () => undefined,
     nowMs: () => 0,

@@ -92,7 +92,7 @@ test.each([
       leavesReplica: () => false,
       getStanding: () => 'other',
       usesUtf8: () => true,
-      resetsStartupSetting: () => false,
+      countStartupResets: () => 0,
       canScanSql: () => true,
       nowMs: () => 0,
     },

@@ -200,6 +200,23 @@ describe('a text that is too long to analyze', () => {
     await expect(client.query('SELECT 1')).rejects.toMatchObject({ code: '25P02' });
   });
 
+  test.each([
+    ['skipped after an error', [frontend.encodeParse('', 'SELEC')]],
+    [
+      'preceded by a statement that has not been sent',
+      [frontend.encodeParse('', 'SELECT pg_sleep(1000)'), frontend.encodeBind('', ''), frontend.encodeExecute()],
+    ],
+  ])('gives its batch one error if it is cancelled and %s', async (_, before) => {
+    const { port } = await startExtraProxy(fixture, { maxAnalyzedBytes: 200 });
+    const client = await WireClient.login(port, 'postgres', CREDENTIALS.superuser);
+    client.send(...before, frontend.encodeQuery('SET a.b = 1;'.repeat(900)), frontend.SYNC);
+    await client.cancel();
+    expect((await client.untilReady()).map(message => formatWireMessage(message)[0])).toEqual(['E', 'Z']);
+    client.send(frontend.encodeQuery('SELECT 41 + 1'));
+    expect((await client.untilReady()).map(formatWireMessage).join()).toContain('42');
+    await client.end();
+  });
+
   test('has the position of a syntax error in characters', async () => {
     const before = `SELECT '${'é'.repeat(200)}'; RESET ALL; `;
     const client = await beginWithTimeZone();

@@ -14,17 +14,19 @@ function isCodeThatMayReset({ kind, text }: SqlToken): boolean {
 }
 
 /**
- * Finds the SET, RESET and DISCARD statements that `isWanted` selects. Returns null if there are more than `MAX_RESETS`.
- * Pauses after about `stepBytes` of work, and analyzes no statement that is longer than that.
+ * Finds the SET, RESET and DISCARD statements for which `countResets` is positive. Returns null if the counts add up to
+ * more than `MAX_RESETS`. Pauses after about `stepBytes` of work, and analyzes no longer statement.
+ * `soleCommand` is set if the text has only one such statement and comments, and can therefore be analyzed after all.
  */
 export function* findScriptResets(
   classifier: SqlClassifier,
   sql: Uint8Array,
   stepBytes: number,
-  isWanted: (effect: SessionEffect) => boolean,
-): Generator<void, ScriptResets | null> {
+  countResets: (effect: SessionEffect) => number,
+): Generator<void, (ScriptResets & { readonly soleCommand: Uint8Array | null }) | null> {
   const commands: LocatedStatement[] = [];
-  let [index, isComplete] = [-1, true];
+  let first: Uint8Array | null = null;
+  let [index, total, isComplete] = [-1, 0, true];
   for (const spans of splitStatements(sql, stepBytes)) {
     for (const { keyword, start, end } of spans) {
       index += 1;
@@ -35,13 +37,15 @@ export function* findScriptResets(
       else {
         const statement = classifier.analyze(sql, start, end).classification.parsed.statements[0]!;
         isComplete &&= statement.kind !== 'unknown';
-        if (statement.kind === 'session' && isWanted(statement.effect)) commands.push({ statement, index, end });
-        if (commands.length > MAX_RESETS) return null;
+        const count = statement.kind === 'session' ? countResets(statement.effect) : 0;
+        total += count;
+        if (total > MAX_RESETS) return null;
+        if (count > 0) commands.push({ statement, index, end });
+        if (count > 0 && index === 0) first = sql.subarray(start, end);
       }
       yield;
     }
     yield;
   }
-  // No command can be added to a prepared statement, or to a DISCARD ALL.
-  return index === 0 && commands.length === 1 ? { commands: [], isComplete: false } : { commands, isComplete };
+  return { commands, isComplete, soleCommand: index === 0 ? first : null };
 }

@@ -5,7 +5,7 @@ import { loadParser } from '../parser.ts';
 const classifier = new SqlClassifier({ parser: await loadParser() });
 
 function find(sql: string) {
-  const steps = findScriptResets(classifier, Buffer.from(sql), 40, () => true);
+  const steps = findScriptResets(classifier, Buffer.from(sql), 40, () => 1);
   for (let pauses = 0; ; pauses++) {
     const { done, value } = steps.next();
     if (done) return { indexes: value?.commands.map(({ index }) => index), isComplete: value?.isComplete, pauses };
@@ -17,7 +17,6 @@ it.each([
   ["do 'begin perform 1; end'; reset a", [1], true],
   ["do 'begin set a to default; end'; reset a", [1], false],
   ["create procedure p() as 'reset a'; call p()", [], false],
-  ['discard all', [], false],
   ['reset in newer syntax; select 1', [], false],
   [`select 1; ${'reset'.padEnd(39)}a`, [1], true],
   [`select 1; ${'reset'.padEnd(40)}a`, [], false],
