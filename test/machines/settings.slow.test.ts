@@ -43,13 +43,13 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip'))('settings on several machines',
     );
     expect(settingsWarning).toMatch(/On n3: whenAlone .*config set whenAlone block.*priority waits for a restart/);
     expectSuccess(await machines.command(0, 'config', 'set', 'whenAlone', 'block'));
-    const { members, settingsWarning: remaining } = await machines.whenHealthy();
+    const { members, primary, settingsWarning: remaining } = await machines.whenHealthy();
     expect(remaining).not.toContain('whenAlone');
 
     for (const { id, role } of members) if (role !== 'primary') machines.lose(machines.addressOf(id));
     await machines.whenStatus('writes block', ({ alarms }) => alarms.some(({ code }) => code === 'writes-blocked'));
-    const primary = members.findIndex(({ role }) => role === 'primary');
-    expectSuccess(await machines.command(primary, 'config', 'set', 'whenAlone', 'continue'));
+    const survivor = machines.members.indexOf(machines.addressOf(primary!));
+    expectSuccess(await machines.command(survivor, 'config', 'set', 'whenAlone', 'continue'));
     await query(0, 'create table alone ()');
   });
 });
