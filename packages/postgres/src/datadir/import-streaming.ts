@@ -17,7 +17,7 @@ import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { readWalEndFromFiles } from '../formats/wal-reader.ts';
 import { readLogSize, readLogTail } from '../instance/log-file.ts';
-import { type Postmaster, spawnPostmaster } from '../instance/postmaster.ts';
+import { type Postmaster, spawnPostmaster, waitForExit } from '../instance/postmaster.ts';
 import { isShutdownCheckpointLastRecord } from '../instance/standby-source.ts';
 
 /**
@@ -308,5 +308,5 @@ export async function shutDownPostmaster(postmaster: Postmaster): Promise<void> 
   trySignal(postmaster.pid, 'SIGINT');
   if (!(await waitWhileProgressing(postmaster.pid, postmaster.exited, SHUTDOWN_TIMEOUT_MS)))
     trySignal(postmaster.pid, 'SIGQUIT');
-  await postmaster.exited;
+  await waitForExit(postmaster);
 }

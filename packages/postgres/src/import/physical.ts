@@ -18,7 +18,7 @@ import { restoreAsNewClusterStatements } from '../datadir/restore.ts';
 import { retainWal } from '../datadir/wal-retention.ts';
 import { stagingDirectoryPath } from '../formats/layout.ts';
 import { createScramVerifier } from '../instance/managed-roles.ts';
-import { attachToPostmaster, findPostmaster } from '../instance/postmaster.ts';
+import { attachToPostmaster, findPostmaster, waitForExit } from '../instance/postmaster.ts';
 import { runSingleUser } from '../instance/single-user.ts';
 import { withLocalServer } from './local-server.ts';
 import { queryColumn, runStatements } from './logical/catalog.ts';
@@ -183,5 +183,5 @@ async function stopLeftoverPostmaster(directory: string): Promise<void> {
   const postmaster = await findPostmaster(directory);
   if (postmaster === null) return;
   process.kill(postmaster.pid, 'SIGQUIT');
-  await attachToPostmaster(postmaster).exited;
+  await waitForExit(attachToPostmaster(postmaster));
 }

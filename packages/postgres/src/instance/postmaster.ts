@@ -36,12 +36,19 @@ export interface PostmasterExit {
 /** A handle to one postmaster process. */
 export interface Postmaster {
   readonly pid: number;
-  /** Resolves when the process exits. Never rejects. */
+  /** Resolves when the process exits. Never rejects, and does not keep Node.js running; see {@link waitForExit}. */
   readonly exited: Promise<PostmasterExit>;
 }
 
 const EXIT_POLL_MS = 20;
 const CONNECT_TIMEOUT_MS = 2000;
+
+/** Waits for a postmaster that was told to exit at once. Node.js keeps running meanwhile, even without other work. */
+export async function waitForExit({ exited }: Postmaster): Promise<void> {
+  const keepAlive = setInterval(() => undefined, 60_000);
+  await exited;
+  clearInterval(keepAlive);
+}
 
 /**
  * Starts `postgres` directly, without pg_ctl, so that its exit is reported as a child process event. The postmaster

@@ -53,6 +53,7 @@ import {
   type Postmaster,
   type PostmasterExit,
   spawnPostmaster,
+  waitForExit,
 } from './postmaster.ts';
 import { type PromotionResult, promoteServer, waitForPromotion } from './promote.ts';
 import {
@@ -346,7 +347,7 @@ export class PostgresServer {
    */
   async fence(): Promise<number> {
     const killed = await fenceServer(this.spec.paths.dataDirectory, FENCE_TIMEOUT_MS);
-    await this.#postmaster?.exited;
+    if (this.#postmaster) await waitForExit(this.#postmaster);
     return killed;
   }
 

@@ -1,7 +1,7 @@
 import { execFileSync } from 'node:child_process';
 import { lstat, readFile, rm, stat } from 'node:fs/promises';
 import { listServerProcesses } from '@understudy/os';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { signalAll } from '../../../../test/support/freeze.ts';
 import {
   availableProviders,
@@ -13,6 +13,7 @@ import {
   startPrimary,
   type TestMember,
 } from '../../../../test/support/postgres-fixture.ts';
+import { run } from '../../../../test/support/program.ts';
 import { has } from '../../../../test/support/requirements.ts';
 import { until } from '../../../../test/support/wait.ts';
 import { type Credentials, deriveAgentLogin } from '../../src/client/credentials.ts';
@@ -355,3 +356,20 @@ describe.each(availableProviders())('a single server from the %s provider', kind
 function openSockets(): number {
   return process.getActiveResourcesInfo().filter(name => name === 'TCPSocketWrap').length;
 }
+
+test('a program without other work continues after it has fenced a server', async () => {
+  const sandbox = await createSandbox('embedded');
+  onTestFinished(() => sandbox.close());
+  const member = await sandbox.member('n1');
+  await startPrimary(member);
+  // The exit is noticed by a timer, which the program slows down so that the fence has to wait for it.
+  const program = `const { PostgresServer } = await import('${new URL('../../src/instance/server.ts', import.meta.url)}');
+    const { setInterval } = globalThis;
+    globalThis.setInterval = callback => setInterval(callback, 2000);
+    const server = new PostgresServer(${JSON.stringify(member.spec)}, () => undefined);
+    await server.attachIfRunning();
+    await server.fence();
+    console.log('fenced');`;
+  const flags = ['--import', 'tsx', '--conditions=source', '--input-type=module'];
+  expect(await run(process.execPath, [...flags, '-e', program])).toMatchObject({ code: 0, stdout: 'fenced\n' });
+});
