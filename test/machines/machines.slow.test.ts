@@ -37,7 +37,7 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'psql', 'cc', 'as', 'ld', 'postg
     it('every member reports the same status, and any member accepts an operation', async () => {
       const status = await machines.whenHealthy();
       const [from, to] = [primaryOf(status).id, status.members.find(m => m.role === 'replica')!.id];
-      const queried = status.members.findIndex(m => m.id !== from && m.id !== to);
+      const queried = ['n1', 'n2', 'n3'].findIndex(id => id !== from && id !== to);
       const outcome = await machines.command(queried, 'switchover', '--to', to);
       expect(outcome).toMatchObject({ code: 0 });
       for (const member of [0, 1, 2]) {
