@@ -36,11 +36,14 @@ const CAUGHT_BY: Readonly<Record<string, readonly string[]>> = {
  */
 const FIRST_SEED: Readonly<Record<string, number>> = {
   'a single vote wins an election': 66,
-  'a smaller cohort is stored without a barrier': 169,
-  'the lease uses the wall clock': 3230,
-  'LSNs are compared across timelines': 785,
-  'a half-cloned member is electable': 919,
-  'synchronous_standby_names changes while a store write is unresolved': 2047,
+  'rules before the current one are ignored': 66,
+  'a smaller cohort is stored without a barrier': 915,
+  'the receive LSN is used as the end of WAL after a restart': 66,
+  'the lease uses the wall clock': 5750,
+  'LSNs are compared across timelines': 805,
+  'a half-cloned member is electable': 1009,
+  'synchronous_standby_names changes while a store write is unresolved': 4256,
+  'the XID boundary is taken after the promotion': 699,
   'initdb runs whenever no member has reported data': 133,
 };
 
