@@ -37,9 +37,13 @@ describe.runIf(has('etcd'))('a cluster whose etcd', () => {
   const restartProxy = async (): Promise<void> => {
     await stopProxy();
     proxy = spawn(process.execPath, [UNDERSTUDY_BIN, 'proxy', '--config', join(directory, 'proxy.yaml')], {
-      stdio: 'ignore',
+      stdio: ['ignore', 'ignore', 'pipe'],
     });
-    await until('a write through the proxy', () => query(proxyPort, 'insert into notes values (1)').catch(() => null));
+    let [log, lastError] = ['', ''];
+    proxy.stderr!.on('data', text => (log += text));
+    const write = () =>
+      query(proxyPort, 'insert into notes values (1)').catch(error => void (lastError = String(error)));
+    await until('a write through the proxy', write, undefined, () => `${lastError}\n${log}`);
   };
   const signalEtcd = (signal: NodeJS.Signals): Promise<unknown> => Promise.all([0, 1].map(i => etcd.signal(i, signal)));
   const startEtcd = (): void => [0, 1].forEach(i => etcd.startNode(i));
