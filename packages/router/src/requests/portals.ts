@@ -90,7 +90,8 @@ export function beginsByEndingUnnamedPortal({ messages }: ClientRequest): boolea
   return first !== undefined && (first.type === FrontendMessageType.query || bindsUnnamedPortal(first));
 }
 
-export const bindsNamedPortal = (message: ClientMessage): boolean => isBind(message) && namesPortal(message);
+export const closesPortal = ({ type, targetsPortal }: ClientMessage): boolean =>
+  type === FrontendMessageType.close && targetsPortal;
 export const bindsUnnamedPortal = (message: ClientMessage): boolean => isBind(message) && !namesPortal(message);
 
 const usesPortal = (message: ClientMessage): boolean =>

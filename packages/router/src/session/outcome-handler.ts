@@ -25,7 +25,7 @@ import {
   customSettingNamesDefinedBy,
   readsSequenceState,
 } from '../requests/description/statements.ts';
-import { bindsNamedPortal } from '../requests/portals.ts';
+import { closesPortal } from '../requests/portals.ts';
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import type { AttemptOutcome } from '../requests/request-progress.ts';
 import { listSettingsSetByCode } from '../requests/send-request.ts';
@@ -272,7 +272,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (!isReplicaSpecificError(cause)) {
       // An error skips the Close of a portal, and no replay repeats a leading read. Classes 53 to 58, such as a timeout
       // or a cancel, must not make the read run again.
-      const leavesPortal = !cause.code.startsWith('5') && request.messages.some(bindsNamedPortal);
+      const leavesPortal = !cause.code.startsWith('5') && request.messages.some(closesPortal);
       const hasPrimary = context.topologyTracker.topology.primary.kind === 'open';
       return leavesPortal && hasPrimary && state.opensCursorsOnPrimary && state.classifyRead(request) !== null
         ? { kind: 'needs-primary', reason: routeReason('transaction-portal') }
