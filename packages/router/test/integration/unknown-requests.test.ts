@@ -184,6 +184,12 @@ describe('a text that is too long to analyze', () => {
     expect(results.at(-1)!.rows).toEqual([{ TimeZone: 'Asia/Tokyo' }]);
   });
 
+  test('resets a setting to its startup value with a long comment inside the statement', async () => {
+    const client = await beginWithTimeZone();
+    const results = [await client.query(`RESET /* ${'x'.repeat(100_000)} */ timezone; SHOW timezone`)].flat();
+    expect(results.at(-1)!.rows).toEqual([{ TimeZone: 'Asia/Tokyo' }]);
+  });
+
   test('is refused if it has too many resets of startup settings', async () => {
     const client = await beginWithTimeZone();
     await expect(client.query('RESET timezone;'.repeat(MAX_RESETS + 1))).rejects.toMatchObject({ code: '54000' });

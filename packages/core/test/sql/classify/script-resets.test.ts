@@ -19,7 +19,10 @@ it.each([
   ["create procedure p() as 'reset a'; call p()", [], false],
   ['reset in newer syntax; select 1', [], false],
   [`select 1; ${'reset'.padEnd(39)}a`, [1], true],
-  [`select 1; ${'reset'.padEnd(40)}a`, [], false],
+  [`select 1; ${'reset'.padEnd(40)}a`, [1], true],
+  [`set/*${'-'.repeat(40)}*/a.b --\n to default; select 1`, [0], true],
+  [`select 1; reset  ${'a'.repeat(34)}`, [1], true],
+  [`select 1; reset  ${'a'.repeat(35)}`, [], false],
 ])('finds the resets of %s', (sql, indexes, isComplete) => expect(find(sql)).toMatchObject({ indexes, isComplete }));
 
 it('pauses after each step', () => expect(find('select 1; '.repeat(40)).pauses).toBe(10));
