@@ -163,7 +163,7 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
   }
 
   /** True if a scan delays the request that a server would be running now. */
-  get isRunningScan(): boolean {
+  get isScanCancelable(): boolean {
     return this.isScanning && this.#receiver.areEarlierRequestsDone(this.#openRequest);
   }
 

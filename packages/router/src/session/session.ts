@@ -448,7 +448,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   async cancel(): Promise<void> {
     const { context, inFlight, queue } = this.#components;
     context.stats.totals.cancels += 1;
-    if (this.#reader.isRunningScan) this.#reader.cancelScan();
+    if (this.#reader.isScanCancelable) this.#reader.cancelScan();
     queue.cancelQueryParts();
     (inFlight.head?.request ?? queue.head)?.progress.recordCancel();
     if (this.#dispatcher.cancelRead()) this.resume();
