@@ -498,7 +498,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
     if (entry === undefined) return !hasState;
     if (entry.responseStarted || entry.hasCompletedStatement || closedAtMs - entry.sentAtMs >= LONG_READ_THRESHOLD_MS)
       return false;
-    return from.isAwaitingFirstResponse || !hasState || (from.role === 'replica' && entry.statusBefore === 'I');
+    return from.isAwaitingFirstResponse || !hasState;
   }
 
   getUnfinishedWork(on: BackendConnection): UnfinishedWork | null {

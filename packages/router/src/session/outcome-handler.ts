@@ -382,12 +382,9 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
   hasStateOn(connection: BackendConnection): boolean {
     const { state, backends } = this.#components;
-    return (
-      state.status !== 'I' ||
-      state.transaction?.connection === connection ||
-      state.pins.hasState ||
-      backends.user.connectionSharing === 'dedicated'
-    );
+    // The client's own status says nothing, because its BEGIN may not have reached this backend.
+    if (connection.status !== 'I') return true;
+    return connection.role === 'primary' && (state.pins.hasState || backends.user.connectionSharing === 'dedicated');
   }
 
   hasCustomSetting(name: string): boolean {

@@ -10,9 +10,11 @@ import { CREDENTIALS, sql, type TestMember } from '../../../../../test/support/p
 import { connectClient, testProxyOptions } from '../../../../../test/support/proxy-fixture.ts';
 import { byTier } from '../../../../../test/support/tier.ts';
 import { until } from '../../../../../test/support/wait.ts';
+import { stopInSystemCall } from '../../../../../test/twin/stop-process.ts';
 import type { BackendConnectOptions } from '../../../src/backend/connect-options.ts';
 import { isServerStillRunning } from '../../../src/backend/ping.ts';
 import {
+  blockCatalogRefresh,
   FAILOVER_OPTIONS,
   fixture,
   openTransaction,
@@ -34,6 +36,8 @@ async function connectTo(member: TestMember): Promise<pg.Client> {
 
 const terminate = (marker: string): string =>
   `SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE query = 'select ''${marker}'' from t'`;
+
+const POOLED = 'FROM pg_stat_activity WHERE usename = user AND state IS NOT NULL AND pid <> pg_backend_pid()';
 
 /** Returns the PID of the backend that waits for a lock. */
 const waitForBlockedLogin = (admin: pg.Client): Promise<number> =>
@@ -81,6 +85,56 @@ test('a restart right after the termination of one session closes no other sessi
   await server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
   await other.query('insert into t values (1)');
   expect((await other.query('commit')).command).toBe('COMMIT');
+});
+
+// With log messages, the router applies the client's settings in an exchange of their own, before the request.
+test.each(['notice', 'log'])(
+  'a transaction survives the checkout of a backend that was terminated while idle (client_min_messages = %s)',
+  async level => {
+    await fixture.proxy.reload(testProxyOptions({ ...FAILOVER_OPTIONS, poolSize: 1 }));
+    const c = await connectClient(fixture, { options: `-c client_min_messages=${level}` });
+    const other = await connectClient(fixture);
+    await waitForCatalog(other);
+    await other.query('insert into t values (0)');
+    await c.query('begin');
+    const admin = await connectTo(fixture.primary);
+    const pids = (await admin.query(`SELECT pid ${POOLED}`)).rows.map(({ pid }) => pid as number);
+    await Promise.all(pids.map(stopInSystemCall));
+    await admin.query(`SELECT pg_terminate_backend(pid) ${POOLED}`);
+
+    const inserted = c.query('insert into t values (1)');
+    await until('the request waits for its backend', async () => {
+      const { rows } = await other.query('SHOW understudy.pools');
+      return rows.some(({ role, connections, idle }) => role === 'primary' && idle !== connections);
+    }).finally(() => {
+      for (const pid of pids) process.kill(pid, 'SIGCONT');
+    });
+    await inserted;
+    await c.query('commit');
+    expect((await admin.query('table t')).rows).toEqual([{ i: 0 }, { i: 1 }]);
+  },
+);
+
+test('a transaction that begins after the termination of a backend that its session held without state survives', async () => {
+  const c = await connectClient(fixture);
+  await waitForCatalog(c);
+  const resumeCatalog = await blockCatalogRefresh();
+  // The session keeps its backend until the router has read this definition.
+  await c.query('create view v as select');
+  await c.query('table v');
+  expect((await c.query('SHOW understudy.clients')).rows).toMatchObject([
+    { pinned_by: 'definitions that the router is reading' },
+  ]);
+  const admin = await connectTo(fixture.primary);
+  await admin.query(`BEGIN; LOCK pg_db_role_setting; SELECT pg_terminate_backend(pid) ${POOLED}`);
+  await waitForBlockedLogin(admin);
+
+  await c.query('begin');
+  const set = c.query("set local work_mem = '5MB'");
+  await admin.query('COMMIT');
+  resumeCatalog();
+  await set;
+  expect((await c.query('show work_mem')).rows).toEqual([{ work_mem: '5MB' }]);
 });
 
 test('sessions that are terminated together cause one ping of their server, and one login for each database', {
