@@ -67,7 +67,8 @@ export default defineConfig({
         timeoutMs: 240_000,
       }),
       project('e2e-serial', SERIAL, { exclude: [TOOLS], timeoutMs: 240_000, isSerial: true }),
-      project('long', ['test/long/*.test.ts'], { timeoutMs: 600_000 }),
+      // One guide's machines occupy two cores, and they detect failures with the product's own timeouts.
+      project('long', ['test/long/*.test.ts'], { timeoutMs: 600_000, isSerial: true }),
     ],
   },
 });
