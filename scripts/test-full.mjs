@@ -54,8 +54,8 @@ function runProject(project, journal, env) {
   const before = readVerdicts();
   const remaining = files.filter(file => !before.has(file)).map(file => resolve(file));
   const command = ['vitest', 'run', '--project', project, '--reporter=./scripts/test-journal.mjs', ...remaining];
-  // Only the exit status tells of an unhandled error or a leaked process.
-  const isClean = remaining.length === 0 || run(command, { ...env, TEST_JOURNAL: journal });
+  // Only the exit status tells of a leaked process, or of an error that belongs to no file.
+  const isClean = remaining.length === 0 || run(command, { ...env, TEST_JOURNAL: journal, TEST_REQUIREMENTS: 'all' });
   const after = readVerdicts();
   return isClean && files.length > 0 && files.every(file => after.get(file));
 }

@@ -26,6 +26,11 @@ export default class JournalReporter {
   #isInterrupted = false;
   #finished = 0;
   #total = 0;
+  #vitest;
+
+  onInit(vitest) {
+    this.#vitest = vitest;
+  }
 
   onTestRunStart(specifications) {
     this.#total = specifications.length;
@@ -42,9 +47,13 @@ export default class JournalReporter {
         `${title}: ${stack.includes(message) ? stack : message}\n${diff}`.trim(),
       );
     const { collectDuration, duration } = module.diagnostic();
+    // Vitest reports these at the end of a run, which an interrupted run does not reach.
+    const unhandled = this.#vitest.state
+      .getUnhandledErrors()
+      .filter(error => error.VITEST_TEST_PATH === module.moduleId);
     const result = {
       name: relative('.', module.moduleId),
-      isOk: module.ok(),
+      isOk: module.ok() && unhandled.length === 0,
       seconds: Math.round((collectDuration + duration) / 1000),
       passed: tests('passed').length,
       skipped: tests('skipped').length,
@@ -53,6 +62,7 @@ export default class JournalReporter {
           describe(suite.fullName ?? 'file', suite.errors()),
         ),
         ...tests('failed').flatMap(test => describe(test.fullName, test.result().errors)),
+        ...describe('unhandled', unhandled),
       ],
     };
     appendToJournal(process.env.TEST_JOURNAL, result);

@@ -5,6 +5,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { CpuCap } from '../../../bench/lib/cpu-cap.ts';
 import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
 import { TestCluster } from '../../support/cluster.ts';
+import { reportMissing } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
 
 const CLIENTS = 12;
@@ -16,7 +17,7 @@ function canCapCpu(): boolean {
     void CpuCap.create('probe', 1).remove();
     return true;
   } catch {
-    return false;
+    return reportMissing(['a cgroup with the cpu controller']);
   }
 }
 
