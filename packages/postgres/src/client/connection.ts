@@ -292,7 +292,7 @@ function createPgClient(
 }
 
 function unresponsiveError({ host, port }: Endpoint, timeoutMs: number): PostgresError {
-  return new PostgresError('server-unresponsive', `${host}:${port} did not answer within ${timeoutMs} ms`);
+  return new PostgresError('server-unresponsive', `${host}:${port} did not answer within ${Math.round(timeoutMs)} ms`);
 }
 
 const NETWORK_ERRORS: ReadonlySet<string> = new Set([
