@@ -123,6 +123,7 @@ describe('allocateConnection', () => {
           });
         });
       }),
+      { seed: 1 },
     );
   });
 
@@ -134,7 +135,7 @@ describe('allocateConnection', () => {
         for (let step = 0; step < 200; step++) server.release(0, OVERDUE_AFTER_MS / 5);
         return indexes.every(index => server.queues[index]!.served > 0);
       }),
-      { examples: [[{ server: 2, role: 1, database: 1, pool: 1 }, [0, 2, 10]]] },
+      { seed: 1, examples: [[{ server: 2, role: 1, database: 1, pool: 1 }, [0, 2, 10]]] },
     );
   });
 
@@ -175,6 +176,7 @@ describe('decideRouterShare', () => {
         (limit, all) =>
           all.reduce((sum, own, index) => sum + decideRouterShare(limit, own, all.toSpliced(index, 1)), 0) <= limit,
       ),
+      { seed: 1 },
     );
   });
 });

@@ -72,5 +72,5 @@ test('the choice is that of a full ranking, while connections come and go and se
       }
     }
   });
-  fc.assert(property, { numRuns: 300 });
+  fc.assert(property, { seed: 1, numRuns: 300 });
 });

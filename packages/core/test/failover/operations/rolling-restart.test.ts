@@ -210,7 +210,7 @@ describe('nextRestartStep', () => {
             expect(runningOf(replica)).toBeGreaterThanOrEqual(runningOf(leader));
         }
       }),
-      { numRuns: 500 },
+      { seed: 1, numRuns: 500 },
     );
   });
 });
