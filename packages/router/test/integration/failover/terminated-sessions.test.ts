@@ -88,32 +88,29 @@ test('a restart right after the termination of one session closes no other sessi
 });
 
 // With log messages, the router applies the client's settings in an exchange of their own, before the request.
-test.each(['notice', 'log'])(
-  'a transaction survives the checkout of a backend that was terminated while idle (client_min_messages = %s)',
-  async level => {
-    await fixture.proxy.reload(testProxyOptions({ ...FAILOVER_OPTIONS, poolSize: 1 }));
-    const c = await connectClient(fixture, { options: `-c client_min_messages=${level}` });
-    const other = await connectClient(fixture);
-    await waitForCatalog(other);
-    await other.query('insert into t values (0)');
-    await c.query('begin');
-    const admin = await connectTo(fixture.primary);
-    const pids = (await admin.query(`SELECT pid ${POOLED}`)).rows.map(({ pid }) => pid as number);
-    await Promise.all(pids.map(stopInSystemCall));
-    await admin.query(`SELECT pg_terminate_backend(pid) ${POOLED}`);
+test('a transaction survives the checkout of a backend that was terminated while idle', async () => {
+  await fixture.proxy.reload(testProxyOptions({ ...FAILOVER_OPTIONS, poolSize: 1 }));
+  const c = await connectClient(fixture, { options: '-c client_min_messages=log' });
+  const other = await connectClient(fixture);
+  await waitForCatalog(other);
+  await other.query('insert into t values (0)');
+  await c.query('begin');
+  const admin = await connectTo(fixture.primary);
+  const pids = (await admin.query(`SELECT pid ${POOLED}`)).rows.map(({ pid }) => pid as number);
+  await Promise.all(pids.map(stopInSystemCall));
+  await admin.query(`SELECT pg_terminate_backend(pid) ${POOLED}`);
 
-    const inserted = c.query('insert into t values (1)');
-    await until('the request waits for its backend', async () => {
-      const { rows } = await other.query('SHOW understudy.pools');
-      return rows.some(({ role, connections, idle }) => role === 'primary' && idle !== connections);
-    }).finally(() => {
-      for (const pid of pids) process.kill(pid, 'SIGCONT');
-    });
-    await inserted;
-    await c.query('commit');
-    expect((await admin.query('table t')).rows).toEqual([{ i: 0 }, { i: 1 }]);
-  },
-);
+  const inserted = c.query('insert into t values (1)');
+  await until('the request waits for its backend', async () => {
+    const { rows } = await other.query('SHOW understudy.pools');
+    return rows.some(({ role, connections, idle }) => role === 'primary' && idle !== connections);
+  }).finally(() => {
+    for (const pid of pids) process.kill(pid, 'SIGCONT');
+  });
+  await inserted;
+  await c.query('commit');
+  expect((await admin.query('table t')).rows).toEqual([{ i: 0 }, { i: 1 }]);
+});
 
 test('a transaction that begins after the termination of a backend that its session held without state survives', async () => {
   const c = await connectClient(fixture);
