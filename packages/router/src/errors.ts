@@ -7,27 +7,42 @@ import { type ErrorFields, encodeErrorResponse } from '@understudy/wire';
 export class RouterFailure extends Error {
   override readonly name = 'RouterFailure';
   readonly fields: ErrorFields;
+  /** `statement` means that one plain server would have raised the error too. */
+  readonly origin: 'statement' | 'router';
 
-  constructor(fields: ErrorFields) {
+  constructor(fields: ErrorFields, origin: RouterFailure['origin'] = 'statement') {
     super(fields.message);
     this.fields = fields;
+    this.origin = origin;
   }
 
   toErrorResponse(): Buffer {
-    return encodeErrorResponse(this.fields);
+    const message = encodeErrorResponse(this.fields);
+    failuresByMessage.set(message, this);
+    return message;
+  }
+
+  /** Returns the failure whose {@link toErrorResponse} has made the buffer, or null for a server's message. */
+  static fromErrorResponse(message: Buffer): RouterFailure | null {
+    return failuresByMessage.get(message) ?? null;
   }
 }
+
+const failuresByMessage = new WeakMap<Buffer, RouterFailure>();
 
 const fatal = (code: string, message: string, hint?: string): RouterFailure =>
   new RouterFailure({ severity: 'FATAL', code, message, ...(hint === undefined ? {} : { hint }) });
 const error = (code: string, message: string, detail?: string, hint?: string): RouterFailure =>
-  new RouterFailure({
-    severity: 'ERROR',
-    code,
-    message,
-    ...(detail === undefined ? {} : { detail }),
-    ...(hint === undefined ? {} : { hint }),
-  });
+  new RouterFailure(
+    {
+      severity: 'ERROR',
+      code,
+      message,
+      ...(detail === undefined ? {} : { detail }),
+      ...(hint === undefined ? {} : { hint }),
+    },
+    'router',
+  );
 
 export const wrongPasswordError = (user: string): RouterFailure =>
   fatal('28P01', `password authentication failed for user "${user}"`);
@@ -147,14 +162,17 @@ export function poolQueueTimeoutError(
 }
 /** The error is `FATAL` if the session has the state already. */
 export const tooManyPinsError = (severity: 'ERROR' | 'FATAL', role: string): RouterFailure =>
-  new RouterFailure({
-    severity,
-    code: '53300',
-    message: `too many sessions of role "${role}" keep a server connection`,
-    detail:
-      'Session state such as LISTEN, an advisory lock or a temporary table needs a connection of its own, and the remaining ones are reserved for the clients of other roles.',
-    hint: 'Use fewer such sessions, or raise proxy.maxServerConnections or proxy.databaseConnections. SHOW understudy.clients lists them with their reasons.',
-  });
+  new RouterFailure(
+    {
+      severity,
+      code: '53300',
+      message: `too many sessions of role "${role}" keep a server connection`,
+      detail:
+        'Session state such as LISTEN, an advisory lock or a temporary table needs a connection of its own, and the remaining ones are reserved for the clients of other roles.',
+      hint: 'Use fewer such sessions, or raise proxy.maxServerConnections or proxy.databaseConnections. SHOW understudy.clients lists them with their reasons.',
+    },
+    'router',
+  );
 export const connectionReclaimedError = (): RouterFailure =>
   fatal(
     '53300',
@@ -177,7 +195,8 @@ export const messageTooLargeError = (bytes: number, limitBytes: number): RouterF
     `The router accepts messages of up to ${limitBytes} bytes.`,
     'Split the statement, or use COPY.',
   );
-export const queryCanceledError = (): RouterFailure => error('57014', 'canceling statement due to user request');
+export const queryCanceledError = (): RouterFailure =>
+  new RouterFailure({ severity: 'ERROR', code: '57014', message: 'canceling statement due to user request' });
 
 /**
  * A server was lost, and the transaction that was open on it certainly did not commit. `reason` explains why the
@@ -260,7 +279,11 @@ export const replayConflictError = (member: string, reason: string): RouterFailu
     'Run it again. With /* understudy:primary */ it runs on the primary, where it is never cancelled.',
   );
 export const inFailedTransactionError = (): RouterFailure =>
-  error('25P02', 'current transaction is aborted, commands ignored until end of transaction block');
+  new RouterFailure({
+    severity: 'ERROR',
+    code: '25P02',
+    message: 'current transaction is aborted, commands ignored until end of transaction block',
+  });
 /** A `SET` or `SHOW understudy.…` was sent in the same request as other statements. */
 export const routerCommandNotAloneError = (): RouterFailure =>
   error(

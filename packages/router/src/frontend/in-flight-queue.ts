@@ -24,7 +24,7 @@ import {
   restoreClientStatementNamesInNotice,
 } from '../backend/prepared-statements.ts';
 import { sameBytes } from '../backend/statement-description.ts';
-import { commitNotReplicatedError } from '../errors.ts';
+import { commitNotReplicatedError, RouterFailure } from '../errors.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { RESULT_TYPE_CHANGED_FRAME } from '../requests/prepare.ts';
@@ -295,6 +295,7 @@ export class InFlightQueue extends Deque<InFlightRequest> implements BackendConn
       this.#observer.onSessionEnded();
       return;
     }
+    entry.refusal = RouterFailure.fromErrorResponse(chunk);
     entry.hasRunNothing = hasFailedInParseAnalysis(entry, fields);
     if (wasConvertedToExtendedProtocol(entry)) dropRowDescriptionOfFailedWrite(entry);
     this.#sendWithheld(entry);

@@ -2,7 +2,7 @@
 // - `SET understudy.…` and `SHOW understudy.…` (router commands)
 // - transaction control, such as BEGIN and COMMIT, while the transaction is on no server
 // - commands that concern only state in the router, such as DEALLOCATE
-// - requests that arrive after the session's transaction was lost with its connection
+// - requests that arrive after the router has failed the session's transaction
 // - requests that the router fails with an error of its own
 
 import { type TransactionStatus } from '@understudy/wire';
@@ -69,14 +69,18 @@ export class LocalResponder {
     }
     // Handle BEGIN before reporting lost session state. Drivers do not wait for the response to BEGIN, so if BEGIN
     // failed, the statements pipelined behind it would run in autocommit mode.
-    if (isDeferredTransactionControl(this.#state, request)) {
+    const isIntercepted = this.#state.interceptsRequest(request);
+    if (
+      (!isIntercepted || this.#state.transactionFailure === null) &&
+      isDeferredTransactionControl(this.#state, request)
+    ) {
       this.#runTransactionControl(request);
       return null;
     }
-    if (this.#state.hasUnresolvedLoss) {
-      const { failure, status } = this.#state.respondAfterLoss(request);
+    if (isIntercepted) {
+      const failure = this.#state.respondAfterFailure(request);
       if (failure === null) this.sendResults(request, [encodeCommandTag('ROLLBACK')]);
-      else this.sendError(request, failure, status);
+      else this.sendError(request, failure, this.#state.status);
       return null;
     }
     const { sessionFloors, options } = this.#context;
@@ -172,9 +176,11 @@ export class LocalResponder {
       status !== 'I' && request.complete && request.progress.sentMessageCount === 0
         ? getCommitOrRollback(request)
         : null;
-    this.#state.markRequestRejected(request);
-    if (endKind === 'rollback' || (endKind === 'commit' && status === 'E')) return void this.respond(request);
-    if (endKind === 'commit') this.#state.markFailureReported('I');
+    if (endKind === 'rollback' || (endKind === 'commit' && status === 'E')) {
+      this.#state.dropTransaction('E');
+      return void this.respond(request);
+    }
+    this.#state.markRequestRejected(request, failure);
     this.sendError(request, failure, this.#state.status);
   }
 
@@ -188,7 +194,7 @@ export class LocalResponder {
     status: TransactionStatus,
     backendParameters: ReportedParameters | null = null,
   ): void {
-    this.#state.recordErrorSent(status);
+    this.#state.recordErrorSent(status, failure);
     this.#client.add(failure.toErrorResponse());
     if (backendParameters !== null) this.#client.syncParameters(backendParameters);
     this.sendReadyForQuery(request, status);

@@ -54,6 +54,7 @@ export class RequestWaiter {
     const { head } = this.#components.queue;
     if (head !== undefined && error instanceof StatementRefused)
       this.failStatement(head, new RouterFailure(error.fields));
+    else if (head !== undefined && error instanceof RouterFailure) this.failStatement(head, error);
     else if (head !== undefined) {
       head.progress.recordAttempt({ kind: 'no-connection' });
       if (head.progress.isOutOfConnectAttempts) this.fail(head, noServerAvailableError(error.message));

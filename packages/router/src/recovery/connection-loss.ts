@@ -11,7 +11,7 @@ import {
 } from '@understudy/core/recovery';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SessionEnded } from '../backend/errors.ts';
-import { type RouterFailure } from '../errors.ts';
+import { type RouterFailure, serverLostRollbackError } from '../errors.ts';
 import { COMMIT_TAG } from '../frontend/in-flight-queue.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { type ClientRequest } from '../requests/client-request.ts';
@@ -71,7 +71,7 @@ export function recoverFromConnectionLoss(components: Components, loop: SessionL
       if (lost.length > 0) context.stats.countRetry('lost');
       return requeueWithDoubts(components, loss, decision.doubts);
     case 'check-commit-status':
-      state.recordConnectionLost(from, true);
+      state.recordConnectionLost(from);
       return requeueWithDoubts(components, loss, decision.doubts);
     case 'abandon': {
       const isUnknown = decision.requests.some(each => each.kind === 'fail' && each.error === 'outcome-unknown');
@@ -80,8 +80,11 @@ export function recoverFromConnectionLoss(components: Components, loop: SessionL
         if (hasLostCommit(loss)) state.pins.recordTransactionEnd('unknown');
         state.pins.revertUncommittedChannels();
       }
-      state.recordConnectionLost(from, lost.length > 0, decision.reason, loss.cancellation);
+      state.recordConnectionLost(from);
       if (lost.length > 0) retryOrFail(components, loss, decision.requests);
+      // If no request has reported the loss, the next one does.
+      if (state.transaction?.connection === from)
+        state.abandonTransaction(loss.cancellation ?? serverLostRollbackError(decision.reason));
       return;
     }
     default:
@@ -142,17 +145,16 @@ function retryOrFail(
   lost.forEach((entry, i) => {
     const { request, replacementError, statusAfter } = entry;
     const decision = decisions[i] as Retry | RecoveryFailure;
-    if (decision.kind === 'fail')
-      return responder.sendError(
-        request,
-        cancellation ?? replacementError ?? toRouterFailure(decision),
-        entry.isStandalone ? state.markStatementFailed() : statusAfter === 'I' ? 'I' : 'E',
-      );
+    if (decision.kind === 'fail') {
+      const failure = cancellation ?? replacementError ?? toRouterFailure(decision);
+      // The transaction of a standalone read was not on the lost connection.
+      if (entry.isStandalone) state.markStatementFailed();
+      else state.markRequestLost(request, failure, statusAfter === 'I' ? 'I' : 'E');
+      return responder.sendError(request, failure, state.status);
+    }
     markForRecovery(entry, 'none', i === 0);
     toRetry.push(request);
   });
-  // The transaction of a standalone read was not on the lost connection.
-  if (lost[0]?.isStandalone !== true) state.markFailureReported(state.status);
   if (toRetry.length === 0) return;
   context.stats.countRetry('lost');
   queue.requeue(toRetry);

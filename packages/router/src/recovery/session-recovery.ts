@@ -68,6 +68,7 @@ export class SessionRecovery {
     // A request of the client starts the replay just as well.
     if (recovery.kind === 'replay-trigger' && (queue.size > 1 || !mustRetakeLocks(state))) return 'dispatched';
     if (request.progress.sentMessageCount > 0 || request.progress.isSkipped) return null;
+    if (state.transactionFailure !== null && inFlight.size === 0) state.prepareRollbackOnServer(request);
     const { transaction } = state;
     const isTransactionLost = transaction?.place.kind === 'lost' && !state.hasUnresolvedLoss;
     const result = isTransactionLost ? this.#decideWithoutServer(request, transaction) : null;
@@ -108,7 +109,7 @@ export class SessionRecovery {
     }
     if (decision.kind !== 'end') return null;
     if (decision.outcome === 'commit') state.forgetTransactionWork();
-    else if (state.status === 'E') state.markFailureReported('E');
+    else if (state.status === 'E') state.dropTransaction('E');
     else if (!isDeferredTransactionControl(state, request))
       state.abandonTransaction(serverLostRollbackError('its client rolled it back'));
     return null;

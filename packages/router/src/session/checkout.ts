@@ -76,7 +76,8 @@ export class SessionCheckout {
   /**
    * Starts the next step that an idle connection needs before it can run the request. Returns null if the connection is
    * ready. Otherwise the caller must dispatch the request again afterwards, because the session may then have another
-   * connection or none. Rejects with `StatementRefused` if the server refuses the step.
+   * connection or none. Rejects with `StatementRefused` if the server refuses the step, and with `RouterFailure` if no
+   * step can make the connection ready.
    */
   prepare(plan: RequestPlan, connection: BackendConnection): Promise<void> | null {
     const { state, catalog } = this.#components;
@@ -111,7 +112,7 @@ export class SessionCheckout {
     if (decision.kind === 'replace') return this.#giveBack(connection);
     if (decision.kind === 'refuse')
       return this.#components.responder.abortBackendTransaction(request).then(() => {
-        throw new StatementRefused(leftoverOfOtherClientError(decision.leftover).fields);
+        throw leftoverOfOtherClientError(decision.leftover);
       });
     // A rollback would undo a change of settings unnoticed, and a preamble would commit the transaction.
     if (connection.hasEarlyBegin && ['apply-settings', 'reset-settings'].includes(decision.step.kind))

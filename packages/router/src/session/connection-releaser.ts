@@ -57,6 +57,12 @@ export class ConnectionReleaser implements ReclaimableSession {
     const last = inFlight.last;
     if (last !== undefined) return last.statusAfter === 'I' && backends.mustYieldConnection(last.connection);
     const { primary, replica } = backends;
+    // A pipelined request must not run in the transaction that the router has just dropped.
+    const held = primary?.status === 'I' ? replica : (primary ?? replica);
+    if (state.transaction === null && held !== null && held.status !== 'I') {
+      this.#auditor.rollBackAbandonedTransaction(held);
+      return true;
+    }
     const endsHold =
       primary !== null && state.status === 'I' && state.sequenceHold.mustYield && mayRenewSequenceHold(next);
     if (endsHold) state.sequenceHold.end();

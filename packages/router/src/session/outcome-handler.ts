@@ -121,6 +121,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (sideEffects !== 'nothing') connection.record({ kind: 'untracked-code-ran' });
     if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, sideEffects);
     else if (!entry.isStandalone) this.#onCompletedOnPrimary(entry, description, status, sideEffects);
+    if (entry.refusal !== null) state.recordErrorSent(state.status, entry.refusal);
     if (isSettled && status === 'I' && !entry.failed) this.#applyCustomSetting(entry);
   }
 

@@ -34,6 +34,8 @@ export interface InFlightRequest {
   readonly withheldMessages: readonly MessageRange[] | null;
   /** An error that the client receives instead of the rest of the response. */
   readonly replacementError: RouterFailure | null;
+  /** The response's error, if it stands for a message that the router has refused; see `sendFailingParse`. */
+  readonly refusal: RouterFailure | null;
   /** True if the request will be retried. The response to this attempt is then discarded. */
   readonly willRetry: boolean;
   /** Part of the response has been sent to the client. */
@@ -125,6 +127,7 @@ export function createInFlightRequest(
     statusAfter,
     withheldMessages: mayRetry || withholdsRows || commit !== null ? EMPTY_LIST : null,
     replacementError: null,
+    refusal: null,
     willRetry: false,
     responseStarted: false,
     failed: false,

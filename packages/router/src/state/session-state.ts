@@ -28,12 +28,7 @@ import {
 } from '@understudy/core/sql';
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import {
-  inFailedTransactionError,
-  type RouterFailure,
-  serverLostRollbackError,
-  sessionStateLostError,
-} from '../errors.ts';
+import { type RouterFailure, sessionStateLostError } from '../errors.ts';
 import {
   type ClientRequest,
   getCommitOrRollback,
@@ -47,6 +42,7 @@ import { bindSettingNames } from '../requests/description/statements.ts';
 import { type AsynchronousCommit } from '../requests/pending-commit.ts';
 import { analyzesQuery } from '../requests/prepare.ts';
 import { findPinCountChange, getAppliedSessionEffects } from './applied-effects.ts';
+import { classifyInFailedTransaction, isErrorIgnored } from './failed-transaction.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import { createTransaction, type OpenTransaction, type RecordedRequest } from './open-transaction.ts';
 import { AUDITABLE_PINS, BackendPins } from './pins.ts';
@@ -57,15 +53,6 @@ import type { SessionSettings } from './session-settings.ts';
 import { RouterSettingScopes } from './setting-scopes.ts';
 import { UnloggedDataTracker } from './unlogged-data.ts';
 import { type LeadingRead, updateTransaction } from './update-transaction.ts';
-
-/**
- * The response to the next request after the session's transaction or state was lost with a server. A null `failure`
- * means that the request succeeds as a ROLLBACK, since nothing is left to roll back.
- */
-export interface ResponseAfterConnectionLoss {
-  readonly failure: RouterFailure | null;
-  readonly status: TransactionStatus;
-}
 
 /** Effects, other than settings, that a transaction may leave on its connection. */
 const CONNECTION_BOUND_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<SessionEffect['kind']>([
@@ -132,8 +119,11 @@ class State {
   #lostTransaction: 'unreported' | 'reported' | null = null;
   /** The modes that the next transaction gets if the client ends the lost one with AND CHAIN. */
   #modesAfterLostTransaction: TransactionModes = UNSPECIFIED_TRANSACTION_MODES;
-  /** The error that reports the lost transaction, until the client has received it. */
-  #lostTransactionFailure: RouterFailure | null = null;
+  /**
+   * The error with which the router has failed the client's transaction; see failed-transaction.ts. Unless the
+   * transaction is lost, a rollback to a savepoint clears the error.
+   */
+  transactionFailure: RouterFailure | null = null;
   /**
    * The requests that changed settings since the last read-back. Null if running them again might give other values.
    */
@@ -181,6 +171,7 @@ class State {
   /** The only place that assigns `status` and `transaction`. */
   #enter(status: TransactionStatus, transaction: OpenTransaction | null = this.transaction): void {
     if (status === this.status && transaction === this.transaction) return;
+    if (status === 'I') this.transactionFailure = null;
     this.status = status;
     this.transaction = transaction;
     transaction?.watch(this.#summarize);
@@ -231,8 +222,9 @@ class State {
   }
 
   /** Records the status that the client has received with an error of the router's. */
-  recordErrorSent(status: TransactionStatus): void {
+  recordErrorSent(status: TransactionStatus, failure: RouterFailure): void {
     this.#enter(status);
+    if (status === 'E' && failure.origin === 'router') this.transactionFailure ??= failure;
   }
 
   /** Records that a newer catalog shows a write among the open transaction's reads. */
@@ -446,6 +438,8 @@ class State {
   #applyCompletedRequest(inFlight: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
     const { request, failed } = inFlight;
     const mayHaveRolledBack = failed || this.status === 'E' || describeRequest(request).hasRollback;
+    // In a failed transaction, only a rollback can complete.
+    if (this.status === 'E' && inFlight.hasCompletedStatement) this.transactionFailure = null;
     this.#enter(status, updateTransaction(this, inFlight, status));
     // If the request failed, first apply the statements that completed before the error.
     if (failed)
@@ -470,27 +464,16 @@ class State {
         : null;
   }
 
-  /**
-   * Records the loss of a connection and of the transaction open on it. `hadInFlight` means that requests were in
-   * flight. The errors of those requests then report the loss of the transaction. `reason` explains why the transaction
-   * is not replayed, and `failure` replaces the usual error.
-   */
-  recordConnectionLost(
-    lostConnection: BackendConnection,
-    hadInFlight: boolean,
-    reason: string = '',
-    failure: RouterFailure | null = null,
-  ): void {
+  /** Records the loss of the session state on a connection. */
+  recordConnectionLost(lostConnection: BackendConnection): void {
     if (lostConnection.role === 'primary') this.recordBackendStateLost();
     else this.#isReplicaConnectionDirty = false;
-    if (!hadInFlight && this.transaction?.connection === lostConnection)
-      this.abandonTransaction(failure ?? serverLostRollbackError(reason));
   }
 
-  /** Gives up the open transaction of an idle client. The client's next request fails, unless it is a ROLLBACK. */
+  /** Gives up the open transaction. The client's next requests fail, until one ends the transaction. */
   abandonTransaction(failure: RouterFailure): void {
-    if (this.#lostTransaction !== 'unreported') this.#lostTransactionFailure = failure;
-    this.#lostTransaction = 'unreported';
+    this.transactionFailure ??= failure;
+    this.#lostTransaction ??= 'unreported';
   }
 
   /** What every stage of `decideRecovery` knows about the session. */
@@ -596,15 +579,21 @@ class State {
    * Records that the router rejected a request. As in PostgreSQL, the error fails the transaction that the request
    * belongs to or begins. Otherwise the statements pipelined behind the request would autocommit.
    */
-  markRequestRejected(request: ClientRequest): void {
-    if (this.status !== 'I' || opensTransaction(request)) this.markFailureReported('E');
+  markRequestRejected(request: ClientRequest, failure: RouterFailure): void {
+    if (this.status === 'I' && !opensTransaction(request)) return;
+    const endsTransaction =
+      classifyInFailedTransaction(request) === 'commit' && request.progress.sentMessageCount === 0;
+    this.markRequestLost(request, failure, endsTransaction ? 'I' : 'E');
   }
 
-  /**
-   * Records that the client has been told that a request was lost or rejected, and drops the open transaction. `status`
-   * is the transaction status that the client now assumes.
-   */
-  markFailureReported(status: TransactionStatus): void {
+  /** Records that a request gets this error, and that its transaction is gone. `status` is `I` if the request ends it. */
+  markRequestLost(request: ClientRequest, failure: RouterFailure, status: 'I' | 'E'): void {
+    if (status === 'E') this.abandonTransaction(failure);
+    if (this.status !== 'T' || !isErrorIgnored(classifyInFailedTransaction(request))) this.dropTransaction(status);
+  }
+
+  /** Drops the open transaction, whose failure the client knows of. `status` is the one that the client now assumes. */
+  dropTransaction(status: 'I' | 'E'): void {
     this.#lostTransaction = status === 'I' ? null : 'reported';
     // A lost transaction is treated like a failed one: the modes set by BEGIN are reverted, and only the modes
     // inherited through AND CHAIN remain.
@@ -619,42 +608,61 @@ class State {
 
   /**
    * True if the session has lost state, or if the client has not yet ended a lost transaction. The
-   * router then answers the next request itself; see {@link respondAfterLoss}.
+   * router then answers the next request itself; see {@link respondAfterFailure}.
    */
   get hasUnresolvedLoss(): boolean {
     return this.#lostTransaction !== null || this.lostState.length > 0;
   }
 
+  /** Returns true if the request gets its response from {@link respondAfterFailure}, and must not reach a server. */
+  interceptsRequest(request: ClientRequest): boolean {
+    if (this.#lostTransaction !== null) return true;
+    if (this.transactionFailure === null) return this.lostState.length > 0;
+    const kind = classifyInFailedTransaction(request);
+    return this.lostState.length > 0 || kind === 'commit' || kind === 'deallocate' || kind === 'other';
+  }
+
   /**
-   * Returns the response to the next request after a loss. PostgreSQL's rules for a failed transaction apply: only
-   * COMMIT or ROLLBACK ends it.
+   * If statements follow the request's ROLLBACK, replaces a lost transaction by an empty one that has failed. A server
+   * can then run the whole request.
    */
-  respondAfterLoss(request: ClientRequest): ResponseAfterConnectionLoss {
-    if (this.#lostTransaction === null) {
-      this.markRequestRejected(request);
-      if (this.status === 'E' && getCommitOrRollback(request) !== null && !opensTransaction(request))
-        this.markFailureReported('I');
-      return { failure: sessionStateLostError(this.lostState, 'ERROR', '57P01'), status: this.status };
+  prepareRollbackOnServer(request: ClientRequest): void {
+    if (this.#lostTransaction === null || request.statements.length < 2) return;
+    if (classifyInFailedTransaction(request) === 'rollback') this.#replaceLostTransaction(request, 'E');
+  }
+
+  /** The new transaction has the modes that AND CHAIN passes on. Until the error, the lost one's modes were in effect. */
+  #replaceLostTransaction(request: ClientRequest, status: 'T' | 'E'): void {
+    const modes =
+      this.#lostTransaction === 'reported'
+        ? this.#modesAfterLostTransaction
+        : (this.transaction?.modes ?? UNSPECIFIED_TRANSACTION_MODES);
+    this.dropTransaction('I');
+    this.#enter(status, createTransaction(modes, getHints(request), modes));
+  }
+
+  /**
+   * Applies a request for which {@link interceptsRequest} is true. Returns its error, or null if it succeeds, in which
+   * case any statement of it gets the command tag ROLLBACK.
+   */
+  respondAfterFailure(request: ClientRequest): RouterFailure | null {
+    const kind = classifyInFailedTransaction(request);
+    const failure = this.transactionFailure;
+    if (this.#lostTransaction === null && failure !== null && this.lostState.length === 0 && kind !== 'commit')
+      return failure;
+    if (this.#lostTransaction !== null && kind === 'no-statement') return null;
+    // Without an error of the router's, it was PostgreSQL that had failed the lost transaction.
+    const rollsBack = getCommitOrRollback(request) === 'rollback' || (kind === 'commit' && failure === null);
+    if (this.#lostTransaction === null || !rollsBack) {
+      const error = failure ?? sessionStateLostError(this.lostState, 'ERROR', '57P01');
+      this.markRequestRejected(request, error);
+      return error;
     }
-    const wasReported = this.#lostTransaction === 'reported';
-    const endKind = getCommitOrRollback(request);
-    // Choose the modes that AND CHAIN passes on. A client that has not yet received the error expects the lost
-    // transaction's modes to be still in effect.
-    const modes = wasReported
-      ? this.#modesAfterLostTransaction
-      : (this.transaction?.modes ?? UNSPECIFIED_TRANSACTION_MODES);
-    this.markFailureReported(endKind === null ? 'E' : 'I');
-    if (endKind === 'rollback' || (endKind === 'commit' && wasReported)) {
-      if (request.statements.some(isChained)) {
-        this.#enter('T', createTransaction(modes, getHints(request), modes));
-        this.routerSettingScopes.applyStatements(request.statements, false, true);
-      }
-      return { failure: null, status: this.status };
-    }
-    return {
-      failure: wasReported ? inFailedTransactionError() : this.#lostTransactionFailure,
-      status: this.status,
-    };
+    if (request.statements.some(isChained)) {
+      this.#replaceLostTransaction(request, 'T');
+      this.routerSettingScopes.applyStatements(request.statements, false, true);
+    } else this.dropTransaction('I');
+    return null;
   }
 }
 

@@ -97,7 +97,8 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   const { sentMessageCount, isSkipped } = request.progress;
   if (sentMessageCount > 0 && !isSkipped) return { kind: 'continue' };
   const { hasRouterCommand, loneControl, mayBeLocal } = request.description ?? describeRequest(request);
-  if (isSkipped || state.hasUnresolvedLoss || hasRouterCommand) return { kind: hasInFlight ? 'await' : 'router' };
+  if (isSkipped || state.interceptsRequest(request) || hasRouterCommand)
+    return { kind: hasInFlight ? 'await' : 'router' };
   // BEGIN is deferred: a transaction starts on a backend only with its first statement, because that statement
   // determines which server is needed.
   if (
