@@ -86,7 +86,7 @@ export interface ReplicaEvidence {
  * @param probe the result of the read's probe, or null if it needs none
  */
 export function isSpeculationFresh(
-  { floor, sessionFloor }: Pick<Speculation, 'floor' | 'sessionFloor'>,
+  { replica, floor, sessionFloor }: Omit<Speculation, 'probeId'>,
   probe: ProbeResult | null,
   { position, xmin }: ReplicaEvidence,
   topology: Topology,
@@ -97,8 +97,11 @@ export function isSpeculationFresh(
   )
     return true;
   if (probe === null || xmin === null || sessionFloor === null) return false;
-  // Another timeline may have given the same IDs to other transactions.
+  // Another history gives the same IDs to other transactions. No agent controls where an external replica gets its WAL:
+  // it may follow a promoted copy at any time, and still show its old timeline.
   const isComparable =
-    position.timeline === probe.floor.timeline && position.timeline === probe.positions.endOfWal.timeline;
+    replica.server.identity === undefined &&
+    position.timeline === probe.floor.timeline &&
+    position.timeline === probe.positions.endOfWal.timeline;
   return isComparable && xmin >= probe.positions.xmax && hasReachedLsnFloor(position, sessionFloor, topology);
 }

@@ -9,6 +9,8 @@ import {
   type SessionConsistencyState,
   STRONG_CONSISTENCY,
 } from '../../src/routing/index.ts';
+import { createReplicaState } from '../../src/routing/replica-state.ts';
+import type { RoutableServer } from '../../src/routing/topology.ts';
 import { buildTestView, replicaAt, seededRandom } from './fixtures.ts';
 
 const NOW = 10_000;
@@ -75,6 +77,7 @@ const BEHIND = {
   xmin: 7n as bigint | null,
   sessionFloor: at(20n) as ReturnType<typeof at> | null,
   probed: at(30n),
+  server: {} as Partial<RoutableServer>,
 };
 
 test.each<[string, Partial<typeof BEHIND>, boolean]>([
@@ -85,10 +88,16 @@ test.each<[string, Partial<typeof BEHIND>, boolean]>([
   ['lacks what the session has seen', { sessionFloor: at(21n) }, false],
   ["may lack the session's last write", { sessionFloor: null }, false],
   ['has those IDs from another timeline', { probed: { timeline: 2, lsn: 30n } }, false],
+  ['is external', { server: { identity: { run: '1', ip: null, serversAtAddress: 1 } } }, false],
 ])('G4: the freshness of a replica that %s', (_, changes, expected) => {
-  const { sessionFloor, probed, ...evidence } = { ...BEHIND, ...changes };
-  const probe = { floor: probed, positions: { endOfWal: probed, commitBound: probed, xmax: 7n } };
-  expect(isSpeculationFresh({ floor: at(25n), sessionFloor }, probe, evidence, buildTestView([]).topology)).toBe(
-    expected,
+  const { sessionFloor, probed, server, ...evidence } = { ...BEHIND, ...changes };
+  const replica = createReplicaState(
+    { id: 'n2', host: '', port: 0, timeline: 1, weight: 1, zone: null, ...server },
+    0,
+    'warm',
   );
+  const probe = { floor: probed, positions: { endOfWal: probed, commitBound: probed, xmax: 7n } };
+  expect(
+    isSpeculationFresh({ replica, floor: at(25n), sessionFloor }, probe, evidence, buildTestView([]).topology),
+  ).toBe(expected);
 });

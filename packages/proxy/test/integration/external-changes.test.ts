@@ -4,7 +4,7 @@ import { configure, Endpoint } from '../../../../test/support/hosted-service.ts'
 import { tryQuery } from '../../../../test/support/logins.ts';
 import { promoteExternally, waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
 import { sql } from '../../../../test/support/postgres-fixture.ts';
-import { testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
+import { startReplica, testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
 import { until } from '../../../../test/support/wait.ts';
 import { checkExternalServer } from '../../../server/src/node/server-check.ts';
 import { addressOf, ExternalServers } from './external-fixture.ts';
@@ -45,6 +45,27 @@ it.each(['behind', 'ahead'])('G10: a replica of a copy of the primary serves no 
   await sql((where === 'ahead' ? servers : copy).primary, 'create table filler as select generate_series(1, 20000)');
   await waitForReplicaCatchUp(copy);
   expect(await readsOnReplica(client)).toBe(false);
+});
+
+it('G4: the transaction IDs of a promoted copy do not make its replica fresh', async () => {
+  const servers = await open(2);
+  const [copy, cascade] = [servers.replica, servers.replicas[1]!];
+  await cascade.server.fence();
+  await copy.server.ensureSlot(`slot_${cascade.id}`, 20_000);
+  await startReplica(copy, cascade, 1);
+  const addresses = [servers.primary, cascade].map(addressOf);
+  const port = await servers.proxy({ ...AS_APP, freshWaitMs: 50 }, { kind: 'addresses', addresses });
+  const writer = await servers.client(port, AS_APP.router);
+  await until('a read on the replica', async () => (await writer.query('update t set i = 1'), readsOnReplica(writer)));
+  await sql(copy, 'select pg_promote()');
+  // The primary stays ahead by position, and falls behind by transaction IDs.
+  await sql(servers.primary, "select pg_logical_emit_message(true, '', repeat('x', 1000000))");
+  for (let i = 0; i < 20; i++) await sql(copy, 'set local synchronous_commit = local; update t set i = 0');
+  await until('the replica follows the copy', async () => (await sql(cascade, 'table t'))[0]!['i'] === 0);
+  for (let i = 2; i < 10; i++) {
+    await writer.query(`update t set i = ${i}`);
+    expect((await (await servers.client(port, AS_APP.router)).query('table t')).rows).toEqual([{ i }]);
+  }
 });
 
 it("G10: a replica serves reads only while it has the primary's settings", async () => {
