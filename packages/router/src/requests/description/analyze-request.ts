@@ -175,6 +175,7 @@ export function analyzeRequest(request: ClientRequest): RequestDescription {
 function findExplicitLocks({ statements, effects }: ClientRequest): RequestDescription['explicitLocks'] {
   const locksTable = statements.some(({ reason }) => reason.code === 'lock-table');
   if (locksTable || effects.some(({ kind }) => kind === 'advisory-lock')) return 'unverifiable';
+  if (effects.some(({ kind }) => kind === 'execute')) return 'possible';
   return statements.some(({ reason }) => LOCKING_REASONS.has(reason.code)) ? 'possible' : null;
 }
 
@@ -184,7 +185,6 @@ const LOCKING_REASONS: ReadonlySet<string> = new Set([
   'function-unknown',
   'call',
   'do-block',
-  'prepared-in-session',
 ]);
 
 const calls = ({ functions }: ParsedQuery, pattern: RegExp): boolean =>

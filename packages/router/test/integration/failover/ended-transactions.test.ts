@@ -107,6 +107,13 @@ test.each(['deallocate s', 'savepoint b; deallocate s; release b', '/* ping */']
   },
 );
 
+test('G6: a DEALLOCATE on the server takes no lock for whose loss the session would be closed', async () => {
+  const client = await begin('off');
+  await oneByOne(client, 'savepoint b; deallocate s; release b');
+  await loseConnections();
+  expect(await oneByOne(client, 'commit', 'select 1')).toBe('57P01 I SELECT I');
+});
+
 test('a rollback to a savepoint recovers from a limit of the router, but not from a lost connection', async () => {
   const limited = await begin();
   expect(await oneByOne(limited, TOO_LARGE, 'rollback to a', 'commit')).toBe('54000 E ROLLBACK T COMMIT I');
