@@ -215,7 +215,7 @@ export function withAddress(url: string, address: Partial<Pick<URL, 'port' | 'pa
 }
 
 /** Runs statements on a new connection. Returns the rows of the last one. */
-async function query(url: string, ...statements: string[]): Promise<Record<string, unknown>[]> {
+export async function query(url: string, ...statements: string[]): Promise<Record<string, unknown>[]> {
   const client = new pg.Client(url);
   await client.connect();
   try {

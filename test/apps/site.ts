@@ -27,6 +27,7 @@ export function createSite(options: SiteOptions): Site {
       const outcome = await waitForExit(start(options, command, 'pipe'), '', TIMEOUT_MS);
       appendFileSync(options.logFile, outcome.stdout + outcome.stderr);
       expectSuccess(outcome);
+      return outcome.stdout;
     },
   };
 }

@@ -26,8 +26,8 @@ export interface Site {
   readonly httpPort: number;
   /** The role in this URL owns the database, and is not a superuser. */
   readonly database: URL;
-  /** Runs a program to completion, and throws with its output if it fails. */
-  run(command: Command): Promise<void>;
+  /** Runs a program to completion, and returns its standard output. Throws with all output if it fails. */
+  run(command: Command): Promise<string>;
   /** Runs SQL in the application's database as a superuser. */
   runAsSuperuser(sql: string): Promise<void>;
 }
