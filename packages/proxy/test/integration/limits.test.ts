@@ -178,7 +178,7 @@ describe('limits of the proxy', () => {
     expect(await exchange(c, ...run(''))).toBe('E(26000)Z');
     await exchange(c, frontend.encodeQuery('begin'));
     expect(await exchange(c, frontend.encodeQuery(large))).toBe('E(54000)Z');
-    expect(await exchange(c, frontend.encodeQuery('select 1'))).toBe('E(25P02)Z');
+    expect(await exchange(c, frontend.encodeQuery('select 1'))).toBe('E(54000)Z');
     await exchange(c, frontend.encodeQuery('rollback'));
     expect(await exchange(c, frontend.encodeQuery('select 1'))).toBe('TDCZ');
     await c.end();

@@ -122,7 +122,7 @@ describe('a primary is lost', () => {
     await fixture.primary.server.fence();
     markPrimaryAbsent('n1 is down');
     expect((await expectFailure(c.query('INSERT INTO t VALUES (8)'))).code).toBe('57P01');
-    expect((await expectFailure(c.query('SELECT 1'))).code).toBe('25P02');
+    expect((await expectFailure(c.query('SELECT 1'))).code).toBe('57P01');
     expect((await c.query('ROLLBACK')).command).toBe('ROLLBACK');
     await failOver();
     expect((await c.query('SELECT count(*)::int AS n FROM t')).rows).toEqual([{ n: 0 }]);

@@ -193,7 +193,7 @@ describe('a text that is too long to analyze', () => {
   test('is refused if it has too many resets of startup settings', async () => {
     const client = await beginWithTimeZone();
     await expect(client.query('RESET timezone;'.repeat(MAX_RESETS + 1))).rejects.toMatchObject({ code: '54000' });
-    await expect(client.query('SELECT 1')).rejects.toMatchObject({ code: '25P02' });
+    await expect(client.query('SELECT 1')).rejects.toMatchObject({ code: '54000' });
   });
 
   test.each(['simple', 'extended'])('can be cancelled during its scan (%s protocol)', async queryMode => {
