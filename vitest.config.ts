@@ -62,7 +62,7 @@ export default defineConfig({
       }),
       project('sim', ['packages/core/test/sim/**/*.test.ts'], { timeoutMs: 600_000, isolate: false }),
       project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000, isolate: false }),
-      project('e2e', ['test/{e2e,aged,apps,browser,clients,migrations,network,suites,twin}/**/*.test.ts'], {
+      project('e2e', ['test/{e2e,aged,apps,browser,clients,ledger,migrations,network,suites,twin}/**/*.test.ts'], {
         exclude: [...SERIAL, TOOLS],
         timeoutMs: 240_000,
       }),

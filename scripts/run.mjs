@@ -37,7 +37,10 @@ const PROGRAMS = {
     crowd: ['test/crowd/main.ts', 'many clients on few backend connections'],
     kubernetes: ['test/kubernetes/main.ts', 'the image and the Helm chart on real Kubernetes, under a workload'],
     large: ['test/large/main.ts', 'a large database under writes: replicas, a backup, an export, failovers, a restore'],
-    ledger: ['test/ledger/main.ts', 'real drivers lose the primary before each request: what they report, and what is stored'],
+    ledger: [
+      'test/ledger/main.ts',
+      'real drivers lose the primary before each request: what they report, and what is stored',
+    ],
     links: ['test/machines/links.ts', 'one link at a time drops its packets, beside lock holders and listeners'],
     machines: ['test/machines/main.ts', 'network and machine faults, in network namespaces'],
     memory: ['scripts/test-memory.mjs', "a proxy's peak memory under 100,000 different statements, on each Node.js"],

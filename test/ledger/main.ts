@@ -32,6 +32,8 @@ const [names, routes] = [select(values.only, NAMES), select(values.routes, ROUTE
 const bin = values.against && join(resolve(values.against), 'packages/server/bin/understudy.mjs');
 
 useRelaxedTimeouts();
+// Each running application has its own signal handlers.
+process.setMaxListeners(WRITERS.length + 10);
 install({ conda: 'postgresql' });
 for (const route of routes) {
   const writers = (route === 'direct' ? DRIVERS : WRITERS).filter(({ name }) => names.includes(name));
