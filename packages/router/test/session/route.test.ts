@@ -79,7 +79,7 @@ const progress = (fields: Partial<ClientRequest['progress']>) => (request: Clien
 const incomplete = change({ complete: false });
 const refused = progress({ primaryReason: routeReason('replica-refused', 'n2') });
 const stale = change({ usedStaleCatalog: true });
-const loseTransaction = (state: SessionState) => state.markFailureReported('E');
+const loseTransaction = (state: SessionState) => state.dropTransaction('E');
 
 table('a request that needs no choice of server', {}, [
   [
