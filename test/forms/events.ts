@@ -6,28 +6,8 @@ import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
 import { until } from '../support/wait.ts';
-import { type Form, type FormName, POOL_SIZE, queryOnce, type Role, withClient } from './form.ts';
-
-export interface EventContext {
-  readonly form: Form;
-  /** Waits for a full recovery in the middle of an event. */
-  recover(): Promise<void>;
-  /** Ends the application's sessions, and opens new ones after `change`. */
-  reconnectAfter(change: () => Promise<void>): Promise<void>;
-}
-
-export interface OrdinaryEvent {
-  readonly title: string;
-  /** In these forms a write may end as rolled back or unknown, as on one server. No other statement may fail. */
-  readonly mayFailWrites?: readonly FormName[];
-  /** True if the event needs `Form.hosted`. */
-  readonly isHostedOnly?: true;
-  /** The number of changes, each of which gets the time of one event. */
-  readonly steps?: number;
-  /** What is different in a form, and why. */
-  readonly limits?: Partial<Record<FormName, string>>;
-  run(context: EventContext): Promise<void>;
-}
+import { type EventContext, type OrdinaryEvent, POOL_SIZE, queryOnce, type Role, withClient } from './form.ts';
+import { OUTSIDE_CHANGES } from './outside-changes.ts';
 
 const CUT_MS = 12_000;
 const OLD_PASSWORD =
@@ -150,10 +130,11 @@ export const EVENTS: Readonly<Record<string, OrdinaryEvent>> = {
   },
   'replica-cut': cutOff('replica'),
   'primary-cut': cutOff('primary'),
+  ...OUTSIDE_CHANGES,
   'blue-green': {
     title: 'A blue/green switch, and its rollback',
     steps: 2,
-    isHostedOnly: true,
+    forms: ['proxy'],
     limits: { proxy: REPLACED },
     async run(context) {
       const { switchToCopy, switchBack, discardPrevious } = context.form.hosted!;
@@ -166,7 +147,7 @@ export const EVENTS: Readonly<Record<string, OrdinaryEvent>> = {
   'major-upgrade': {
     title: "A provider's major upgrade, after a failover",
     steps: 3,
-    isHostedOnly: true,
+    forms: ['proxy'],
     mayFailWrites: ['proxy'],
     limits: { proxy: REPLACED },
     async run(context) {

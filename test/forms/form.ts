@@ -28,6 +28,20 @@ export interface HostedEvents {
   compareWithNewProxy(): Promise<void>;
 }
 
+/** The fields of `status --json` that the auditor tests. */
+export interface Claims {
+  readonly verdict: string;
+  readonly durability?: { readonly protected: boolean };
+  readonly archive?:
+    | {
+        readonly to: string;
+        readonly why: string | null;
+        readonly oldestAtMs: number | null;
+        readonly newestAtMs: number | null;
+      }
+    | undefined;
+}
+
 /** A primary with two replicas, and a router. The application's role is `app`, which is no superuser. */
 export interface Form {
   readonly hosted?: HostedEvents;
@@ -39,6 +53,9 @@ export interface Form {
   servers(): Promise<readonly pg.ClientConfig[]>;
   /** Returns what an operator would now be told is wrong. */
   alarms(): Promise<readonly string[]>;
+  claims(): Promise<Claims>;
+  /** Runs `understudy` with these arguments. Absent for the proxy alone. */
+  run?(...args: string[]): Promise<void>;
   restart(role: Role): Promise<void>;
   switchOver(): Promise<void>;
   /** Kills the primary, and later restores the number of replicas. */
@@ -56,6 +73,29 @@ export interface Form {
   /** Silently drops the packets on the way to this server, until the returned function is called. */
   cut(role: Role): Promise<() => void>;
   close(): Promise<void>;
+}
+
+export interface EventContext {
+  readonly form: Form;
+  /** Waits for a full recovery in the middle of an event. */
+  recover(): Promise<void>;
+  /** Gives `status` time to notice a change from outside, and rejects if it still makes a false claim. */
+  auditOnceNoticed(timeoutMs?: number): Promise<void>;
+  /** Ends the application's sessions, and opens new ones after `change`. */
+  reconnectAfter(change: () => Promise<void>): Promise<void>;
+}
+
+export interface OrdinaryEvent {
+  readonly title: string;
+  /** In these forms a write may end as rolled back or unknown, as on one server. No other statement may fail. */
+  readonly mayFailWrites?: readonly FormName[];
+  /** The forms to which the event applies, if not all. */
+  readonly forms?: readonly FormName[];
+  /** The number of changes, each of which gets the time of one event. */
+  readonly steps?: number;
+  /** What is different in a form, and why. */
+  readonly limits?: Partial<Record<FormName, string>>;
+  run(context: EventContext): Promise<void>;
 }
 
 export async function withClient<T>(client: pg.Client, use: (client: pg.Client) => Promise<T>): Promise<T> {

@@ -115,6 +115,7 @@ export async function startProxyForm(): Promise<Form> {
       const { verdict, alarms, settingsWarning = [] } = await proxy.status();
       return [verdict === 'healthy' ? [] : verdict, alarms.map(({ message }) => message), settingsWarning].flat();
     },
+    claims: () => proxy.status(),
     usePassword,
     setMaxLag: async ms => write('understudy.yaml', `routing: { maxLagMs: ${ms} }\n`),
     async close() {

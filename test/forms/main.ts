@@ -83,7 +83,7 @@ async function runForm(form: FormName): Promise<boolean> {
   };
   const endMs = performance.now() + Number(values.minutes) * 60_000;
   await run.begin();
-  const ownEvents = events.filter(event => run.form.hosted || !EVENTS[event]!.isHostedOnly);
+  const ownEvents = events.filter(event => EVENTS[event]!.forms?.includes(form) ?? true);
   for (const event of ownEvents) await attempt(event, () => run.perform(event));
   if (Number(values.minutes) > 0) await soak(run, ownEvents, endMs, attempt);
   console.log(`${form}: ${isClean ? 'clean' : 'NOT CLEAN'}, ${run.summary}`);

@@ -1,6 +1,7 @@
 // The forms in which Understudy manages the servers: one machine, and several.
 
-import { renameSync, writeFileSync } from 'node:fs';
+import { chmodSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import pg from 'pg';
 import { stringify } from 'yaml';
@@ -56,6 +57,7 @@ async function createManagedForm({ url, status, command, areServersEncrypted }: 
     superuser,
     run,
     find,
+    claims: status,
     client: (password = login.password) => new pg.Client({ ...login, password }),
     pool: () => new pg.Pool({ ...login, max: 3 * POOL_SIZE }),
     servers: async () =>
@@ -96,6 +98,7 @@ export async function startUpForm(): Promise<Form> {
   await issue();
   const settings = {
     provider: 'embedded',
+    backups: { to: join(cluster.parent, 'archive') },
     tls: { cert: pem, key: pem },
     proxy: { poolSize: POOL_SIZE, serverIdleMs: SERVER_IDLE_MS },
     failover: { profile: FAILOVER_PROFILE },
@@ -120,10 +123,13 @@ export async function startUpForm(): Promise<Form> {
 }
 
 export async function startMachinesForm(): Promise<Form> {
+  const storage = mkdtempSync(join(tmpdir(), 'forms-'));
+  chmodSync(storage, 0o755);
   const machines = await Machines.start({
     ...POOL_ENVIRONMENT,
     UNDERSTUDY_MEMORY: '512MB',
     UNDERSTUDY_PROVIDER: 'embedded',
+    UNDERSTUDY_BACKUPS_TO: join(storage, 'archive'),
   });
   const form = await createManagedForm({
     url: machines.url(),
@@ -154,6 +160,6 @@ export async function startMachinesForm(): Promise<Form> {
       machines.network.cut(host, [machines.proxies[0]!]);
       return () => machines.network.heal(host);
     },
-    close: () => machines.stop(),
+    close: () => machines.stop().finally(() => rmSync(storage, { recursive: true })),
   };
 }

@@ -7,14 +7,17 @@ import pg from 'pg';
 import { type Append, checkHistory, isClean } from '../chaos/checker.ts';
 import { Workload } from '../chaos/workload.ts';
 import { until } from '../support/wait.ts';
-import { EVENTS, type EventContext } from './events.ts';
-import { type Form, type FormName, queryOnce, withClient } from './form.ts';
+import { findFalseClaims, listClaims, prepareAudits } from './auditor.ts';
+import { EVENTS } from './events.ts';
+import { type EventContext, type Form, type FormName, queryOnce, withClient } from './form.ts';
 import { startProxyForm } from './hosted.ts';
 import { startMachinesForm, startUpForm } from './managed.ts';
 
 const START = { up: startUpForm, machines: startMachinesForm, proxy: startProxyForm };
 const WORKLOAD = { writers: 2, readers: 2, direct: 0 };
 const EVENT_TIMEOUT_MS = 200_000;
+/** How long a claim may outlast a change from outside. */
+const NOTICE_TIMEOUT_MS = 30_000;
 const COUNT_CONNECTIONS = "select count(*)::int - 1 from pg_stat_activity where backend_type = 'client backend'";
 
 /** Reads once, and returns the name of the server that has answered. */
@@ -59,18 +62,22 @@ export class FormRun implements EventContext {
 
   async begin(): Promise<void> {
     await this.#workload.prepare();
+    await prepareAudits(this.form);
     this.#workload.start(WORKLOAD);
     await this.recover();
+    await this.#waitForAllClaims();
     this.#connections = await this.#countConnections();
   }
 
-  /** Throws if a result is wrong, a statement fails or hangs, or the form does not recover. */
+  /** Throws if a result or a claim is wrong, a statement fails or hangs, or the form does not recover. */
   async perform(name: string): Promise<void> {
     const { run, steps = 1, mayFailWrites = [] } = EVENTS[name]!;
     const timeout = sleep(steps * EVENT_TIMEOUT_MS, null, { ref: false }).then(() => assert.fail(`${name} hangs`));
     const runAndRecover = async (): Promise<void> => {
       await run(this);
       await this.recover();
+      await this.#waitForAllClaims();
+      assert.deepEqual(await findFalseClaims(this.form), []);
       let count = 0;
       const isBack = async () => (count = await this.#countConnections()) <= this.#connections || sleep(500, null);
       await until('the return of the connections', isBack, undefined, () => `${count}, not ${this.#connections}`);
@@ -94,10 +101,21 @@ export class FormRun implements EventContext {
     await until('the end of all alarms', isCalm, undefined, () => alarms.join(' '));
   };
 
+  readonly auditOnceNoticed = async (timeoutMs: number = NOTICE_TIMEOUT_MS): Promise<void> => {
+    let falseClaims: readonly string[] = [];
+    const isTruthful = async () => (falseClaims = await findFalseClaims(this.form)).length === 0 || sleep(1000, null);
+    await until('a true status', isTruthful, timeoutMs, () => falseClaims.join('; '));
+  };
+
+  /** A status that claimed nothing would pass every audit. */
+  async #waitForAllClaims(): Promise<void> {
+    const expected = this.#name === 'proxy' ? 'healthy' : 'healthy,protected,restorable';
+    await until(`status says ${expected}`, async () => listClaims(await this.form.claims()).join() === expected);
+  }
+
   readonly reconnectAfter = async (change: () => Promise<void>): Promise<void> => {
     await this.#workload.stop();
-    await change();
-    this.#workload.start(WORKLOAD);
+    await change().finally(() => this.#workload.start(WORKLOAD));
   };
 
   /**
