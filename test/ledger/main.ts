@@ -2,16 +2,20 @@
 //
 //     npm run check -- ledger [--only pdo,django] [--routes replay,no-replay,direct] [--against CHECKOUT] [--verbose]
 //
-// The route `direct` runs only the drivers, for comparison. Its faults are printed, and do not fail the check.
+// The route `direct` is for comparison. Its faults are printed, and do not fail the check.
 
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
 import { condaBin, install } from '../apps/software.ts';
 import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
-import { ROUTES, runLedger } from './run.ts';
+import { type LedgerEntry, ROUTES, runLedger } from './run.ts';
 import { COMMITTED, DRIVERS, WRITERS } from './writers.ts';
 
 const NAMES = WRITERS.map(({ name }) => name);
+
+/** Strapi does this without a router too; see findings/knex-commit-hides-its-error.sh. */
+const ignoresFailedCommit = ({ writer, request, outcome, wasRefused }: LedgerEntry): boolean =>
+  writer.name === 'strapi' && request === 'COMMIT;' && wasRefused && outcome === COMMITTED;
 
 const { values } = parseArgs({
   options: {
@@ -36,7 +40,7 @@ useRelaxedTimeouts();
 process.setMaxListeners(WRITERS.length + 10);
 install({ conda: 'postgresql' });
 for (const route of routes) {
-  const writers = (route === 'direct' ? DRIVERS : WRITERS).filter(({ name }) => names.includes(name));
+  const writers = WRITERS.filter(({ name }) => names.includes(name));
   for (const { software } of writers) install(software);
   const entries = await runLedger({ route, writers, bin, settings: { binDir: condaBin('postgresql') } });
   for (const writer of writers) {
@@ -50,5 +54,6 @@ for (const route of routes) {
           `  ${fault === null ? 'ok' : `WRONG (${fault})`} before ${request}: ${JSON.stringify(outcome.slice(0, 200))}`,
         );
   }
-  if (route !== 'direct' && entries.some(({ fault }) => fault !== null)) process.exitCode = 1;
+  if (route !== 'direct' && entries.some(entry => entry.fault !== null && !ignoresFailedCommit(entry)))
+    process.exitCode = 1;
 }

@@ -14,6 +14,7 @@ export interface HeldRequest {
   /** The printable start of the request. */
   readonly text: string;
   release(): void;
+  wasRefused(): boolean;
 }
 
 interface Breakpoint {
@@ -77,6 +78,8 @@ export class Relay {
       if (breakpoint !== null && beginsRequest && isInTransaction && breakpoint.remaining-- === 0) {
         this.#breakpoint = null;
         server.cork();
+        let wasRefused = false;
+        server.once('data', (response: Buffer) => (wasRefused = response.toString('latin1', 0, 1) === 'E'));
         breakpoint.onHeld({
           text: text
             .slice(5)
@@ -84,6 +87,7 @@ export class Relay {
             .trim()
             .slice(0, 80),
           release: () => server.uncork(),
+          wasRefused: () => wasRefused,
         });
       }
       server.write(chunk);

@@ -30,6 +30,8 @@ export interface LedgerEntry {
   readonly writer: Writer;
   /** The request before which the primary was killed. */
   readonly request: string;
+  /** True if the response to that request began with an error. */
+  readonly wasRefused: boolean;
   /** See `Write`. */
   readonly outcome: string;
   /** How the stored rows contradict the outcome, or null. */
@@ -111,7 +113,13 @@ class LedgerRun {
       const fault =
         (await this.#findFault(participant, token, outcome)) ??
         (outcome === COMMITTED ? null : await this.#retry(participant));
-      this.entries.push({ writer: participant.writer, request: held.text, outcome, fault });
+      this.entries.push({
+        writer: participant.writer,
+        request: held.text,
+        wasRefused: held.wasRefused(),
+        outcome,
+        fault,
+      });
     }
     return attempts.map(({ participant }) => participant);
   }

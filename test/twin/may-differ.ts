@@ -358,6 +358,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
+    what: 'A transaction that has failed because of a lost server or a limit of the router',
+    how: 'Later statements get the same error instead of 25P02, and COMMIT gets it instead of the tag ROLLBACK. The error of a DEALLOCATE or an empty query does not change the transaction status. After a lost server, no savepoint is left.',
+    why: 'Drivers ignore the errors of their own requests, and would [report a successful commit](applications.md#what-drivers-report).',
+    allows: null,
+  },
+  {
     what: 'A malformed Bind of a prepared statement that a migration has invalidated',
     how: 'It may be rejected because the statement is invalid. A server would report the wrong number of parameters first (08P01).',
     why: 'The statement has to be prepared on this connection first, and that fails.',
