@@ -586,7 +586,7 @@ class State {
     this.markRequestLost(request, failure, endsTransaction ? 'I' : 'E');
   }
 
-  /** Records that a request gets this error, and that its transaction is gone. `status` is `I` if the request ends it. */
+  /** Records that the request gets this error, and loses its transaction. `status` is `I` if it ends that. */
   markRequestLost(request: ClientRequest, failure: RouterFailure, status: 'I' | 'E'): void {
     if (status === 'E') this.abandonTransaction(failure);
     if (this.status !== 'T' || !isErrorIgnored(classifyInFailedTransaction(request))) this.dropTransaction(status);
@@ -631,7 +631,7 @@ class State {
     if (classifyInFailedTransaction(request) === 'rollback') this.#replaceLostTransaction(request, 'E');
   }
 
-  /** The new transaction has the modes that AND CHAIN passes on. Until the error, the lost one's modes were in effect. */
+  /** The new transaction has the modes that AND CHAIN passes on. Only a reported error reverts those of BEGIN. */
   #replaceLostTransaction(request: ClientRequest, status: 'T' | 'E'): void {
     const modes =
       this.#lostTransaction === 'reported'
