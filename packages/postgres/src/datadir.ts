@@ -2,6 +2,7 @@
 
 export { restoreApplicationStatements } from './datadir/application-role.ts';
 export { hashTarEntries, TarArchiveHasher, tablespacePath } from './datadir/archive-digests.ts';
+export { consumeTarStream } from './datadir/backup-entries.ts';
 export { type BackupSink, type BackupStart, type BaseBackupOptions, streamBaseBackup } from './datadir/base-backup.ts';
 export { type CloneProgress, cloneServer } from './datadir/clone.ts';
 export { cloneFromRepository } from './datadir/clone-from-repository.ts';

@@ -6,6 +6,7 @@ import { ConsumedBufferTracker } from '@understudy/os';
 import { type Extract, extract } from 'tar-stream';
 import type { FileDigest } from '../formats/backup-manifest.ts';
 import type { Tablespace } from '../instance/tablespaces.ts';
+import { readBackupEntries } from './backup-entries.ts';
 
 /**
  * Consumes the archives of a base backup in order, and computes the digest of each file under the path that the
@@ -16,6 +17,7 @@ export class TarArchiveHasher {
   readonly #onDrain: () => void;
   #reader: Extract | null = null;
   #isFull = false;
+  #failure: unknown = null;
 
   /** `onDrain` is called when the hasher can accept more data after `isFull` was true. */
   constructor(onDrain: () => void) {
@@ -36,13 +38,19 @@ export class TarArchiveHasher {
       this.#onDrain();
     });
     const digests = hashTarEntries(reader, tablespace === null ? '' : `${tablespacePath(tablespace.oid)}/`);
-    // end() rethrows a failure. Until then, this empty handler keeps Node.js from reporting an unhandled rejection.
-    digests.catch(() => undefined);
+    // A failed reader never drains. The stream resumes, so that the next write() or end() throws the error.
+    digests.catch((error: unknown) => {
+      this.#failure ??= error;
+      this.#isFull = false;
+      this.#onDrain();
+    });
     this.#reader = reader;
     this.#digests.push(digests);
   }
 
+  /** Throws if earlier data was malformed. */
   write(data: Buffer): void {
+    if (this.#failure !== null) throw this.#failure;
     this.#isFull = this.#reader?.write(data) === false;
   }
 
@@ -65,21 +73,19 @@ export function tablespacePath(oid: string): string {
   return `pg_tblspc/${oid}`;
 }
 
-/** Returns the digest of each file in a tar stream, keyed by `prefix` plus the file's path. */
+/** Returns each file's digest, keyed by `prefix` plus its path. Throws the errors of `readBackupEntries`. */
 export async function hashTarEntries(archive: Extract, prefix: string = ''): Promise<ReadonlyMap<string, FileDigest>> {
   const digests = new Map<string, FileDigest>();
   const releaser = new ConsumedBufferTracker();
-  for await (const entry of archive) {
+  for await (const entry of readBackupEntries(archive)) {
+    if (entry.kind !== 'file') continue;
     const hash = createHash('sha256');
-    let size = 0;
-    for await (const chunk of entry as AsyncIterable<Buffer>) {
+    for await (const chunk of entry.content) {
       releaser.advanceTo(chunk);
       releaser.freeConsumed();
       hash.update(chunk);
-      size += chunk.length;
     }
-    if (entry.header.type === 'file')
-      digests.set(prefix + entry.header.name.replace(/^[.]\//, ''), { size, sha256: hash.digest('hex') });
+    digests.set(prefix + entry.path, { size: entry.size, sha256: hash.digest('hex') });
   }
   return digests;
 }

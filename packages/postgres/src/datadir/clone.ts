@@ -12,6 +12,7 @@ import {
 } from '@understudy/core/cluster';
 import { isLoopback } from '@understudy/core/routing';
 import { assertRoomFor, errnoOf, makePrivateDirectory, markBufferFreeable, writeFileAtomically } from '@understudy/os';
+import { mkdir, symlink } from '@understudy/os/fs';
 import { type Extract, extract } from 'tar-stream';
 import { type Connection, type ConnectionOptions, type Endpoint, withConnection } from '../client/connection.ts';
 import { memberTlsFiles, REPLICATION_ROLE } from '../config/settings.ts';
@@ -27,9 +28,10 @@ import {
 import { findWrongCopyIn } from '../instance/database-copies.ts';
 import { sourceServerEndpoint } from '../instance/standby-source.ts';
 import { allocateTablespaceDirectory, type Tablespace } from '../instance/tablespaces.ts';
+import type { TarEntryIterator } from './backup-entries.ts';
 import { type BackupSink, streamBaseBackup } from './base-backup.ts';
 import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './create.ts';
-import { type TarEntryIterator, unpackArchive } from './unpack.ts';
+import { unpackArchive } from './unpack.ts';
 import { BackupWalReceiver } from './wal-receiver.ts';
 import { retainWal, type WalRetention } from './wal-retention.ts';
 
@@ -129,6 +131,7 @@ export async function receiveBaseBackup(
         FROM pg_catalog.pg_control_system(), pg_catalog.pg_control_init()`,
     );
     const { major } = spec.provider.version;
+    const tablespaces = await queryTablespaceOids(connection);
     // Digests show damage in transit. TLS shows that too, and a connection within the machine has none. A loopback
     // address may lead to a tunnel, but then the source sees another port.
     const isLocal = isLoopback(source.host) && Number(row?.['client_port']) === connection.socket.localPort;
@@ -162,11 +165,24 @@ export async function receiveBaseBackup(
     }, fail);
     await Promise.all(tasks);
     failure.signal.throwIfAborted();
+    if ((await queryTablespaceOids(connection)).some(oid => !tablespaces.includes(oid))) throw newTablespaceError();
     const copy = range?.haveDatabasesChanged && (await findWrongCopyIn(directory, range.startLsn, range.endLsn, major));
     if (copy) throw new PostgresError('clone-unverified', `the backup must be taken again, because ${copy}`);
     return await sink.unpacked;
   });
 }
+
+async function queryTablespaceOids(connection: Connection): Promise<readonly unknown[]> {
+  const [rows = []] = await connection.query('SELECT oid FROM pg_catalog.pg_tablespace');
+  return rows.map(({ oid }) => oid);
+}
+
+/**
+ * A copy would replay CREATE TABLESPACE with the source's path. On the same machine it would then overwrite the
+ * source's files, and on another machine the directory may be missing.
+ */
+const newTablespaceError = (): PostgresError =>
+  new PostgresError('clone-unverified', 'the backup must be taken again, because a tablespace was created meanwhile');
 
 /**
  * Checks that this member's programs can run a copy of the source, and that the source has `systemId` unless that is
@@ -305,13 +321,12 @@ class UnpackingSink implements BackupSink {
     tablespacesUnpacked: readonly Promise<unknown>[],
   ): Promise<number> {
     await Promise.all(tablespacesUnpacked);
-    return await unpackArchive(
-      entries,
-      this.#directory,
-      this.#spec.account,
-      this.#recordDigests(''),
-      this.#tablespacePaths,
-    );
+    return await unpackArchive(entries, this.#directory, this.#spec.account, this.#recordDigests(''), async oid => {
+      const target = this.#tablespacePaths.get(oid);
+      if (target === undefined) throw newTablespaceError();
+      await mkdir(join(this.#directory, 'pg_tblspc'), { recursive: true, mode: 0o700 });
+      await symlink(target, join(this.#directory, 'pg_tblspc', oid));
+    });
   }
 
   async #unpackTablespace(entries: TarEntryIterator, tablespace: Tablespace): Promise<number> {

@@ -2,21 +2,14 @@
 // manifest.
 
 import { createHash, type Hash } from 'node:crypto';
-import { dirname, join, normalize } from 'node:path';
+import { dirname, join } from 'node:path';
 import type { Readable } from 'node:stream';
-import { pipeline } from 'node:stream/promises';
-import { PostgresError } from '@understudy/core/cluster';
 import { BlockWriter, chownToAccount, type OsAccount } from '@understudy/os';
-import { mkdir, open, symlink } from '@understudy/os/fs';
-import { type Extract, extract, type Header } from 'tar-stream';
+import { mkdir, open } from '@understudy/os/fs';
+import type { Extract } from 'tar-stream';
 import type { FileDigest } from '../formats/backup-manifest.ts';
 import { tablespacePath } from './archive-digests.ts';
-
-/**
- * An iterator over the entries of a tar stream. Obtain the iterator before writing to the stream, because entries that
- * arrive without a listener are lost.
- */
-export type TarEntryIterator = ReturnType<Extract[typeof Symbol.asyncIterator]>;
+import { consumeTarStream, readBackupEntries, type TarEntryIterator } from './backup-entries.ts';
 
 /**
  * Files up to this size are written in one call. That covers nearly all of the thousand or so files in a new cluster.
@@ -27,15 +20,15 @@ const SMALL_FILES_AT_ONCE = 4;
 
 /**
  * Unpacks a tar stream into `directory` without fsync, and gives each file's digest to `onDigest` unless that is null.
- * Returns the number of files. `tablespacePaths` maps each tablespace OID to the target of its symlink in pg_tblspc, or
- * to null for an in-place tablespace. Throws `clone-failed` on any other link, or on a path outside the directory.
+ * Returns the number of files. The links in pg_tblspc lead to the source's files, so they are left to
+ * `linkTablespace`. Throws the errors of `readBackupEntries`.
  */
 export async function unpackArchive(
   archive: Extract | TarEntryIterator,
   directory: string,
   account: OsAccount | null,
   onDigest: ((path: string, digest: FileDigest) => void) | null,
-  tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
+  linkTablespace?: (oid: string) => Promise<void>,
 ): Promise<number> {
   let files = 0;
   const blockWriter = new BlockWriter();
@@ -45,26 +38,12 @@ export async function unpackArchive(
     smallFiles.clear();
     await Promise.all(writes).finally(() => Promise.allSettled(writes));
   };
-  const entries = 'next' in archive ? archive : archive[Symbol.asyncIterator]();
-  for await (const entry of { [Symbol.asyncIterator]: () => entries }) {
-    const oid =
-      entry.header.type === 'symlink' ? (/^(?:\.\/)?pg_tblspc\/(\d+)\/?$/.exec(entry.header.name)?.[1] ?? '') : '';
-    const linkTarget = tablespacePaths.get(oid);
-    if (linkTarget !== undefined) {
-      await mkdir(join(directory, 'pg_tblspc'), { recursive: true, mode: 0o700 });
-      if (linkTarget !== null) await symlink(linkTarget, join(directory, 'pg_tblspc', oid));
-      entry.resume();
-      continue;
-    }
-    const path = validatedEntryPath(entry.header);
+  for await (const entry of readBackupEntries(archive)) {
+    if (entry.kind === 'tablespace-link') await linkTablespace?.(entry.oid);
+    if (entry.kind === 'directory') await makeDirectory(account, join(directory, entry.path));
+    if (entry.kind !== 'file') continue;
+    const { path, size, content } = entry;
     const target = join(directory, path);
-    if (entry.header.type === 'directory') {
-      await makeDirectory(account, target);
-      entry.resume();
-      continue;
-    }
-    const content = entry as AsyncIterable<Buffer>;
-    const { size } = entry.header;
     const hash = onDigest && createHash('sha256');
     if (size > SMALL_FILE_BYTES) await writeLargeFile(account, target, content, blockWriter, hash);
     else {
@@ -82,28 +61,18 @@ export async function unpackArchive(
 /**
  * Like unpackArchive, but reads from a byte stream, and returns the digests by path. No write is in progress when this
  * returns or throws, so the caller can delete the directory after an error.
+ *
+ * No tablespace is linked. A restore unpacks the backup's tablespaces in place, and replay creates the later ones.
  */
 export async function unpackArchiveStream(
   input: Readable,
   directory: string,
   account: OsAccount | null,
-  tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
 ): Promise<Map<string, FileDigest>> {
-  const archive = extract();
-  const piping = pipeline(input, archive);
   const digests = new Map<string, FileDigest>();
-  const unpacking = unpackArchive(
-    archive,
-    directory,
-    account,
-    (path, digest) => digests.set(path, digest),
-    tablespacePaths,
+  await consumeTarStream(input, archive =>
+    unpackArchive(archive, directory, account, (path, digest) => digests.set(path, digest)),
   );
-  const [piped, unpacked] = await Promise.allSettled([piping, unpacking]);
-  // Prefer the unpacking error, which also covers a failure of the input stream. If unpacking fails, the pipeline
-  // reports only that its consumer went away.
-  if (unpacked.status === 'rejected') throw unpacked.reason;
-  if (piped.status === 'rejected') throw piped.reason;
   return digests;
 }
 
@@ -121,19 +90,6 @@ export async function unpackInPlaceTablespace(
   for (const path of [dirname(name), name]) await makeDirectory(account, join(directory, path));
   const digests = await unpackArchiveStream(input, join(directory, name), account);
   return new Map([...digests].map(([path, digest]) => [`${name}/${path}`, digest]));
-}
-
-function validatedEntryPath(header: Header): string {
-  const path = normalize(header.name).replace(/\/$/, '');
-  if (path.startsWith('/') || path === '..' || path.startsWith('../'))
-    throw new PostgresError('clone-failed', `the backup holds a path outside of it: ${header.name}`);
-  if (header.type !== 'file' && header.type !== 'directory') {
-    throw new PostgresError(
-      'clone-failed',
-      `the backup holds ${header.name}, which is neither a file nor a directory but a ${header.type}`,
-    );
-  }
-  return path;
 }
 
 async function makeDirectory(account: OsAccount | null, path: string): Promise<void> {

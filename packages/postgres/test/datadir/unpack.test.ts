@@ -39,7 +39,7 @@ describe('unpacking a tar stream', () => {
 
   it.each(['symlink', 'link'] as const)('refuses a %s', async type => {
     const archive = pack();
-    archive.entry({ name: 'pg_tblspc/1', type, linkname: '../other' });
+    archive.entry({ name: 'base/1', type, linkname: '../other' });
     archive.finalize();
     await expect(unpackArchiveStream(Readable.from(archive), directory, null)).rejects.toThrow(`but a ${type}`);
   });

@@ -2,13 +2,13 @@
 
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
-import { pipeline } from 'node:stream/promises';
 import type { ArchivedBackup } from '@understudy/core/archive';
 import { type CopyProgress, formatErrorWithDetail } from '@understudy/core/cluster';
 import { makePrivateDirectory, markBufferFreeable, type OsAccount } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
 import {
   combineBackups,
+  consumeTarStream,
   hashTarEntries,
   tablespacePath,
   unpackArchiveStream,
@@ -20,7 +20,6 @@ import {
   findManifestMismatches,
   parseManifest,
 } from '@understudy/postgres/formats';
-import { extract } from 'tar-stream';
 import type { Archive, BackupRecord } from './archive.ts';
 import { ArchiveError } from './storage/storage.ts';
 
@@ -97,11 +96,8 @@ async function unpackSingleBackup(
   account: OsAccount | null,
   onBytes: (bytes: number) => void,
 ): Promise<Iterable<string>> {
-  const inPlaceTablespaces = new Map(record.tablespaces?.map(({ oid }) => [oid, null]));
   return await readAndCheckBackup(archive, record, onBytes, (tar, oid) =>
-    oid === null
-      ? unpackArchiveStream(tar, tempPath, account, inPlaceTablespaces)
-      : unpackInPlaceTablespace(tar, tempPath, oid, account),
+    oid === null ? unpackArchiveStream(tar, tempPath, account) : unpackInPlaceTablespace(tar, tempPath, oid, account),
   ).catch((error: Error) => {
     // A failed system call concerns the target directory, because the storage wraps its own errors.
     throw 'syscall' in error ? error : new UnusableBackupError(record.id, error);
@@ -109,7 +105,7 @@ async function unpackSingleBackup(
 }
 
 /**
- * Checks every file of one full or incremental backup against its manifest, without writing anything.
+ * Reads one full or incremental backup as a restore does, and checks it against its manifest. Writes nothing.
  *
  * @throws `clone-unverified`, `ArchiveError`, and the errors of a malformed tar archive or manifest.
  */
@@ -118,11 +114,8 @@ export async function checkBackupFiles(archive: Archive, record: BackupRecord, s
     archive,
     record,
     () => signal?.throwIfAborted(),
-    async (tar, oid) => {
-      const entries = extract();
-      const prefix = oid === null ? '' : `${tablespacePath(oid)}/`;
-      return (await Promise.all([hashTarEntries(entries, prefix), pipeline(tar, entries)]))[0];
-    },
+    (tar, oid) =>
+      consumeTarStream(tar, entries => hashTarEntries(entries, oid === null ? '' : `${tablespacePath(oid)}/`)),
   );
 }
 

@@ -2,11 +2,11 @@ import { createHash } from 'node:crypto';
 import { readdirSync, statSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { buffer } from 'node:stream/consumers';
-import { pack } from 'tar-stream';
+import { type Header, pack } from 'tar-stream';
 import { expect, test } from 'vitest';
 import { Archive, type BackupRecord, toArchivedBackup } from '../../src/archive/archive.ts';
 import { DirectoryStorage } from '../../src/archive/storage/directory.ts';
-import { unpackBackup } from '../../src/archive/unpack-backup.ts';
+import { checkBackupFiles, unpackBackup } from '../../src/archive/unpack-backup.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 const OWNER = { schema: 1, id: 'id', cluster: 'main', systemId: '7', segmentBytes: 2 ** 24 } as const;
@@ -83,11 +83,12 @@ test('neither a name nor a link leads out of a directory', async () => {
   expect(readdirSync(other)).toEqual(['file']);
 });
 
-test("a backup's tablespace_map, whose paths PostgreSQL would link to, is not restored", async () => {
+/** Stores a backup of empty entries, with a manifest that matches. */
+async function storeBackup(...entries: readonly (Partial<Header> & { name: string })[]) {
   const sha256 = (text: string): string => createHash('sha256').update(text).digest('hex');
-  const names = ['backup_label', 'tablespace_map'];
+  const names = entries.filter(({ type }) => type === undefined).map(({ name }) => name);
   const tar = pack();
-  for (const name of names) tar.entry({ name }, '');
+  for (const entry of entries) tar.entry({ ...entry }, '');
   tar.finalize();
   const files = names.map(Path => ({ Path, Size: 0, 'Checksum-Algorithm': 'SHA256', Checksum: sha256('') }));
   const manifest = `{"Files": ${JSON.stringify(files)},\n`;
@@ -96,6 +97,26 @@ test("a backup's tablespace_map, whose paths PostgreSQL would link to, is not re
   const record = { ...BACKUP, pieces: [name], tablespaces: [] };
   await archive.completeBackup(record, Buffer.from(`${manifest}"Manifest-Checksum": "${sha256(manifest)}"}\n`));
   const options = { tempPath: testDirectory(), account: null, onProgress: () => undefined, signal: undefined };
-  await unpackBackup(archive, toArchivedBackup(record), options);
-  expect(readdirSync(options.tempPath)).toEqual(['backup_label']);
+  return {
+    verify: () => checkBackupFiles(archive, record),
+    restore: () => unpackBackup(archive, toArchivedBackup(record), options).then(() => readdirSync(options.tempPath)),
+  };
+}
+
+test.each([{ name: 'tablespace_map' }, { name: 'pg_tblspc/16385/', type: 'symlink', linkname: '/other' }] as const)(
+  "a backup's $name, which leads to the original server's files, is not restored",
+  async entry => {
+    const { verify, restore } = await storeBackup({ name: 'backup_label' }, entry);
+    await verify();
+    expect(await restore()).toEqual(['backup_label']);
+  },
+);
+
+test.each([
+  { name: '../outside' },
+  { name: 'base', type: 'symlink', linkname: '/other' },
+  { name: 'pg_tblspc/1', type: 'link', linkname: '/other' },
+] as const)('the verification refuses %j, as the restore does', async entry => {
+  const { verify, restore } = await storeBackup(entry);
+  for (const read of [restore, verify]) await expect(read()).rejects.toThrow(entry.name);
 });
