@@ -87,6 +87,13 @@ describe('buildElections', () => {
     ]);
   });
 
+  it.each(['upgrade', 'rollback', 'restore', 'promotion', 'demotion'] as const)(
+    'does not call the %s a failover',
+    trigger => {
+      expect(buildElections([], [record(2, 'n1', { trigger })])[0]?.cause).toBe(trigger);
+    },
+  );
+
   it('shows a term without an election as complete, without a duration', () => {
     const leaderChange = record(2, 'n2', { trigger: 'standby-leader-lost', detectMs: null, establishedAtMs: null });
     expect(buildElections([], [leaderChange])[0]).toMatchObject({ outcome: 'complete', totalMs: null, phases: [] });

@@ -269,6 +269,7 @@ describe('a standby cluster', () => {
   it('needs --accept-data-loss to be promoted without its source, whose diverged WAL is saved when it rejoins', async () => {
     // The roles are swapped now: `source` is the standby cluster.
     const lost = await standby.status();
+    expect(lost.primarySince).toMatchObject({ kind: 'promotion', isLossless: true });
     expect((await source.command('down')).code).toBe(0);
     await runQueries(standby, 'insert into t values (2000000)');
     expect((await standby.command('down')).code).toBe(0);
@@ -281,7 +282,7 @@ describe('a standby cluster', () => {
       0,
       expect.stringContaining('MAKE SURE THAT THE SOURCE STAYS OFF'),
     ]);
-    await source.waitUntilHealthy();
+    expect((await source.waitUntilHealthy()).primarySince).toMatchObject({ kind: 'promotion', isLossless: false });
     await runQueries(source, 'insert into t values (3000000)');
 
     const demote = ['standby', 'demote', '--standby-of', toConninfo(await source.status()), '--yes'] as const;

@@ -30,6 +30,10 @@ export const ELECTION_TRIGGERS = [
   'switchover',
   'operator',
   'election-stalled',
+  // An operator replaced the data, without an election: a major upgrade, its rollback, and an in-place restore.
+  'upgrade',
+  'rollback',
+  'restore',
   // The remaining triggers concern standby clusters. In order: the standby leader was replaced, the standby cluster was
   // promoted, and an ordinary cluster was demoted to a standby cluster.
   'standby-leader-lost',
@@ -193,7 +197,14 @@ export interface ClusterState {
    * The standby leader's WAL when this cluster was promoted. Timeline numbers up to `lastTimeline` come from two
    * clusters, so a member can have a higher one than that leader, and still lack its writes.
    */
-  readonly promotedFrom?: { readonly wal: WalPositionJson; readonly lastTimeline: number } | undefined;
+  readonly promotedFrom?:
+    | {
+        readonly wal: WalPositionJson;
+        readonly lastTimeline: number;
+        /** True if the operator forced the promotion, so that the source may have had later commits. */
+        readonly mayLackCommits?: boolean | undefined;
+      }
+    | undefined;
   /**
    * Which generation of the passwords and API token in secrets.json is in use. Each rotation adds a generation. Absent
    * means 0.

@@ -234,7 +234,9 @@ const schema = z.looseObject({
     .optional(),
   id: z.string().optional(),
   recoveredFromTerm: term.optional(),
-  promotedFrom: z.looseObject({ wal: walPosition, lastTimeline: term }).optional(),
+  promotedFrom: z
+    .looseObject({ wal: walPosition, lastTimeline: term, mayLackCommits: z.boolean().optional() })
+    .optional(),
   restoredTimeline: z.number().int().positive().optional(),
   secretsGeneration: z.number().int().nonnegative().optional(),
   history: z

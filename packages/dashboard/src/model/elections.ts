@@ -2,13 +2,14 @@
 // The event log adds explanations, and the elections that have no winner. As in Raft, a term is a numbered period with
 // one primary, and each election starts a new term.
 
-import type { ClusterEvent, FailoverTiming } from '@understudy/core/cluster';
+import type { ClusterEvent, FailoverTiming, PrimaryChangeKind } from '@understudy/core/cluster';
 import type { TimedTermRecord } from '../../../server/src/api/types.ts';
+import { classifyTrigger } from './format.ts';
 
 /** The change of primary that began a term. */
 export interface Election extends FailoverTiming {
   readonly term: number;
-  readonly cause: 'failover' | 'switchover' | 'first';
+  readonly cause: PrimaryChangeKind | 'restore' | 'first';
   readonly outcome: 'complete' | 'under-way' | 'superseded';
   readonly from: string | null;
   readonly to: string | null;
@@ -71,7 +72,7 @@ function buildElection(
   return {
     ...timing,
     term,
-    cause: trigger === 'bootstrap' ? 'first' : trigger === 'switchover' ? 'switchover' : 'failover',
+    cause: trigger === 'bootstrap' ? 'first' : trigger === 'restore' ? trigger : classifyTrigger(String(trigger)),
     outcome: record && isChangeComplete(record) ? 'complete' : isNewest ? 'under-way' : 'superseded',
     from: history.findLast(candidate => candidate.term < term)?.primary ?? null,
     to: record?.primary ?? null,

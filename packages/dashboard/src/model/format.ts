@@ -1,6 +1,6 @@
 // Formats sizes, durations, rates and times for display.
 
-export { formatBytes, pluralize } from '@understudy/core/cluster';
+export { classifyTrigger, formatBytes, pluralize } from '@understudy/core/cluster';
 
 /** Formats a duration: `7 ms`, `1.25 s`, `2 min 5 s`, `3 h 20 min`. */
 export function formatDuration(ms: number): string {

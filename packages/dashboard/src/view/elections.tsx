@@ -79,7 +79,7 @@ function ElectionEntry({ election, longestMs, isNewest }: ElectionEntryProps): J
 
 function electionTitle({ cause, from, to }: Election): string {
   if (cause === 'first') return `First primary: ${to}`;
-  const name = cause === 'switchover' ? 'Switchover' : 'Failover';
+  const name = cause.charAt(0).toUpperCase() + cause.slice(1);
   if (from !== null && from === to) return `${name}: ${to} remains the primary`;
   return `${name}: ${from ?? '?'} → ${to ?? '…'}`;
 }

@@ -1,15 +1,26 @@
 // Describes in PostgreSQL's terms how the current primary got its role, from the history in the cluster state.
 
 import type { MemberId } from '../member.ts';
-import type { ClusterState, TermProposal } from '../state.ts';
+import type { ClusterState, TermProposal, TermRecord } from '../state.ts';
 
-/** `setup` gives a cluster its first primary, also after a restore. `promotion` is that of a standby cluster. */
-export type PrimaryChangeKind = 'setup' | 'failover' | 'switchover' | 'promotion';
+/**
+ * `setup` gives a cluster its first primary, also after a restore. `promotion` and `demotion` concern a standby
+ * cluster, and `upgrade` and `rollback` a major upgrade.
+ */
+export type PrimaryChangeKind = 'setup' | 'failover' | (typeof REQUESTED_CHANGES)[number];
+
+const REQUESTED_CHANGES = ['switchover', 'promotion', 'demotion', 'upgrade', 'rollback'] as const;
+const ROLLBACK_LOSS = 'The commits made on the newer version were given up.';
 
 /** Returns the kind of change that an `ElectionTrigger` starts. */
 export function classifyTrigger(trigger: string): PrimaryChangeKind {
-  if (trigger === 'bootstrap') return 'setup';
-  return trigger === 'switchover' || trigger === 'promotion' ? trigger : 'failover';
+  if (trigger === 'bootstrap' || trigger === 'restore') return 'setup';
+  return REQUESTED_CHANGES.find(kind => kind === trigger) ?? 'failover';
+}
+
+/** True if the term began with new or replaced data, so that no primary took over from another. */
+export function beginsWithNewData({ trigger }: Pick<TermRecord, 'trigger'>): boolean {
+  return ['bootstrap', 'restore', 'upgrade', 'rollback'].includes(trigger);
 }
 
 /** The change that gave the current primary its role. */
@@ -30,7 +41,7 @@ export interface PrimaryChange {
  * Returns the last completed change, or null if there is none or another one is under way. Elections that only retried
  * a stalled promotion count as part of the change that they completed.
  */
-export function findLastPrimaryChange({ history, restoredTimeline }: ClusterState): PrimaryChange | null {
+export function findLastPrimaryChange({ history, promotedFrom, restoredTimeline }: ClusterState): PrimaryChange | null {
   const last = history.at(-1);
   if (last?.establishedAtMs == null) return null;
   const firstIndex = Math.max(
@@ -38,13 +49,15 @@ export function findLastPrimaryChange({ history, restoredTimeline }: ClusterStat
     history.findLastIndex(({ trigger }) => trigger !== 'election-stalled'),
   );
   const first = history[firstIndex]!;
+  const kind = first.timeline === restoredTimeline ? 'setup' : classifyTrigger(first.trigger);
+  const isForced = kind === 'promotion' && promotedFrom?.mayLackCommits === true;
   return {
-    kind: first.timeline === restoredTimeline ? 'setup' : classifyTrigger(first.trigger),
+    kind,
     from: history[firstIndex - 1]?.primary ?? null,
     to: last.primary,
     atMs: last.establishedAtMs,
     cause: first.cause ?? null,
-    isLossless: history.slice(firstIndex).every(record => record.isLossless === true),
+    isLossless: !isForced && history.slice(firstIndex).every(record => record.isLossless === true),
   };
 }
 
@@ -60,9 +73,12 @@ export function describeCompletedChange({ kind, from, to, isLossless }: PrimaryC
     return `The promotion of the standby cluster is complete: ${to} is the primary, and accepts writes.`;
   const role =
     from === to ? 'is the primary again' : `is the new primary${from === null ? '' : ` in place of ${from}`}`;
-  const loss = isLossless
-    ? 'No acknowledged commit was lost.'
-    : 'The last commits of the old primary may have been lost.';
+  const loss =
+    kind === 'rollback'
+      ? ROLLBACK_LOSS
+      : isLossless
+        ? 'No acknowledged commit was lost.'
+        : 'The last commits of the old primary may have been lost.';
   return `The ${kind} is complete: ${to} ${role}, and accepts writes. ${loss}`;
 }
 
@@ -86,14 +102,19 @@ export function describePrimaryTenure(
   formatTime: (atMs: number) => string,
 ): string {
   const origin = from === null ? '' : from === to ? ' in which it was promoted again' : ` from ${from}`;
+  const when = cause === null ? '' : `, when ${cause}`;
   const why = {
-    setup: cause === null ? '' : `, when ${cause}`,
+    setup: when,
+    upgrade: when,
+    rollback: when,
+    demotion: when,
     promotion: ', when an operator promoted this standby cluster',
     switchover: `, after a switchover${origin} that an operator requested`,
     failover: `, after a failover${origin}${cause === null ? '' : `, because ${cause}`}`,
   }[kind];
-  // A record without a cause comes from a version that did not record `isLossless` either.
-  const loss = kind === 'failover' && cause !== null && !isLossless ? ' Some commits may have been lost.' : '';
+  // An election without a cause comes from a version that did not record `isLossless` either.
+  const mayHaveLost = !isLossless && kind !== 'setup' && (cause !== null || kind === 'promotion');
+  const loss = kind === 'rollback' ? ` ${ROLLBACK_LOSS}` : mayHaveLost ? ' Some commits may have been lost.' : '';
   const restart = restartedAtMs === null ? '' : ` PostgreSQL on ${to} was restarted at ${formatTime(restartedAtMs)}.`;
   return `${to} has been the primary since ${formatTime(atMs)}${why}.${loss}${restart}`;
 }

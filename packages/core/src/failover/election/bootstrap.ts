@@ -117,8 +117,7 @@ export function withFirstPrimary(
     timeline,
     trigger: 'bootstrap',
     reason: 'The first member of the cluster.',
-    cause:
-      state.creation === undefined ? 'the cluster started with restored or imported data' : 'the cluster was created',
+    cause: state.creation?.initdb ? 'the cluster was created' : 'the cluster started with restored or imported data',
     detectMs: null,
     raisedAtMs: proposal.atMs,
     electedAtMs: wallMs,

@@ -158,10 +158,20 @@ export function superviseUpgrade(
 }
 
 /** The timeline is above every earlier one, so that routers can order the WAL positions of both versions. */
-function switchSystem(state: ClusterState, member: MemberId, systemId: string, major: number, atMs: number) {
-  const cause = `the cluster changed to PostgreSQL ${major}`;
+function switchSystem(
+  state: ClusterState,
+  member: MemberId,
+  systemId: string,
+  trigger: 'upgrade' | 'rollback',
+  atMs: number,
+) {
+  const { from, to } = state.upgrade!;
+  const cause =
+    trigger === 'upgrade'
+      ? `the cluster was upgraded to PostgreSQL ${to}`
+      : `the cluster went back to PostgreSQL ${from}`;
   return {
-    ...beginTermWithReplacedData(state, { member, timeline: state.rule!.timeline + 1, atMs }, cause),
+    ...beginTermWithReplacedData(state, { member, timeline: state.rule!.timeline + 1, atMs }, trigger, cause),
     systemId,
     restoredTimeline: undefined,
     ...(state.archive && { archive: { ...state.archive, systemSinceMs: atMs } }),
@@ -174,10 +184,10 @@ export function commitUpgrade(
   converted: { readonly newSystemId: string; readonly fallbacks: readonly MemberId[] },
   atMs: number,
 ): ClusterState {
-  const { fromTerm, to } = state.upgrade!;
+  const { fromTerm } = state.upgrade!;
   const blocker = findBlocker(state, fromTerm);
   if (blocker !== null) return failUpgradeStep(state, blocker);
-  const next = switchSystem(state, state.rule!.primary, converted.newSystemId, to, atMs);
+  const next = switchSystem(state, state.rule!.primary, converted.newSystemId, 'upgrade', atMs);
   // The check has shown that the new programs sort every index alike.
   return beginStep({ ...next, collations: undefined }, 'upgraded', converted);
 }
@@ -192,9 +202,9 @@ export function commitRollback(
   hasLeaseExpired: boolean,
   atMs: number,
 ): ClusterState {
-  const { done, oldSystemId, from } = state.upgrade!;
+  const { done, oldSystemId } = state.upgrade!;
   if (!hasElectionQuorum(state.rule!, new Set(done)) && !(state.rule!.acks === 0 && hasLeaseExpired)) return state;
-  const next = switchSystem(state, member, oldSystemId, from, atMs);
+  const next = switchSystem(state, member, oldSystemId, 'rollback', atMs);
   return beginStep({ ...next, rule: { ...next.rule!, established: false } }, 'rolled-back');
 }
 

@@ -54,7 +54,7 @@ export function beginRestoredTerm(state: ClusterState, data: ReplacedData): Clus
   if (state.rule!.timeline >= data.timeline)
     throw new UnderstudyError('restore-refused', { why: 'its primary has changed too often meanwhile' });
   const cause = 'the cluster was restored to an earlier point in time';
-  return { ...beginTermWithReplacedData(state, data, cause), restoredTimeline: data.timeline };
+  return { ...beginTermWithReplacedData(state, data, 'restore', cause), restoredTimeline: data.timeline };
 }
 
 interface ReplacedData {
@@ -67,6 +67,7 @@ interface ReplacedData {
 export function beginTermWithReplacedData(
   state: ClusterState,
   { member, timeline, atMs }: ReplacedData,
+  trigger: 'upgrade' | 'rollback' | 'restore',
   cause: string,
 ): ClusterState {
   const term = getHighestTerm(state) + 1;
@@ -74,9 +75,11 @@ export function beginTermWithReplacedData(
     term,
     primary: member,
     timeline,
-    trigger: 'operator',
+    trigger,
     reason: `At an operator's request, ${cause}.`,
     cause,
+    // pg_upgrade converts a primary that has shut down cleanly. The other two go back to earlier data.
+    isLossless: trigger === 'upgrade',
     detectMs: null,
     raisedAtMs: atMs,
     electedAtMs: atMs,
@@ -87,7 +90,7 @@ export function beginTermWithReplacedData(
   return {
     ...state,
     ...NO_PENDING_WORK,
-    proposal: { term, by: member, trigger: 'operator', atMs, noticedMs: 0 },
+    proposal: { term, by: member, trigger, atMs, noticedMs: 0 },
     rule: { term, primary: member, ...chooseInitialSyncQuorum(state, member), timeline, established: true, before: [] },
     history: [...state.history, record].slice(-MAX_TERM_RECORDS),
   };

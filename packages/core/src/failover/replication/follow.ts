@@ -16,6 +16,7 @@ import type {
   WalPosition,
 } from '../../cluster/index.ts';
 import {
+  beginsWithNewData,
   findLastCommonLsn,
   formatLsn,
   formatReplicaApplicationName,
@@ -372,7 +373,7 @@ function decideToCorrectLostBytes(view: AgentView, walEnd: WalPosition, fromLsn:
   const failoverRecord = view.state.history.find(record => record.timeline > walEnd.timeline);
   const divergedBytes = lagBytes(walEnd.lsn, fromLsn);
   if (failoverRecord === undefined || failoverRecord.lostBytes >= divergedBytes) return null;
-  if (failoverRecord.timeline === view.state.restoredTimeline) return null;
+  if (beginsWithNewData(failoverRecord) || failoverRecord.timeline === view.state.restoredTimeline) return null;
   const history = view.state.history.map(record =>
     record === failoverRecord ? { ...record, lostBytes: divergedBytes } : record,
   );

@@ -243,7 +243,9 @@ export function createPromotedClusterState(
   const term = getHighestTerm(state) + 1;
   const proposal = { term: term + 1, by: rule.primary, trigger: 'promotion', atMs: wallMs, noticedMs: 0 } as const;
   const wal = getReplicaWalPosition(reports.get(rule.primary) ?? null);
-  const promotedFrom = wal ? { wal: walPositionToJson(wal), lastTimeline: timeline } : undefined;
+  const mayLackCommits =
+    checkClusterPromotion(state, reports, { acceptDataLoss: false, split: false }).kind !== 'ready';
+  const promotedFrom = wal ? { wal: walPositionToJson(wal), lastTimeline: timeline, mayLackCommits } : undefined;
   return {
     ...state,
     standby: null,

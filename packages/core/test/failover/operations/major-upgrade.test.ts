@@ -1,7 +1,14 @@
 // The transitions of a major upgrade.
 
 import { expect, it } from 'vitest';
-import { type ClusterState, DEFAULT_FAILOVER_CONFIG, hasElectionQuorum } from '../../../src/cluster/index.ts';
+import {
+  type ClusterState,
+  DEFAULT_FAILOVER_CONFIG,
+  describeCompletedChange,
+  describePrimaryTenure,
+  findLastPrimaryChange,
+  hasElectionQuorum,
+} from '../../../src/cluster/index.ts';
 import { decideElectionIfPrimaryFailed } from '../../../src/failover/election/triggers.ts';
 import {
   commitRollback,
@@ -161,4 +168,14 @@ it('forgets a failure when every machine has completed that step, but keeps the 
   expect(completeUpgradeStep(failed, ['n1']).upgrade?.failure?.why).toBe('no space');
   expect(completeUpgradeStep(failed, ALL).upgrade?.failure).toBeUndefined();
   expect(completeUpgradeStep(failUpgradeStep(rollBack, 'no space'), ALL).upgrade?.failure?.why).toBe('no space');
+});
+
+it('G14: reports an upgrade as lossless, and a rollback as giving up commits', () => {
+  const tenure = (state: ClusterState) =>
+    describePrimaryTenure({ ...findLastPrimaryChange(state)!, restartedAtMs: null }, String);
+  expect(findLastPrimaryChange(upgraded)).toMatchObject({ kind: 'upgrade', isLossless: true });
+  expect(tenure(upgraded)).toBe('n1 has been the primary since 5, when the cluster was upgraded to PostgreSQL 18.');
+  const rolledBack = commitRollback(completeUpgradeStep(rollBack, ALL), 'n2', false, 9);
+  expect(tenure(rolledBack)).toMatch(/since 9, when the cluster went back to PostgreSQL 17\. .* were given up/);
+  expect(describeCompletedChange(findLastPrimaryChange(rolledBack)!)).toMatch(/^The rollback .* were given up/);
 });

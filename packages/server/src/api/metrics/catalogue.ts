@@ -161,7 +161,7 @@ const DECLARED_METRICS = {
   failovers_total: {
     type: 'counter',
     labels: ['trigger'],
-    help: 'Changes of the primary by cause. Planned changes have the trigger switchover.',
+    help: 'Changes of the primary by cause. Planned changes have the trigger switchover. Restores and major upgrades do not count.',
   },
   failover_phase_seconds: {
     type: 'histogram',

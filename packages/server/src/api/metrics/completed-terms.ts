@@ -2,11 +2,11 @@
 // which one member is the primary). The change is complete once the new primary accepts writes; the term is then called
 // "established".
 
-import type { TermRecord } from '@understudy/core/cluster';
+import { beginsWithNewData, type TermRecord } from '@understudy/core/cluster';
 import type { ClusterFacade } from '../facade.ts';
 
 /**
- * Reports each change of primary once, when its term is established. Skips the cluster's first term and terms that were
+ * Reports each change of primary once, when its term is established. Skips terms that began with new data, or were
  * established before the tracker was created.
  */
 export class PrimaryChangeTracker {
@@ -26,7 +26,7 @@ export class PrimaryChangeTracker {
   takeNewlyEstablishedTerms(history: readonly TermRecord[]): readonly TermRecord[] {
     const established = history.filter(record => record.term > this.#lastEstablishedTerm && isEstablished(record));
     this.#lastEstablishedTerm = Math.max(this.#lastEstablishedTerm, ...established.map(record => record.term));
-    return established.filter(record => record.trigger !== 'bootstrap');
+    return established.filter(record => !beginsWithNewData(record));
   }
 }
 

@@ -13,7 +13,7 @@ import type { ClusterFacade } from '../facade.ts';
 import { PrimaryChangeTracker } from './completed-terms.ts';
 
 /** The possible causes of a change of primary. */
-export type FailoverTrigger = Exclude<TermRecord['trigger'], 'bootstrap'>;
+export type FailoverTrigger = Exclude<TermRecord['trigger'], 'bootstrap' | 'restore' | 'upgrade' | 'rollback'>;
 const TRIGGERS: Readonly<Record<FailoverTrigger, true>> = {
   'primary-exited': true,
   'primary-unresponsive': true,

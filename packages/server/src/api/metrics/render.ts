@@ -2,7 +2,13 @@
 // resource usage. The metric catalogue describes each metric.
 
 import type { ArchiveStatus } from '@understudy/core/archive';
-import { computeFailoverTiming, lagBytes, parseLsn, type TermRecord } from '@understudy/core/cluster';
+import {
+  beginsWithNewData,
+  computeFailoverTiming,
+  lagBytes,
+  parseLsn,
+  type TermRecord,
+} from '@understudy/core/cluster';
 import { ROUTER_COUNTERS, type RouterCounterName, type RouterTraffic } from '@understudy/core/routing';
 import { Registry } from 'prom-client';
 import type { ExternalProxyStatus } from '../external-proxy-status.ts';
@@ -216,7 +222,7 @@ function addHistoryMetrics(exposition: MetricsExposition, history: readonly Term
   const terms = new Map<string, number>();
   for (const { trigger } of history) terms.set(trigger, (terms.get(trigger) ?? 0) + 1);
   for (const [trigger, count] of terms) exposition.setGauge('recent_terms', { trigger }, count);
-  const last = history.findLast(record => record.trigger !== 'bootstrap');
+  const last = history.findLast(record => !beginsWithNewData(record));
   if (!last) return;
   const { startedAtMs, phases } = computeFailoverTiming(last);
   exposition.setGauge('last_failover_timestamp_seconds', {}, startedAtMs / 1000);
