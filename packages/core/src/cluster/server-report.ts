@@ -120,17 +120,27 @@ export type ServerReport =
   | PrimaryServerReport
   | ReplicaServerReport
   /**
-   * The postmaster is running and has responded before, but has not responded to a new connection for `forMs`. `was` is
-   * its last known role.
+   * The postmaster is running and has responded before, but has not responded to a new connection. `was` is its
+   * last known role.
    */
-  | { readonly kind: 'unresponsive'; readonly forMs: number; readonly was: 'primary' | 'replica' }
+  | (FaultDuration & { readonly kind: 'unresponsive'; readonly was: 'primary' | 'replica' })
   /**
-   * The server responds, but fsync has been failing on its disk for `forMs`. `was` is its last known role. The fault
+   * The server responds, but fsync has been failing on its disk. `was` is its last known role. The fault
    * `disk-full` comes only from older Understudy versions; current ones use `MemberReport.diskFullForMs`.
    */
-  | {
+  | (FaultDuration & {
       readonly kind: 'failing';
-      readonly forMs: number;
       readonly was: 'primary' | 'replica';
       readonly fault: 'disk-full' | 'fsync';
-    };
+    });
+
+/** How long a fault of a server has lasted. */
+export interface FaultDuration {
+  /** The time that counts against timeouts. It is weighted by the fault's likely cause, so it is never displayed. */
+  readonly forMs: number;
+  /** The time that has passed. Earlier builds do not report it. */
+  readonly elapsedMs?: number;
+}
+
+/** Returns the duration to show in events, metrics and the status. */
+export const getElapsedMs = ({ forMs, elapsedMs }: FaultDuration): number => elapsedMs ?? forMs;

@@ -3,6 +3,7 @@
 import {
   type ClusterState,
   type EventKind,
+  getElapsedMs,
   type MemberId,
   type MemberReport,
   type ServerReport,
@@ -71,7 +72,7 @@ export class TransitionEventEmitter {
       });
     if (server.kind === 'unresponsive')
       this.#emit('server-unresponsive', `PostgreSQL on the ${server.was} ${member} is running, but does not answer.`, {
-        forMs: server.forMs,
+        forMs: getElapsedMs(server),
         was: server.was,
       });
   }

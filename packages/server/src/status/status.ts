@@ -9,6 +9,7 @@ import {
   formatCopyProgress,
   formatLsn,
   formatReplicaApplicationName,
+  getElapsedMs,
   type Lsn,
   lagBytes,
   type MemberId,
@@ -509,7 +510,7 @@ function describeMemberActivity(report: MemberReport, spec: MemberSpec, elected:
   if (operation && !isStartOnly) return operation.kind;
   switch (server.kind) {
     case 'unresponsive':
-      return `not answering for ${Math.round(server.forMs / 100) / 10} s`;
+      return `not answering for ${Math.round(getElapsedMs(server) / 100) / 10} s`;
     case 'failing':
       return server.fault === 'disk-full' ? 'out of disk space' : 'unable to write to its disk';
     case 'replica':

@@ -309,6 +309,11 @@ describe('a degraded cluster', () => {
       },
       'n3 is not streaming',
     ],
+    [
+      'a replica hangs',
+      { servers: { n2: { kind: 'unresponsive', was: 'replica', forMs: 1500, elapsedMs: 30_000 } } },
+      'n2 is not answering for 30 s',
+    ],
     ['a replica has stopped reporting', { ages: { n3: 5000 } }, 'n3 is not responding'],
     ['a replica has lost its agent just now', { agentsEnded: ['n3'] }, 'n3 is without its agent, which is restarting'],
     [

@@ -9,6 +9,7 @@
 
 import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import type { ClusterState, MemberReport, QuorumRule } from '../../cluster/index.ts';
+import { type FaultDuration, getElapsedMs } from '../../cluster/index.ts';
 import { describePromise } from '../../cluster/wording/protocol-steps.ts';
 import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
@@ -62,7 +63,7 @@ function findFenceReason(view: AgentView, nowMs: number): string | null {
         return `It was writing timeline ${server.timeline}, but the primary must be on timeline ${rule.timeline}.`;
       return findStalePrimaryFenceReason(view, rule) ?? findExpiredLeaseFenceReason(view, rule, nowMs);
     case 'unresponsive':
-      if (server.was === 'replica') return findHungReplicaFenceReason(view, rule, server.forMs);
+      if (server.was === 'replica') return findHungReplicaFenceReason(view, rule, server);
       return findStalePrimaryFenceReason(view, rule) ?? findExpiredLeaseFenceReason(view, rule, nowMs);
     case 'failing':
       return server.was === 'primary'
@@ -78,11 +79,11 @@ function findFenceReason(view: AgentView, nowMs: number): string | null {
  * is needed, so the timeout is the same as for a primary. At other times the timeout is longer, because the replica may
  * still be streaming and acknowledging commits, and a restart would cost more than waiting.
  */
-function findHungReplicaFenceReason(view: AgentView, rule: QuorumRule, unresponsiveForMs: number): string | null {
+function findHungReplicaFenceReason(view: AgentView, rule: QuorumRule, hang: FaultDuration): string | null {
   const { hangTimeoutMs, replicaTimeoutMs } = view.config;
   const timeoutMs = getHighestTerm(view.state) > rule.term ? hangTimeoutMs : Math.max(hangTimeoutMs, replicaTimeoutMs);
-  return unresponsiveForMs >= timeoutMs
-    ? `This replica did not answer for ${formatMeasuredDuration(unresponsiveForMs)}, and is restarted.`
+  return hang.forMs >= timeoutMs
+    ? `This replica did not answer for ${formatMeasuredDuration(getElapsedMs(hang))}, and is restarted.`
     : null;
 }
 

@@ -149,16 +149,16 @@ function detectInactivePrimary(view: AgentView, rule: QuorumRule, nowMs: number)
     server.kind === 'absent' ||
     (server.kind === 'stopped' && server.crashed) ||
     ('forMs' in server && server.forMs >= withElectionBackoff(rule, config.hangTimeoutMs));
-  const noticedMs = Math.min(inactiveMs, noProgressMs);
+  // `noProgressMs` is weighted time, so it decides but is not shown.
+  const stalledMs = Math.min(inactiveMs, noProgressMs);
   const multiplier = hasFailed && canReplacePrimary(view, rule, nowMs) ? 1 : NO_PROGRESS_TIMEOUT_MULTIPLIER;
   const timeoutMs = withElectionBackoff(rule, config.electionTimeoutMs * multiplier);
-  if (noticedMs < timeoutMs) return null;
-  const problem = hasFailed ? 'did not work as the primary' : 'made no progress in becoming the primary';
+  if (stalledMs < timeoutMs) return null;
   return {
     trigger: rule.established ? 'primary-unresponsive' : 'election-stalled',
-    noticedMs,
-    actionableAtMs: nowMs - noticedMs + timeoutMs,
-    cause: `PostgreSQL on ${rule.primary} ${problem} for ${formatMeasuredDuration(noticedMs)}`,
+    noticedMs: inactiveMs,
+    actionableAtMs: nowMs - stalledMs + timeoutMs,
+    cause: `PostgreSQL on ${rule.primary} did not work as the primary for ${formatMeasuredDuration(inactiveMs)}${hasFailed ? '' : ', and had stopped making progress'}`,
   };
 }
 

@@ -5,7 +5,13 @@
 // and the timeline on which that primary must write.
 
 import { formatMeasuredDuration } from '../../cluster/duration.ts';
-import { formatLsn, type QuorumRule, type ServerReport } from '../../cluster/index.ts';
+import {
+  type FaultDuration,
+  formatLsn,
+  getElapsedMs,
+  type QuorumRule,
+  type ServerReport,
+} from '../../cluster/index.ts';
 import { canReplacePrimaryWithDataLoss } from '../election/election.ts';
 import { isPrimaryLeaseValid } from '../election/fencing.ts';
 import { decideToStartElection } from '../election/triggers.ts';
@@ -65,7 +71,7 @@ export function decideForElectedPrimary(
         'primary-data-missing',
       );
     case 'unresponsive':
-      return handleHungPrimary(view, rule, server.forMs, nowMs);
+      return handleHungPrimary(view, rule, server, nowMs);
     case 'failing':
       return handleFailingDisk(view, rule, server, nowMs);
     case 'primary':
@@ -191,14 +197,14 @@ function withSlotHandover(
 function handleHungPrimary(
   view: AgentView,
   rule: QuorumRule,
-  unresponsiveForMs: number,
+  hang: FaultDuration,
   nowMs: number,
 ): readonly AgentDecision[] {
-  if (unresponsiveForMs < withElectionBackoff(rule, view.config.hangTimeoutMs)) return [];
-  const cause = `PostgreSQL on the primary ${view.self} hung for ${formatMeasuredDuration(unresponsiveForMs)}`;
+  if (hang.forMs < withElectionBackoff(rule, view.config.hangTimeoutMs)) return [];
+  const cause = `PostgreSQL on the primary ${view.self} hung for ${formatMeasuredDuration(getElapsedMs(hang))}`;
   if (canReplacePrimary(view, rule, nowMs))
-    return [decideToStartElection(view, 'primary-unresponsive', unresponsiveForMs, cause)];
-  return unresponsiveForMs >= LAST_RESORT_HANG_TIMEOUT_MULTIPLIER * view.config.hangTimeoutMs
+    return [decideToStartElection(view, 'primary-unresponsive', getElapsedMs(hang), cause)];
+  return hang.forMs >= LAST_RESORT_HANG_TIMEOUT_MULTIPLIER * view.config.hangTimeoutMs
     ? [createDecision({ kind: 'fence' }, `${cause}. No replica can take over, so it is restarted.`)]
     : [];
 }
@@ -206,16 +212,17 @@ function handleHungPrimary(
 function handleFailingDisk(
   view: AgentView,
   rule: QuorumRule,
-  server: { readonly forMs: number },
+  server: FaultDuration,
   nowMs: number,
 ): readonly AgentDecision[] {
   if (server.forMs < view.config.hangTimeoutMs) return [];
   if (isDiskFailoverDelayed(view, server.forMs, nowMs))
     return [createAlarmDecision('primary-failing', { blockedByEarlierFailover: true })];
-  const cause = `the disk of the primary ${view.self} completed no fsync for ${formatMeasuredDuration(server.forMs)}`;
+  const elapsedMs = getElapsedMs(server);
+  const cause = `the disk of the primary ${view.self} completed no fsync for ${formatMeasuredDuration(elapsedMs)}`;
   if (canReplacePrimaryWithDataLoss(view, rule, nowMs))
-    return [decideToStartElection(view, 'primary-failing', server.forMs, cause)];
-  return decideElectionOrAlarm(view, rule, nowMs, server.forMs, cause, 'primary-failing');
+    return [decideToStartElection(view, 'primary-failing', elapsedMs, cause)];
+  return decideElectionOrAlarm(view, rule, nowMs, elapsedMs, cause, 'primary-failing');
 }
 
 /**

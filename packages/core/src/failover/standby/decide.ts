@@ -8,6 +8,7 @@
 
 import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import type { MemberReport, QuorumRule, ServerReport } from '../../cluster/index.ts';
+import { getElapsedMs } from '../../cluster/index.ts';
 import { describePromise } from '../../cluster/wording/protocol-steps.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
@@ -85,7 +86,7 @@ function findFenceReason({ config }: AgentView, server: ServerReport): string | 
   const timeoutMs =
     server.was === 'primary' ? config.hangTimeoutMs : Math.max(config.hangTimeoutMs, config.replicaTimeoutMs);
   return server.forMs >= timeoutMs
-    ? `It did not answer for ${formatMeasuredDuration(server.forMs)}, and is restarted.`
+    ? `It did not answer for ${formatMeasuredDuration(getElapsedMs(server))}, and is restarted.`
     : null;
 }
 

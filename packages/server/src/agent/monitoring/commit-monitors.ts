@@ -34,6 +34,11 @@ export class WalStallMonitor {
       : Math.max(0, stall.checkedAtMs - stall.waitingSinceMs - COMMIT_TIMEOUT_MS);
   }
 
+  /** Returns how long commits have been seen to hang, including the timeout, or 0. */
+  elapsedMs(nowMs: number): number {
+    return nowMs - (this.#stall?.waitingSinceMs ?? nowMs);
+  }
+
   reset(): void {
     this.#stall = null;
   }

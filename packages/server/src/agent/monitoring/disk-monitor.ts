@@ -1,7 +1,7 @@
 // Decides whether a member's disks are healthy, slow, full or failing. A probe (a write and an fsync) runs in the
 // background. A disk fails if the probe returns an error, or if it is overdue and nothing else makes progress.
 
-import type { MemberReport } from '@understudy/core/cluster';
+import type { FaultDuration, MemberReport } from '@understudy/core/cluster';
 import { countCompletedWrites, type DiskProbe, type DiskProbeResult } from '@understudy/os';
 
 /** A probe is overdue after twice the duration of the previous one, within these limits. */
@@ -25,6 +25,7 @@ export class DiskMonitor {
   /** The time without progress, less the time that a shortage of CPU explains. */
   #stalledMs = 0;
   #sample: { readonly atMs: number; readonly cpuWaitMs: number | null } = { atMs: 0, cpuWaitMs: null };
+  #progressedAtMs = Number.NEGATIVE_INFINITY;
   #isProbing = false;
   #probeStartedAtMs = Number.NEGATIVE_INFINITY;
   #overdueAfterMs = MIN_OVERDUE_MS;
@@ -57,11 +58,14 @@ export class DiskMonitor {
   }
 
   /** Why and for how long a disk has been failing, or null. A full disk does not count. */
-  get failure(): { readonly cause: string; readonly forMs: number } | null {
-    if (this.#result.kind === 'failed')
-      return { cause: `${this.#result.errno} in ${this.#result.directory}`, forMs: this.#msSince(this.#resultSinceMs) };
+  get failure(): (Required<FaultDuration> & { readonly cause: string }) | null {
+    if (this.#result.kind === 'failed') {
+      const elapsedMs = this.#msSince(this.#resultSinceMs);
+      return { cause: `${this.#result.errno} in ${this.#result.directory}`, forMs: elapsedMs, elapsedMs };
+    }
+    const elapsedMs = this.#msSince(Math.max(this.#probeStartedAtMs, this.#progressedAtMs));
     const forMs = Math.round(this.#stalledMs);
-    return forMs < STALLED_AFTER_MS ? null : { cause: `writes hang in ${this.#probe.current.path}`, forMs };
+    return forMs < STALLED_AFTER_MS ? null : { cause: `writes hang in ${this.#probe.current.path}`, forMs, elapsedMs };
   }
 
   get reportFields(): Pick<MemberReport, 'diskFullForMs' | 'diskFailure' | 'diskVerifiedAgoMs'> {
@@ -96,7 +100,7 @@ export class DiskMonitor {
    * threads, which run the probe, have waited for a CPU.
    */
   update(readCpuWaitMs: () => number): void {
-    if (!this.isOverdue) return this.#recordProgress();
+    if (!this.isOverdue) return this.#resetStalledTime();
     const { device } = this.#probe.current;
     const previous = this.#completedWrites;
     this.#completedWrites = device === null ? null : countCompletedWrites(device);
@@ -111,6 +115,11 @@ export class DiskMonitor {
   }
 
   #recordProgress(): void {
+    this.#progressedAtMs = this.#now();
+    this.#resetStalledTime();
+  }
+
+  #resetStalledTime(): void {
     this.#stalledMs = 0;
     this.#sample = { atMs: this.#now(), cpuWaitMs: null };
   }

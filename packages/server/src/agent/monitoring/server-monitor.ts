@@ -83,6 +83,12 @@ export class ServerMonitor {
   #respondsToPing = false;
   #loginError: string | null = null;
   #isSuspended = false;
+  /**
+   * The first signs of a hang, from which its reported duration counts. The last response would be wrong: an idle
+   * server is seldom asked, and the sessions of a suspended postmaster still answer.
+   */
+  #suspendedSinceMs: number | null = null;
+  #unansweredSinceMs: number | null = null;
   #progressTimer: ProgressTimer | null = null;
   readonly #walStall: WalStallMonitor;
   readonly #hangTimer: HangTimer;
@@ -166,6 +172,7 @@ export class ServerMonitor {
     if (pid === null) return;
     const now = this.#now();
     this.#isSuspended = isProcessSuspended(pid);
+    this.#suspendedSinceMs = this.#isSuspended ? (this.#suspendedSinceMs ?? now) : null;
     // A server that shuts down answers no queries. The shutdown has its own timeout.
     if (this.#server.isShuttingDown) return this.#hangTimer.restart(now);
     // Process statistics are read only for an unresponsive server, because that takes several file reads per process.
@@ -212,15 +219,19 @@ export class ServerMonitor {
     if (this.#report?.kind !== 'primary' && this.#report?.kind !== 'replica') return this.#report;
     const lastRole = this.#report.kind;
     const { failure } = this.disk;
-    if (failure) return { kind: 'failing', was: lastRole, fault: 'fsync', forMs: failure.forMs };
+    if (failure)
+      return { kind: 'failing', was: lastRole, fault: 'fsync', forMs: failure.forMs, elapsedMs: failure.elapsedMs };
     // Allow more time if the server responds to pings, because the agent's query is then probably waiting for a lock. A
     // client transaction that runs through a router may hold that lock. If the server were reported as unresponsive,
     // the router would not forward that client's COMMIT, and the lock would never be released.
     const thresholdMs = this.#respondsToPing
       ? this.#config.hangTimeoutMs
       : Math.min(UNRESPONSIVE_AFTER_MS, this.#config.hangTimeoutMs);
-    if (hangMs >= thresholdMs) return { kind: 'unresponsive', forMs: hangMs, was: lastRole };
-    return this.#report;
+    if (hangMs < thresholdMs) return this.#report;
+    const now = this.#now();
+    const sinceMs = Math.min(this.#suspendedSinceMs ?? now, this.#unansweredSinceMs ?? now);
+    const elapsedMs = Math.round(Math.max(now - sinceMs, this.#walStall.elapsedMs(now)));
+    return { kind: 'unresponsive', forMs: hangMs, elapsedMs, was: lastRole };
   }
 
   /**
@@ -238,7 +249,8 @@ export class ServerMonitor {
     this.#loginError = null;
     this.#respondsToPing = false;
     this.#isSuspended = false;
-    this.#hangTimer.restart(this.#now());
+    this.#suspendedSinceMs = null;
+    this.#restartHangTimer(this.#now());
     this.#report = this.#server.pid === null ? null : { kind: 'starting' };
   }
 
@@ -278,6 +290,7 @@ export class ServerMonitor {
 
   async #observeRunning(pid: number): Promise<void> {
     const startMs = this.#now();
+    this.#unansweredSinceMs ??= startMs;
     try {
       if (this.#respondedAtMs === null) {
         if (this.#server.isLoginBlocked || this.#failedObservations > 0)
@@ -313,7 +326,7 @@ export class ServerMonitor {
       this.#systemId = observed.systemId;
       void this.#walStall.update(observed, startMs);
       this.#failedObservations = 0;
-      this.#hangTimer.restart(this.#respondedAtMs);
+      this.#restartHangTimer(this.#respondedAtMs);
       this.#validAsOfMs = startMs;
     } catch (error) {
       if (!(error instanceof PostgresError)) throw error;
@@ -341,7 +354,7 @@ export class ServerMonitor {
     if (this.#server.pid !== pid || startMs < this.#validAsOfMs) return;
     this.#report = observed;
     this.#validAsOfMs = startMs;
-    if (observed.kind === 'replica') this.#hangTimer.restart(this.#now());
+    if (observed.kind === 'replica') this.#restartHangTimer(this.#now());
   }
 
   #withMessageAge(observed: ServerObservation, nowMs: number): ServerObservation {
@@ -363,7 +376,12 @@ export class ServerMonitor {
   #recordLoginError(message: string): void {
     this.#loginError = message;
     this.#failedObservations = 0;
-    if (this.#respondedAtMs !== null) this.#hangTimer.restart(this.#now());
+    if (this.#respondedAtMs !== null) this.#restartHangTimer(this.#now());
+  }
+
+  #restartHangTimer(nowMs: number): void {
+    this.#unansweredSinceMs = null;
+    this.#hangTimer.restart(nowMs);
   }
 
   #recordStarting(pid: number): void {

@@ -27,4 +27,5 @@ test.each([
     await vi.advanceTimersByTimeAsync(250);
   }
   expect(failedAfterMs).toBe(expectedMs);
+  if (expectedMs !== null) expect(monitor.failure?.elapsedMs).toBe(isFlushing ? 40_250 : 60_000);
 });
