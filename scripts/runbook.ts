@@ -6,6 +6,7 @@ import { parse } from 'yaml';
 
 /** The page with the background of an alarm. The first pattern that matches its code applies. */
 const GUIDES: readonly (readonly [RegExp, string])[] = [
+  [/^archive-command/, '[backup tools](operating/backup-tools.md#when-archiving-fails)'],
   [/^archive-/, '[backups](operating/backups.md)'],
   [/^(source|standby)-/, '[standby clusters](operating/standby-cluster.md)'],
   [/^(store|creation)-/, '[when etcd is lost](operating/three-machines.md#when-etcd-is-lost)'],

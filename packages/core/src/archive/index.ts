@@ -1,6 +1,7 @@
 // The pure logic of the WAL archive: object names, where to resume archiving, backup scheduling, recovery planning and
 // retention. The server package performs the I/O.
 
+export { describeStuckArchiver, type TrackedArchiverBacklog, trackArchiverBacklog } from './archive-command.ts';
 export {
   chooseBaseForIncrementalBackup,
   findRestoreProblem,

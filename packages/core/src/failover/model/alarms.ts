@@ -75,6 +75,7 @@ export type ServerProblemAlarmCode =
   | 'vacuum-held-back'
   | 'maintenance-failing'
   | 'certificate-expires'
+  | 'archive-command-failing'
   | 'slot-near-limit'
   | 'slot-invalidated'
   | 'slot-handover-impossible'
@@ -191,6 +192,14 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     remedy:
       'Replace the certificate. For those of the machines, run `understudy init --renew`, and copy machine.crt and machine.key to each machine.',
     cleared: 'The certificate of {member} was renewed.',
+  },
+  'archive-command-failing': {
+    problem: 'The archive_command or archive_library of PostgreSQL on {member} is not archiving WAL.',
+    effect:
+      'Writes and reads work until pg_wal has filled the disk. Your backup tool cannot restore the latest commits.',
+    remedy:
+      'Remove the cause (`understudy logs {member}`); PostgreSQL tries again within a minute. End a command that hangs. After a major upgrade, prepare the repository for the new version, as with `pgbackrest stanza-upgrade`.',
+    cleared: 'WAL on {member} is no longer stuck waiting for archive_command or archive_library.',
   },
   'slot-near-limit': {
     problem: 'A replication slot on {member} will soon retain more WAL than max_slot_wal_keep_size allows.',

@@ -22,6 +22,7 @@ import type { AgentView, ServerProblemAlarmCode } from '@understudy/core/failove
 import { readFile } from '@understudy/os/fs';
 import { describeExpiry } from '@understudy/postgres/client';
 import { memberTlsFiles } from '@understudy/postgres/config';
+import { ArchiveCommandCheck } from './archive-command-check.ts';
 import { CollationCheck, type CollationCheckDependencies } from './collation-check.ts';
 import { CopyRestartpoints } from './copy-restartpoints.ts';
 import { CorruptionCheck } from './corruption-check.ts';
@@ -72,6 +73,7 @@ export class ServerMaintenance {
   readonly #subscriptionGuard: SubscriptionGuard;
   readonly #vacuumHorizonCheck: VacuumHorizonCheck;
   readonly #walRetentionCheck: WalRetentionCheck;
+  readonly #archiveCommandCheck: ArchiveCommandCheck;
   readonly #statisticsRefresh: StatisticsRefresh;
   readonly #certificateCheck: PeriodicTask;
   #damage: string | null = null;
@@ -107,6 +109,7 @@ export class ServerMaintenance {
     );
     this.#vacuumHorizonCheck = new VacuumHorizonCheck(server, now, maintenanceClock);
     this.#walRetentionCheck = new WalRetentionCheck(server, maintenanceClock);
+    this.#archiveCommandCheck = new ArchiveCommandCheck(server, now, maintenanceClock);
     this.#statisticsRefresh = new StatisticsRefresh(server, deps.log);
     this.#certificateCheck = new PeriodicTask(CERTIFICATE_INTERVAL_MS, now);
     this.#tablespaceWatcher = new TablespaceWatcher(server, ({ location }, outcome) => {
@@ -191,6 +194,7 @@ export class ServerMaintenance {
     const { server } = report;
     const isServing = acceptsWrites || (server.kind === 'replica' && server.receiver?.streaming === true);
     this.#maintainReplication(view, report, acceptsWrites, isServing);
+    this.#checkArchiveCommand(report, isServing);
     this.#statisticsRefresh.update(view.state, acceptsWrites);
     this.#track(
       'certificate-expires',
@@ -211,6 +215,14 @@ export class ServerMaintenance {
     void this.#steps
       .watch(`checking for ${code}`, check)
       .then(problem => problem !== undefined && this.#problems.update(code, problem));
+  }
+
+  #checkArchiveCommand({ id, server }: MemberReport, isServing: boolean): void {
+    if (isServing) this.#track('archive-command-failing', this.#archiveCommandCheck.runIfDue());
+    else if (server.kind === 'absent' || server.kind === 'stopped' || server.kind === 'starting') {
+      this.#archiveCommandCheck.reset();
+      this.#problems.markUnchecked('archive-command-failing', `PostgreSQL on ${id} is not running`);
+    }
   }
 
   async #checkCertificate(): Promise<string | null> {

@@ -1,0 +1,36 @@
+import { writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { expect, onTestFinished, test } from 'vitest';
+import { createSandbox, sql, startPrimary } from '../../../../../test/support/postgres-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
+import { ArchiveCommandCheck } from '../../../src/agent/maintenance/archive-command-check.ts';
+
+test.each([
+  ['fails', 'test -e repaired', 'The last attempt failed'],
+  ['is not found', 'test -e repaired || /no/such/program', 'counted no failure'],
+  ['hangs', 'until test -e repaired; do /bin/sleep 0.1; done', 'counted no failure'],
+])('G14: an archive_command that %s is reported until it works', async (_, archive_command, cause) => {
+  const sandbox = await createSandbox('embedded');
+  onTestFinished(() => sandbox.close());
+  const n1 = await sandbox.member('n1', 30, { operatorSettings: { archive_mode: 'on', archive_command } });
+  await startPrimary(n1);
+  let nowMs = 0;
+  const clock = (): number => nowMs;
+  const check = new ArchiveCommandCheck(n1.server, clock, clock);
+  const checkLater = () => {
+    nowMs += 120_000;
+    return check.runIfDue();
+  };
+  expect([await checkLater(), await checkLater()]).toEqual([null, null]);
+
+  await sql(n1, 'CREATE TABLE a (); SELECT pg_switch_wal()');
+  await until('the alarm', async () => (await checkLater())?.includes(cause));
+
+  await writeFile(join(n1.spec.paths.dataDirectory, 'repaired'), '');
+  await sql(n1, 'CREATE TABLE b (); SELECT pg_switch_wal()');
+  await until(
+    'an empty backlog',
+    async () => (await sql(n1, "SELECT FROM pg_ls_archive_statusdir() WHERE name ~ 'ready'")).length === 0,
+  );
+  expect([await checkLater(), await checkLater()]).toEqual([null, null]);
+});
