@@ -1,7 +1,7 @@
 // Generates the runbook's entries from the catalogue of alarms and from the alert rules.
 
 import { readFileSync } from 'node:fs';
-import { ALARMS } from '@understudy/core/failover';
+import { ALARM_ADVICE, ALARMS, type AlarmCode } from '@understudy/core/failover';
 import { parse } from 'yaml';
 
 /** The page with the background of an alarm. The first pattern that matches its code applies. */
@@ -24,7 +24,15 @@ interface AlertRule {
 
 /** Returns the lines of the runbook below its introduction. */
 export function runbookLines(): readonly string[] {
-  return ['## Alarms', ...alarmEntries(), '## Prometheus alerts', ...alertEntries()].join('\n\n').split('\n');
+  return [
+    '## Alarms',
+    'In `status` and `events`, an alarm names an operation only if its checks allow it at that moment.',
+    ...alarmEntries(),
+    '## Prometheus alerts',
+    ...alertEntries(),
+  ]
+    .join('\n\n')
+    .split('\n');
 }
 
 function alarmEntries(): readonly string[] {
@@ -32,7 +40,8 @@ function alarmEntries(): readonly string[] {
     .sort(([a], [b]) => (a < b ? -1 : 1))
     .flatMap(([code, { problem, effect, remedy }]) => {
       const guide = GUIDES.find(([pattern]) => pattern.test(code))?.[1];
-      return [`### ${code}`, `${problem} ${effect}`, `**What to do:** ${remedy}${guide ? ` See ${guide}.` : ''}`];
+      const steps = [remedy, ...(ALARM_ADVICE[code as AlarmCode] ?? []).map(({ text }) => text)].join(' ');
+      return [`### ${code}`, `${problem} ${effect}`, `**What to do:** ${steps}${guide ? ` See ${guide}.` : ''}`];
     })
     .map(text => text.replaceAll(/\{(\w+)\}/g, (_, name: string) => name.toUpperCase()));
 }

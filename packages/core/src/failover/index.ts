@@ -4,6 +4,7 @@
 // (synchronous standbys, slots, streaming), `election`, `operations` (operator requests), `primary`, `standby` (standby
 // clusters), `checks` (whether an operation is allowed, and what it would do).
 
+export { ALARM_ADVICE, findRefusal, listAlarmAdvice } from './checks/alarm-advice.ts';
 export { findArchivedLoss, listForcedCandidates } from './checks/archive-check.ts';
 export { checkOperation } from './checks/check-operation.ts';
 export type { OperationInputs, OperationPlan, OperationRequest, RestartRequest } from './checks/operation.ts';

@@ -76,6 +76,8 @@ export interface StatusDocument {
   readonly versions?: Readonly<Record<string, readonly string[]>> | undefined;
   /** Present while the configuration file has settings that are invalid or not in effect. */
   readonly settingsWarning?: string | undefined;
+  /** Why an operation that is due (`restart`, `upgrade` or `confirm-upgrade`) would be refused now, by operation. */
+  readonly refusals?: Readonly<Record<string, string>> | undefined;
   /** The latest major upgrade, if there has been one. */
   readonly majorUpgrade?: MajorUpgradeStatus | undefined;
   readonly endpoints: { readonly router: string; readonly http: string };

@@ -58,7 +58,8 @@ export function findResourceWarnings(
     reads,
     settingsWarning,
     majorUpgrade: upgrade,
-  }: Pick<StatusDocument, 'archive' | 'reads' | 'settingsWarning' | 'majorUpgrade'>,
+    refusals,
+  }: Pick<StatusDocument, 'archive' | 'reads' | 'settingsWarning' | 'majorUpgrade' | 'refusals'>,
   nowMs: number,
 ): readonly ResourceWarning[] {
   const { disk, members, certificates, etcd } = usage;
@@ -107,7 +108,7 @@ export function findResourceWarnings(
     warn(
       'upgrade-unconfirmed',
       null,
-      `The upgrade to PostgreSQL ${upgrade.to} is not confirmed, so the data of the old version still takes disk space. \`understudy cluster upgrade --confirm\` deletes it.`,
+      `The upgrade to PostgreSQL ${upgrade.to} is not confirmed, so the data of the old version still takes disk space.${refusals?.['confirm-upgrade'] ? '' : ' `understudy cluster upgrade --confirm` deletes it.'}`,
     );
   return warnings;
 }

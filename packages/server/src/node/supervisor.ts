@@ -12,6 +12,7 @@ import {
   UnderstudyError,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
+import { listAlarmAdvice } from '@understudy/core/failover';
 import { isLoopback } from '@understudy/core/routing';
 import { isAccessible, monotonicMs, sleep } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
@@ -229,6 +230,7 @@ export class Supervisor {
       dataDirectory: paths.root,
       archive: this.#archiver?.status ?? null,
       storeContact: storeContact?.() ?? null,
+      operationInputs: this.operator.checkInputs,
     });
     const settingsWarning = describeUnappliedSettings(this.#listProcessSettings());
     return {
@@ -697,7 +699,11 @@ export class Supervisor {
     this.#progress.emit({ kind: 'step', step, state: 'done', message });
   }
 
+  /** An agent's alarm gets its advice here, because only this process can check operations. */
   #emit(event: UnsavedEvent): void {
-    this.#options.events.append(event);
+    const { kind, member, inputs, message } = event;
+    const advice =
+      kind === 'alarm' && member ? listAlarmAdvice(String(inputs['code']), member, this.operator.checkInputs) : [];
+    this.#options.events.append({ ...event, message: [message, ...advice].join(' ') });
   }
 }

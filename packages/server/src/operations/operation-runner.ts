@@ -16,6 +16,7 @@ import {
 import {
   describeDemotion,
   describeLostLogicalSlots,
+  type OperationInputs,
   type OperationPlan,
   requestUpgradeStep,
   requireWalToDemote,
@@ -128,10 +129,7 @@ export class OperationRunner implements ClusterFacade {
     this.#adoptedServer = readAdoptedServerFile(this.#paths);
     this.#statusSampler = new StatusSampler(deps.status);
     this.#context = new OperationContext(deps, () => ({
-      newMemberLocation: deps.memberPlacement.where,
-      localMember: deps.localMember,
-      adoptedServer: this.#adoptedServer,
-      isRestartRunning: this.#rollingRestart.isRunning,
+      ...this.checkInputs,
       healthProblem: this.#healthProblem,
     }));
     this.#urls = new ConnectionUrls(deps);
@@ -183,6 +181,18 @@ export class OperationRunner implements ClusterFacade {
       isLocal: deps.memberPlacement.where === 'here' && this.#adoptedServer === null,
     });
     this.tour = new Tour(this, deps.memberPlacement.where);
+  }
+
+  /** The present inputs of `checkOperation`, except for `healthProblem`, which comes from the status. */
+  get checkInputs(): OperationInputs {
+    return {
+      state: this.#context.state,
+      reports: this.#context.reports,
+      newMemberLocation: this.#deps.memberPlacement.where,
+      localMember: this.#deps.localMember,
+      adoptedServer: this.#adoptedServer,
+      isRestartRunning: this.#rollingRestart.isRunning,
+    };
   }
 
   get #healthProblem(): string | undefined {

@@ -9,7 +9,7 @@ import {
   type Topology,
   type UnusedReplicasWarning,
 } from '@understudy/core/routing';
-import { monotonicMs } from '@understudy/os';
+import { isPidInUse, isProcessSuspended, monotonicMs } from '@understudy/os';
 import type { StatusDocument } from '../api/types.ts';
 import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { recordLagSample } from './standby-status.ts';
@@ -100,7 +100,7 @@ export class ClusterView {
   status(
     local: Pick<
       StatusInputs,
-      'agentPids' | 'router' | 'parts' | 'endpoints' | 'dataDirectory' | 'archive' | 'storeContact'
+      'agentPids' | 'router' | 'parts' | 'endpoints' | 'dataDirectory' | 'archive' | 'storeContact' | 'operationInputs'
     >,
   ): StatusDocument {
     const nowMs = monotonicMs();
@@ -112,6 +112,7 @@ export class ClusterView {
     return buildStatusDocument({
       ...local,
       unreadableMembers: [...this.#unreadableAtMs.keys()],
+      isPrimaryRunningHere: this.#isSilentPrimaryRunningHere(local.storeContact?.member),
       state,
       unusedReplicasWarning: this.#unusedReplicasWarning?.message,
       topology: this.topology(),
@@ -124,6 +125,14 @@ export class ClusterView {
       managedSinceMs: performance.timeOrigin,
       supervisorPid: process.pid,
     });
+  }
+
+  /** `localMember` is undefined if all members run on this machine. */
+  #isSilentPrimaryRunningHere(localMember: MemberId | undefined): boolean {
+    const id = this.#store.current.state.rule?.primary;
+    if (id === undefined || (localMember ?? id) !== id || this.recentReports().has(id)) return false;
+    const pid = this.#latestReports.get(id)?.report.postmasterPid;
+    return pid != null && isPidInUse(pid) && !isProcessSuspended(pid);
   }
 
   #reportsWithAge(nowMs: number): ReadonlyMap<MemberId, ReportWithAge> {

@@ -15,7 +15,7 @@ import {
 import { findFurthestSourceWalPosition, type LiveMemberReports } from '@understudy/core/failover';
 import type { LagTracker } from '@understudy/core/routing';
 import type { MemberStatus, StandbyStatus, StatusDocument } from '../api/types.ts';
-import { computeReplicationLagMs, getVisibleCommitsLsn, type StatusInputs } from './status-inputs.ts';
+import { computeReplicationLagMs, getVisibleCommitsLsn, isReportOutdated, type StatusInputs } from './status-inputs.ts';
 
 /**
  * Returns the source's highest WAL position that any member has observed, and the age of that observation. Returns null
@@ -40,8 +40,9 @@ export function latestSourceClusterPosition({
 
 export function buildStandbyStatus(inputs: StatusInputs, { source }: StandbyClusterSpec): StandbyStatus {
   const leader = inputs.state.rule?.primary ?? null;
-  const report = leader === null ? undefined : inputs.reports.get(leader)?.report;
-  const upstreamAddress = streamsFrom(report);
+  const latest = leader === null ? undefined : inputs.reports.get(leader);
+  const report = latest?.report;
+  const upstreamAddress = latest && isReportOutdated(inputs, latest) ? null : streamsFrom(report);
   const role = report?.source?.servers.find(server => formatSourceAddress(server) === upstreamAddress)?.role ?? null;
   const sourcePosition = latestSourceClusterPosition(inputs);
   const replayed = getVisibleCommitsLsn(report?.server);

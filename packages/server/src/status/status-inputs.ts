@@ -9,6 +9,7 @@ import {
   maxLsn,
   type ServerReport,
 } from '@understudy/core/cluster';
+import type { OperationInputs } from '@understudy/core/failover';
 import type { LagTracker, Topology } from '@understudy/core/routing';
 import type { RouterStatus, StatusDocument } from '../api/types.ts';
 import type { EtcdProblem } from '../store/etcd/condition.ts';
@@ -70,6 +71,15 @@ export interface StatusInputs {
   readonly storeContact: StoreContact | null;
   /** The members whose agents have found an unreadable control file. */
   readonly unreadableMembers?: readonly MemberId[];
+  /** True if the primary's agent is silent, but its postmaster runs on this machine. */
+  readonly isPrimaryRunningHere?: boolean;
+  /** What the checks of the advised operations need. Without it, alarms advise no operation. */
+  readonly operationInputs?: OperationInputs;
+}
+
+/** Returns true if the report is too old to say anything about the member's present state. */
+export function isReportOutdated({ unreachableAfterMs }: StatusInputs, { report, ageMs }: ReportWithAge): boolean {
+  return ageMs > unreachableAfterMs + (report.idleExtensionMs ?? 0);
 }
 
 /**

@@ -25,11 +25,13 @@ import {
   type AlarmCode,
   type AlarmDetails,
   assessLogicalSlots,
+  findRefusal,
   formatAlarm,
   formatAlarmProblem,
   getSimulatedLagMs,
   isDelayingReplay,
   isFarBehindInReplay,
+  listAlarmAdvice,
   listPendingMembers,
   listPendingRestart,
   shouldBeSyncStandby,
@@ -38,17 +40,33 @@ import {
 import { findCapacityLimit, summarizeReads } from '@understudy/core/routing';
 import type { MemberStatus, ReplicationLagByStage, ReplicationStageLag, StatusDocument } from '../api/types.ts';
 import type { EtcdProblem } from '../store/etcd/condition.ts';
+import { describeSilentPrimary } from './silent-primary.ts';
 import { buildStandbyStatus, computeStandbyHealth, latestSourceClusterPosition } from './standby-status.ts';
 import {
   computeReplicationLagMs,
   getVisibleCommitsLsn,
   hasLostStoreContact,
   isLeadershipInDoubt,
+  isReportOutdated,
   type StatusInputs,
 } from './status-inputs.ts';
 import { formatSummary, type SummaryFacts } from './summary.ts';
 
 export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
+  const reason = describeSilentPrimary(inputs);
+  if (reason === null) return buildFromTopology(inputs);
+  const status = buildFromTopology({
+    ...inputs,
+    topology: { ...inputs.topology, primary: { kind: 'absent', reason } },
+  });
+  // An agent raises its alarm later, and not at all while it is busy with a copy.
+  const advice = listAdvice(inputs, 'primary-away', inputs.state.rule!.primary).filter(
+    text => !status.alarms.some(({ message }) => message.includes(text)),
+  );
+  return { ...status, summary: [status.summary, ...advice].join(' ') };
+}
+
+function buildFromTopology(inputs: StatusInputs): StatusDocument {
   const { state, topology } = inputs;
   const primaryId = topology.primary.kind === 'absent' ? null : topology.primary.server.id;
   const members = Object.values(state.members).map((spec): MemberStatus => {
@@ -104,11 +122,34 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
     alarms: alarms.map(({ member, code, details }) => ({
       member,
       code,
-      message: formatAlarm(code, { ...details, member }),
+      message: [formatAlarm(code, { ...details, member }), ...listAdvice(inputs, code, member)].join(' '),
     })),
+    ...buildRefusals(inputs, members, ready ? undefined : summary),
     supervisorPid: inputs.supervisorPid,
     dataDirectory: inputs.dataDirectory,
   };
+}
+
+function listAdvice({ operationInputs }: StatusInputs, code: string, member: MemberId): readonly string[] {
+  return operationInputs ? listAlarmAdvice(code, member, operationInputs) : [];
+}
+
+function buildRefusals(
+  { state, operationInputs }: StatusInputs,
+  members: readonly MemberStatus[],
+  healthProblem: string | undefined,
+): Pick<StatusDocument, 'refusals'> {
+  if (!operationInputs) return {};
+  const due = [
+    members.some(member => member.pendingRestart) && ({ kind: 'restart', which: { kind: 'pending' } } as const),
+    members.some(member => member.installedVersion) && ({ kind: 'upgrade' } as const),
+    state.upgrade?.step === 'upgraded' && ({ kind: 'confirm-upgrade' } as const),
+  ];
+  const refusals = due.flatMap(request => {
+    const refusal = request && findRefusal({ ...operationInputs, healthProblem }, request);
+    return refusal ? [[request.kind, refusal.message] as const] : [];
+  });
+  return refusals.length === 0 ? {} : { refusals: Object.fromEntries(refusals) };
 }
 
 /** Moves the example statements into the summary of reads, the only place from which the API has to remove them. */
@@ -336,7 +377,7 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
     !latest ||
     latest.hasAgentExited ||
     isSilentSinceReplaced(inputs, latest.report) ||
-    latest.ageMs > inputs.unreachableAfterMs + (latest.report.idleExtensionMs ?? 0);
+    isReportOutdated(inputs, latest);
   const lag = isUnreachable ? null : computeLag(inputs, spec.id, server);
   const simulatedLagMs = getSimulatedLagMs(inputs.state, spec.id);
   const stages =

@@ -98,6 +98,13 @@ function statusOf({
         { report, ageMs: ages[id] ?? 10, hasAgentExited: agentsEnded.includes(id), previousStartedAtMs },
       ]),
     ),
+    operationInputs: {
+      state,
+      reports: new Map([...latest].filter(([id]) => (ages[id] ?? 0) <= 2000)),
+      newMemberLocation: 'elsewhere',
+      adoptedServer: null,
+      isRestartRunning: false,
+    },
     agentPids: new Map([['n1', 77]]),
     router,
     endpoints: { router: 'postgres://x', http: 'http://y' },
@@ -363,6 +370,32 @@ describe('no primary', () => {
     ],
   ])('%s', (_what, scenario, summary) => {
     expect(statusOf(scenario)).toMatchObject({ verdict: 'no-primary', primary: null, summary });
+  });
+
+  test.each<[string, ReplicaServerReport['receiver'], string | null]>([
+    ['no replica streams', null, null],
+    ['its stream is silent too', { applicationName: 'n2_t1', streaming: true, lastMessageAgeMs: 9000 }, null],
+    ['a replica hears it', replica('n2').receiver, 'n1'],
+  ])('G14: a silent primary counts only while it is heard: %s', (_what, receiver, primary) => {
+    const status = statusOf({ ages: { n1: 9000, n3: 9000 }, servers: { n2: replica('n2', { receiver }) } });
+    expect(status).toMatchObject({ primary, verdict: primary ? 'degraded' : 'no-primary' });
+  });
+
+  test.each<[ServerReport, readonly string[], string]>([
+    [{ kind: 'absent' }, [], 'cluster upgrade --rollback'],
+    [{ kind: 'absent' }, ['needs-accept-data-loss'], 'cluster upgrade --rollback'],
+    [replica('n2', { receiver: null }), ['needs-accept-data-loss'], 'failover --accept-data-loss'],
+  ])('G18: after an upgrade, the status names the one command that helps (%#)', (n2, alarms, command) => {
+    const versions = { from: 17, to: 18, fromTerm: 1, oldSystemId: '41' };
+    const upgrade = { ...versions, step: 'upgraded', sequence: 4, done: [], fallbacks: ['n2'], warnings: [] } as const;
+    const status = statusOf({
+      state: { upgrade },
+      ages: { n1: 9000, n3: 9000 },
+      servers: { n2 },
+      reports: { n2: { alarms, systemId: '42' } },
+    });
+    expect(JSON.stringify(status).match(/(?<=`understudy )[^`]+/g)).toEqual([command]);
+    expect(status.refusals).toHaveProperty('confirm-upgrade');
   });
 
   test('while the elected primary is still waiting for its replicas', () => {

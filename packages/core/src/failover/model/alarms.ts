@@ -10,6 +10,7 @@ export interface AlarmText {
   readonly problem: string;
   /** The consequences for writes and reads. */
   readonly effect: string;
+  /** Names no operation that could be refused. checks/alarm-advice.ts adds those that pass their checks. */
   readonly remedy: string;
   /** The message for when the problem is gone. `formatAlarmEnding` words all other ways in which an alarm ends. */
   readonly cleared: string;
@@ -92,8 +93,6 @@ const PLACEHOLDER_DEFAULTS: Readonly<Record<string, string>> = {
   router: 'The router',
 };
 
-const ACCEPT_LOSS =
-  '`understudy failover --accept-data-loss` promotes a replica, and may lose the latest commits. If the archive has more of them, it refuses and names the restore';
 const NO_PRIMARY = 'Writes are not possible, nor are reads that must see the latest commits.';
 const NOT_AFFECTED = 'Writes and reads are not affected.';
 const PRIMARY_BACK = 'The primary {primary} is back, and was not replaced.';
@@ -129,7 +128,7 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     problem: 'The primary {member} has corrupt data.',
     effect:
       'Writes and reads that touch the corrupt data fail, and all others work. There is no automatic failover for this.',
-    remedy: 'If the replicas are intact, run `understudy switchover`. {member} is then rebuilt from the new primary.',
+    remedy: 'Make an intact replica the primary; {member} is then rebuilt from it. Without one, restore a backup.',
     cleared:
       'The corrupt table or index on the primary {member} was checked again, and is now intact or no longer exists. If nobody has repaired or dropped it, check the disk and memory of that machine.',
   },
@@ -155,13 +154,13 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     problem: 'The replica {member} has settings that would give other query results than the primary gives.',
     effect: 'It serves no reads; other servers take them. Writes and replication are not affected.',
     remedy:
-      '`understudy config diff` shows the values. `understudy config set NAME VALUE` gives all servers the same one; a few settings then need `understudy cluster restart`.',
+      '`understudy config diff` shows the values. `understudy config set NAME VALUE` gives all servers the same one; a few settings then need a restart.',
     cleared: 'The settings of {member} no longer differ from those of the primary.',
   },
   'setting-rejected': {
     problem: 'PostgreSQL on {member} does not start with a changed setting of the configuration file.',
     effect: `It runs with the previous value. ${NOT_AFFECTED} A rolling restart does not continue.`,
-    remedy: 'Correct or remove the setting under `postgres:`, and run `understudy cluster restart`.',
+    remedy: 'Correct or remove the setting under `postgres:`, and restart the servers.',
     cleared: 'No setting of the configuration file is overridden on {member} any more.',
   },
   'access-differs': {
@@ -181,8 +180,7 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
   'maintenance-failing': {
     problem: 'A step of the background maintenance on {member} keeps failing.',
     effect: `${NOT_AFFECTED} The other steps go on. Until this one works, WAL or dead rows may pile up, or a problem may go unreported.`,
-    remedy:
-      'Remove the cause; the step is retried automatically. If it concerns a replication slot on a replica, try `understudy cluster restart {member}`.',
+    remedy: 'Remove the cause; the step is retried automatically.',
     cleared: 'No step of the maintenance on {member} is failing any more.',
   },
   'certificate-expires': {
@@ -283,26 +281,26 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     problem:
       'The primary {primary} is lost, and there is no automatic failover, because no replica is known to have every acknowledged commit.',
     effect: NO_PRIMARY,
-    remedy: `Bring the primary back, which loses nothing. If that is impossible, ${ACCEPT_LOSS}.`,
+    remedy: 'Bring the primary back, which loses nothing.',
     cleared: PRIMARY_BACK,
   },
   'election-needs-members': {
     problem: 'The failover is stuck: the latest commits may be only on servers that are down ({missing}).',
     effect: NO_PRIMARY,
-    remedy: `Bring those servers back, which loses nothing. If that is impossible, ${ACCEPT_LOSS}.`,
+    remedy: 'Bring those servers back, which loses nothing.',
     cleared: PRIMARY_BACK,
   },
   'only-nofailover-holds-data': {
     problem:
       'The failover is stuck: only {holder} has the latest commits, and it has `nofailover` or a damaged database.',
     effect: NO_PRIMARY,
-    remedy: `Bring back the old primary, or remove \`nofailover\` from the configuration of {holder}. Otherwise ${ACCEPT_LOSS}.`,
+    remedy: 'Bring back the old primary, or remove `nofailover` from the configuration of {holder}.',
     cleared: PRIMARY_BACK,
   },
   'primary-failing': {
     problem: 'The primary {member} cannot write to its disk, and no automatic failover is possible now.',
     effect: 'Commits hang or fail. Reads may still work.',
-    remedy: 'Repair the disk. If `understudy status` shows a healthy replica, run `understudy switchover`.',
+    remedy: 'Repair the disk.',
     cleared: '{member} can write to its disk again, and is still the primary.',
   },
   'primary-disk-full': {
@@ -314,34 +312,34 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   'replica-failing': {
     problem: 'The replica {member} cannot write to its disk.',
     effect: REPLICA_OUT,
-    remedy: 'Repair the disk, or run `understudy replica remove {member}`.',
+    remedy: 'Repair the disk.',
     cleared: '{member} no longer reports a failing disk.',
   },
   'replica-disk-full': {
     problem: 'The disk of the replica {member} is full.',
     effect:
       'Its replication lag grows, so other servers take its reads, and it cannot take over in a failover. Writes continue if the other servers are healthy.',
-    remedy: 'Free some space, but delete nothing in pg_wal. Or run `understudy replica remove {member}`.',
+    remedy: 'Free some space, but delete nothing in pg_wal.',
     cleared: 'The disk of {member} has free space again.',
   },
   'primary-cannot-start': {
     problem: 'PostgreSQL on the primary {member} fails to start, and no replica can take over without risking commits.',
     effect: NO_PRIMARY,
-    remedy: `Remove the cause (\`understudy logs {member}\`); the start is retried automatically. Or bring back the replicas. As a last resort, ${ACCEPT_LOSS}.`,
+    remedy:
+      'Remove the cause (`understudy logs {member}`); the start is retried automatically. Or bring back the replicas.',
     cleared: 'PostgreSQL on {member} has started, and {member} is still the primary.',
   },
   'primary-data-missing': {
     problem:
       'The data directory of the primary {member} is gone, and no replica can take over without risking commits.',
     effect: NO_PRIMARY,
-    remedy: `Put the directory back (is its disk mounted?), or restore a backup. Otherwise ${ACCEPT_LOSS}.`,
+    remedy: 'Put the directory back (is its disk mounted?), or restore a backup.',
     cleared: 'The data directory of {member} is back, and {member} runs as the primary again.',
   },
   'repair-failed': {
     problem: 'Several attempts to start, rewind or rebuild the replica {member} have failed.',
     effect: REPLICA_OUT,
-    remedy:
-      'Remove the cause (`understudy logs {member}`); the attempts continue automatically. If you find the data at fault, run `understudy replica rebuild {member}`.',
+    remedy: 'Remove the cause (`understudy logs {member}`); the attempts continue automatically.',
     cleared: 'PostgreSQL on {member} is running again, and needs no further repair.',
   },
   'replica-cannot-start': {
@@ -369,13 +367,13 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     problem: 'The replica {member} was copied again because of a fault in its data, and the fault has returned.',
     effect: `${REPLICA_OUT} Its data is kept, and is not copied again automatically.`,
     remedy:
-      'Check the disk and memory of that machine, and the same data on the primary. If WAL was removed during the copy, wait for a time with fewer writes. Then run `understudy replica rebuild {member}`.',
+      'Check the disk and memory of that machine, and the same data on the primary. If WAL was removed during the copy, wait for a time with fewer writes.',
     cleared: '{member} no longer shows the fault in its data.',
   },
   'primary-leaving': {
     problem: '{member} cannot be removed from the cluster as requested, because it is the primary.',
     effect: NOT_AFFECTED,
-    remedy: 'Run `understudy switchover`. The removal then continues.',
+    remedy: 'The removal continues when a healthy replica has become the primary.',
     cleared: 'The removal of {member} no longer waits for a switchover.',
   },
   'writes-blocked': {
@@ -389,8 +387,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   'source-unreachable': {
     problem: 'This standby cluster cannot connect to the source cluster that it replicates from.',
     effect: STANDBY_STALE,
-    remedy:
-      'Check the network and the source cluster; the connection is retried automatically. If the source cluster is lost, make sure that it stays off, and run `understudy standby promote`.',
+    remedy: 'Check the network and the source cluster; the connection is retried automatically.',
     cleared: 'The source cluster is no longer reported as unreachable.',
   },
   'source-unfit': {
@@ -403,7 +400,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     problem: '{member} does not follow the source cluster, because it would have to discard WAL that the source lacks.',
     effect: STANDBY_STALE,
     remedy:
-      'Make sure that the current primary of the source can be reached. To give up that WAL, run `understudy standby demote --standby-of … --accept-data-loss` here. To keep it instead, stop the source, and run `understudy standby promote --accept-data-loss`.',
+      'Make sure that the current primary of the source can be reached. To keep that WAL, stop the source, and promote this cluster.',
     cleared: '{member} no longer holds back WAL that the source cluster lacks.',
   },
   'source-silent': {
@@ -527,7 +524,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   'data-unreadable': {
     problem: 'PostgreSQL on {member} cannot be started, because its control file (pg_control) cannot be read.',
     effect: '{member} serves neither writes nor reads. Its data directory is left as it is.',
-    remedy: 'When another server is the primary, run `understudy replica rebuild {member}` to copy the data again.',
+    remedy: 'Repair the file, or copy the data again when another server is the primary.',
     cleared: 'The control file of {member} can be read again.',
   },
   ...SERVER_PROBLEM_ALARMS,

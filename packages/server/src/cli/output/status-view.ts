@@ -131,23 +131,22 @@ function mixedVersionLines({ versions = {} }: StatusDocument, columns: number): 
 }
 
 /** Lists the pending changes that need `understudy cluster restart` or `understudy cluster upgrade`. */
-function pendingRestartLines({ members }: StatusDocument, columns: number): readonly string[] {
+function pendingRestartLines({ members, refusals = {} }: StatusDocument, columns: number): readonly string[] {
   const pending = members.flatMap(({ id, pendingRestart }) =>
     pendingRestart ? [`${id}: ${pendingRestart.join(', ')}`] : [],
   );
   const outdated = members.flatMap(({ id, version, installedVersion }) =>
     installedVersion ? [`${id}: ${version} is running, ${installedVersion} is installed`] : [],
   );
+  const restart = refusals['restart']
+    ? `Some settings need a restart (${pending.join('; ')}), which cannot begin now. ${refusals['restart']}`
+    : `Some settings need \`understudy cluster restart\` (${pending.join('; ')}).`;
+  const upgrade = refusals['upgrade']
+    ? `Another version is installed (${outdated.join('; ')}), but the change cannot begin now. ${refusals['upgrade']}`
+    : `A new version is installed. To use it, run \`understudy cluster upgrade\` (${outdated.join('; ')}).`;
   return [
-    ...(pending.length > 0
-      ? wrapText(`Some settings need \`understudy cluster restart\` (${pending.join('; ')}).`, columns)
-      : []),
-    ...(outdated.length > 0
-      ? wrapText(
-          `A new version is installed. To use it, run \`understudy cluster upgrade\` (${outdated.join('; ')}).`,
-          columns,
-        )
-      : []),
+    ...(pending.length > 0 ? wrapText(restart, columns) : []),
+    ...(outdated.length > 0 ? wrapText(upgrade, columns) : []),
   ];
 }
 
