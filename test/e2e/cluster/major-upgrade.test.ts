@@ -22,7 +22,11 @@ it.runIf(has('micromamba'))('a major upgrade keeps rows, clients and tokens, and
   const metrics = await (await fetch(`http://127.0.0.1:${cluster.httpPort}/metrics`)).text();
   expect(metrics).toContain('failovers_total{');
   expect(metrics).not.toMatch(/failovers_total\{.*\} [1-9]|^\w+last_failover/m);
-  expect((await cluster.status()).primarySince).toMatchObject({ kind: 'upgrade', isLossless: true });
+  expect((await cluster.status()).primarySince).toMatchObject({
+    kind: 'upgrade',
+    isLossless: true,
+    restartedAtMs: null,
+  });
   // A proxy that starts now issues tokens with this identifier too.
   const newToken = await showToken();
   expect(newToken).toContain((await client.query('SELECT * FROM pg_control_system()')).rows[0].system_identifier);

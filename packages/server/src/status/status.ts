@@ -197,8 +197,9 @@ function buildPrimarySince(
   if (change === null || change.to !== primaryId) return {};
   const { report, previousStartedAtMs = 0 } = reports.get(change.to) ?? {};
   const startedAtMs = report?.startedAtMs ?? null;
-  // A first primary is recorded before its server starts, so one later start is not a restart.
-  const hasRunBefore = change.kind !== 'setup' || previousStartedAtMs > change.atMs || change.atMs < managedSinceMs;
+  // A first or upgraded primary is recorded before its server starts, so one later start is not a restart.
+  const isRecordedEarly = change.kind === 'setup' || change.kind === 'upgrade';
+  const hasRunBefore = !isRecordedEarly || previousStartedAtMs > change.atMs || change.atMs < managedSinceMs;
   const isRestarted = startedAtMs !== null && startedAtMs > change.atMs && hasRunBefore;
   return { primarySince: { ...change, restartedAtMs: isRestarted ? startedAtMs : null } };
 }
@@ -259,7 +260,7 @@ function partAlarms(inputs: StatusInputs, members: readonly MemberStatus[]): rea
   ];
 }
 
-function routerAlarms({ router, state }: StatusInputs): readonly Alarm[] {
+function routerAlarms({ router, state, topology }: StatusInputs): readonly Alarm[] {
   const [member, code] = [state.rule?.primary, 'catalog-unreadable' satisfies AlarmCode];
   const raise = (alarm: AlarmCode, ids: readonly string[] = []): Alarm[] =>
     ids.map(id => ({ member: id, code: alarm }));
@@ -268,9 +269,11 @@ function routerAlarms({ router, state }: StatusInputs): readonly Alarm[] {
     ...raise('connections-exhausted', router.traffic?.exhaustedServers),
   ];
   if (!member) return stalls;
+  // Without a primary, that is the problem to report, and the catalog's alarm would claim that writes work.
+  const hasCatalogServer = state.standby || topology.primary.kind !== 'absent';
   const why = router.expiringCertificate;
   return [
-    ...(router.traffic?.unreadableCatalogs ? [{ member, code }] : []),
+    ...(hasCatalogServer && router.traffic?.unreadableCatalogs ? [{ member, code }] : []),
     ...(why ? [{ member, code: 'certificate-expires' satisfies AlarmCode, details: { why } }] : []),
     ...stalls,
   ];

@@ -160,6 +160,7 @@ describe('a healthy cluster', () => {
       verdict: 'degraded',
       summary: expect.stringContaining('cannot read the system catalogs'),
     });
+    expect(statusOf({ router: { ...router, traffic }, servers: { n1: { kind: 'starting' } } }).alarms).toEqual([]);
   });
 
   test('is degraded while clients time out in the queue for a connection', () => {
