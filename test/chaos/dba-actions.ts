@@ -126,6 +126,7 @@ export const DBA_ACTIONS: readonly DbaAction[] = [
       const [name, value] = SETTINGS[Math.floor(random() * SETTINGS.length)]!;
       await sql(`ALTER SYSTEM SET ${name} = '${value}'`, 'SELECT pg_reload_conf()');
     },
+    alarms: ['settings-overridden'],
   },
   { name: 'ALTER SYSTEM RESET ALL', perform: ({ sql }) => sql('ALTER SYSTEM RESET ALL', 'SELECT pg_reload_conf()') },
   {

@@ -9,6 +9,7 @@ export {
 } from './config/adoption-record.ts';
 export { parseAutoConf, withAutoConfChanges } from './config/auto-conf.ts';
 export { affectsResults, readCurrentSettings } from './config/current-settings.ts';
+export { planFileRepairs } from './config/file-repairs.ts';
 export { findMissingLibraries } from './config/libraries.ts';
 export { withManagedHbaRules } from './config/managed-hba.ts';
 export { digestOtherLines, hasIgnoredEdits, withAccessBlock, withoutAccessBlock } from './config/member-hba.ts';
@@ -25,6 +26,7 @@ export {
   type Upstream,
 } from './config/settings.ts';
 export { copySettingsFiles, removeSettingLines, replaceApplyDelay } from './config/settings-files.ts';
+export { findSettingDeviations } from './config/settings-in-force.ts';
 export { type SettingsReport } from './config/settings-report.ts';
 export { type ServerSpec } from './config/spec.ts';
 export { toSynchronousStandbyNames } from './config/synchronous-names.ts';

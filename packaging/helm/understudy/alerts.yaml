@@ -25,7 +25,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Acknowledged writes are not protected.
-          description: No replica has to hold a commit before it is acknowledged. Bring back a replica or add one.
+          description: A commit may be acknowledged before a replica holds it. `understudy status` says why. Usually a replica must be brought back or added.
           runbook: docs/runbook.md#understudynotprotected
       - alert: UnderstudyStandbyCutOff
         expr: understudy_standby == 1 and understudy_standby_streaming == 0

@@ -43,15 +43,18 @@ it.runIf(process.platform === 'linux')('a promotion that makes no progress is le
 
 it('a replica is copied again when its WAL is gone, but not when it merely cannot connect', async () => {
   const cluster = await start({ replicas: 2 });
-  appendFileSync(join(dataOf(cluster, 'n1'), 'postgresql.conf'), '\nmax_slot_wal_keep_size = 1\nwal_keep_size = 0\n');
+  appendFileSync(join(dataOf(cluster, 'n1'), 'postgresql.conf'), '\nmax_slot_wal_keep_size = 1\n');
   const interventions = await watchInterventions(cluster);
-  const path = join(dataOf(cluster, 'n3'), 'postgresql.conf');
+  // The agent would undo an override in any other place.
+  const path = join(dataOf(cluster, 'n3'), 'postgresql.auto.conf');
   const original = readFileSync(path, 'utf8');
-  appendFileSync(path, "\nprimary_slot_name = 'missing'\n");
+  writeFileSync(join(dataOf(cluster, 'n3'), 'slot.conf'), "primary_slot_name = 'missing'\n");
+  appendFileSync(path, "\ninclude 'slot.conf'\n");
   await crash(cluster, 'n3');
   expect(await waitForAlarm(cluster, 'replica-cannot-stream')).toContain('"missing" does not exist');
   await runSql(cluster, 'select pg_reload_conf()');
-  for (let i = 0; i < 6; i++) await runSql(cluster, `create table t${i}()`, 'select pg_switch_wal()', 'checkpoint');
+  // wal_keep_size retains 32 segments.
+  for (let i = 0; i < 40; i++) await runSql(cluster, `create table t${i}()`, 'select pg_switch_wal()', 'checkpoint');
   expect(await interventions()).toEqual([]);
   writeFileSync(path, original);
   await crash(cluster, 'n3');

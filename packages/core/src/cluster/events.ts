@@ -42,7 +42,7 @@ export const EVENT_KINDS = {
   'source-changed': 'The standby leader now streams from another server of the source.',
   'cohort-changed': 'The set of synchronous standbys has changed.',
   'protection-lost':
-    'There is no synchronous standby, and commits no longer wait for one. Losing the primary now loses commits.',
+    'There is no synchronous standby, or a setting such as synchronous_commit was overridden. Losing the primary now can lose commits.',
   'protection-regained': 'Commits wait for a synchronous standby before they are acknowledged.',
   'switchover-requested': 'An operator asked for a switchover.',
   'failover-requested': 'An operator asked for a failover.',

@@ -38,6 +38,16 @@ export interface QuorumRule extends CommitQuorum {
    * last term whose rule had `established` set. Empty once `established` is true for this rule.
    */
   readonly before: readonly CommitQuorum[];
+  /** Present while the cohort may lack acknowledged commits. See `failover/replication/protection.ts`. */
+  readonly protectionGap?: ProtectionGap | undefined;
+}
+
+/** A period in which a server ran with settings under which a commit is acknowledged too early. */
+interface ProtectionGap {
+  /** The settings and their servers, as in `fsync on n2`. */
+  readonly settings: string;
+  /** The end of the primary's WAL after the repair, as text. Absent until the repair. */
+  readonly endLsn?: string | undefined;
 }
 
 /**

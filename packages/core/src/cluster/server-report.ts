@@ -100,6 +100,8 @@ export type ServerReport =
       readonly timeline: number;
       readonly checkpointLsn: Lsn;
       readonly crashed: boolean;
+      /** After a primary's crash: the settings for durability that its files may have overridden. Absent if none. */
+      readonly suspectSettings?: readonly string[];
       /** The logical slots after a clean shutdown as a primary. Absent if they cannot be handed over. */
       readonly logicalSlotFiles?: LogicalSlotFiles;
     }

@@ -143,7 +143,8 @@ function emitRuleEvents(
       inputs,
       `The primary ${newRule.primary} has no synchronous standby. Writes continue without one, so commits from now on are lost if ${newRule.primary} is lost, and there is no automatic failover. This ends when a replica has caught up.`,
     );
-  if (oldRule.acks === 0 && newRule.acks > 0)
+  if (!oldRule.protectionGap && newRule.protectionGap) emit('protection-lost', newRule.primary, newRule.term, inputs);
+  if ((oldRule.acks === 0 || oldRule.protectionGap) && newRule.acks > 0 && !newRule.protectionGap)
     emit(
       'protection-regained',
       newRule.primary,

@@ -110,8 +110,7 @@ export interface TermRecord {
   /** When enough synchronous standbys had flushed the WAL up to the promotion point. Null until then. */
   readonly establishedAtMs: number | null;
   /**
-   * With `async` durability, the bytes of WAL that the old primary is known to have had and the new primary lacks. 0
-   * with `quorum`.
+   * The bytes of WAL that the old primary is known to have had and the new primary lacks. 0 after a lossless election.
    */
   readonly lostBytes: number;
 }
@@ -337,6 +336,11 @@ export interface MemberReport {
    * declares as not affecting results. Absent until the agent has read them.
    */
   readonly resultSettings?: Readonly<Record<string, string>>;
+  /**
+   * The settings because of which this server may acknowledge commits too early, or may have done so before it crashed.
+   * Absent if there are none. See `failover/replication/protection.ts`.
+   */
+  readonly unsafeSettings?: readonly string[];
   /** Set if `hot_standby_feedback` is off. */
   readonly lacksFeedback?: true;
   /** The server's values of the settings that must be at least as high on a replica as on its primary. */

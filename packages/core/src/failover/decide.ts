@@ -33,6 +33,7 @@ import { decideAsRunningPrimary } from './primary/running-primary.ts';
 import { followPrimary } from './replication/follow.ts';
 import { decideRestartForHotStandbySettings } from './replication/hot-standby-limits.ts';
 import { reconcileAsyncStandbySlots, removeOrphanedSlotCopies } from './replication/logical-slots.ts';
+import { recordProtectionGap } from './replication/protection.ts';
 import { reconcileSlots } from './replication/slots.ts';
 import { bootstrapStandbyCluster } from './standby/bootstrap.ts';
 import { decideStandbyClusterActions } from './standby/decide.ts';
@@ -54,7 +55,7 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
       ? []
       : [createAlarmDecision('foreign-data', { systemId: report.systemId, expected: view.state.systemId })];
   if (view.state.released !== undefined) return decideReleaseFromManagement(view, view.state.released);
-  if (view.state.paused !== null) return decideWhilePaused(view);
+  if (view.state.paused !== null) return [...decideWhilePaused(view), ...recordProtectionGap(view)];
   if (view.state.members[view.self] === undefined) return decideLeave(view, 'It is not a member of this cluster.');
   const rule = view.state.rule;
   const isStandby = view.state.standby != null;
@@ -68,7 +69,10 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
   if (restartDecisions.length > 0) return [...safetyDecisions, ...restartDecisions];
   if (isElectionInProgress(view.state)) return [...safetyDecisions, ...participateInElection(view, rule, nowMs)];
   if (safetyDecisions.length > 0) return safetyDecisions;
-  const steps = rule.primary === view.self ? decideAsPrimary(view, rule, nowMs) : decideAsReplica(view, rule, nowMs);
+  const steps =
+    rule.primary === view.self
+      ? [...recordProtectionGap(view), ...decideAsPrimary(view, rule, nowMs)]
+      : decideAsReplica(view, rule, nowMs);
   return hasStartStalled(view) ? [...steps, createAlarmDecision('start-stalled')] : steps;
 }
 

@@ -50,6 +50,7 @@ export {
   isUsableSlotCopy,
   type LogicalSlotRisk,
 } from './replication/logical-slots.ts';
+export { areSynchronousNamesSafe, describeProtectionGap } from './replication/protection.ts';
 export * from './replication/repeated-fault.ts';
 export * from './replication/replay-conflict.ts';
 export { getAppliedLagMs, getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from './replication/simulated-lag.ts';
@@ -57,6 +58,7 @@ export * from './replication/slot-maintenance.ts';
 export { ARCHIVE_SLOT, MANAGED_SLOT_PREFIX, memberSlotName } from './replication/slots.ts';
 export {
   formatSynchronousStandbyNames,
+  NONEXISTENT_STANDBY,
   parseSynchronousStandbyNames,
   parseSyncQuorum,
   type SyncQuorum,

@@ -100,6 +100,7 @@ const schema = z.looseObject({
       ...commitQuorumShape,
       timeline: term,
       established: z.boolean(),
+      protectionGap: z.looseObject({ settings: z.string(), endLsn: z.string().optional() }).optional(),
       before: z.array(z.looseObject(commitQuorumShape).refine(isValidCommitQuorum, INVALID_RULE_MESSAGE)),
     })
     .refine(isValidCommitQuorum, INVALID_RULE_MESSAGE)

@@ -81,7 +81,7 @@ export class InvariantChecker {
     if (rule.timeline <= this.#highestTimeline && old !== null)
       this.#fail('S1', `timeline ${rule.timeline} was already allocated`);
     this.#highestTimeline = rule.timeline;
-    if (old !== null) this.#checkElection(before, rule);
+    if (old !== null) this.#checkElection(before, rule, after.history.at(-1)?.isLossless === true);
   }
 
   /** S5: after a change within a term, enough members of the new cohort have every acknowledged write. */
@@ -89,7 +89,7 @@ export class InvariantChecker {
     const primary = this.#world.servers.get(rule.primary)!;
     this.checkQuorumIntersection(primary);
     const last = this.acknowledged.findLast(record => containsRecord(primary.wal, record));
-    if (last && rule.acks > 0 && rule.established) {
+    if (last && rule.acks > 0 && rule.established && !rule.protectionGap) {
       const holders = rule.cohort.filter(id => {
         const server = this.#world.servers.get(id)!;
         return server.data !== 'whole' || (containsRecord(server.wal, last) && last.index < server.flushed);
@@ -103,7 +103,7 @@ export class InvariantChecker {
     this.#world.fireTrigger(rule.established === old.established ? 'cohort' : 'established');
   }
 
-  #checkElection(before: ClusterState, rule: QuorumRule): void {
+  #checkElection(before: ClusterState, rule: QuorumRule, isLossless: boolean): void {
     this.failovers++;
     if (this.#world.healed && ++this.#failoversAfterFaults > MAX_FAILOVERS_AFTER_FAULTS)
       this.#fail('L6', `${this.#failoversAfterFaults} members were elected for promotion after the last fault`);
@@ -122,7 +122,7 @@ export class InvariantChecker {
     if (lost.length === 0) return;
     const accepted = before.intent?.kind === 'failover' && before.intent.acceptDataLoss;
     const async = before.durability.mode === 'async' && before.rule!.acks === 0;
-    if (!accepted && !async)
+    if (!accepted && !async && (isLossless || !before.rule!.protectionGap))
       this.#fail(
         'S4',
         `${rule.primary}, elected for term ${rule.term}, lacks ${lost.length} acknowledged writes, the first at ${lost[0]!.endLsn} of timeline ${lost[0]!.timeline}`,

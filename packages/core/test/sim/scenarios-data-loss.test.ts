@@ -230,3 +230,52 @@ it.each([{ data: 'none' }, { isMisconfigured: true }] as const)(
     expect(cluster.primary).toBe('n2');
   },
 );
+
+describe('a primary whose synchronous_commit is overridden', () => {
+  /** Returns a cluster whose primary has acknowledged commits that no replica receives for `forMs`. */
+  function commitAlone(forMs: number): ScriptedCluster {
+    const cluster = new ScriptedCluster();
+    cluster.server('n1').commitsLocally = true;
+    for (const id of ['n2', 'n3']) cluster.inject('n1', 'cut-pair', forMs, id);
+    cluster.advance(300);
+    cluster.expectWriteAcknowledged();
+    return cluster;
+  }
+
+  it.each([
+    ['during the override', true, 1e9, 0, false],
+    ['after the repair, before a replica has caught up', false, 1e9, 500, false],
+    ['after a replica has caught up', false, 500, 10_000, true],
+  ])('is replaced if it is lost %s', (_, staysOverridden, cutMs, waitMs, isLossless) => {
+    const cluster = commitAlone(cutMs);
+    cluster.server('n1').commitsLocally = staysOverridden;
+    cluster.inject('n1', 'crash-agent', 50);
+    cluster.advance(waitMs);
+    cluster.inject('n1', 'crash-host');
+    cluster.waitForFailover();
+    expect(cluster.state.history.at(-1)!.isLossless).toBe(isLossless);
+    expect(cluster.state.rule!.protectionGap).toBeUndefined();
+  });
+
+  it('refuses an unforced failover, and loses nothing in a switchover', () => {
+    const cluster = commitAlone(500);
+    cluster.request('failover', null, false);
+    cluster.advance(10_000);
+    expect([cluster.primary, cluster.state.intent]).toEqual(['n1', null]);
+    cluster.request('switchover', 'n2');
+    cluster.waitForFailover();
+    expect(cluster.state.history.at(-1)!.isLossless).toBe(true);
+  });
+});
+
+it.each([
+  [0, true],
+  [20_000, false],
+])('the failover of a primary that ran for %d ms without its agent is called lossless: %s', (forMs, isLossless) => {
+  const cluster = new ScriptedCluster();
+  cluster.inject('n1', 'stop-agent');
+  cluster.advance(forMs);
+  cluster.inject('n1', 'crash-host');
+  cluster.waitForFailover();
+  expect(cluster.state.history.at(-1)!.isLossless).toBe(isLossless);
+});

@@ -63,6 +63,7 @@ const WARNING_TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
   'transaction-ids': 'Transaction IDs run out',
   'slot-holds-wal': 'A replication slot keeps WAL',
   'subscriber-unprotected': 'A subscriber is not protected',
+  'commits-unprotected': 'Some commits are not protected',
   'certificate-ends': 'A certificate expires.',
   'etcd-node-down': 'An etcd node is down.',
   'etcd-fills': 'etcd is almost full.',
@@ -132,6 +133,8 @@ function logicalSlotNotices({ logicalSlots = [] }: StatusDocument): readonly Hea
 
 function durabilityNotice(status: StatusDocument): HealthNotice | null {
   if (status.durability.protected || status.verdict === 'no-primary') return null;
+  if (status.durability.doubt !== undefined)
+    return { severity: 'danger', title: 'Writes may not be protected', text: `Cause: ${status.durability.doubt}.` };
   if (status.durability.mode === 'async') {
     return {
       severity: 'note',

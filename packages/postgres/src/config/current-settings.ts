@@ -17,6 +17,10 @@ export interface CurrentSetting {
   readonly isBuiltInDefault: boolean;
 }
 
+/** The values of pg_settings.source with which a session shows the value of the whole server. */
+export const SERVER_WIDE_SOURCES_SQL =
+  "('default', 'override', 'configuration file', 'command line', 'environment variable')";
+
 /**
  * pg_settings lacks custom settings, and shows the session's own value where it has one. The files give the value in
  * those cases. The condition is added to the end.
@@ -25,7 +29,7 @@ const SETTINGS_SQL = `SELECT * FROM (SELECT coalesce(lower(s.name), f.name) AS n
     CASE WHEN s.is_visible THEN current_setting(s.name) ELSE coalesce(f.setting, s.boot_val, '') END AS value,
     CASE WHEN s.is_visible AND s.source <> 'configuration file' THEN s.source
       ELSE coalesce(regexp_replace(coalesce(s.sourcefile, f.sourcefile), '.*/', ''), 'default') END AS source
-  FROM (SELECT *, source IN ('default', 'override', 'configuration file', 'command line', 'environment variable') AS is_visible
+  FROM (SELECT *, source IN ${SERVER_WIDE_SOURCES_SQL} AS is_visible
     FROM pg_settings) s
   FULL JOIN (SELECT DISTINCT ON (lower(name)) lower(name) AS name, setting, sourcefile FROM pg_file_settings
     WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC) f ON f.name = lower(s.name)) settings WHERE`;

@@ -1,5 +1,5 @@
-// Maintains the lines that Understudy needs in pg_hba.conf, pg_ident.conf and postgresql.conf, and restores them if an
-// administrator overwrites those files.
+// Maintains the lines that Understudy needs in pg_hba.conf and pg_ident.conf, and restores them if an administrator
+// overwrites those files.
 
 import { userInfo } from 'node:os';
 import { join } from 'node:path';
@@ -10,7 +10,7 @@ import { AGENT_ROLE } from '../client/credentials.ts';
 import { withManagedBlock } from './managed-block.ts';
 import { rewriteFileAtomically } from './rewrite-file.ts';
 import { REPLICATION_ROLE } from './settings.ts';
-import { CONFIG_INCLUDE_LINES, managedHbaLines } from './settings-files.ts';
+import { managedHbaLines } from './settings-files.ts';
 import type { ServerSpec } from './spec.ts';
 
 const BLOCK_COMMENT = 'its own roles; `understudy cluster release` takes these lines out';
@@ -72,13 +72,4 @@ async function updateFile(
   if (text === null) await writeFileAtomically(account, path, wanted);
   else if (wanted !== text) await rewriteFileAtomically(path, wanted);
   return wanted !== text;
-}
-
-/** Restores the include lines in the postgresql.conf of a server that Understudy created. */
-export async function restorePostgresqlConfIncludes({ paths, settings }: ServerSpec): Promise<void> {
-  if (settings.adopted !== null) return;
-  const path = join(paths.dataDirectory, 'postgresql.conf');
-  const text = await readFile(path, 'utf8');
-  if (!/^\s*include\s*=?\s*'understudy\.conf'/m.test(text))
-    await rewriteFileAtomically(path, `${text}${CONFIG_INCLUDE_LINES}`);
 }

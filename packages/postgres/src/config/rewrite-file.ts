@@ -9,7 +9,7 @@ import { realpath, stat } from '@understudy/os/fs';
  * Replaces the text of an existing file, keeping its owner and mode. A reader sees either the old or the new text, even
  * after a crash.
  */
-export async function rewriteFileAtomically(linkOrPath: string, text: string): Promise<void> {
+export async function rewriteFileAtomically(linkOrPath: string, text: string | Buffer): Promise<void> {
   // If the path is a symbolic link, keep the link and replace the file that it points to.
   const path = await realpath(linkOrPath);
   await requireAccountDirectory(path);

@@ -5,6 +5,7 @@
 // 2. user.conf
 // 3. understudy.conf, with the settings that failover depends on
 
+import { createHash } from 'node:crypto';
 import { join } from 'node:path';
 import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
 import {
@@ -19,8 +20,10 @@ import {
   writeFileAtomically,
 } from '@understudy/os';
 import { appendFile, copyFile, readFile } from '@understudy/os/fs';
+import { passfilePath } from './passfile.ts';
 import {
   INHERITED_SETTINGS_FILE,
+  ISOLATED_REPLICATION_SETTINGS,
   managedSettingNames,
   parseReplicationSettings,
   REPLICATION_ROLE,
@@ -30,6 +33,7 @@ import {
   renderUnderstudyConf,
   type ServerSettings,
 } from './settings.ts';
+import type { ServerSpec } from './spec.ts';
 
 /** Changes of understudy.conf run one at a time, so that `replaceApplyDelay` cannot undo another change. */
 const managedConfigChanges = new SerialQueue();
@@ -234,8 +238,10 @@ export function replaceApplyDelay(account: OsAccount | null, dataDirectory: stri
     const path = managedConfigPath(dataDirectory);
     const text = await readIfExists(path);
     const changed = text.replace(/^(recovery_min_apply_delay = ')\d+/m, (_, prefix: string) => `${prefix}${delayMs}`);
-    if (changed !== text) await replaceFileWithoutFsync(account, path, changed);
-    return changed !== text;
+    if (changed === text) return false;
+    const isIntact = text === withChecksum(text, dataDirectory);
+    await replaceFileWithoutFsync(account, path, isIntact ? withChecksum(changed, dataDirectory) : changed);
+    return true;
   });
 }
 
@@ -245,8 +251,49 @@ export async function fsyncManagedConfig(dataDirectory: string): Promise<void> {
   await syncDirectory(dataDirectory);
 }
 
-function renderManagedConfig({ major, settings, replication, passfile }: ManagedConfigInputs): string {
-  return renderUnderstudyConf(major, settings, replication, passfile);
+function renderManagedConfig({ dataDirectory, major, settings, replication, passfile }: ManagedConfigInputs): string {
+  return withChecksum(renderUnderstudyConf(major, settings, replication, passfile), dataDirectory);
+}
+
+/** The checksum tells an edit, or another member's file, from what Understudy wrote with earlier settings. */
+function withChecksum(text: string, dataDirectory: string): string {
+  const body = text.replace(/^# checksum: .*\n/m, '');
+  return `${body}# checksum: ${createHash('sha256').update(dataDirectory).update(body).digest('hex').slice(0, 16)}\n`;
+}
+
+/**
+ * Returns the text of understudy.conf, and the text that it should have. If the replication settings are lost, the
+ * latter isolates the server, until the agent sets them as it does after a start.
+ */
+export async function readManagedConfig({
+  account,
+  paths,
+  provider,
+  settings,
+}: ServerSpec): Promise<{ readonly text: string; readonly wanted: string }> {
+  const { dataDirectory } = paths;
+  const text = await readIfExists(managedConfigPath(dataDirectory));
+  if (text === withChecksum(text, dataDirectory)) return { text, wanted: text };
+  const replication = parseReplicationSettings(text) ?? ISOLATED_REPLICATION_SETTINGS;
+  const passfile = passfilePath(paths.passfileDirectory, replication.upstream?.applicationName ?? 'none');
+  const wanted = renderManagedConfig({
+    account,
+    dataDirectory,
+    major: provider.version.major,
+    settings,
+    replication,
+    passfile,
+  });
+  // An older version wrote no checksum.
+  return { text, wanted: withChecksum(text, dataDirectory) === wanted ? text : wanted };
+}
+
+/** Durably undoes an edit or the deletion of understudy.conf. */
+export function restoreManagedConfig(spec: ServerSpec): Promise<void> {
+  return managedConfigChanges.run(async () => {
+    const { text, wanted } = await readManagedConfig(spec);
+    if (wanted !== text) await writeFileAtomically(spec.account, managedConfigPath(spec.paths.dataDirectory), wanted);
+  });
 }
 
 function managedConfigPath(dataDirectory: string): string {
@@ -266,22 +313,17 @@ export async function loadReplicationSettings(dataDirectory: string): Promise<Re
 
 /**
  * Removes the settings that failover depends on from postgresql.auto.conf. ALTER SYSTEM writes that file, and it
- * overrides all other files. Returns the names of the removed settings.
+ * overrides all other files.
  */
 export async function removeAutoConfOverrides(
   account: OsAccount | null,
   dataDirectory: string,
   major: number,
-): Promise<readonly string[]> {
+): Promise<void> {
   const path = join(dataDirectory, 'postgresql.auto.conf');
   const text = await readIfExists(path);
-  const managed = managedSettingNames(major);
-  const names = text
-    .split('\n')
-    .map(parseSettingName)
-    .filter(name => managed.has(name));
-  if (names.length > 0) await writeFileAtomically(account, path, removeSettingLines(text, managed));
-  return names;
+  const wanted = removeSettingLines(text, managedSettingNames(major));
+  if (wanted !== text) await writeFileAtomically(account, path, wanted);
 }
 
 /** Returns the text of a configuration file without the lines that set one of `names`. */
@@ -292,6 +334,7 @@ export function removeSettingLines(config: string, names: ReadonlySet<string>): 
     .join('\n');
 }
 
-function parseSettingName(line: string): string {
-  return (/^\s*([\w.]+)\s*[= ]/.exec(line)?.[1] ?? '').toLowerCase();
+/** Returns the lower-case name of the setting or directive on this line, or '' if there is none. */
+export function parseSettingName(line: string): string {
+  return (/^\s*([\w.]+)/.exec(line)?.[1] ?? '').toLowerCase();
 }

@@ -47,14 +47,14 @@ const PENDING_RESTART_SQL = `SELECT s.name, s.setting, s.pending_restart AND NOT
  * Returns everything on which a session's report depends: the time of its last reload, and a hash of the entries in the
  * configuration files. This costs a small part of what reading pg_settings does.
  */
-const SOURCES_SQL = `SELECT extract(epoch FROM pg_catalog.pg_conf_load_time()) * 1000 AS loaded_at_ms,
+export const SETTINGS_SOURCES_SQL = `SELECT extract(epoch FROM pg_catalog.pg_conf_load_time()) * 1000 AS loaded_at_ms,
   pg_catalog.sum(pg_catalog.hashtextextended(f::pg_catalog.text, 0)) AS files FROM pg_catalog.pg_file_settings f`;
 
 const lastReports = new WeakMap<Connection, { readonly sources: QueryRow; readonly report: SettingsReport }>();
 
 /** Reads the settings only if they can have changed since this connection's last call. Throws connection errors. */
 export async function readSettingsReport(connection: Connection): Promise<SettingsReport> {
-  const readSources = async (): Promise<QueryRow> => (await queryPrepared(connection, SOURCES_SQL))[0]![0]!;
+  const readSources = async (): Promise<QueryRow> => (await queryPrepared(connection, SETTINGS_SOURCES_SQL))[0]![0]!;
   const sources = await readSources();
   const last = lastReports.get(connection);
   if (last && isDeepStrictEqual(last.sources, sources)) return last.report;

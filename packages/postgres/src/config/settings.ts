@@ -396,6 +396,17 @@ export function managedSettingNames(major: number): ReadonlySet<string> {
   return new Set([...[...text.matchAll(/^(\w+) = /gm)].map(match => match[1] as string), ...RECOVERY_SETTINGS]);
 }
 
+/** The managed settings that decide what a commit has survived when it is acknowledged. */
+export const DURABILITY_SETTINGS: readonly string[] = [
+  'synchronous_commit',
+  'synchronous_standby_names',
+  'fsync',
+  'full_page_writes',
+];
+
+/** The spellings of synchronous_commit with which a commit waits for a standby's disk (xact.h), in lower case. */
+export const SAFE_COMMIT_LEVELS: readonly string[] = ['on', 'true', 'yes', '1', 'remote_apply'];
+
 const REPLICATION_SETTINGS_LINE_PREFIX = '# state: ';
 
 /**

@@ -1,7 +1,7 @@
 // Models, renders and parses the values of synchronous_standby_names that Understudy uses.
 
 import type { WalSender } from '@understudy/core/cluster';
-import { parseSynchronousStandbyNames } from '@understudy/core/failover';
+import { NONEXISTENT_STANDBY, parseSynchronousStandbyNames } from '@understudy/core/failover';
 
 /**
  * The standbys whose acknowledgement a commit waits for.
@@ -19,8 +19,6 @@ export type SynchronousStandbyNames =
   | { readonly kind: 'quorum'; readonly acks: number; readonly names: readonly string[] }
   /** Commits do not wait. Used only when the quorum rule requires no acknowledgements. */
   | { readonly kind: 'none' };
-
-const NONEXISTENT_STANDBY = 'understudy_nobody';
 
 const APPLICATION_NAME = /^[a-z][a-z0-9_]{0,62}$/;
 

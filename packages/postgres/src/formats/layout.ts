@@ -111,7 +111,10 @@ export async function hasDataDirectory(paths: MemberPaths, provider: PostgresPro
       if (errnoOf(error) === 'EACCES') throw error;
       return null;
     }),
-    exists(join(paths.dataDirectory, 'understudy.conf')),
+    // The next start restores a deleted file.
+    exists(join(paths.dataDirectory, 'understudy.conf')).then(
+      found => found || exists(join(paths.dataDirectory, 'understudy-defaults.conf')),
+    ),
   ]);
   if (!isPresent) return false;
   if (version === null || !isManaged) {

@@ -18,6 +18,7 @@ import { parseConninfo } from '../client/conninfo.ts';
 import { queryPrepared } from '../client/prepared.ts';
 import { STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
 import { findSettingsLowerThanOnPrimary } from '../config/recovery-settings.ts';
+import { DURABILITY_COLUMNS_SQL, listUnsafeSettings } from '../config/settings-in-force.ts';
 import { haveWalSendersLoadedStandbyNames } from '../config/synchronous-names.ts';
 import { readTimelineHistory, summarizeHistoryFiles } from '../formats/timeline-files.ts';
 import { computeWalEnd } from '../formats/wal-end.ts';
@@ -41,6 +42,8 @@ interface CommonObservation {
   /** The slots in synchronized_standby_slots. Absent before PostgreSQL 17. */
   readonly synchronizedStandbySlots?: readonly string[] | undefined;
   readonly slots: readonly ReplicationSlot[];
+  /** See `listUnsafeSettings`. Absent if there are none. */
+  readonly unsafeSettings?: readonly string[];
 }
 
 /** The state of a replica's walreceiver. */
@@ -61,7 +64,7 @@ interface ReplicaDetails extends ReplicaServerReport {
 export type ServerObservation = CommonObservation & (PrimaryServerReport | ReplicaDetails);
 
 const STANDBY_SETTINGS_SQL = `pg_catalog.current_setting('synchronous_standby_names') AS sync_names,
-  pg_catalog.current_setting('synchronized_standby_slots', true) AS standby_slots`;
+  pg_catalog.current_setting('synchronized_standby_slots', true) AS standby_slots, ${DURABILITY_COLUMNS_SQL}`;
 
 /**
  * The order in which the following statements run matters; see `buildReplicaReport`. The statements call functions
@@ -121,7 +124,13 @@ async function tryObserve(
   const [senders = [], [writePosition] = [], slots = []] = results.slice(-3);
   const row = knownIdentity ?? identity?.[0];
   if (!row) throw new PostgresError('query-failed', 'the server answered without rows');
-  const common = { ...readCommonFields({ ...row, ...writePosition }), slots: parseSlotRows(slots) };
+  const current = { ...row, ...writePosition };
+  const unsafeSettings = await listUnsafeSettings(connection, current);
+  const common = {
+    ...readCommonFields(current),
+    slots: parseSlotRows(slots),
+    ...(unsafeSettings.length > 0 && { unsafeSettings }),
+  };
   if (row['in_recovery'] === 'f') {
     if (!writePosition) return null;
     primaryIdentities.set(connection, row);

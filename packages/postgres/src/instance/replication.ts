@@ -8,6 +8,7 @@ import { PostgresError } from '@understudy/core/cluster';
 import { monotonicMs, pollUntil, signalIfRunning } from '@understudy/os';
 import type { QueryRow } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
+import { restoreIncludes } from '../config/file-repairs.ts';
 import { passfilePath, removePassfiles, updatePassfile, writePassfile } from '../config/passfile.ts';
 import { primaryConninfo, type ReplicationSettings, type Upstream } from '../config/settings.ts';
 import {
@@ -40,7 +41,10 @@ export async function writeReplicationSettings(spec: ServerSpec, replication: Re
  * effect at the next reload.
  */
 async function updateRunningReplicationSettings(spec: ServerSpec, replication: ReplicationSettings): Promise<void> {
-  await writeSettingsAndPassfile(writeManagedConfigWithoutFsync, spec, replication);
+  await Promise.all([
+    writeSettingsAndPassfile(writeManagedConfigWithoutFsync, spec, replication),
+    restoreIncludes(spec),
+  ]);
 }
 
 async function writeSettingsAndPassfile(
@@ -163,11 +167,12 @@ export async function setSynchronousNames(
   timeoutMs: number,
 ): Promise<void> {
   const { synchronousNames: previousNames } = await loadReplicationSettings(spec.paths.dataDirectory);
+  const [[row] = []] = await running.withConnection(timeoutMs, connection => connection.query(SYNC_STATE_SQL));
+  // Another file may have overridden the value that was written.
+  const wasEmpty = previousNames.kind === 'none' || row?.['names'] === '';
   // Also run the check when going from blocked to real names. An earlier call may have set the blocked value and then
   // timed out before it saw its test commit wait.
-  if (
-    previousNames.kind === 'none' ? names.kind !== 'none' : previousNames.kind === 'blocked' && names.kind === 'quorum'
-  ) {
+  if (wasEmpty ? names.kind !== 'none' : previousNames.kind === 'blocked' && names.kind === 'quorum') {
     await applySynchronousNames(spec, running, { kind: 'blocked' }, timeoutMs);
     await waitUntilSyncRepEnforced(running, timeoutMs);
   }

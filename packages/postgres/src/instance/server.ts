@@ -22,10 +22,17 @@ import { ConnectionCache, type ConnectionCacheMode, type TimeLimit } from '../cl
 import { type Credentials, superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { pingServer } from '../client/ping.ts';
 import { socketDirectory } from '../client/unix-socket.ts';
+import { planFileRepairs } from '../config/file-repairs.ts';
 import { reconcileHbaRules } from '../config/managed-hba.ts';
 import { findSettingsLowerThanOnPrimary } from '../config/recovery-settings.ts';
-import { REPLICATION_ROLE, type ReplicationSettings, type ServerSettings, type Upstream } from '../config/settings.ts';
-import { loadReplicationSettings, removeAutoConfOverrides, writeDefaultsFile } from '../config/settings-files.ts';
+import {
+  DURABILITY_SETTINGS,
+  REPLICATION_ROLE,
+  type ReplicationSettings,
+  type ServerSettings,
+  type Upstream,
+} from '../config/settings.ts';
+import { loadReplicationSettings, restoreManagedConfig, writeDefaultsFile } from '../config/settings-files.ts';
 import { readSettingsReport, type SettingsReport } from '../config/settings-report.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import type { SynchronousStandbyNames } from '../config/synchronous-names.ts';
@@ -365,16 +372,12 @@ export class PostgresServer {
   }
 
   /**
-   * Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Also
-   * updates the password used for streaming. Returns descriptions of the restored rules and settings.
+   * Restores the HBA rules that login and failover depend on, and reloads the server if needed. Also
+   * updates the password used for streaming. Returns descriptions of the restored rules.
    */
   async reconcileConfigFiles(): Promise<readonly string[]> {
-    const { account, paths, provider } = this.#spec;
-    const removedOverrides = await removeAutoConfOverrides(account, paths.dataDirectory, provider.version.major);
-    const changed = [
-      ...((await reconcileHbaRules(this.#spec)) === 'changed' ? ['the rules of its own roles in pg_hba.conf'] : []),
-      ...(removedOverrides.length > 0 ? [`${removedOverrides.join(', ')}, which failover depends on`] : []),
-    ];
+    const changed =
+      (await reconcileHbaRules(this.#spec)) === 'changed' ? ['the rules of its own roles in pg_hba.conf'] : [];
     if (changed.length > 0 && this.#postmaster) this.reload();
     await refreshUpstreamPassfile(this.#spec);
     return changed;
@@ -410,12 +413,16 @@ export class PostgresServer {
     // A switchover goes on without slots that cannot be read. The alarm `slot-handover-impossible` has given the cause
     // while the server ran, and the new primary reports the slots as lost.
     const logicalSlotFiles = cleanShutdown ? await readLogicalSlotFiles(paths.dataDirectory).catch(() => null) : null;
+    // The server may have loaded an edit after its last observation. Unreadable files must not prevent this report.
+    const repairs = wasPrimary && !cleanShutdown ? await planFileRepairs(this.spec).catch(() => []) : [];
+    const suspectSettings = DURABILITY_SETTINGS.filter(name => repairs.some(({ names }) => names.includes(name)));
     return {
       kind: 'stopped',
       cleanShutdown,
       timeline,
       checkpointLsn,
       crashed: !cleanShutdown && state !== 'shut-down-in-recovery',
+      ...(suspectSettings.length > 0 && { suspectSettings }),
       ...(logicalSlotFiles ? { logicalSlotFiles } : {}),
     };
   }
@@ -523,10 +530,11 @@ export class PostgresServer {
   }
 
   /**
-   * Returns the replication settings that were last written, whether or not they are in effect. Throws
-   * `data-directory-corrupt`.
+   * Returns the replication settings that were last written, whether or not they are in effect. An edited file is
+   * restored first. Throws file system errors.
    */
   async readReplicationSettings(): Promise<ReplicationSettings> {
+    await restoreManagedConfig(this.spec);
     return await loadReplicationSettings(this.spec.paths.dataDirectory);
   }
 

@@ -4,7 +4,8 @@ import { join } from 'node:path';
 import { PostgresError } from '@understudy/core/cluster';
 import { exists, isPidInUse, writeFileAtomically } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
-import { reconcileHbaRules, restorePostgresqlConfIncludes } from '../config/managed-hba.ts';
+import { restoreIncludes } from '../config/file-repairs.ts';
+import { reconcileHbaRules } from '../config/managed-hba.ts';
 import { computeStartupArgs } from '../config/recovery-settings.ts';
 import type { Upstream } from '../config/settings.ts';
 import type { ServerSpec } from '../config/spec.ts';
@@ -50,7 +51,7 @@ export async function prepareServerStart(spec: ServerSpec, startRole: ServerStar
   await removeUnusedTimelinePlaceholders(dataDirectory);
   if (startRole.role === 'replica') await removeIncompleteFirstSegments(dataDirectory);
   await markWrongCopy(spec);
-  await Promise.all([reconcileHbaRules(spec), restorePostgresqlConfIncludes(spec)]);
+  await Promise.all([reconcileHbaRules(spec), restoreIncludes(spec)]);
   await writeReplicationSettings(spec, {
     synchronousNames: startRole.role === 'primary' ? startRole.synchronousNames : { kind: 'blocked' },
     upstream: startRole.role === 'primary' ? null : startRole.upstream,

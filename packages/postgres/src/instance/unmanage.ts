@@ -146,7 +146,10 @@ async function removeManagedConfig(
   record: AdoptionRecord | null,
 ): Promise<void> {
   if (record !== null) {
-    await editFile(record.configFile, withoutManagedBlock);
+    // A repair may have put include lines outside the block.
+    await editFile(record.configFile, text =>
+      withoutManagedBlock(text).replace(/^include = '(.*\/)?understudy(-defaults)?\.conf'\n/gm, ''),
+    );
     // The agent must still be able to log in until `understudy cluster release` has finished.
     const roles = [REPLICATION_ROLE, AGENT_ROLE, credentials.superuserRole, ROUTER_ROLE];
     await editFile(record.hbaFile, text =>

@@ -170,6 +170,7 @@ export class Agent {
     this.#monitor = new ServerMonitor(deps.server, options.failover, monotonicMs, () => this.#idleMode.isIdle);
     this.#maintenance = new ServerMaintenance({
       rebuildsIndexes: options.rebuildsIndexes,
+      monitor: this.#monitor,
       store: this.#storeClient,
       wake: () => this.wake(),
       member: options.member,
@@ -640,7 +641,7 @@ export class Agent {
       ...(failure === null ? {} : { failure }),
       ...this.#monitor.disk.reportFields,
       ...(this.#storeClient.state?.paused ? { isPaused: true } : {}),
-      ...this.#maintenance.reportFields,
+      ...this.#maintenance.buildReportFields(server),
       ...this.#dataFaults.reportFields,
       ...this.#replayGuard.reportFields,
       ...this.#remoteApply.reportFields,

@@ -249,6 +249,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     report.isDamaged,
     report.wrongCopy,
     report.lacksFeedback,
+    report.unsafeSettings?.join(),
     report.diskFailure,
     report.isPaused,
     report.cancelledReaders?.pids.join(),

@@ -67,8 +67,10 @@ export interface StatusDocument {
     readonly acks: Integer;
     /** The members that are synchronous standbys. */
     readonly cohort: readonly MemberId[];
-    /** True if a commit that is acknowledged now survives the loss of the primary. */
+    /** True if the servers report that acknowledged commits survive the loss of the primary. */
     readonly protected: boolean;
+    /** A clause that says why `protected` is false although `acks` is above 0. */
+    readonly doubt?: string | undefined;
     /** Present while commits hang, because too few synchronous standbys are streaming. */
     readonly blocked?: true | undefined;
   };
@@ -130,6 +132,7 @@ export interface ResourceWarning {
     | 'transaction-ids'
     | 'slot-holds-wal'
     | 'subscriber-unprotected'
+    | 'commits-unprotected'
     | 'certificate-ends'
     | 'etcd-node-down'
     | 'etcd-fills'

@@ -42,7 +42,8 @@ export function buildStandbyStatus(inputs: StatusInputs, { source }: StandbyClus
   const leader = inputs.state.rule?.primary ?? null;
   const latest = leader === null ? undefined : inputs.reports.get(leader);
   const report = latest?.report;
-  const upstreamAddress = latest && isReportOutdated(inputs, latest) ? null : streamsFrom(report);
+  const upstreamAddress =
+    latest && !latest.hasAgentExited && !isReportOutdated(inputs, latest) ? streamsFrom(report) : null;
   const role = report?.source?.servers.find(server => formatSourceAddress(server) === upstreamAddress)?.role ?? null;
   const sourcePosition = latestSourceClusterPosition(inputs);
   const replayed = getVisibleCommitsLsn(report?.server);
@@ -115,7 +116,9 @@ export function formatStandbySummary(
   if (leader === null) return `Standby of ${source}: waiting for the first copy of it. Writes go there.`;
   const streamingText =
     upstreamAddress === null
-      ? 'does not stream'
+      ? members.some(({ id, state }) => id === leader && (state === 'unreachable' || state === 'unknown'))
+        ? 'has no current report'
+        : 'does not stream'
       : `streams from ${upstreamAddress}${streamsFromRole === null ? '' : `, a ${streamsFromRole} there`}`;
   const lag = bytesBehind === null ? '' : `, with a replication lag of ${formatBytes(bytesBehind)}`;
   const unhealthy = members.filter(

@@ -25,6 +25,7 @@ import {
   type AlarmCode,
   type AlarmDetails,
   assessLogicalSlots,
+  describeProtectionGap,
   findRefusal,
   formatAlarm,
   formatAlarmProblem,
@@ -77,7 +78,8 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
   const hasSyncReplication = (state.rule?.acks ?? 0) > 0;
   const unhealthyMembers = members.filter(member => !isMemberHealthy(inputs, member));
   const areWritesBlocked = lacksSynchronousStandbys(inputs, members);
-  const facts = { members, unhealthyMembers, areWritesBlocked };
+  const protectionDoubt = hasSyncReplication ? findProtectionDoubt(inputs, members) : null;
+  const facts = { members, unhealthyMembers, areWritesBlocked, protectionDoubt };
   const verdict = computeClusterHealth(inputs, facts);
   const otherAlarms = [
     ...partAlarms(inputs, members),
@@ -109,7 +111,8 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
       mode: state.durability.mode,
       acks: state.rule?.acks ?? 0,
       cohort: state.rule?.cohort ?? [],
-      protected: hasSyncReplication,
+      protected: hasSyncReplication && protectionDoubt === null,
+      ...(protectionDoubt !== null && { doubt: protectionDoubt }),
       ...(areWritesBlocked ? { blocked: true as const } : {}),
     },
     endpoints: inputs.endpoints,
@@ -300,7 +303,7 @@ function describeArchiveAlarm({ archive }: StatusInputs): readonly string[] {
 
 function computeClusterHealth(
   inputs: StatusInputs,
-  { members, unhealthyMembers, areWritesBlocked }: SummaryFacts,
+  { members, unhealthyMembers, areWritesBlocked, protectionDoubt }: SummaryFacts,
 ): StatusDocument['verdict'] {
   const { state, topology } = inputs;
   if (state.standby) return computeStandbyHealth(inputs, members);
@@ -311,7 +314,20 @@ function computeClusterHealth(
   if (topology.primary.kind !== 'open' && topology.primary.kind !== 'draining') return 'no-primary';
   const wantsSyncReplication = state.durability.mode === 'quorum' && members.length > 1;
   if (hasLostStoreContact(inputs) || areWritesBlocked || unhealthyMembers.length > 0) return 'degraded';
+  if (protectionDoubt !== null) return 'degraded';
   return !wantsSyncReplication || (state.rule?.acks ?? 0) > 0 ? 'healthy' : 'degraded';
+}
+
+/** Returns why the servers' reports do not show the protection that the rule promises, as a clause, or null. */
+function findProtectionDoubt(inputs: StatusInputs, members: readonly MemberStatus[]): string | null {
+  const rule = inputs.state.rule!;
+  const isObserved =
+    findPrimaryServerReport(inputs) !== null &&
+    members.some(({ id, state }) => id === rule.primary && state === 'running');
+  return (
+    describeProtectionGap(rule, id => inputs.reports.get(id)?.report) ??
+    (isObserved ? null : `there is no current report on the settings of ${rule.primary}`)
+  );
 }
 
 /** A standby whose agent is silent counts as gone once it has left the primary's WAL unflushed for this long. */
@@ -322,6 +338,9 @@ function lacksSynchronousStandbys(inputs: StatusInputs, members: readonly Member
   const { rule } = inputs.state;
   const primary = findPrimaryServerReport(inputs);
   if (!rule || !primary || inputs.topology.primary.kind !== 'open' || hasLostStoreContact(inputs)) return false;
+  // With overridden settings, commits may not wait at all.
+  if (inputs.reports.get(rule.primary)?.report.unsafeSettings?.some(name => name.startsWith('synchronous_')))
+    return false;
   const canAcknowledge = ({ id, state }: MemberStatus): boolean => {
     const name = formatReplicaApplicationName(id, rule.term);
     const sender = primary.senders.find(({ applicationName }) => applicationName === name);
@@ -351,7 +370,9 @@ function isMemberHealthy({ state, reports }: StatusInputs, member: MemberStatus)
   // A replica that a long read holds back leaves the synchronous standbys only while enough others remain.
   const isSpared =
     isFarBehindInReplay(reports.get(member.id)?.report) && (state.rule?.acks ?? 0) >= state.durability.acks;
-  if (spec && shouldBeSyncStandby(state, state.rule, spec) && !isSpared) return member.inCohort;
+  // During a pause, a replica that has stopped streaming is not removed from the cohort.
+  if (spec && shouldBeSyncStandby(state, state.rule, spec) && !isSpared && !(state.paused && member.inCohort))
+    return member.inCohort;
   const server = reports.get(member.id)?.report.server;
   return (
     server?.kind === 'replica' &&

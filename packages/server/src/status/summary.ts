@@ -11,6 +11,8 @@ export interface SummaryFacts {
   readonly members: readonly MemberStatus[];
   readonly unhealthyMembers: readonly MemberStatus[];
   readonly areWritesBlocked: boolean;
+  /** See `StatusDocument.durability.doubt`. */
+  readonly protectionDoubt: string | null;
 }
 
 export function formatSummary(inputs: StatusInputs, facts: SummaryFacts): string {
@@ -45,7 +47,8 @@ function describeFailure({ reports }: StatusInputs, { id, failure }: MemberStatu
   return failure === undefined || isInAlarm ? [] : [`Last error on ${id}: ${failure}.`];
 }
 
-function describeCluster(inputs: StatusInputs, { members, unhealthyMembers, areWritesBlocked }: SummaryFacts): string {
+function describeCluster(inputs: StatusInputs, facts: SummaryFacts): string {
+  const { members, unhealthyMembers, areWritesBlocked } = facts;
   const { topology, storeContact } = inputs;
   const lastPrimary = inputs.state.rule?.primary;
   if (hasLostStoreContact(inputs) && lastPrimary !== undefined && lastPrimary !== storeContact?.member)
@@ -66,7 +69,7 @@ function describeCluster(inputs: StatusInputs, { members, unhealthyMembers, areW
   const prefix = problems === '' ? '' : `${problems}. `;
   return areWritesBlocked
     ? `${prefix}${describeBlockedWrites(inputs, primary)}`
-    : `${prefix}${headline}; ${describeDurability(inputs)}.`;
+    : `${prefix}${headline}; ${describeDurability(inputs, facts)}.`;
 }
 
 function describeProblem({ state }: StatusInputs, { id, role, detail, state: memberState }: MemberStatus): string {
@@ -82,7 +85,8 @@ function describeBlockedWrites({ state, replicaTimeoutMs }: StatusInputs, primar
   return `WRITES ARE BLOCKED: commits on the primary ${primary} hang, because too few synchronous standbys are streaming. Reads work. ${outlook}`;
 }
 
-function describeDurability({ state }: StatusInputs): string {
+function describeDurability({ state }: StatusInputs, { protectionDoubt }: SummaryFacts): string {
+  if (protectionDoubt !== null) return `WRITES MAY NOT BE PROTECTED: ${protectionDoubt}`;
   const acks = state.rule?.acks ?? 0;
   if (acks > 0) return `every commit is on ${acks + 1} servers before it is acknowledged`;
   if (Object.keys(state.members).length === 1)

@@ -347,6 +347,31 @@ describe('a degraded cluster', () => {
     expect(status.summary).toContain(words);
   });
 
+  test.each<[string, Scenario]>([
+    ['synchronous_commit on n1', { reports: { n1: { unsafeSettings: ['synchronous_commit'] } } }],
+    ['fsync on n3', { reports: { n3: { unsafeSettings: ['fsync'] } } }],
+    ['replicas may lack commits', { state: { rule: { ...RULE, protectionGap: { settings: 'fsync on n1' } } } }],
+    ['no current report', { ages: { n1: 60_000 } }],
+  ])('claims no protection that the servers do not report: %s', (words, scenario) => {
+    const { verdict, durability, summary } = statusOf(scenario);
+    expect([verdict, durability.protected]).toEqual(['degraded', false]);
+    expect(summary).toContain(words);
+    expect(summary).not.toContain('every commit');
+  });
+
+  test('names a synchronous standby that stops streaming during a pause', () => {
+    const status = statusOf({ state: { paused: { atMs: 0 } }, servers: { n3: replica('n3', { receiver: null }) } });
+    expect([status.verdict, status.summary]).toEqual(['degraded', expect.stringContaining('n3 is not streaming')]);
+  });
+
+  test('does not say that a silent standby leader streams', () => {
+    const followsAt = { host: 'source', port: 5432 };
+    const standby = { source: { hosts: [followsAt] } } as unknown as ClusterState['standby'];
+    const scenario = { state: { standby }, servers: { n1: replica('n1', { followsAt }) } };
+    expect(statusOf(scenario).summary).toContain('streams from source');
+    expect(statusOf({ ...scenario, ages: { n1: 60_000 } }).summary).toContain('has no current report');
+  });
+
   test('warns prominently when writes are not protected', () => {
     const status = statusOf({ state: { rule: { ...RULE, cohort: [], acks: 0 } } });
     expect([status.verdict, status.durability.protected]).toEqual(['degraded', false]);

@@ -67,6 +67,12 @@ export const ALARM_ADVICE: Readonly<Partial<Record<AlarmCode, readonly Advice[]>
   'data-unreadable': [REBUILD],
   'settings-differ': [RESTART],
   'setting-rejected': [RESTART],
+  'settings-overridden': [
+    {
+      text: 'For an option on the command line of PostgreSQL, run `understudy cluster restart {member}`.',
+      request: id => ({ kind: 'restart', which: { kind: 'member', id } }),
+    },
+  ],
   'maintenance-failing': [
     {
       text: 'If it concerns a replication slot on a replica, try `understudy cluster restart {member}`.',

@@ -59,6 +59,7 @@ import {
   msSinceLastReport,
   toCommitQuorum,
 } from '../model/view-queries.ts';
+import { describeProtectionGap, describeUnobservedPeriod } from '../replication/protection.ts';
 import { isFarBehindInReplay } from '../replication/replay-conflict.ts';
 import { filterSyncStandbysByZone } from '../replication/zones.ts';
 import { collectVotes, type ElectionVote, estimateLostWalBytes, findFurthestWalEnd, getVoterIds } from './votes.ts';
@@ -157,6 +158,8 @@ function shouldWaitForMoreVotes(
   if (requestedPrimary !== null && !voters.has(requestedPrimary) && isExpectedToVote(view, requestedPrimary, nowMs))
     return elapsedMs < view.config.electionTimeoutMs;
   if (elapsedMs >= 2 * view.config.heartbeatMs) return false;
+  // Only the old primary's vote shows that a switchover during a protection gap loses nothing.
+  if (rule.protectionGap && view.state.proposal?.trigger === 'switchover' && !voters.has(rule.primary)) return true;
   return listPotentialVoters(view, rule, nowMs).some(
     id =>
       !voters.has(id) &&
@@ -235,14 +238,17 @@ function chooseWinner(
     const promotable = mostAdvancedVotes.filter(vote => vote.isPromotableNow && electable.includes(vote));
     const withFreeSpace = promotable.filter(vote => vote.hasFreeSpace);
     const winner = breakTie(view, withFreeSpace.length > 0 ? withFreeSpace : promotable);
-    if (winner)
-      return {
-        kind: 'winner',
-        winner,
-        lostBytes: 0,
-        isLossless: true,
-        justification: `enough members answered (${voteSet.map(vote => vote.id).join(', ')})`,
-      };
+    if (!winner) continue;
+    const gap = hasAllWalOfSwitchover(view, rule, votes, winner)
+      ? null
+      : (describeProtectionGap(rule, id => getMemberReport(view, id)) ?? describeUnobservedPeriod(view, rule));
+    return {
+      kind: 'winner',
+      winner,
+      lostBytes: gap === null ? 0 : (estimateLostWalBytes(view, rule, winner.walEnd) ?? 0),
+      isLossless: gap === null,
+      justification: `enough members answered (${voteSet.map(vote => vote.id).join(', ')})${gap === null ? '' : `, but ${gap}`}`,
+    };
   }
   const lossyOutcome = chooseWinnerWithDataLoss(view, rule, votes, electable.length > 0 ? electable : allowed, nowMs);
   if (lossyOutcome) return lossyOutcome;
@@ -251,6 +257,19 @@ function chooseWinner(
     vote => !electable.includes(vote) && compareWalPositions(vote.walEnd, findFurthestWalEnd(votes)!) === 0,
   );
   return unelectableVote ? { kind: 'unelectable', id: unelectableVote.id } : { kind: 'none' };
+}
+
+/** After a clean shutdown, the old primary's WAL has every commit, whatever its settings were. */
+function hasAllWalOfSwitchover(
+  { state }: AgentView,
+  rule: QuorumRule,
+  votes: readonly ElectionVote[],
+  winner: ElectionVote,
+): boolean {
+  return (
+    state.proposal?.trigger === 'switchover' &&
+    votes.some(({ id, walEnd }) => id === rule.primary && compareWalPositions(winner.walEnd, walEnd) >= 0)
+  );
 }
 
 /**

@@ -71,6 +71,7 @@ export type ServerProblemAlarmCode =
   | 'tablespace-shared'
   | 'collation-changed'
   | 'settings-differ'
+  | 'settings-overridden'
   | 'setting-rejected'
   | 'access-differs'
   | 'vacuum-held-back'
@@ -156,6 +157,14 @@ const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>>
     remedy:
       '`understudy config diff` shows the values. `understudy config set NAME VALUE` gives all servers the same one; a few settings then need a restart.',
     cleared: 'The settings of {member} no longer differ from those of the primary.',
+  },
+  'settings-overridden': {
+    problem: 'PostgreSQL on {member} does not follow the settings that Understudy manages.',
+    effect:
+      'Writes and reads may still work, but a crash or failover may lose acknowledged commits, or the next failover or restart may fail.',
+    remedy:
+      'Understudy repairs overrides in files by itself, unless the cluster is paused. If the alarm stays, correct what the cause names.',
+    cleared: 'The settings that Understudy manages are in force on {member} again.',
   },
   'setting-rejected': {
     problem: 'PostgreSQL on {member} does not start with a changed setting of the configuration file.',

@@ -16,6 +16,7 @@ import {
   isElectionInProgress,
 } from '../model/view-queries.ts';
 import { getStreamingMembers } from '../replication/cohort.ts';
+import { describeProtectionGap } from '../replication/protection.ts';
 import { filterSyncStandbysByZone } from '../replication/zones.ts';
 
 /**
@@ -85,11 +86,15 @@ export function checkFailover(
   }
   const candidates = voterIds.filter(id => canBecomePrimary(state.members[id]));
   if (candidates.length === 0) return refuse('no other member can become the primary');
-  const isLossless = canElectWithoutLoss(
-    state,
-    rule,
-    voterIds.map(id => reports.get(id)!),
-  );
+  const gap = describeProtectionGap(rule, id => reports.get(id));
+  if (gap !== null && !acceptDataLoss) return refuse(`${gap}. Use a switchover, or see --accept-data-loss`);
+  const isLossless =
+    gap === null &&
+    canElectWithoutLoss(
+      state,
+      rule,
+      voterIds.map(id => reports.get(id)!),
+    );
   if (isLossless || acceptDataLoss) return { kind: 'allowed', candidates, isLossless };
   if (candidates.every(id => isDiskFull(reports.get(id)!)))
     return refuse(`the disk of ${candidates.join(', ')} is full`);

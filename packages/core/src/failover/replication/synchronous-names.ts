@@ -3,6 +3,9 @@
 
 import { formatReplicaApplicationName, type MemberId, parseReplicaApplicationName } from '../../cluster/index.ts';
 
+/** A name that no standby has. A server that lists only this one acknowledges no commit. */
+export const NONEXISTENT_STANDBY = 'understudy_nobody';
+
 /** A commit quorum: any `acks` members of `cohort` (the synchronous standbys) must acknowledge each commit. */
 export interface SyncQuorum {
   /** Sorted by name. */

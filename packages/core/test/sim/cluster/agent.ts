@@ -292,6 +292,7 @@ export class SimAgent {
         unansweredMs: this.monotonicMs - this.storeSyncedAtMs,
         ...(this.state?.paused ? { isPaused: true } : {}),
         ...this.postgres.diskReport,
+        ...(this.postgres.commitsLocally && { unsafeSettings: ['synchronous_commit'] }),
         ...this.xidTracker.report,
       },
       this,

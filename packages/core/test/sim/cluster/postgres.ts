@@ -34,6 +34,8 @@ export function parseStandbyNames(text: string): StandbyNameSet {
 
 /** The parts of PostgreSQL that failover depends on. It has no notion of terms. */
 export class SimPostgres {
+  /** True while a configuration file sets synchronous_commit to local. */
+  commitsLocally = false;
   readonly id: MemberId;
   readonly #world: SimWorld;
   data: 'none' | 'partial' | 'whole' = 'none';
@@ -319,7 +321,8 @@ export class SimPostgres {
       }
       this.flushed = Math.max(this.flushed, upTo);
       for (const connection of this.connections.values()) connection.wake();
-      if (this.role === 'primary' && this.commitQuorum.acks === 0) this.releaseUpTo(this.flushed);
+      if (this.role === 'primary' && (this.commitQuorum.acks === 0 || this.commitsLocally))
+        this.releaseUpTo(this.flushed);
     });
   }
 

@@ -1,6 +1,7 @@
 // Coordinates the agent's background work that is unrelated to failover:
 //
 // - restoring the managed objects (the roles, database and `pg_hba.conf` lines that Understudy needs);
+// - keeping the managed settings in force;
 // - ending the backends of lost clients;
 // - maintaining replication slots and subscriptions;
 // - checking for corruption, collation changes, tablespace directories shared with another member, and anything that
@@ -16,9 +17,10 @@ import {
   type MemberId,
   type MemberReport,
   type ServerProblem,
+  type ServerReport,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
-import type { AgentView, ServerProblemAlarmCode } from '@understudy/core/failover';
+import { type AgentView, isElectionInProgress, type ServerProblemAlarmCode } from '@understudy/core/failover';
 import { readFile } from '@understudy/os/fs';
 import { describeExpiry } from '@understudy/postgres/client';
 import { memberTlsFiles } from '@understudy/postgres/config';
@@ -32,6 +34,7 @@ import { terminateLostClients } from './lost-clients.ts';
 import { PeriodicTask } from './periodic-task.ts';
 import { ServerProblemTracker } from './problem-tracker.ts';
 import { ManagedObjectRepairTask } from './reconciler.ts';
+import { SettingsGuard, type SettingsGuardDependencies } from './settings-guard.ts';
 import { describeInvalidatedSlots, SlotMaintenance } from './slot-maintenance.ts';
 import { StatisticsRefresh } from './statistics-refresh.ts';
 import { SubscriptionGuard } from './subscription-guard.ts';
@@ -48,7 +51,7 @@ const LOCKED_OUT_TIMEOUT_MS = 10_000;
 const NEW_PRIMARY_GRACE_MS = 1000;
 const CERTIFICATE_INTERVAL_MS = 10_000;
 
-interface MaintenanceDependencies extends CollationCheckDependencies {
+interface MaintenanceDependencies extends CollationCheckDependencies, Pick<SettingsGuardDependencies, 'monitor'> {
   readonly member: MemberId;
   readonly now: () => number;
   readonly emit: (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
@@ -65,6 +68,7 @@ export class ServerMaintenance {
   readonly #steps: FailingSteps;
   readonly #housekeeping: LogAndSlotHousekeeping;
   readonly #repairTask: ManagedObjectRepairTask;
+  readonly #settingsGuard: SettingsGuard;
   readonly #copyRestartpoints: CopyRestartpoints;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #collationCheck: CollationCheck;
@@ -91,12 +95,13 @@ export class ServerMaintenance {
     this.#problems = new ServerProblemTracker(member, now, emit);
     this.#steps = new FailingSteps(now, deps.log);
     this.#housekeeping = new LogAndSlotHousekeeping(server, maintenanceClock);
-    this.#repairTask = new ManagedObjectRepairTask(server, maintenanceClock, restoredItems =>
+    const onRestored = (restoredItems: readonly string[]): void =>
       emit(
         'objects-restored',
         `Something that Understudy needs on ${member} had been changed, and Understudy changed it back: ${restoredItems.join('; ')}.`,
-      ),
-    );
+      );
+    this.#repairTask = new ManagedObjectRepairTask(server, maintenanceClock, onRestored);
+    this.#settingsGuard = new SettingsGuard(deps, onRestored);
     this.#copyRestartpoints = new CopyRestartpoints(server, now);
     this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
     this.#collationCheck = new CollationCheck(deps, problem => this.#problems.update('collation-changed', problem));
@@ -126,11 +131,16 @@ export class ServerMaintenance {
     return this.#damage;
   }
 
-  /** The fields for the member's report. */
-  get reportFields(): Partial<MemberReport> {
+  /** Returns the fields for the member's report about this state of the server. */
+  buildReportFields(server: ServerReport): Partial<MemberReport> {
+    const settings = this.#settingsGuard.update(server);
+    if (server.kind === 'primary' || server.kind === 'replica')
+      this.#problems.update('settings-overridden', this.#settingsGuard.problem);
+    else this.#problems.markUnchecked('settings-overridden', `PostgreSQL on ${this.#deps.member} does not answer`);
     const { oldestWalLsn } = this.#slotMaintenance;
     const findings: readonly ServerProblem[] = this.#problems.activeProblems;
     return {
+      ...settings,
       ...this.#collationCheck.reportFields,
       ...(findings.length === 0 ? {} : { findings }),
       ...(oldestWalLsn === null ? {} : { oldestWalLsn }),
@@ -192,6 +202,12 @@ export class ServerMaintenance {
     this.#checkData(view, report);
     this.#compareSettings(view, report);
     const { server } = report;
+    if (
+      (server.kind === 'primary' || server.kind === 'replica') &&
+      view.state.released === undefined &&
+      !isFailingOver(view, this.#deps.now())
+    )
+      void this.#steps.watch('checking the managed settings', this.#settingsGuard.runIfDue());
     const isServing = acceptsWrites || (server.kind === 'replica' && server.receiver?.streaming === true);
     this.#maintainReplication(view, report, acceptsWrites, isServing);
     this.#checkArchiveCommand(report, isServing);
@@ -331,6 +347,12 @@ export class ServerMaintenance {
       (isLockedOut ? 'it has rejected the login of Understudy ever since its start' : null);
     this.#damage = isElectedPrimary ? null : damage;
   }
+}
+
+/** True during the first moments of a failover. One that takes longer may be waiting for a repair. */
+function isFailingOver({ state, local }: AgentView, nowMs: number): boolean {
+  const isUnderWay = isElectionInProgress(state) || state.rule?.established === false;
+  return isUnderWay && nowMs - local.observed.proposalAtMs < NEW_PRIMARY_GRACE_MS;
 }
 
 /** True if no other member runs on this member's host. */

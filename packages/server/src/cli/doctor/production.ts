@@ -53,7 +53,9 @@ const checkDurability: Check = ({ status: { durability } }) =>
     : failedResult(
         'durability',
         'a failover can lose acknowledged writes',
-        'Set `durability: quorum`, and keep a replica running.',
+        durability.doubt === undefined
+          ? 'Set `durability: quorum`, and keep a replica running.'
+          : `See \`understudy status\`: ${durability.doubt}.`,
       );
 
 const checkBackups: Check = ({ status: { archive } }) => {

@@ -333,7 +333,7 @@ function standbySummaryItems({
 function formatDurability(durability: StatusDocument['durability']): string {
   return durability.mode === 'async'
     ? 'asynchronous replication'
-    : `commits wait for ${formatCommitQuorum(durability)}`;
+    : `commits ${durability.doubt === undefined ? 'wait' : 'should wait'} for ${formatCommitQuorum(durability)}`;
 }
 
 function endpointAndStorageRows({
