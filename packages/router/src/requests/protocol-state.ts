@@ -10,7 +10,8 @@
 // 1. after a lone BEGIN, which it can then defer;
 // 2. at a Flush, if the messages only prepare statements;
 // 3. at a Flush and within a query string, in a transaction that has not needed the primary;
-// 4. before the next statement, if a replica is running the earlier ones.
+// 4. before the next statement, if a replica is running the earlier ones;
+// 5. at a Flush before the first Execute, in a transaction that the router has failed, whose COMMIT it must answer.
 
 export type ProtocolState =
   /** No request is open. */
@@ -51,14 +52,15 @@ export type RequestOutcome = 'queued' | 'running' | 'copying' | 'done' | 'failed
 
 /**
  * The session before the open request: its transaction status if its reads may use replicas, `other` if they may not or
- * the transaction has failed, and `pending` while earlier requests are unfinished.
+ * PostgreSQL has failed the transaction, and `pending` while earlier requests are unfinished.
  */
-export type SessionStanding = 'I' | 'T' | 'other' | 'pending';
+export type SessionStanding = 'I' | 'T' | 'failed-by-router' | 'other' | 'pending';
 
 /** Facts about the latest request and its session. They are functions because most messages need none of them. */
 export interface ProtocolFacts {
   isLoneBegin(): boolean;
   onlyPrepares(): boolean;
+  executesNothing(): boolean;
   /** True if the request is too large to be held until its Sync. */
   isFull(): boolean;
   /** True if a Sync here would change nothing, given that the request began in a transaction. */
@@ -135,5 +137,6 @@ function decideAtFlush(state: ProtocolState, facts: ProtocolFacts, queueAction: 
   const standing = facts.standing();
   if (standing === 'pending') return ['wait', state];
   if (standing === 'T' && facts.allowsSync()) return END_PART;
+  if (standing === 'failed-by-router' && state === 'open' && facts.executesNothing()) return END_PART;
   return [state === 'open' ? queueAction : 'drop', 'flushed'];
 }

@@ -328,6 +328,10 @@ export class RequestReader implements FrameHandler, ProtocolFacts {
     return onlyPreparesStatements(this.#request!);
   }
 
+  executesNothing(): boolean {
+    return this.#request!.statements.length === 0;
+  }
+
   isFull(): boolean {
     const { bytes, messages } = this.#request!;
     return bytes >= this.#limits.maxBatchBytes && messages.length >= MAX_MESSAGES_PER_EXECUTION;

@@ -276,7 +276,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   getStanding(): SessionStanding {
     const { context, state } = this.#components;
-    if (state.transactionFailure !== null) return 'other';
+    if (state.transactionFailure !== null) return 'failed-by-router';
     if (state.status === 'T' && state.isTransactionOnReplica) return 'T';
     const isOnPrimary =
       (context.options.readsInTransactions === 'primary' && (state.status === 'I' || state.isTransactionWritable)) ||

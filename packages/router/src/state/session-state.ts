@@ -623,12 +623,16 @@ class State {
   }
 
   /**
-   * If statements follow the request's ROLLBACK, replaces a lost transaction by an empty one that has failed. A server
-   * can then run the whole request.
+   * If the request has other statements besides its ROLLBACK, replaces a lost transaction by an empty one that has
+   * failed. A server can then run the whole request.
    */
   prepareRollbackOnServer(request: ClientRequest): void {
-    if (this.#lostTransaction === null || request.statements.length < 2) return;
-    if (classifyInFailedTransaction(request) === 'rollback') this.#replaceLostTransaction(request, 'E');
+    if (this.#lostTransaction === null || (request.statements.length < 2 && request.texts.length < 2)) return;
+    if (classifyInFailedTransaction(request) !== 'rollback') return;
+    const failure = this.transactionFailure;
+    this.#replaceLostTransaction(request, 'E');
+    // The request may fail before its ROLLBACK runs.
+    this.transactionFailure = failure;
   }
 
   /** The new transaction has the modes that AND CHAIN passes on. Only a reported error reverts those of BEGIN. */

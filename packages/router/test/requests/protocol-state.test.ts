@@ -25,6 +25,8 @@ it.each<[ProtocolState, MessageClass, Facts, string]>([
   ['idle', 'flush', {}, 'drop idle'],
   ['after-part', 'flush', {}, 'drop after-part'],
   ['open', 'flush', { onlyPrepares: true }, 'end-part after-part'],
+  ['open', 'flush', { standing: 'failed-by-router', executesNothing: true }, 'end-part after-part'],
+  ['open', 'flush', { standing: 'failed-by-router' }, 'queue flushed'],
   ['open', 'flush', { allowsSync: true }, 'queue flushed'],
   ['open', 'flush', { standing: 'pending' }, 'wait open'],
   ['open', 'flush', { standing: 'T' }, 'queue flushed'],
@@ -72,6 +74,7 @@ it.each<[ProtocolState, MessageClass, Facts, string]>([
   const step = decideProtocolStep(state, message, {
     isLoneBegin: () => facts.isLoneBegin ?? false,
     onlyPrepares: () => facts.onlyPrepares ?? false,
+    executesNothing: () => facts.executesNothing ?? false,
     isFull: () => facts.isFull ?? false,
     allowsSync: () => facts.allowsSync ?? false,
     leavesReplica: () => facts.leavesReplica ?? false,

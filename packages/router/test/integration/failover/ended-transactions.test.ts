@@ -66,6 +66,7 @@ async function loseConnections(): Promise<void> {
 const storedRows = async (): Promise<unknown[]> => (await sql(fixture.primary, 'TABLE t')).map(({ i }) => i);
 
 const prepare = (text: string): Request => [frontend.encodeParse('end', text)];
+const CLOSE = frontend.encodeClose({ kind: 'statement', name: 's' });
 const EXECUTE: Request = [frontend.encodeBind('', 'end'), frontend.encodeExecute()];
 
 describe.each([
@@ -73,7 +74,7 @@ describe.each([
   { cause: 'a failed replay', continuity: 'on', code: '40001' },
   { cause: 'a limit of the router', continuity: 'on', code: '54000' },
 ])('after $cause', ({ continuity, code }) => {
-  describe.each([oneByOne, pipeline])('$name', send => {
+  describe.each([oneByOne, pipeline].map(send => [send.name, send] as const))('%s', (_name, send) => {
     test.each<[string, readonly Request[], string]>([
       ['each statement fails', ['select 1', 'deallocate s', 'release a; commit', 'commit'], '! E ! E ! E ! I'],
       ['END fails', ['end'], '! I'],
@@ -82,11 +83,12 @@ describe.each([
       ['a COMMIT before a write fails', ['commit; insert into t values (3)'], '! I'],
       ['PREPARE TRANSACTION fails', ["prepare transaction 'p'"], '! I'],
       ['a COMMIT in the extended protocol fails', [[extendedQuery('commit')]], '! I'],
+      ['a COMMIT after a Flush fails', [[CLOSE, frontend.FLUSH, extendedQuery('commit')]], '! I'],
       ['a prepared COMMIT fails', [prepare('commit'), EXECUTE], 'E ! I'],
       ['a prepared ROLLBACK succeeds', [prepare('rollback'), EXECUTE], 'E ROLLBACK I'],
       ['a ROLLBACK before a read succeeds', ['rollback; select 1'], 'ROLLBACK SELECT I'],
       ['a chained transaction commits', ['rollback and chain', 'commit'], 'ROLLBACK T COMMIT I'],
-      ['Close succeeds', [[frontend.encodeClose({ kind: 'statement', name: 's' })], 'rollback'], 'E ROLLBACK I'],
+      ['Close succeeds', [[CLOSE], 'rollback'], 'E ROLLBACK I'],
     ])('G9: %s, and only the retry is stored', async (_, requests, expected) => {
       const client = await begin(continuity);
       if (code !== '54000') await loseConnections();
@@ -127,4 +129,19 @@ test('G10: a transaction that PostgreSQL has failed ends as on one server', asyn
   const client = await begin();
   await oneByOne(client, TOO_LARGE, 'rollback to a; select 1 / 0');
   expect(await oneByOne(client, 'select 1', 'commit')).toBe('25P02 E ROLLBACK I');
+});
+
+test('G10: a server describes a statement that follows the ROLLBACK of a lost transaction', async () => {
+  const client = await begin('off');
+  await loseConnections();
+  const describeIt = frontend.encodeDescribe({ kind: 'statement', name: '' });
+  client.send(extendedQuery('rollback'), frontend.encodeParse('', 'table t'), describeIt, frontend.SYNC);
+  expect((await client.untilReady()).map(({ type }) => type).join('')).toBe('12C1tTZ');
+});
+
+test('G9: COMMIT fails after a request that did not reach its ROLLBACK', async () => {
+  const client = await begin('off');
+  await loseConnections();
+  const request = [frontend.encodeParse('', 'select 2'), extendedQuery('rollback'), extendedQuery('begin')];
+  expect(await oneByOne(client, request, 'commit')).toBe('25P02 E 57P01 I');
 });
