@@ -496,7 +496,8 @@ export const REFUSED_MESSAGE_TYPE = -1;
  * Sends an invalid Parse in place of a client's message, so that the backend runs the earlier messages and skips the
  * later ones. The client receives `response`, which ends with an error, instead of the backend's syntax error.
  */
-export function sendFailingParse(response: readonly Buffer[], connection: BackendConnection): void {
+export function sendFailingParse(response: readonly Buffer[], { request, connection }: RequestOnConnection): void {
+  request.progress.recordRefusedMessage();
   connection.exchange(FAILING_PARSE, { isInternal: true, translateError: () => response });
 }
 

@@ -83,6 +83,8 @@ class Progress {
   invalidStatement: InvalidStatement | null = null;
   /** The backend has found that a statement's result columns differ from those described to the client. */
   resultTypeChanged = false;
+  /** The router has sent a failing message in place of one of the request's. */
+  hasRefusedMessage = false;
 
   // ---- Derived from the outcomes of earlier attempts
 
@@ -232,6 +234,10 @@ class Progress {
 
   recordValidation(invalidStatement: InvalidStatement | null): void {
     this.invalidStatement = invalidStatement;
+  }
+
+  recordRefusedMessage(): void {
+    this.hasRefusedMessage = true;
   }
 
   recordResultTypeChange(): void {

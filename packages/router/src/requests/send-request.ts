@@ -180,7 +180,7 @@ function sendMessage(message: ClientMessage, target: RequestOnConnection): void 
     case FrontendMessageType.close:
       return sendClose(message, connection);
     case REFUSED_MESSAGE_TYPE:
-      return sendFailingParse([message.chunk], connection);
+      return sendFailingParse([message.chunk], target);
     default:
       return connection.forward(message);
   }
@@ -323,7 +323,7 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
   const isOnBackend = isPrepared(statement, connection);
   if (!isOnBackend) sendParameterCheck(message, connection);
   const refusal = findRefusal(message, statement, target, isOnBackend);
-  if (refusal !== null) return sendFailingParse(refusal, connection);
+  if (refusal !== null) return sendFailingParse(refusal, target);
   const name = ensurePrepared(message, statement, target);
   if (statement.conversion !== undefined) recordUse(statement, connection);
   connection.statementCache.recordRun(statement, name);
@@ -336,7 +336,7 @@ function sendDescribe(message: ClientMessage, target: RequestOnConnection): void
   const { connection } = target;
   if (isMissingStatement(statement)) return sendDescribeOrCloseOfMissingStatement(message, connection);
   const refusal = findRefusal(message, statement, target, isPrepared(statement, connection));
-  if (refusal !== null) return sendFailingParse(refusal, connection);
+  if (refusal !== null) return sendFailingParse(refusal, target);
   // A Parse would fail in a failed transaction, and otherwise take the transaction's snapshot.
   const { textAndParameterTypes, textBytes } = statement.text;
   const shared = statement.backendStatement?.description;

@@ -5,7 +5,6 @@ import type { SessionEffect } from '@understudy/core/sql';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { describeRequest } from '../requests/description/describe-request.ts';
 import { needsKnownSettings } from '../requests/parse-settings.ts';
-import { REFUSED_MESSAGE_TYPE } from '../requests/prepare.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { findStartupSettingResets } from '../state/resets.ts';
 import type { SessionSettings } from '../state/session-settings.ts';
@@ -32,8 +31,7 @@ export class PipelineGate {
     // Only the response shows whether such a request has begun or ended a transaction.
     if (describeRequest(previous.request).hasUnknownText) return true;
     // The backend would answer a COMMIT without the error of the refused message.
-    if (previous.request.runsUnknownSql && previous.request.messages.some(({ type }) => type === REFUSED_MESSAGE_TYPE))
-      return true;
+    if (previous.request.progress.hasRefusedMessage) return true;
     // After a failed preamble, the server skips only one request.
     if (previous.hasPreamble) return true;
     // Whether a read with a row limit may stay on a replica depends on the transaction's state before and after it.

@@ -109,6 +109,14 @@ test.each(['deallocate s', 'savepoint b; deallocate s; release b', '/* ping */']
   },
 );
 
+test('G9: a COMMIT fails behind a statement that the router refuses as it sends it', async () => {
+  const client = await begin();
+  await oneByOne(client, 'commit', prepare("insert into t values (length('é'))"), "set client_encoding = 'LATIN1'");
+  fixture.topology.set(topologyWithPrimary(fixture.topology.current().term + 1, fixture.primary, []));
+  await oneByOne(client, 'begin', 'insert into t values (2)');
+  expect(await pipeline(client, EXECUTE, 'commit')).toBe('0A000 E 0A000 I');
+});
+
 test('G6: a DEALLOCATE on the server takes no lock for whose loss the session would be closed', async () => {
   const client = await begin('off');
   await oneByOne(client, 'savepoint b; deallocate s; release b');
