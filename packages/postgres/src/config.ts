@@ -8,6 +8,7 @@ export {
   writeAdoptionRecord,
 } from './config/adoption-record.ts';
 export { parseAutoConf, withAutoConfChanges } from './config/auto-conf.ts';
+export { readUnsafeCommitDefaults } from './config/commit-defaults.ts';
 export { affectsResults, readCurrentSettings } from './config/current-settings.ts';
 export { planFileRepairs } from './config/file-repairs.ts';
 export { findMissingLibraries } from './config/libraries.ts';

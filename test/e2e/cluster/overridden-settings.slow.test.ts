@@ -201,6 +201,7 @@ it("G14: defaults of roles and databases are named, and neither hide nor fake th
   expect(JSON.stringify(status.warnings)).toMatch(
     /all roles \(off\), database postgres \(local\), role batch in database postgres \(no\), role r1 .* 1993 more/,
   );
+  expect((await cluster.status()).summary).toMatch(/; commits wait for 2 servers, except .*: all roles/);
   await cluster.killPrimary();
   const { primary, primarySince } = await whenProtected();
   expect([primarySince!.isLossless, await listEvents('alarm')]).toEqual([true, []]);

@@ -341,6 +341,8 @@ export interface MemberReport {
    * Absent if there are none. See `failover/replication/protection.ts`.
    */
   readonly unsafeSettings?: readonly string[];
+  /** The roles and databases with a lowered synchronous_commit, as in `role batch (off), and 3 more`. Absent if none. */
+  readonly unsafeCommitDefaults?: string;
   /** Set if `hot_standby_feedback` is off. */
   readonly lacksFeedback?: true;
   /** The server's values of the settings that must be at least as high on a replica as on its primary. */

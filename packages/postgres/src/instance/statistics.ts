@@ -1,7 +1,6 @@
 // Reads a server's operational statistics, for status output and metrics.
 
 import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
-import { SAFE_COMMIT_LEVELS } from '../config/settings.ts';
 
 /**
  * Statistics that warn an operator before a server runs into trouble: disk usage, blocked sessions and transaction ID
@@ -32,11 +31,6 @@ export interface ServerStatistics {
   readonly slots: readonly { readonly name: string; readonly retainedWalBytes: number }[];
   /** On a primary, the replication origins of subscribers other than CREATE SUBSCRIPTION. Absent if there are none. */
   readonly otherSubscribers?: readonly string[];
-  /**
-   * The roles and databases whose default synchronous_commit waits for no standby's disk: their number, and the first
-   * few as phrases such as `role batch (off)`. Absent if there are none.
-   */
-  readonly unsafeCommitDefaults?: { readonly count: number; readonly examples: readonly string[] };
   /** The number of queries cancelled by recovery conflicts since the statistics were reset. */
   readonly recoveryConflicts: number;
   /**
@@ -66,11 +60,6 @@ const SLOTS_SQL = `SELECT slot_name AS name, pg_catalog.pg_wal_lsn_diff(CASE WHE
 /** An origin without a remote position only labels changes. */
 const ORIGINS_SQL = `SELECT external_id AS name FROM pg_catalog.pg_show_replication_origin_status()
   WHERE remote_lsn > '0/0' AND external_id !~ '^pg_[0-9_]+$' AND NOT pg_catalog.pg_is_in_recovery() ORDER BY 1 LIMIT 10`;
-const COMMIT_DEFAULTS_SQL = `SELECT rolname, datname, level, pg_catalog.count(*) OVER () AS total
-  FROM pg_catalog.pg_db_role_setting LEFT JOIN pg_catalog.pg_roles r ON r.oid = setrole LEFT JOIN pg_catalog.pg_database d ON d.oid = setdatabase,
-    pg_catalog.unnest(setconfig) entry, pg_catalog.lower(pg_catalog.split_part(entry, '=', 2)) level
-  WHERE entry ~* '^synchronous_commit=' AND level <> ALL ('{${SAFE_COMMIT_LEVELS.join()}}')
-  ORDER BY rolname NULLS FIRST, datname NULLS FIRST LIMIT 10`;
 const serverStatsSql = (major: number): string => {
   const [timed, requested, view] =
     major >= 17
@@ -87,18 +76,13 @@ const serverStatsSql = (major: number): string => {
 export async function readServerStatistics(endpoint: Endpoint, major: number): Promise<ServerStatistics> {
   const queryAll = (connection: Connection): ReturnType<Connection['query']> =>
     connection.query(
-      [
-        serverStatsSql(major),
-        DATABASES_SQL,
-        SESSIONS_SQL,
-        SLOTS_SQL,
-        LOCK_WAITS_SQL,
-        ORIGINS_SQL,
-        COMMIT_DEFAULTS_SQL,
-      ].join(';'),
+      [serverStatsSql(major), DATABASES_SQL, SESSIONS_SQL, SLOTS_SQL, LOCK_WAITS_SQL, ORIGINS_SQL].join(';'),
     );
-  const [server, databases = [], sessions = [], slots = [], waiting, origins = [], defaults = []] =
-    await withConnection(endpoint, { timeoutMs: TIMEOUT_MS }, queryAll);
+  const [server, databases = [], sessions = [], slots = [], waiting, origins = []] = await withConnection(
+    endpoint,
+    { timeoutMs: TIMEOUT_MS },
+    queryAll,
+  );
   const readNumber = (row: QueryRow | undefined, column: string): number => Math.max(0, Number(row?.[column] ?? 0));
   const row = server?.[0];
   return {
@@ -116,15 +100,7 @@ export async function readServerStatistics(endpoint: Endpoint, major: number): P
     longestTransactionMs: Math.max(0, ...sessions.map(entry => readNumber(entry, 'longest_ms'))),
     slots: slots.map(entry => ({ name: entry['name'] ?? '', retainedWalBytes: readNumber(entry, 'held') })),
     ...(origins.length > 0 && { otherSubscribers: origins.map(({ name }) => name!) }),
-    ...(defaults.length > 0 && {
-      unsafeCommitDefaults: { count: readNumber(defaults[0], 'total'), examples: defaults.map(formatCommitDefault) },
-    }),
     recoveryConflicts: readNumber(row, 'conflicts'),
     checkpoints: { timed: readNumber(row, 'timed'), requested: readNumber(row, 'requested') },
   };
-}
-
-function formatCommitDefault({ rolname, datname, level }: QueryRow): string {
-  const scope = [rolname && `role ${rolname}`, datname && `database ${datname}`].filter(Boolean).join(' in ');
-  return `${scope || 'all roles'} (${level})`;
 }

@@ -250,6 +250,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     report.wrongCopy,
     report.lacksFeedback,
     report.unsafeSettings?.join(),
+    report.unsafeCommitDefaults,
     report.diskFailure,
     report.isPaused,
     report.cancelledReaders?.pids.join(),

@@ -71,6 +71,8 @@ export interface StatusDocument {
     readonly protected: boolean;
     /** A clause that says why `protected` is false although `acks` is above 0. */
     readonly doubt?: string | undefined;
+    /** The roles and databases whose default synchronous_commit gives up the protection, as in `role batch (off)`. */
+    readonly exceptions?: string | undefined;
     /** Present while commits hang, because too few synchronous standbys are streaming. */
     readonly blocked?: true | undefined;
   };

@@ -54,15 +54,14 @@ function countSessions({ sessions }: ServerStatistics): number {
 export function findResourceWarnings(
   usage: ClusterResourceUsage,
   {
-    primary,
+    durability,
     archive,
     reads,
     settingsWarning,
     majorUpgrade: upgrade,
     refusals,
-  }: Pick<StatusDocument, 'archive' | 'reads' | 'settingsWarning' | 'majorUpgrade' | 'refusals'> & {
-    readonly primary?: MemberId | null;
-  },
+  }: Pick<StatusDocument, 'archive' | 'reads' | 'settingsWarning' | 'majorUpgrade' | 'refusals'> &
+    Partial<Pick<StatusDocument, 'durability'>>,
   nowMs: number,
 ): readonly ResourceWarning[] {
   const { disk, members, certificates, etcd } = usage;
@@ -73,16 +72,12 @@ export function findResourceWarnings(
     warn('disk-fills', null, `Only ${formatBytes(disk.freeBytes)} of the disk are free. Writes stop when it is full.`);
   for (const [member, server] of members)
     for (const [code, message] of findServerWarnings(server)) warn(code, member, message);
-  // A replica's catalog may be behind.
-  const defaults = (members.get(primary ?? '') ?? [...members.values()][0])?.unsafeCommitDefaults;
-  if (defaults !== undefined) {
-    const more = defaults.count - defaults.examples.length;
+  if (durability?.exceptions)
     warn(
       'commits-unprotected',
       null,
-      `A failover can lose acknowledged commits where the default of synchronous_commit is lowered: ${defaults.examples.join(', ')}${more > 0 ? `, and ${more} more` : ''}. Unless that is intended, use ALTER ROLE or ALTER DATABASE with RESET synchronous_commit.`,
+      `A failover can lose acknowledged commits where the default of synchronous_commit is lowered: ${durability.exceptions}. Unless that is intended, use ALTER ROLE or ALTER DATABASE with RESET synchronous_commit.`,
     );
-  }
   for (const { file, endsAtMs } of certificates) {
     if (endsAtMs - nowMs > THRESHOLDS.certificateMs) continue;
     const when = endsAtMs < nowMs ? 'has expired' : `expires in ${formatDays(endsAtMs - nowMs)}`;

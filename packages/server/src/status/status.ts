@@ -79,7 +79,8 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
   const unhealthyMembers = members.filter(member => !isMemberHealthy(inputs, member));
   const areWritesBlocked = lacksSynchronousStandbys(inputs, members);
   const protectionDoubt = hasSyncReplication ? findProtectionDoubt(inputs, members) : null;
-  const facts = { members, unhealthyMembers, areWritesBlocked, protectionDoubt };
+  const exceptions = inputs.reports.get(state.rule?.primary ?? '')?.report.unsafeCommitDefaults;
+  const facts = { members, unhealthyMembers, areWritesBlocked, protectionDoubt, exceptions };
   const verdict = computeClusterHealth(inputs, facts);
   const otherAlarms = [
     ...partAlarms(inputs, members),
@@ -113,6 +114,7 @@ function buildFromTopology(inputs: StatusInputs): StatusDocument {
       cohort: state.rule?.cohort ?? [],
       protected: hasSyncReplication && protectionDoubt === null,
       ...(protectionDoubt !== null && { doubt: protectionDoubt }),
+      ...(exceptions !== undefined && { exceptions }),
       ...(areWritesBlocked ? { blocked: true as const } : {}),
     },
     endpoints: inputs.endpoints,

@@ -13,6 +13,8 @@ export interface SummaryFacts {
   readonly areWritesBlocked: boolean;
   /** See `StatusDocument.durability.doubt`. */
   readonly protectionDoubt: string | null;
+  /** See `StatusDocument.durability.exceptions`. */
+  readonly exceptions: string | undefined;
 }
 
 export function formatSummary(inputs: StatusInputs, facts: SummaryFacts): string {
@@ -85,9 +87,11 @@ function describeBlockedWrites({ state, replicaTimeoutMs }: StatusInputs, primar
   return `WRITES ARE BLOCKED: commits on the primary ${primary} hang, because too few synchronous standbys are streaming. Reads work. ${outlook}`;
 }
 
-function describeDurability({ state }: StatusInputs, { protectionDoubt }: SummaryFacts): string {
+function describeDurability({ state }: StatusInputs, { protectionDoubt, exceptions }: SummaryFacts): string {
   if (protectionDoubt !== null) return `WRITES MAY NOT BE PROTECTED: ${protectionDoubt}`;
   const acks = state.rule?.acks ?? 0;
+  if (acks > 0 && exceptions)
+    return `commits wait for ${acks + 1} servers, except where synchronous_commit is lowered: ${exceptions}`;
   if (acks > 0) return `every commit is on ${acks + 1} servers before it is acknowledged`;
   if (Object.keys(state.members).length === 1)
     return 'WRITES ARE NOT PROTECTED: they are on this one server, and there is no failover';

@@ -209,6 +209,8 @@ export class ServerMaintenance {
     )
       void this.#steps.watch('checking the managed settings', this.#settingsGuard.runIfDue());
     const isServing = acceptsWrites || (server.kind === 'replica' && server.receiver?.streaming === true);
+    // A replica reads them too, so that its first report as a primary has them.
+    if (isServing) void this.#steps.watch('reading the defaults of roles', this.#settingsGuard.readDefaultsIfDue());
     this.#maintainReplication(view, report, acceptsWrites, isServing);
     this.#checkArchiveCommand(report, isServing);
     this.#statisticsRefresh.update(view.state, acceptsWrites);

@@ -5,12 +5,14 @@ import { areSynchronousNamesSafe } from '@understudy/core/failover';
 import { monotonicMs, sleep, syncTree } from '@understudy/os';
 import { realpath } from '@understudy/os/fs';
 import { STAT_ACTIVITY_SQL } from '@understudy/postgres/client';
-import { findSettingDeviations, planFileRepairs } from '@understudy/postgres/config';
+import { findSettingDeviations, planFileRepairs, readUnsafeCommitDefaults } from '@understudy/postgres/config';
 import type { PostgresServer, ServerObservation } from '@understudy/postgres/instance';
 import type { ServerMonitor } from '../monitoring/server-monitor.ts';
 import { PeriodicTask } from './periodic-task.ts';
 
 const INTERVAL_MS = 2000;
+/** Idle mode begins a second after the last write, so it does not postpone the read that follows an ALTER ROLE. */
+const DEFAULTS_INTERVAL_MS = 1000;
 const QUERY_TIMEOUT_MS = 5000;
 /** A file is repaired only if it has not changed for this long, because its editor may not have finished writing. */
 const SETTLE_MS = 200;
@@ -28,6 +30,8 @@ export class SettingsGuard {
   readonly #deps: SettingsGuardDependencies;
   readonly #onRestored: (items: readonly string[]) => void;
   readonly #task: PeriodicTask;
+  readonly #defaultsTask: PeriodicTask;
+  #unsafeDefaults = '';
   /** The settings that were seen to be unsafe, and whose effects may not be over. */
   readonly #unsafe = new Set<string>();
   /** The start of the last observation without them, and when they were found repaired (monotonic clock). */
@@ -45,6 +49,7 @@ export class SettingsGuard {
     // A second look at a deviation does not wait for the slow clock of idle mode.
     const now = (): number => (this.#suspected.length > 0 ? monotonicMs() : deps.maintenanceClock());
     this.#task = new PeriodicTask(INTERVAL_MS, now);
+    this.#defaultsTask = new PeriodicTask(DEFAULTS_INTERVAL_MS, deps.maintenanceClock);
   }
 
   /** The cause for the alarm, or null. */
@@ -54,11 +59,25 @@ export class SettingsGuard {
   }
 
   /** Takes in the latest observation, and returns the fields for the member's report. */
-  update(server: ServerReport): Pick<MemberReport, 'unsafeSettings'> {
+  update(server: ServerReport): Pick<MemberReport, 'unsafeSettings' | 'unsafeCommitDefaults'> {
     this.#recordObservation();
     const suspects = (server.kind === 'stopped' && server.suspectSettings) || [];
     const unsafeSettings = [...new Set([...this.#unsafe, ...suspects])];
-    return unsafeSettings.length > 0 ? { unsafeSettings } : {};
+    return {
+      ...(unsafeSettings.length > 0 && { unsafeSettings }),
+      ...(this.#unsafeDefaults !== '' && { unsafeCommitDefaults: this.#unsafeDefaults }),
+    };
+  }
+
+  /** Reads the defaults of roles and databases. Resolves to undefined if that was not due. Throws connection errors. */
+  readDefaultsIfDue(): Promise<null | undefined> {
+    return this.#defaultsTask.runIfDue(async () => {
+      this.#unsafeDefaults = await this.#deps.server.withMaintenanceConnection(
+        QUERY_TIMEOUT_MS,
+        readUnsafeCommitDefaults,
+      );
+      return null;
+    });
   }
 
   #recordObservation(): void {
