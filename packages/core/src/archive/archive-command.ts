@@ -16,24 +16,27 @@ const RETRY_INTERVAL_MS = 60_000;
 export interface ArchiverBacklog {
   readonly files: number;
   readonly oldestFile: string;
+  /** The name of the file that was archived last, or null. */
+  readonly lastArchived: string | null;
   /** The time of the last failure as text, or null unless the file that failed still waits. */
   readonly lastFailure: string | null;
 }
 
-/** A backlog whose oldest file has not changed. Times are monotonic. */
+/** A backlog of which nothing has been archived. Times are monotonic. */
 export interface TrackedArchiverBacklog extends ArchiverBacklog {
   readonly sinceMs: number;
   /** When `lastFailure` was first seen. */
   readonly failedAtMs: number;
 }
 
-/** Adds a sample. The wait starts again whenever the oldest file has been archived. */
+/** Adds a sample. The wait starts again whenever a file has been archived: history files go before the oldest one. */
 export function trackArchiverBacklog(
   previous: TrackedArchiverBacklog | null,
   backlog: ArchiverBacklog,
   nowMs: number,
 ): TrackedArchiverBacklog {
-  if (previous?.oldestFile !== backlog.oldestFile) return { ...backlog, sinceMs: nowMs, failedAtMs: nowMs };
+  if (previous?.oldestFile !== backlog.oldestFile || previous.lastArchived !== backlog.lastArchived)
+    return { ...backlog, sinceMs: nowMs, failedAtMs: nowMs };
   return { ...previous, ...backlog, ...(backlog.lastFailure !== previous.lastFailure && { failedAtMs: nowMs }) };
 }
 

@@ -12,7 +12,12 @@ test.each<[string, (second: number) => readonly [file: number, failure: number |
   let tracked: TrackedArchiverBacklog | null = null;
   for (let second = 0; second < 300; second += 5) {
     const [file, failure] = sampleAt(second);
-    const backlog = { files: 3, oldestFile: String(file), lastFailure: failure?.toString() ?? null };
+    const backlog = {
+      files: 3,
+      oldestFile: String(file),
+      lastArchived: null,
+      lastFailure: failure?.toString() ?? null,
+    };
     tracked = trackArchiverBacklog(tracked, backlog, second * 1000);
     expect(describeStuckArchiver(tracked, second * 1000) !== null).toBe(second >= (alarmSecond ?? Infinity));
   }

@@ -9,7 +9,7 @@ const INTERVAL_MS = 5000;
 const QUERY_TIMEOUT_MS = 5000;
 
 /** Returns a row only if the server archives. A former primary may keep .ready files that nothing will archive. */
-const BACKLOG_SQL = `SELECT files, oldest, CASE WHEN has_failed THEN last_failed_time::timestamptz(0) END AS last_failure
+const BACKLOG_SQL = `SELECT files, oldest, last_archived_wal, CASE WHEN has_failed THEN last_failed_time::timestamptz(0) END AS last_failure
   FROM pg_catalog.pg_stat_archiver, LATERAL (
     SELECT pg_catalog.count(*), pg_catalog.min(pg_catalog.left(name, -6) COLLATE "C"), pg_catalog.bool_or(name = last_failed_wal || '.ready')
     FROM pg_catalog.pg_ls_dir('pg_wal/archive_status') AS name WHERE name LIKE '%.ready'
@@ -44,9 +44,18 @@ export class ArchiveCommandCheck {
         queryPrepared(connection, BACKLOG_SQL),
       );
       this.#isArchiving = row !== undefined;
-      const { files, oldest: oldestFile, last_failure: lastFailure = null } = row ?? {};
+      const {
+        files,
+        oldest: oldestFile,
+        last_archived_wal: lastArchived = null,
+        last_failure: lastFailure = null,
+      } = row ?? {};
       this.#backlog = oldestFile
-        ? trackArchiverBacklog(this.#backlog, { files: Number(files), oldestFile, lastFailure }, this.#now())
+        ? trackArchiverBacklog(
+            this.#backlog,
+            { files: Number(files), oldestFile, lastArchived, lastFailure },
+            this.#now(),
+          )
         : null;
       return this.#backlog && describeStuckArchiver(this.#backlog, this.#now());
     });

@@ -5,6 +5,28 @@ import { createSandbox, sql, startPrimary } from '../../../../../test/support/po
 import { until } from '../../../../../test/support/wait.ts';
 import { ArchiveCommandCheck } from '../../../src/agent/maintenance/archive-command-check.ts';
 
+test('G14: a slow archiver that takes a history file first, as after a promotion, is not reported', async () => {
+  const sandbox = await createSandbox('embedded');
+  onTestFinished(() => sandbox.close());
+  const operatorSettings = { archive_mode: 'on', archive_command: 'test %f = 00000002.history' };
+  const n1 = await sandbox.member('n1', 30, { operatorSettings });
+  await startPrimary(n1);
+  let nowMs = 0;
+  const clock = (): number => nowMs;
+  const check = new ArchiveCommandCheck(n1.server, clock, clock);
+  await sql(n1, 'CREATE TABLE a (); SELECT pg_switch_wal()');
+  await check.runIfDue();
+  for (const name of ['00000002.history', 'archive_status/00000002.history.ready'])
+    await writeFile(join(n1.spec.paths.dataDirectory, 'pg_wal', name), '');
+  await sql(n1, 'CREATE TABLE b (); SELECT pg_switch_wal()');
+  await until(
+    'the history file',
+    async () => (await sql(n1, 'SELECT FROM pg_stat_archiver WHERE archived_count > 0')).length > 0,
+  );
+  nowMs += 120_000;
+  expect(await check.runIfDue()).toBeNull();
+});
+
 test.each([
   ['fails', 'test -e repaired', 'The last attempt failed'],
   ['is not found', 'test -e repaired || /no/such/program', 'counted no failure'],
