@@ -136,17 +136,44 @@ it('G14: an override that cannot be repaired keeps its alarm, and a switchover a
   expect((await whenProtected()).primarySince).toMatchObject({ from: 'n1', isLossless: true });
 });
 
-it('G14: options of a server that was started by hand are named, and the advised restart removes them', async () => {
+/** Pauses the cluster, and replaces the member's server with one that has more options. */
+async function startByHand(id: string, ...options: string[]): Promise<void> {
   await run('cluster', 'pause');
-  const [program, ...args] = read('n2', 'postmaster.opts')
+  const [program, ...args] = read(id, 'postmaster.opts')
     .trim()
     .split(' "')
     .map(word => word.replace(/"$/, ''));
-  await crash(cluster, 'n2');
-  await cluster.waitForStatus('the exit', s => s.members[1]!.state === 'stopped');
-  const { uid, gid } = statSync(pathOf('n2'));
-  spawn(program!, [...args, '-c', 'fsync=off', '-c', 'wal_log_hints=off'], { uid, gid, cwd: '/', stdio: 'ignore' });
-  await until('the start', () => show('n2', 'fsync').catch(() => null));
+  await crash(cluster, id);
+  await cluster.waitForStatus('the exit', s => s.members.some(m => m.id === id && m.state === 'stopped'));
+  const { uid, gid } = statSync(pathOf(id));
+  spawn(program!, [...args, ...options], { uid, gid, cwd: '/', stdio: 'ignore' });
+  await until('the start', () => show(id, 'fsync').catch(() => null));
+}
+
+it('G2: the failover of a primary that was started by hand with unsafe options is not called lossless', async () => {
+  await startByHand('n1', '--synchronous-commit=off');
+  await cluster.waitForStatus('the cause', s => /synchronous_commit on n1/.test(s.durability.doubt ?? ''));
+  await run('cluster', 'resume');
+  const { primarySince } = await cluster.waitForStatus('the failover', s => s.primarySince?.from === 'n1');
+  expect(primarySince!.isLossless).toBe(false);
+  await whenProtected();
+});
+
+it("G14: a default for all roles does not hide the primary's command line, which a restart removes", async () => {
+  await runSql(cluster, 'ALTER ROLE ALL SET synchronous_commit = on');
+  await startByHand('n1', '-c', 'synchronous_commit=off', '-c', 'fsync=off');
+  // A new agent attaches to the running server.
+  process.kill((await cluster.status()).members[0]!.agentPid!, 'SIGKILL');
+  expect(await waitForAlarm(cluster, 'settings-overridden')).toContain('synchronous_commit');
+  await run('cluster', 'resume');
+  await cluster.waitForStatus('the advice', s => s.alarms.some(a => a.message.includes('cluster restart n1')));
+  await run('cluster', 'restart', 'n1', '--yes');
+  await whenProtected();
+  expect(await listEvents('alarm')).toHaveLength(1);
+});
+
+it('G14: options of a server that was started by hand are named, and the advised restart removes them', async () => {
+  await startByHand('n2', '-c', 'fsync=off', '-c', 'wal_log_hints=off');
   await run('cluster', 'resume');
   await cluster.waitForStatus('the cause', s =>
     s.alarms.some(a => /wal_log_hints is set on the command/.test(a.message)),

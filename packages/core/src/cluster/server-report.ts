@@ -100,7 +100,7 @@ export type ServerReport =
       readonly timeline: number;
       readonly checkpointLsn: Lsn;
       readonly crashed: boolean;
-      /** After a primary's crash: the settings for durability that its files may have overridden. Absent if none. */
+      /** After a primary's crash: the settings for durability that may have been overridden. Absent if none. */
       readonly suspectSettings?: readonly string[];
       /** The logical slots after a clean shutdown as a primary. Absent if they cannot be handed over. */
       readonly logicalSlotFiles?: LogicalSlotFiles;

@@ -2,6 +2,7 @@
 
 import type { ServerSetting, ServerWideSettings } from '@understudy/core/adoption';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
+import { parsePostmasterOptions } from '../config/command-line.ts';
 
 const TIMEOUT_MS = 30_000;
 
@@ -80,10 +81,4 @@ async function readConfiguredValues(connection: Connection): Promise<ConfiguredV
       ]),
     ),
   };
-}
-
-/** Parses the settings in postmaster.opts, where each argument is in double quotes (CreateOptsFile in postmaster.c). */
-export function parsePostmasterOptions(text: string): ReadonlyMap<string, string> {
-  const settings = [...text.matchAll(/ "(?:-c" "|-c|--)([\w.-]+)=(.*?)"(?= "|$)/gm)];
-  return new Map(settings.map(([, name, value]) => [name!.toLowerCase().replaceAll('-', '_'), value!]));
 }

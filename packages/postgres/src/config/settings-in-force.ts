@@ -3,6 +3,7 @@
 import type { Connection, QueryRow } from '../client/connection.ts';
 import { queryPrepared } from '../client/prepared.ts';
 import { parseAutoConf } from './auto-conf.ts';
+import { listUnsafeOptions } from './command-line.ts';
 import { readCurrentSettings, SERVER_WIDE_SOURCES_SQL } from './current-settings.ts';
 import { DURABILITY_SETTINGS, managedSettingNames, SAFE_COMMIT_LEVELS } from './settings.ts';
 import { readManagedConfig } from './settings-files.ts';
@@ -18,9 +19,13 @@ export const DURABILITY_COLUMNS_SQL = `pg_catalog.current_setting('synchronous_c
  * Returns the settings with which the server acknowledges WAL that a crash can destroy, apart from
  * synchronous_standby_names. `row` has `DURABILITY_COLUMNS_SQL` and `in_recovery`. Throws connection errors.
  */
-export async function listUnsafeSettings(connection: Connection, row: QueryRow): Promise<readonly string[]> {
+export async function listUnsafeSettings(
+  connection: Connection,
+  row: QueryRow,
+  dataDirectory: string,
+): Promise<readonly string[]> {
   // A replica asks too, so that the first query on this connection does not delay its promotion.
-  const level = await readServerCommitLevel(connection, row);
+  const level = await readServerCommitLevel(connection, row, dataDirectory);
   const unsafe = ['fsync', 'full_page_writes'].filter(name => row[name] !== 'on');
   if (row['in_recovery'] === 't') return unsafe.filter(name => name === 'fsync');
   return SAFE_COMMIT_LEVELS.includes(level) ? unsafe : ['synchronous_commit', ...unsafe];
@@ -32,13 +37,14 @@ const HIDDEN_LEVEL_SQL = `SELECT 1 FROM pg_catalog.pg_settings WHERE name = 'syn
 const commitLevels = new WeakMap<Connection, { readonly row: QueryRow; readonly fromFiles: string | undefined }>();
 
 /** A session with a value of its own, as after ALTER ROLE ALL, takes the server's from the files at each reload. */
-async function readServerCommitLevel(connection: Connection, row: QueryRow): Promise<string> {
+async function readServerCommitLevel(connection: Connection, row: QueryRow, dataDirectory: string): Promise<string> {
   let known = commitLevels.get(connection);
   const hasChanged = (column: string): boolean => known?.row[column] !== row[column];
   if (!known || hasChanged('commit_level') || (known.fromFiles !== undefined && hasChanged('loaded_at'))) {
     const [hidden = []] = await connection.query(HIDDEN_LEVEL_SQL);
     const [setting] = hidden.length > 0 ? await readCurrentSettings(connection, "name = 'synchronous_commit'") : [];
-    known = { row, fromFiles: setting?.value.toLowerCase() };
+    const isOverridden = setting && (await listUnsafeOptions(dataDirectory)).includes(setting.name);
+    known = { row, fromFiles: isOverridden ? 'off' : setting?.value.toLowerCase() };
     commitLevels.set(connection, known);
   }
   return known.fromFiles ?? row['commit_level']!;

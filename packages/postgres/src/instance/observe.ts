@@ -125,7 +125,7 @@ async function tryObserve(
   const row = knownIdentity ?? identity?.[0];
   if (!row) throw new PostgresError('query-failed', 'the server answered without rows');
   const current = { ...row, ...writePosition };
-  const unsafeSettings = await listUnsafeSettings(connection, current);
+  const unsafeSettings = await listUnsafeSettings(connection, current, dataDirectory);
   const common = {
     ...readCommonFields(current),
     slots: parseSlotRows(slots),

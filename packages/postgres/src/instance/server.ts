@@ -22,6 +22,7 @@ import { ConnectionCache, type ConnectionCacheMode, type TimeLimit } from '../cl
 import { type Credentials, superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { pingServer } from '../client/ping.ts';
 import { socketDirectory } from '../client/unix-socket.ts';
+import { listUnsafeOptions } from '../config/command-line.ts';
 import { planFileRepairs } from '../config/file-repairs.ts';
 import { reconcileHbaRules } from '../config/managed-hba.ts';
 import { findSettingsLowerThanOnPrimary } from '../config/recovery-settings.ts';
@@ -415,7 +416,11 @@ export class PostgresServer {
     const logicalSlotFiles = cleanShutdown ? await readLogicalSlotFiles(paths.dataDirectory).catch(() => null) : null;
     // The server may have loaded an edit after its last observation. Unreadable files must not prevent this report.
     const repairs = wasPrimary && !cleanShutdown ? await planFileRepairs(this.spec).catch(() => []) : [];
-    const suspectSettings = DURABILITY_SETTINGS.filter(name => repairs.some(({ names }) => names.includes(name)));
+    // A server that was started by hand during a pause is never observed.
+    const options = wasPrimary && !cleanShutdown ? await listUnsafeOptions(paths.dataDirectory) : [];
+    const suspectSettings = DURABILITY_SETTINGS.filter(
+      name => options.includes(name) || repairs.some(({ names }) => names.includes(name)),
+    );
     return {
       kind: 'stopped',
       cleanShutdown,

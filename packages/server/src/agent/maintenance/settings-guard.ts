@@ -60,6 +60,8 @@ export class SettingsGuard {
 
   /** Takes in the latest observation, and returns the fields for the member's report. */
   update(server: ServerReport): Pick<MemberReport, 'unsafeSettings' | 'unsafeCommitDefaults'> {
+    // The findings of the last check say nothing about the next postmaster.
+    if (server.kind === 'stopped' || server.kind === 'starting') this.#causes = [];
     this.#recordObservation();
     const suspects = (server.kind === 'stopped' && server.suspectSettings) || [];
     const unsafeSettings = [...new Set([...this.#unsafe, ...suspects])];

@@ -1,7 +1,7 @@
 import { DEFAULT_SETTINGS, renderDefaultsConf } from '@understudy/postgres/config';
 import { expect, test } from 'vitest';
-import { parsePostmasterOptions } from '../../../../postgres/src/adoption/server-settings.ts';
 import { renderAutoConfForUnmanagedServer } from '../../../../postgres/src/config/auto-conf.ts';
+import { parsePostmasterOptions } from '../../../../postgres/src/config/command-line.ts';
 import { withManagedBlock, withoutManagedBlock } from '../../../../postgres/src/config/managed-block.ts';
 import { ISOLATED_REPLICATION_SETTINGS, renderUnderstudyConf } from '../../../../postgres/src/config/settings.ts';
 import { managedHbaLines } from '../../../../postgres/src/config/settings-files.ts';
