@@ -341,7 +341,7 @@ export interface MemberReport {
    * Absent if there are none. See `failover/replication/protection.ts`.
    */
   readonly unsafeSettings?: readonly string[];
-  /** The roles and databases with a lowered synchronous_commit, as in `role batch (off), and 3 more`. Absent if none. */
+  /** Roles and databases with a lowered synchronous_commit, as in `role batch (off), and 3 more`. Absent if none. */
   readonly unsafeCommitDefaults?: string;
   /** Set if `hot_standby_feedback` is off. */
   readonly lacksFeedback?: true;

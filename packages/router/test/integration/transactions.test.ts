@@ -147,7 +147,7 @@ test('BEGIN needs no server, because it is sent with the first statement', async
   expect(await runStatements(c, ['begin', 'commit', 'begin'])).toEqual(['BEGIN [] T', 'COMMIT [] I', 'BEGIN [] T']);
   const written = runStatements(c, ['insert into t values (5)', 'rollback']);
   fixture.topology.set(fullTopology);
-  expect(await written).toEqual(['INSERT [] T', 'ROLLBACK [] I']);
+  expect(await written).toEqual(['INSERT [] T', expect.stringMatching(/^40001 .*snapshot.* I$/)]);
 });
 
 describe('a read-only transaction whose replica is lost', () => {
@@ -159,7 +159,11 @@ describe('a read-only transaction whose replica is lost', () => {
 
   test.each([
     ['read committed', 'continues', ['SELECT [[4]] T', 'COMMIT [] I']],
-    ['repeatable read', 'has lost its snapshot', [expect.stringMatching(/^40001 .*snapshot.* E$/), 'ROLLBACK [] I']],
+    [
+      'repeatable read',
+      'has lost its snapshot',
+      [expect.stringMatching(/^40001 .*snapshot.* E$/), expect.stringMatching(/^40001 .*snapshot.* I$/)],
+    ],
   ])('with the same results at %s %s', async (level, _outcome, expected) => {
     const c = await connectClient(fixture);
     await runStatements(c, [`begin isolation level ${level} read only`, 'savepoint a', 'select i from t order by i']);
@@ -175,7 +179,7 @@ describe('a read-only transaction whose replica is lost', () => {
     await dropReplicaBriefly();
     expect(await runStatements(c, ['select 4', 'select 5', 'rollback', 'select 6'])).toEqual([
       expect.stringMatching(/^40001 .*statement 1 .* E$/),
-      expect.stringMatching(/^25P02 .* E$/),
+      expect.stringMatching(/^40001 .* E$/),
       'ROLLBACK [] I',
       'SELECT [[6]] I',
     ]);

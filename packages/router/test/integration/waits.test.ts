@@ -95,7 +95,7 @@ test.each([{ maxServerConnections: INTERNAL + 4 }, { databaseConnections: { post
     await last!.query(`BEGIN; ${INSERT}`);
     await last!.query('CREATE TEMP TABLE a () ON COMMIT DROP; CREATE TEMP TABLE b ON COMMIT DROP AS SELECT 1');
     await expect(last!.query('SELECT pg_advisory_lock(2)')).rejects.toMatchObject(refusal);
-    expect((await last!.query('COMMIT')).command).toBe('ROLLBACK');
+    await expect(last!.query('COMMIT')).rejects.toMatchObject(refusal);
 
     const closed = new Promise(resolve => hidden!.once('error', resolve));
     await hidden!.query("DO $$ BEGIN EXECUTE 'CREATE TEMP TABLE mine ()'; END $$");
