@@ -74,7 +74,7 @@ describe('the events of a change of state', () => {
     ).map(({ event }) => `${getEventLabel(event)}: ${event.message}`);
 
   test.each([
-    [true, 'No acknowledged commit was lost.'],
+    [true, 'No acknowledged commit was lost. That does not cover sessions that had lowered synchronous_commit.'],
     [false, 'The last commits of the old primary may have been lost.'],
   ])('claim that a failover lost nothing only if the election proved it: %s', (isLossless, sentence) => {
     const history = [record(6, 'n2', {}), record(7, 'n1', { isLossless })];

@@ -77,7 +77,7 @@ export function describeCompletedChange({ kind, from, to, isLossless }: PrimaryC
     kind === 'rollback'
       ? ROLLBACK_LOSS
       : isLossless
-        ? 'No acknowledged commit was lost.'
+        ? 'No acknowledged commit was lost. That does not cover sessions that had lowered synchronous_commit.'
         : 'The last commits of the old primary may have been lost.';
   return `The ${kind} is complete: ${to} ${role}, and accepts writes. ${loss}`;
 }
