@@ -147,7 +147,7 @@ test('BEGIN needs no server, because it is sent with the first statement', async
   expect(await runStatements(c, ['begin', 'commit', 'begin'])).toEqual(['BEGIN [] T', 'COMMIT [] I', 'BEGIN [] T']);
   const written = runStatements(c, ['insert into t values (5)', 'rollback']);
   fixture.topology.set(fullTopology);
-  expect(await written).toEqual(['INSERT [] T', expect.stringMatching(/^40001 .*snapshot.* I$/)]);
+  expect(await written).toEqual(['INSERT [] T', 'ROLLBACK [] I']);
 });
 
 describe('a read-only transaction whose replica is lost', () => {
