@@ -16,7 +16,7 @@ const PACKAGES = {
 
 /** For each folder, its subfolders from the highest layer to the lowest. A subfolder may import only later ones. */
 const LAYERS = {
-  'core/src': 'adoption archive wal failover recovery routing schemas sql cluster',
+  'core/src': 'import archive wal failover recovery routing schemas sql cluster',
   'core/src/failover': 'checks standby primary operations election replication model',
   'core/src/sql': 'classify catalog transaction fingerprint rewrite statement builtins syntax',
   'router/src': 'session recovery frontend state lanes catalog freshness topology requests pool backend stats',
@@ -24,7 +24,7 @@ const LAYERS = {
     'testing cli node kubernetes operations provision machine settings status cluster-dir tour api agent proxy archive store certificates log',
   'server/src/agent': 'actions maintenance monitoring state',
   'server/src/cli': 'program commands up doctor sql client options output context',
-  'postgres/src': 'import adoption rewind datadir instance script config formats client install',
+  'postgres/src': 'import inspection rewind datadir instance script config formats client install',
 };
 
 // A rule for a folder that has moved would match no file, and pass.

@@ -1,23 +1,5 @@
 // Servers that Understudy did not create: inspection, adoption and import.
 
-export {
-  inspectServerAndInstallation,
-  type ServerInspection,
-  type ServerInspectionOptions,
-} from './adoption/compare-server.ts';
-export { findServerBinDirectory, readInheritedConfig } from './adoption/inherited-config.ts';
-export { probeInstallation } from './adoption/installation-support.ts';
-export { probePrimary } from './adoption/probe-primary.ts';
-export { ensureManagedRoles } from './adoption/roles.ts';
-export { inspectServerContents } from './adoption/server-contents.ts';
-export { readServerWideSettings } from './adoption/server-settings.ts';
-export {
-  buildAdoptionRecord,
-  getAdoptedServerPaths,
-  getPreAdoptionSettings,
-  takeOverConfigFiles,
-  writeSettingsForClones,
-} from './adoption/take-over.ts';
 export { withLocalServer } from './import/local-server.ts';
 export { findPgDumpDirectory } from './import/logical/dump-programs.ts';
 export { runLogicalImport } from './import/logical/import.ts';
@@ -35,3 +17,21 @@ export {
   type SourceSubscription,
   SubscriptionHandover,
 } from './import/source-subscriptions.ts';
+export {
+  inspectServerAndInstallation,
+  type ServerInspection,
+  type ServerInspectionOptions,
+} from './inspection/compare-server.ts';
+export { findServerBinDirectory, readInheritedConfig } from './inspection/inherited-config.ts';
+export { probeInstallation } from './inspection/installation-support.ts';
+export { probePrimary } from './inspection/probe-primary.ts';
+export { ensureManagedRoles } from './inspection/roles.ts';
+export { inspectServerContents } from './inspection/server-contents.ts';
+export { readServerWideSettings } from './inspection/server-settings.ts';
+export {
+  buildAdoptionRecord,
+  getAdoptedServerPaths,
+  getPreAdoptionSettings,
+  takeOverConfigFiles,
+  writeSettingsForClones,
+} from './inspection/take-over.ts';

@@ -1,7 +1,7 @@
 // Uses the `postgres` binary to validate settings and to read their defaults, without starting a server.
 
-import { COMPRESSION_SETTINGS } from '@understudy/core/adoption';
 import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
+import { COMPRESSION_SETTINGS } from '@understudy/core/import';
 import { type CommandResult, type OsAccount, runCommand } from '@understudy/os';
 import type { PostgresProvider } from '../install/provider.ts';
 

@@ -2,7 +2,6 @@
 // archives are unpacked as they arrive. The source verifies the checksums of the pages that it reads.
 
 import { isAbsolute, join } from 'node:path';
-import { COMPRESSION_SETTINGS } from '@understudy/core/adoption';
 import {
   type CopyProgress,
   type Lsn,
@@ -10,6 +9,7 @@ import {
   type SourceConnectionSpec,
   type SourceServerAddress,
 } from '@understudy/core/cluster';
+import { COMPRESSION_SETTINGS } from '@understudy/core/import';
 import { isLoopback } from '@understudy/core/routing';
 import { assertRoomFor, errnoOf, makePrivateDirectory, markBufferFreeable, writeFileAtomically } from '@understudy/os';
 import { mkdir, symlink } from '@understudy/os/fs';

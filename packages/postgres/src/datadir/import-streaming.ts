@@ -35,6 +35,11 @@ export interface ImportStreamingOptions {
   readonly onBegin: () => void;
   /** Called about once a second with the copy's lag in bytes of WAL, or with null while the copy is not streaming. */
   readonly onLag: (lagBytes: number | null) => void;
+  /**
+   * Called with the reason why the copy cannot advance or cut over, or with null once that has ended. The reason
+   * continues a sentence that begins with the source's name, and includes the remedy. Repeated calls are harmless.
+   */
+  readonly onObstacle: (reason: string | null) => void;
   /** Polled frequently for the operator's current instruction. */
   readonly getCommand: () => ImportCutoverCommand;
   /** Called when a request has passed every check. Returns true if it was a dry run, so the copy keeps streaming. */

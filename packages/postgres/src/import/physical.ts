@@ -5,7 +5,6 @@ import { join } from 'node:path';
 import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
 import { makePrivateDirectory, writeFileAtomically } from '@understudy/os';
 import { rm } from '@understudy/os/fs';
-import { ensureManagedRoles } from '../adoption/roles.ts';
 import { type Endpoint, withConnection } from '../client/connection.ts';
 import { SUPERUSER_NAMES } from '../client/credentials.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
@@ -17,6 +16,7 @@ import { type ImportStreamingOptions, streamImportUntilCutover } from '../datadi
 import { restoreAsNewClusterStatements } from '../datadir/restore.ts';
 import { retainWal } from '../datadir/wal-retention.ts';
 import { stagingDirectoryPath } from '../formats/layout.ts';
+import { ensureManagedRoles } from '../inspection/roles.ts';
 import { createScramVerifier } from '../instance/managed-roles.ts';
 import { attachToPostmaster, findPostmaster, waitForExit } from '../instance/postmaster.ts';
 import { runSingleUser } from '../instance/single-user.ts';

@@ -1,7 +1,7 @@
 // Finds everything on the external server (the "source") that would make an import fail, before the import begins.
 
-import { type AdoptionCheckResult, blockingResult, formatNameList } from '@understudy/core/adoption';
 import { PostgresError } from '@understudy/core/cluster';
+import { blockingResult, type CheckResult, formatNameList } from '@understudy/core/import';
 import { ADMIN_APPLICATION_NAME, type Endpoint, withConnection } from '../client/connection.ts';
 import { UNTRUSTED_CALLS_SQL } from '../client/user-code.ts';
 import { IS_DUMPED_SQL } from './copy-relations.ts';
@@ -64,7 +64,7 @@ const UNTRUSTED_CALLS_CHECK: DatabaseCheck = {
 };
 
 /** Returns the obstacles to a physical copy, each with its advice. Throws the errors of withConnection. */
-export function findPhysicalCopyObstacles(source: Endpoint): Promise<readonly AdoptionCheckResult[]> {
+export function findPhysicalCopyObstacles(source: Endpoint): Promise<readonly CheckResult[]> {
   // One WAL sender each holds the slot, sends the files and sends the WAL.
   return checkFreeSlotsAndSenders(source, { slots: 1, senders: 3 });
 }
@@ -73,7 +73,7 @@ export function findPhysicalCopyObstacles(source: Endpoint): Promise<readonly Ad
 export async function findLogicalCopyObstacles(
   source: Endpoint,
   { followsSource, targetMajor }: { readonly followsSource: boolean; readonly targetMajor: number },
-): Promise<readonly AdoptionCheckResult[]> {
+): Promise<readonly CheckResult[]> {
   const checks = [
     ...READ_CHECKS,
     ...(followsSource ? FOLLOW_CHECKS : []),
@@ -104,7 +104,7 @@ export async function findLogicalCopyObstacles(
   return obstacles;
 }
 
-async function checkLogicalReplication(source: Endpoint, databases: number): Promise<readonly AdoptionCheckResult[]> {
+async function checkLogicalReplication(source: Endpoint, databases: number): Promise<readonly CheckResult[]> {
   const [row] = await runStatements(source, [
     "SELECT current_setting('wal_level') AS level, pg_is_in_recovery() AS replica",
   ]);
@@ -134,13 +134,13 @@ async function checkLogicalReplication(source: Endpoint, databases: number): Pro
 async function checkFreeSlotsAndSenders(
   source: Endpoint,
   needed: Readonly<Record<'slots' | 'senders', number>>,
-): Promise<readonly AdoptionCheckResult[]> {
+): Promise<readonly CheckResult[]> {
   // The next attempt drops the inactive slot of a killed import, and the connections of earlier checks are closing.
   const [free] = await runStatements(source, [
     `SELECT current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots WHERE active OR slot_name !~ '^understudy_copy_') AS slots,
       current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication WHERE application_name <> '${ADMIN_APPLICATION_NAME}') AS senders`,
   ]);
-  const check = (kind: keyof typeof needed, noun: string, setting: string): readonly AdoptionCheckResult[] =>
+  const check = (kind: keyof typeof needed, noun: string, setting: string): readonly CheckResult[] =>
     Number(free?.[kind]) >= needed[kind]
       ? []
       : [

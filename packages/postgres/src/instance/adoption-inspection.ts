@@ -3,7 +3,7 @@
 
 import { connect } from 'node:net';
 import { dirname, join } from 'node:path';
-import type { InspectedServer } from '@understudy/core/adoption';
+import type { InspectedServer } from '@understudy/core/import';
 import { readFile, stat } from '@understudy/os/fs';
 import type { Connection, QueryRow } from '../client/connection.ts';
 import type { Credentials } from '../client/credentials.ts';

@@ -1,8 +1,8 @@
 // Lists the collations that a server's data uses, with their versions. Another build of PostgreSQL or another release
 // of the operating system may sort text differently, and an index then misses rows without any error.
 
-import type { UsedCollation } from '@understudy/core/adoption';
 import { type CollationLibrary, type CollationVersions } from '@understudy/core/cluster';
+import type { UsedCollation } from '@understudy/core/import';
 import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
 
 /** The most collations, and the most indexes of each, that a message names. */

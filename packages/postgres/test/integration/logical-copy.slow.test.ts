@@ -115,6 +115,7 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
           onBegin,
           onCutoverRefused,
           beforeCutover: async () => undefined,
+          onObstacle: () => undefined,
           onLag: () => undefined,
           getCommand: () => state.command,
         },

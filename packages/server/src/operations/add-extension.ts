@@ -1,6 +1,5 @@
 // Implements `understudy extension add`. Each step is skipped if it is done, so the command can be repeated.
 
-import { listPreloadedLibraries } from '@understudy/core/adoption';
 import {
   findCondaPackage,
   getInternalSessionSettings,
@@ -11,6 +10,7 @@ import {
   UnderstudyError,
   withPreloadedLibrary,
 } from '@understudy/core/cluster';
+import { listPreloadedLibraries } from '@understudy/core/import';
 import { type Connection, type Endpoint, withConnection } from '@understudy/postgres/client';
 import { findOwnCondaEnvironment, installCondaPackage } from '@understudy/postgres/install';
 import pg from 'pg';

@@ -1,6 +1,5 @@
 // Reads and changes the settings of PostgreSQL and of Understudy for the whole cluster, for `understudy config`.
 
-import { listPreloadedLibraries } from '@understudy/core/adoption';
 import {
   type ClusterState,
   getSettingScope,
@@ -18,6 +17,7 @@ import {
   withSettingChanges,
 } from '@understudy/core/cluster';
 import { listPendingRestart } from '@understudy/core/failover';
+import { listPreloadedLibraries } from '@understudy/core/import';
 import { type Connection, withConnection } from '@understudy/postgres/client';
 import { affectsResults, findMissingLibraries, readCurrentSettings } from '@understudy/postgres/config';
 import pg from 'pg';

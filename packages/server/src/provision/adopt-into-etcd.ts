@@ -1,12 +1,12 @@
 // Adopts a running server as a member of a multi-machine cluster, whose state is in etcd.
 
+import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import {
   checkAdoption,
   compareReplicaSettings,
   createAdoptedState,
   type InspectedServer,
-} from '@understudy/core/adoption';
-import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+} from '@understudy/core/import';
 import type { Endpoint } from '@understudy/postgres/client';
 import { REPLICATION_ROLE } from '@understudy/postgres/config';
 import { probePrimary, readServerWideSettings } from '@understudy/postgres/external';

@@ -1,11 +1,11 @@
 // Adopts a running server as the primary of a new single-machine cluster, whose state is in a file.
 
+import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import {
   checkSingleMachineAdoption,
   createAdoptedState,
   selectSettingsInheritedByReplicas,
-} from '@understudy/core/adoption';
-import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+} from '@understudy/core/import';
 import { existsSync } from '@understudy/os/fs';
 import { findServerBinDirectory, readInheritedConfig } from '@understudy/postgres/external';
 import { readPostmasterPidFile } from '@understudy/postgres/formats';

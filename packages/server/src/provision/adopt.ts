@@ -2,15 +2,15 @@
 // on one machine and on several; an `AdoptionStore` supplies the parts that depend on where the cluster state is kept.
 
 import { userInfo } from 'node:os';
+import { type ClusterState, PostgresError, UnderstudyError } from '@understudy/core/cluster';
 import {
-  type AdoptionCheckResult,
+  type CheckResult,
   compareServerWithInstallation,
   type InspectedServer,
   type PlannedServerSetup,
   type ServerWideSettings,
   sortBySeverity,
-} from '@understudy/core/adoption';
-import { type ClusterState, PostgresError, UnderstudyError } from '@understudy/core/cluster';
+} from '@understudy/core/import';
 import { canAccessDirectory, type OsAccount } from '@understudy/os';
 import { realpath } from '@understudy/os/fs';
 import { type Connection, type Endpoint, withConnection } from '@understudy/postgres/client';
@@ -58,7 +58,7 @@ export interface AdoptRequest {
 export interface AdoptionReport {
   readonly member: string;
   readonly role: 'primary' | 'replica';
-  readonly findings: readonly AdoptionCheckResult[];
+  readonly findings: readonly CheckResult[];
   readonly steps: readonly string[];
   readonly outcome: 'adopted' | 'possible' | 'refused';
 }

@@ -1,9 +1,9 @@
 // The changes that `understudy cluster adopt` makes to a running primary or replica to bring it under Understudy's
 // management. The configuration files are rolled back if the server does not work with them.
 
-import type { InspectedServer } from '@understudy/core/adoption';
 import { type ClusterState, formatReplicaApplicationName, UnderstudyError } from '@understudy/core/cluster';
 import { memberSlotName } from '@understudy/core/failover';
+import type { InspectedServer } from '@understudy/core/import';
 import { pollUntil } from '@understudy/os';
 import { readFile } from '@understudy/os/fs';
 import {

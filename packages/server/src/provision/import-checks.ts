@@ -1,13 +1,13 @@
 // Checks a running external server (the "source") before `up --from postgresql://…` copies it, and chooses between a
 // physical and a logical copy.
 
+import { formatSourceAddress, PostgresError, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
 import {
-  type AdoptionCheckResult,
   blockingResult,
+  type CheckResult,
   compareServerWithInstallation,
   type ServerComparisonInputs,
-} from '@understudy/core/adoption';
-import { formatSourceAddress, PostgresError, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
+} from '@understudy/core/import';
 import type { Endpoint } from '@understudy/postgres/client';
 import type { ServerSpec } from '@understudy/postgres/config';
 import {
@@ -39,7 +39,7 @@ export interface ImportSource extends ExternalServerInfo {
 export interface ImportPlan {
   readonly inspection: ServerInspection;
   /** The differences that the copy will have. None of these has level `stop`. */
-  readonly findings: readonly AdoptionCheckResult[];
+  readonly findings: readonly CheckResult[];
   /** Null for a physical copy. `reason` explains why a physical copy is not possible. */
   readonly logicalCopy: { readonly reason: string; readonly pgDumpDirectory: string } | null;
 }
@@ -59,7 +59,7 @@ const WILDCARD_STANDBY_OBSTACLE = blockingResult(
   'Name the standbys there.',
 );
 
-const isObstacle = ({ level }: AdoptionCheckResult): boolean => level === 'stop';
+const isObstacle = ({ level }: CheckResult): boolean => level === 'stop';
 
 interface ImportPlanOptions {
   readonly followsSource: boolean;
@@ -94,7 +94,7 @@ export async function planImport(
         );
   const options = { provider, account, operatorSettings, usesFiles: baseBackupError === null, signal };
   const inspection = await withImportErrors(displayAddress, () => inspectWithProgress(endpoint, options, progress));
-  const compare = (method: ServerComparisonInputs['method']): readonly AdoptionCheckResult[] =>
+  const compare = (method: ServerComparisonInputs['method']): readonly CheckResult[] =>
     compareServerWithInstallation({ ...inspection, method });
   const [physical, logical] = [compare('physical-copy'), compare('logical-copy')];
   const physicalCopyError = baseBackupError ?? describeObstacles(physical);
@@ -175,7 +175,7 @@ export async function checkPhysicalCopy(
   spec: ServerSpec,
   copy: Endpoint,
   { inspection, findings }: ImportPlan,
-): Promise<readonly AdoptionCheckResult[]> {
+): Promise<readonly CheckResult[]> {
   const { source: seen, operatorSettings } = inspection;
   const isUnseen = (name: string): boolean =>
     seen.databases.some(database => database.name === name && database.connectionError !== null);
@@ -191,12 +191,12 @@ export async function checkPhysicalCopy(
 }
 
 /** Formats a finding as sentences without the final period. */
-export function formatFinding({ level, message, action }: AdoptionCheckResult): string {
+export function formatFinding({ level, message, action }: CheckResult): string {
   const text = action === null ? message : `${message} ${action}`;
   return `${level === 'warn' ? 'Warning: ' : ''}${text.replace(/\.$/, '')}`;
 }
 
-function describeObstacles(findings: readonly AdoptionCheckResult[]): string | null {
+function describeObstacles(findings: readonly CheckResult[]): string | null {
   const obstacles = findings.filter(isObstacle);
   return obstacles.length === 0 ? null : obstacles.map(formatFinding).join('. ');
 }

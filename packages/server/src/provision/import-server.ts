@@ -2,8 +2,8 @@
 // progress and what differs in the copy. With `followsSource`, the import keeps replicating from the source after the
 // initial copy, until the user runs `understudy cluster finish-import` to cut over.
 
-import { type CopyDifference, formatNameList, selectSettingsOfCopy } from '@understudy/core/adoption';
 import { formatBytes } from '@understudy/core/cluster';
+import { type CopyDifference, formatNameList, selectSettingsOfCopy } from '@understudy/core/import';
 import { appendFile, rm } from '@understudy/os/fs';
 import { DEFAULT_SUPERUSER } from '@understudy/postgres/client';
 import type { ServerSpec } from '@understudy/postgres/config';
@@ -84,6 +84,7 @@ export async function importExternalServer(
     if (isDryRun) writeImportCutoverFile(paths, displayAddress, refusal);
     return isDryRun;
   };
+  let obstacle: string | null = null;
   const followOptions: ImportStreamingOptions = {
     onBegin: () => {
       reportStep('done', {
@@ -95,6 +96,10 @@ export async function importExternalServer(
       reportStep('progress', {
         message: `${step.message}: ${lagBytes === null ? 'no WAL arrives' : `${formatBytes(lagBytes)} behind`}`,
       }),
+    onObstacle: reason => {
+      if (reason !== null && reason !== obstacle) onNote(`Warning: ${displayAddress} ${reason}`);
+      obstacle = reason;
+    },
     getCommand: () => readImportCutoverRequest(paths),
     answerDryRun,
     beforeCutover: () =>

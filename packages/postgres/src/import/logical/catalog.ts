@@ -1,8 +1,8 @@
 // Catalog queries and query helpers for a logical import.
 
 import pg from 'pg';
-import { SYSTEM_DATABASES } from '../../adoption/server-contents.ts';
 import { type Endpoint, type QueryRow, withConnection } from '../../client/connection.ts';
+import { SYSTEM_DATABASES } from '../../inspection/server-contents.ts';
 
 const QUERY_TIMEOUT_MS = 60_000;
 

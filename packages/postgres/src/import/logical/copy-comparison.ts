@@ -1,7 +1,7 @@
 // Names the roles, rights and objects in which a logical copy (the "target") differs from the external server (the
 // "source").
 
-import { type CopyDifference, compareCopy } from '@understudy/core/adoption';
+import { type CopyDifference, compareCopy } from '@understudy/core/import';
 import { succeeds } from '@understudy/os';
 import type { Endpoint } from '../../client/connection.ts';
 import { runStatements } from './catalog.ts';

@@ -5,10 +5,9 @@
 import { createHash } from 'node:crypto';
 import { hostname } from 'node:os';
 import { join } from 'node:path';
-import { type CopyDifference, formatNameList } from '@understudy/core/adoption';
 import { formatBytes, type PostgresSettings } from '@understudy/core/cluster';
+import { type CopyDifference, formatNameList } from '@understudy/core/import';
 import { pollUntil, syncTree, writeFileAtomically } from '@understudy/os';
-import { supportsLz4 } from '../../adoption/installation-support.ts';
 import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_DATABASE } from '../../client/credentials.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../../config/passfile.ts';
@@ -16,6 +15,7 @@ import { CONFIG_INCLUDE_LINES, writeInheritedSettingsFile } from '../../config/s
 import type { ServerSpec } from '../../config/spec.ts';
 import type { ImportStreamingOptions } from '../../datadir/import-streaming.ts';
 import { initializeDataDirectory } from '../../datadir/initdb.ts';
+import { supportsLz4 } from '../../inspection/installation-support.ts';
 import { removeMemberDirectory } from '../../instance/fence.ts';
 import { withLocalServer } from '../local-server.ts';
 import type { ImportResult } from '../result.ts';

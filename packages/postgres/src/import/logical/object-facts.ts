@@ -1,7 +1,7 @@
 // Reads the roles, rights and objects of a server in a form that can be compared across major versions. Any role can
 // read the catalogs that are used here.
 
-import { OBJECT_EXISTS, type ObjectFacts } from '@understudy/core/adoption';
+import { OBJECT_EXISTS, type ObjectFacts } from '@understudy/core/import';
 import type { Endpoint } from '../../client/connection.ts';
 import { runStatements, USER_DATABASES_SQL } from './catalog.ts';
 import { MANAGED_ROLES_PATTERN } from './roles.ts';

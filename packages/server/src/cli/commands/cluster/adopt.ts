@@ -1,8 +1,8 @@
 // `understudy cluster adopt`: starts managing a running PostgreSQL server, without restarting it or moving its data.
 
 import { resolve } from 'node:path';
-import type { AdoptionCheckResult } from '@understudy/core/adoption';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import type { CheckResult } from '@understudy/core/import';
 import { clusterPaths } from '../../../cluster-dir/paths.ts';
 import type { AdoptionReport, AdoptRequest } from '../../../provision/adopt.ts';
 import { adoptAsClusterMember } from '../../../provision/adopt-into-etcd.ts';
@@ -82,7 +82,7 @@ function reportOutcome(context: CommandContext, options: AdoptOptions, report: A
 
 function printReport({ terminal }: CommandContext, { findings, steps, outcome }: AdoptionReport): void {
   const { outColors } = terminal;
-  const labels: Record<AdoptionCheckResult['level'], string> = {
+  const labels: Record<CheckResult['level'], string> = {
     stop: outColors.red('STOP'),
     warn: outColors.yellow('warn'),
     note: 'note',

@@ -6,8 +6,8 @@
 
 import { type ClusterState, formatLsn, isWalAncestor } from '../cluster/index.ts';
 import {
-  type AdoptionCheckResult,
   blockingResult,
+  type CheckResult,
   formatNameList,
   informationalResult,
   passedResult,
@@ -29,7 +29,7 @@ export interface AdoptionInputs {
 }
 
 /** Runs all adoption checks and returns their results, most severe first. */
-export function checkAdoption(inputs: AdoptionInputs): readonly AdoptionCheckResult[] {
+export function checkAdoption(inputs: AdoptionInputs): readonly CheckResult[] {
   const checks = [
     ...checkClusterMembership(inputs),
     ...checkBinariesAndDataDirectory(inputs),
@@ -42,11 +42,11 @@ export function checkAdoption(inputs: AdoptionInputs): readonly AdoptionCheckRes
   return sortBySeverity(checks);
 }
 
-function checkClusterMembership(inputs: AdoptionInputs): readonly AdoptionCheckResult[] {
+function checkClusterMembership(inputs: AdoptionInputs): readonly CheckResult[] {
   return inputs.server.replication.kind === 'primary' ? checkPrimaryMembership(inputs) : checkReplicaMembership(inputs);
 }
 
-function checkPrimaryMembership({ server, options, state }: AdoptionInputs): readonly AdoptionCheckResult[] {
+function checkPrimaryMembership({ server, options, state }: AdoptionInputs): readonly CheckResult[] {
   const { systemId, replication } = server;
   const primaryRoleResult = passedResult(
     `It is a primary on timeline ${replication.timeline}, system identifier ${systemId}.`,
@@ -87,12 +87,7 @@ function isClusterNoLongerManaged(state: ClusterState): boolean {
   return state.released != null;
 }
 
-function checkReplicaMembership({
-  server,
-  options,
-  state,
-  clusterPrimary,
-}: AdoptionInputs): readonly AdoptionCheckResult[] {
+function checkReplicaMembership({ server, options, state, clusterPrimary }: AdoptionInputs): readonly CheckResult[] {
   const rule = state === null || isClusterNoLongerManaged(state) ? null : state.rule;
   const adoptPrimaryFirst = 'Adopt the primary first, on its machine, and start its service.';
   if (state === null || rule === null)
@@ -139,7 +134,7 @@ function checkTimelineHistory(
   server: InspectedServer,
   primary: string,
   clusterPrimary: Extract<PrimaryProbeResult, { kind: 'reachable' }>,
-): readonly AdoptionCheckResult[] {
+): readonly CheckResult[] {
   const { replication } = server;
   if (replication.kind !== 'replica') return [];
   if (clusterPrimary.systemId !== server.systemId)
@@ -179,15 +174,15 @@ function checkTimelineHistory(
   return [passedResult(`All its WAL is part of the history of ${primary}.`), streamingResult];
 }
 
-function systemIdMismatchResult({ systemId }: InspectedServer, state: ClusterState): AdoptionCheckResult {
+function systemIdMismatchResult({ systemId }: InspectedServer, state: ClusterState): CheckResult {
   return blockingResult(
     `etcd holds the cluster ${state.name} with the system identifier ${state.systemId}; this server has ${systemId}.`,
     'They are not copies of the same database. Choose another `cluster` name for this one.',
   );
 }
 
-function checkBinariesAndDataDirectory({ server, options }: AdoptionInputs): readonly AdoptionCheckResult[] {
-  const checks: AdoptionCheckResult[] = [];
+function checkBinariesAndDataDirectory({ server, options }: AdoptionInputs): readonly CheckResult[] {
+  const checks: CheckResult[] = [];
   if (server.major !== options.binaries.major)
     checks.push(
       blockingResult(
@@ -227,8 +222,8 @@ function checkBinariesAndDataDirectory({ server, options }: AdoptionInputs): rea
   return checks;
 }
 
-function checkOtherManagementTools({ server }: AdoptionInputs): readonly AdoptionCheckResult[] {
-  const checks: AdoptionCheckResult[] = [];
+function checkOtherManagementTools({ server }: AdoptionInputs): readonly CheckResult[] {
+  const checks: CheckResult[] = [];
   if (server.patroniSessionCount > 0)
     checks.push(
       blockingResult(
@@ -243,8 +238,8 @@ function checkOtherManagementTools({ server }: AdoptionInputs): readonly Adoptio
   return checks;
 }
 
-function checkAccessAndConfig({ server, options }: AdoptionInputs): readonly AdoptionCheckResult[] {
-  const checks: AdoptionCheckResult[] = [];
+function checkAccessAndConfig({ server, options }: AdoptionInputs): readonly CheckResult[] {
+  const checks: CheckResult[] = [];
   if (server.unreachableReason !== null)
     checks.push(
       blockingResult(
@@ -281,9 +276,9 @@ function checkAccessAndConfig({ server, options }: AdoptionInputs): readonly Ado
   return checks;
 }
 
-function checkReplicationSettings({ server, options }: AdoptionInputs): readonly AdoptionCheckResult[] {
+function checkReplicationSettings({ server, options }: AdoptionInputs): readonly CheckResult[] {
   const { settings, replication } = server;
-  const checks: AdoptionCheckResult[] = [];
+  const checks: CheckResult[] = [];
   if (settings['wal_level'] === 'minimal')
     checks.push(
       blockingResult('wal_level is minimal: replicas cannot stream from it.', 'Set it to replica, and restart.'),
@@ -320,9 +315,9 @@ function checkReplicationSettings({ server, options }: AdoptionInputs): readonly
   return checks;
 }
 
-function checkRolesSlotsAndArchiving({ server }: AdoptionInputs): readonly AdoptionCheckResult[] {
+function checkRolesSlotsAndArchiving({ server }: AdoptionInputs): readonly CheckResult[] {
   const { settings, slots } = server;
-  const checks: AdoptionCheckResult[] = [];
+  const checks: CheckResult[] = [];
   const logicalSlots = slots.filter(slot => slot.kind === 'logical' && !slot.failover).map(slot => slot.name);
   if (logicalSlots.length > 0)
     checks.push(
@@ -347,9 +342,9 @@ function checkRolesSlotsAndArchiving({ server }: AdoptionInputs): readonly Adopt
   return checks;
 }
 
-function checkOverriddenSettings({ server, options }: AdoptionInputs): readonly AdoptionCheckResult[] {
+function checkOverriddenSettings({ server, options }: AdoptionInputs): readonly CheckResult[] {
   const { settings, replication } = server;
-  const checks: AdoptionCheckResult[] = [];
+  const checks: CheckResult[] = [];
   if (replication.kind === 'primary' && settings['synchronous_standby_names'])
     checks.push(
       warningResult(

@@ -2,7 +2,7 @@
 // future replicas will inherit, and which binaries it runs.
 
 import { dirname, join } from 'node:path';
-import type { ConfigFileSummary } from '@understudy/core/adoption';
+import type { ConfigFileSummary } from '@understudy/core/import';
 import { readFile } from '@understudy/os/fs';
 import type { Connection } from '../client/connection.ts';
 import type { AdoptionRecord } from '../config/adoption-record.ts';

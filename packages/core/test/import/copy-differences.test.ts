@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { compareCopy } from '../../src/adoption/copy-differences.ts';
+import { compareCopy } from '../../src/import/copy-differences.ts';
 
 const facts = (objects: Record<string, string[]>) => new Map(Object.entries(objects));
 

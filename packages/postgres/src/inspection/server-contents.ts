@@ -2,8 +2,8 @@
 // Any role can read the catalogs that are used here, unless noted.
 
 import { join } from 'node:path';
-import type { DatabaseContents, ServerContents } from '@understudy/core/adoption';
 import { PostgresError } from '@understudy/core/cluster';
+import type { DatabaseContents, ServerContents } from '@understudy/core/import';
 import { readlink } from '@understudy/os/fs';
 import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';

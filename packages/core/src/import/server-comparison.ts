@@ -4,8 +4,8 @@
 import { RESULT_SETTINGS } from '../cluster/cluster-settings.ts';
 import type { PostgresSettings } from '../cluster/postgres-settings.ts';
 import {
-  type AdoptionCheckResult,
   blockingResult,
+  type CheckResult,
   formatNameList,
   informationalResult,
   sortBySeverity,
@@ -39,7 +39,7 @@ export interface ServerComparisonInputs {
 const USE_OTHER_PROGRAMS = 'choose another installation (--provider, --bin-dir)';
 
 /** Returns the differences, most severe first. Level `stop` means that data would be unreadable or results wrong. */
-export function compareServerWithInstallation(inputs: ServerComparisonInputs): readonly AdoptionCheckResult[] {
+export function compareServerWithInstallation(inputs: ServerComparisonInputs): readonly CheckResult[] {
   return sortBySeverity([
     ...checkCompression(inputs),
     ...checkExtensionsAndLibraries(inputs),
@@ -60,7 +60,7 @@ export function compareServerWithInstallation(inputs: ServerComparisonInputs): r
 export function compareReplicaSettings(
   replica: ServerWideSettings,
   primary: ServerWideSettings,
-): readonly AdoptionCheckResult[] {
+): readonly CheckResult[] {
   const differences = RESULT_SETTINGS.flatMap(name => {
     const [here, there] = [replica[name], primary[name]];
     if (!here || !there || here.source === 'hidden' || there.source === 'hidden') return [];
@@ -74,10 +74,7 @@ export function compareReplicaSettings(
   );
 }
 
-function resultIfAny(
-  names: readonly string[],
-  createResult: (list: string) => AdoptionCheckResult,
-): readonly AdoptionCheckResult[] {
+function resultIfAny(names: readonly string[], createResult: (list: string) => CheckResult): readonly CheckResult[] {
   return names.length === 0 ? [] : [createResult(formatNameList([...new Set(names)]))];
 }
 
@@ -89,7 +86,7 @@ function collect(
   return databases.flatMap(database => select(database).map(name => `${name} (database ${database.name})`));
 }
 
-function checkCompression({ source, installation, method }: ServerComparisonInputs): readonly AdoptionCheckResult[] {
+function checkCompression({ source, installation, method }: ServerComparisonInputs): readonly CheckResult[] {
   if (installation.hasLz4) return [];
   const lz4Objects = collect(source, database => database.lz4Objects);
   const lack = 'The installation here lacks lz4';
@@ -110,7 +107,7 @@ function checkCompression({ source, installation, method }: ServerComparisonInpu
   ];
 }
 
-function checkExtensionsAndLibraries(inputs: ServerComparisonInputs): readonly AdoptionCheckResult[] {
+function checkExtensionsAndLibraries(inputs: ServerComparisonInputs): readonly CheckResult[] {
   const { source, installation, operatorSettings, method } = inputs;
   const isMissing = (library: string): boolean => installation.missingLibraries.includes(library);
   const lack = 'The installation here lacks';
@@ -141,7 +138,7 @@ function checkExtensionsAndLibraries(inputs: ServerComparisonInputs): readonly A
   ];
 }
 
-function checkDictionaries({ installation }: ServerComparisonInputs): readonly AdoptionCheckResult[] {
+function checkDictionaries({ installation }: ServerComparisonInputs): readonly CheckResult[] {
   return resultIfAny(
     installation.unusableDictionaries.map(({ name, reason }) => `${name} (${reason})`),
     list =>
@@ -152,7 +149,7 @@ function checkDictionaries({ installation }: ServerComparisonInputs): readonly A
   );
 }
 
-function checkColumnOptions({ installation }: ServerComparisonInputs): readonly AdoptionCheckResult[] {
+function checkColumnOptions({ installation }: ServerComparisonInputs): readonly CheckResult[] {
   return resultIfAny(installation.unknownColumnOptions, list =>
     blockingResult(
       `Its tables have the column option ${list}, which the installation here would reject in a dump.`,
@@ -162,7 +159,7 @@ function checkColumnOptions({ installation }: ServerComparisonInputs): readonly 
 }
 
 /** An index that was built with another version of a collation misses rows, without an error. */
-function checkCollations({ source, installation, method }: ServerComparisonInputs): readonly AdoptionCheckResult[] {
+function checkCollations({ source, installation, method }: ServerComparisonInputs): readonly CheckResult[] {
   const missing = [...installation.missingLibcLocales];
   const reordered: string[] = [];
   const invalidated: string[] = [];
@@ -208,11 +205,7 @@ function checkCollations({ source, installation, method }: ServerComparisonInput
   ];
 }
 
-function checkRejectedSettings({
-  source,
-  installation,
-  method,
-}: ServerComparisonInputs): readonly AdoptionCheckResult[] {
+function checkRejectedSettings({ source, installation, method }: ServerComparisonInputs): readonly CheckResult[] {
   return installation.rejectedSettings.flatMap(({ name, value, reason }) => {
     const isScoped = source.scopedSettings.some(other => other.name === name && other.value === value);
     const isCompression = COMPRESSION_SETTINGS.includes(name);
@@ -229,7 +222,7 @@ function checkRejectedSettings({
   });
 }
 
-function checkAdoptedServer({ source }: ServerComparisonInputs): readonly AdoptionCheckResult[] {
+function checkAdoptedServer({ source }: ServerComparisonInputs): readonly CheckResult[] {
   const commandLineNames = Object.keys(selectCommandLineSettings(source.settings));
   return [
     ...resultIfAny(
@@ -265,7 +258,7 @@ function checkAdoptedServer({ source }: ServerComparisonInputs): readonly Adopti
 /** Settings whose loss no client notices. */
 const UNREPORTED_SETTINGS = /^(log_|syslog_|ssl_|unix_socket_|dynamic_shared_memory_type$|autovacuum_worker_slots$)/;
 
-function checkCopy({ source, operatorSettings }: ServerComparisonInputs): readonly AdoptionCheckResult[] {
+function checkCopy({ source, operatorSettings }: ServerComparisonInputs): readonly CheckResult[] {
   const settings = Object.entries(source.settings).filter(([name]) => !(name in operatorSettings));
   const inheritedSettings = selectInheritedSettings(Object.fromEntries(settings));
   const inherited = Object.keys(inheritedSettings);
@@ -313,7 +306,7 @@ function checkCopy({ source, operatorSettings }: ServerComparisonInputs): readon
   ];
 }
 
-function checkRolesAndVisibility({ source, method }: ServerComparisonInputs): readonly AdoptionCheckResult[] {
+function checkRolesAndVisibility({ source, method }: ServerComparisonInputs): readonly CheckResult[] {
   const isAdoption = method === 'adoption';
   const keepsAccess = method === 'standby-cluster' || method === 'major-upgrade';
   return [

@@ -2,13 +2,13 @@
 // originals, adds marked include lines and HBA rules, and rolls back if PostgreSQL rejects the result.
 
 import { basename, dirname, join } from 'node:path';
+import { UnderstudyError } from '@understudy/core/cluster';
 import {
   type InspectedServer,
   type ServerWideSettings,
   selectCommandLineSettings,
   selectInheritedSettings,
-} from '@understudy/core/adoption';
-import { UnderstudyError } from '@understudy/core/cluster';
+} from '@understudy/core/import';
 import { exists, readIfExists } from '@understudy/os';
 import { readFile, realpath } from '@understudy/os/fs';
 import type { Connection } from '../client/connection.ts';

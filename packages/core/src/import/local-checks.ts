@@ -3,8 +3,8 @@
 
 import type { PostgresSettings } from '../cluster/postgres-settings.ts';
 import {
-  type AdoptionCheckResult,
   blockingResult,
+  type CheckResult,
   informationalResult,
   sortBySeverity,
   warningResult,
@@ -35,7 +35,7 @@ export function checkSingleMachineAdoption(
   server: InspectedServer,
   options: PlannedServerSetup,
   layout: ConfigFileSummary,
-): readonly AdoptionCheckResult[] {
+): readonly CheckResult[] {
   if (server.replication.kind === 'replica')
     return [blockingResult('This server is a replica.', 'Adopt its primary instead.')];
   const checks = [...checkAdoption({ server, options, state: null, clusterPrimary: null })];

@@ -1,8 +1,8 @@
 // Before an existing replica is adopted into the cluster, checks that the replica's machine can open a replication
 // connection to the primary.
 
-import type { PrimaryProbeResult } from '@understudy/core/adoption';
 import { parseLsn } from '@understudy/core/cluster';
+import type { PrimaryProbeResult } from '@understudy/core/import';
 import { type Endpoint, withConnection } from '../client/connection.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 import { parseTimelineHistory } from '../formats/timeline-files.ts';

@@ -1,6 +1,6 @@
 // Reads the server-wide settings of a server that is to be copied or adopted, wherever they were made.
 
-import type { ServerSetting, ServerWideSettings } from '@understudy/core/adoption';
+import type { ServerSetting, ServerWideSettings } from '@understudy/core/import';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { parsePostmasterOptions } from '../config/command-line.ts';
 

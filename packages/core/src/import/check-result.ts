@@ -5,7 +5,7 @@
  * The result of one check of a server that is to be adopted. Level `stop` blocks the adoption. Level `warn` allows it,
  * but needs the operator's attention.
  */
-export interface AdoptionCheckResult {
+export interface CheckResult {
   readonly level: 'ok' | 'note' | 'warn' | 'stop';
   readonly message: string;
   /** Advice for the operator, or null if no action is needed. */
@@ -14,25 +14,25 @@ export interface AdoptionCheckResult {
 
 const SEVERITY_ORDER = { stop: 0, warn: 1, note: 2, ok: 3 } as const;
 
-export const blockingResult = (message: string, action: string): AdoptionCheckResult => ({
+export const blockingResult = (message: string, action: string): CheckResult => ({
   level: 'stop',
   message,
   action,
 });
-export const warningResult = (message: string, action: string | null = null): AdoptionCheckResult => ({
+export const warningResult = (message: string, action: string | null = null): CheckResult => ({
   level: 'warn',
   message,
   action,
 });
-export const informationalResult = (message: string, action: string | null = null): AdoptionCheckResult => ({
+export const informationalResult = (message: string, action: string | null = null): CheckResult => ({
   level: 'note',
   message,
   action,
 });
-export const passedResult = (message: string): AdoptionCheckResult => ({ level: 'ok', message, action: null });
+export const passedResult = (message: string): CheckResult => ({ level: 'ok', message, action: null });
 
 /** Returns the results in display order, most severe first. */
-export function sortBySeverity(checks: readonly AdoptionCheckResult[]): readonly AdoptionCheckResult[] {
+export function sortBySeverity(checks: readonly CheckResult[]): readonly CheckResult[] {
   return checks.toSorted((a, b) => SEVERITY_ORDER[a.level] - SEVERITY_ORDER[b.level]);
 }
 

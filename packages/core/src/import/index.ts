@@ -2,7 +2,7 @@
 // the preflight checks, of which `up --from` shares the comparison with the installation, and the initial cluster
 // state.
 
-export { type AdoptionCheckResult, blockingResult, formatNameList, sortBySeverity } from './check-result.ts';
+export { blockingResult, type CheckResult, formatNameList, sortBySeverity } from './check-result.ts';
 export * from './checks.ts';
 export * from './copy-differences.ts';
 export * from './inherited-settings.ts';

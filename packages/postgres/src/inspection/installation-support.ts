@@ -3,6 +3,7 @@
 
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
 import {
   EXTENSION_PATH_SETTINGS,
   type InstallationSupport,
@@ -11,8 +12,7 @@ import {
   type ServerContents,
   selectInheritedSettings,
   type UsedCollation,
-} from '@understudy/core/adoption';
-import { PostgresError, type PostgresSettings } from '@understudy/core/cluster';
+} from '@understudy/core/import';
 import { chownToAccount, runCommand } from '@understudy/os';
 import { existsSync, mkdtemp, rm } from '@understudy/os/fs';
 import pg from 'pg';

@@ -1,7 +1,7 @@
 // Inspects a server that is to be copied or adopted, and the installation that is to run its data.
 
-import type { ServerComparisonInputs } from '@understudy/core/adoption';
 import type { PostgresSettings } from '@understudy/core/cluster';
+import type { ServerComparisonInputs } from '@understudy/core/import';
 import type { Endpoint } from '../client/connection.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { probeInstallation, supportsLz4 } from './installation-support.ts';

@@ -1,4 +1,5 @@
 import { describe, expect, it, test } from 'vitest';
+import type { ClusterState } from '../../src/cluster/index.ts';
 import {
   type AdoptionInputs,
   checkAdoption,
@@ -6,8 +7,7 @@ import {
   createAdoptedState,
   type InspectedServer,
   selectSettingsInheritedByReplicas,
-} from '../../src/adoption/index.ts';
-import type { ClusterState } from '../../src/cluster/index.ts';
+} from '../../src/import/index.ts';
 import { buildState, memberSpec } from '../failover/view-builder.ts';
 
 const OPTIONS: AdoptionInputs['options'] = {

@@ -11,7 +11,7 @@ import {
   selectCommandLineSettings,
   selectSettingsOfCopy,
   type UsedCollation,
-} from '../../src/adoption/index.ts';
+} from '../../src/import/index.ts';
 
 interface Case {
   readonly database?: Partial<DatabaseContents>;
