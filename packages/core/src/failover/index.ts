@@ -55,7 +55,7 @@ export * from './replication/repeated-fault.ts';
 export * from './replication/replay-conflict.ts';
 export { getAppliedLagMs, getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from './replication/simulated-lag.ts';
 export * from './replication/slot-maintenance.ts';
-export { ARCHIVE_SLOT, MANAGED_SLOT_PREFIX, memberSlotName } from './replication/slots.ts';
+export { ARCHIVE_SLOT, isManagedSlotName, MANAGED_SLOT_PREFIX, memberSlotName } from './replication/slots.ts';
 export {
   formatSynchronousStandbyNames,
   NONEXISTENT_STANDBY,

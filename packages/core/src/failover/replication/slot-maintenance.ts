@@ -18,7 +18,7 @@ import {
   isElectionInProgress,
 } from '../model/view-queries.ts';
 import { canSynchronizeSlots, isUsableSlotCopy } from './logical-slots.ts';
-import { MANAGED_SLOT_PREFIX, memberSlotName } from './slots.ts';
+import { isManagedSlotName, memberSlotName } from './slots.ts';
 
 /**
  * A former primary keeps another program's physical slot for this long, because the program may be configured with the
@@ -71,9 +71,7 @@ function planOnPrimary(view: AgentView, { idleMs }: SlotHistory): readonly SlotM
     const idleForMs = slot.active ? 0 : (idleMs.get(slot.name) ?? 0);
     // The xmin in a member's slot protects the member's queries, and an absent member gets no queries.
     if (slot.kind === 'physical')
-      return slot.name.startsWith(MANAGED_SLOT_PREFIX) && idleForMs > view.config.replicaTimeoutMs
-        ? setHorizon(slot, null)
-        : [];
+      return isManagedSlotName(slot.name) && idleForMs > view.config.replicaTimeoutMs ? setHorizon(slot, null) : [];
     // The change locks the slot for a moment. A slot that was only just created is about to be used, so wait.
     return canSynchronize && idleForMs > 0 && isPersistentLogicalSlot(slot) && !slot.failover && !slot.isLost
       ? [{ kind: 'enable-failover', slot: slot.name }]
@@ -139,7 +137,7 @@ function isLeftOver(slot: ReplicationSlot, { idleMs, formerPrimarySlots }: SlotH
 
 /** True for the physical slots of members, of the archive and of standby clusters. */
 export function isMaintainedOnEveryMember(slotName: string): boolean {
-  return slotName.startsWith(MANAGED_SLOT_PREFIX) || slotName.startsWith(standbyClusterSlotName(''));
+  return isManagedSlotName(slotName) || slotName.startsWith(standbyClusterSlotName(''));
 }
 
 /**

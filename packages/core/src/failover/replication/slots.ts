@@ -9,6 +9,11 @@ import { createDecision, getLocalMemberReport } from '../model/view-queries.ts';
 /** The names of all slots that Understudy manages begin with this prefix. */
 export const MANAGED_SLOT_PREFIX = 'understudy_';
 
+/** False for the slot of another cluster's import (`understudy_copy_…`), which is a consumer like any other. */
+export function isManagedSlotName(name: string): boolean {
+  return name.startsWith(MANAGED_SLOT_PREFIX) && !name.startsWith(`${MANAGED_SLOT_PREFIX}copy_`);
+}
+
 /** Returns the name of the physical replication slot that the other members keep for member `id`. */
 export function memberSlotName(id: MemberId): string {
   return `${MANAGED_SLOT_PREFIX}${id}`;

@@ -21,9 +21,9 @@ import {
 import {
   getActivePrimary,
   isDelayingReplay,
+  isManagedSlotName,
   isStreamingInTerm,
   type LocalAgentState,
-  MANAGED_SLOT_PREFIX,
   type ObservedSourceCluster,
 } from '@understudy/core/failover';
 import type { ServerObservation } from '@understudy/postgres/instance';
@@ -343,5 +343,5 @@ export class LocalAgentStateTracker {
  * as missing, so that it is recreated.
  */
 function isUsableManagedSlot(slot: ReplicationSlot): boolean {
-  return slot.kind === 'physical' && slot.name.startsWith(MANAGED_SLOT_PREFIX) && !slot.temporary && !slot.isLost;
+  return slot.kind === 'physical' && isManagedSlotName(slot.name) && !slot.temporary && !slot.isLost;
 }
